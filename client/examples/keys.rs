@@ -26,8 +26,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // nodes. Pass your own id if the call must not be made twice after a restart of your program: save it with your
     // record of the job before you call.
     let request_id = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos().to_be_bytes();
-    let first = create(&client, &name, &request_id).await?;
-    let again = create(&client, &name, &request_id).await?;
+    let first = create_key_with_request_id(&client, &name, &request_id).await?;
+    let again = create_key_with_request_id(&client, &name, &request_id).await?;
     println!("made at revision {}, and asked again: still revision {}", first.revision, again.revision);
 
     let rotated = client.rotate_key(&name).await?;
@@ -43,7 +43,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-async fn create(client: &Client, name: &str, request_id: &[u8]) -> Result<v1::CreateKeyResponse, Error> {
+async fn create_key_with_request_id(
+    client: &Client,
+    name: &str,
+    request_id: &[u8],
+) -> Result<v1::CreateKeyResponse, Error> {
     let labels = [("env".to_owned(), "example".to_owned())].into();
     let request_id = request_id.to_vec().into();
     client.create_key(v1::CreateKeyRequest { name: name.into(), labels, request_id, ..Default::default() }).await

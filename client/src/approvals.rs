@@ -15,7 +15,7 @@ impl Client {
         let send = |channel, request| async move {
             ApprovalsClient::new(channel).max_decoding_message_size(PROOF_BYTES_MAX).list_approvals(request).await
         };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Approves a request with a custodian's signature.
@@ -24,7 +24,7 @@ impl Client {
         request: v1::ApproveRequestRequest,
     ) -> Result<v1::ApproveRequestResponse, Error> {
         let send = |channel, request| async move { ApprovalsClient::new(channel).approve_request(request).await };
-        self.call(RetryPolicy::Sequential, request, send).await
+        self.call_with_failover(RetryPolicy::Sequential, request, send).await
     }
 
     /// Withdraws a request that is waiting.
@@ -32,7 +32,7 @@ impl Client {
         let withdrawn_id = Bytes::copy_from_slice(&withdrawn);
         let request = v1::WithdrawRequestRequest { withdrawn_id, request_id: self.request_id_or_new(Bytes::new()) };
         let send = |channel, request| async move { ApprovalsClient::new(channel).withdraw_request(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Sets which calls need approval, and by how many custodians.
@@ -43,6 +43,6 @@ impl Client {
         let request =
             v1::SetApprovalPolicyRequest { policy: Some(policy), request_id: self.request_id_or_new(Bytes::new()) };
         let send = |channel, request| async move { ApprovalsClient::new(channel).set_approval_policy(request).await };
-        self.call_confirmed("Approvals/SetApprovalPolicy", request, send).await
+        self.call_confirming_if_asked("Approvals/SetApprovalPolicy", request, send).await
     }
 }

@@ -54,7 +54,7 @@ impl Client {
             let without_deadline = request.into_inner();
             Ok(AuditClient::new(channel).tail_audit(without_deadline).await?.map(AuditTail))
         };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// The next records that match, 1,000 or a few more, and how far the search has come. Call again with its
@@ -73,14 +73,14 @@ impl Client {
             }
             Ok(Response::new(result))
         };
-        let result = self.call(RetryPolicy::Always, request, send).await?;
+        let result = self.call_with_failover(RetryPolicy::Always, request, send).await?;
         Ok((result.records, result.searched))
     }
 
     /// Number of records in the log, and the hash at its head.
     pub async fn audit_head(&self) -> Result<v1::GetAuditHeadResponse, Error> {
         let request = v1::GetAuditHeadRequest {};
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             AuditClient::new(channel).get_audit_head(request).await
         })
         .await

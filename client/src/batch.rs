@@ -21,9 +21,9 @@ impl Client {
     pub async fn encrypt_batch(&self, requests: Vec<v1::EncryptRequest>) -> Result<Each<v1::EncryptResponse>, Error> {
         use batch_encrypt_result::Outcome;
         let item_count = requests.len();
-        let request = v1::BatchEncryptRequest { requests, read: self.with_min_revision(None) };
+        let request = v1::BatchEncryptRequest { requests, read: self.read_options_with_seen_revision(None) };
         let batch_response = self
-            .call(RetryPolicy::Always, request, |channel, request| async move {
+            .call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
                 CryptoClient::new(channel).batch_encrypt(request).await
             })
             .await?;
@@ -39,9 +39,9 @@ impl Client {
     pub async fn decrypt_batch(&self, requests: Vec<v1::DecryptRequest>) -> Result<Each<v1::DecryptResponse>, Error> {
         use batch_decrypt_result::Outcome;
         let item_count = requests.len();
-        let request = v1::BatchDecryptRequest { requests, read: self.with_min_revision(None) };
+        let request = v1::BatchDecryptRequest { requests, read: self.read_options_with_seen_revision(None) };
         let batch_response = self
-            .call(RetryPolicy::Always, request, |channel, request| async move {
+            .call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
                 CryptoClient::new(channel).batch_decrypt(request).await
             })
             .await?;
@@ -60,9 +60,9 @@ impl Client {
     ) -> Result<Each<v1::ReEncryptResponse>, Error> {
         use batch_re_encrypt_result::Outcome;
         let item_count = requests.len();
-        let request = v1::BatchReEncryptRequest { requests, read: self.with_min_revision(None) };
+        let request = v1::BatchReEncryptRequest { requests, read: self.read_options_with_seen_revision(None) };
         let batch_response = self
-            .call(RetryPolicy::Always, request, |channel, request| async move {
+            .call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
                 CryptoClient::new(channel).batch_re_encrypt(request).await
             })
             .await?;

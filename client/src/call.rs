@@ -106,7 +106,7 @@ impl Client {
         Client { signer: Some(Arc::new(sign)), ..self }
     }
 
-    pub(crate) fn signer(&self) -> Option<ConfirmationSigner> {
+    pub(crate) fn confirmation_signer(&self) -> Option<ConfirmationSigner> {
         self.signer.clone()
     }
 
@@ -138,7 +138,7 @@ impl Client {
         self.only.map_or(0..self.shared.nodes.len(), |index| index..index + 1)
     }
 
-    pub(crate) fn node(&self, index: usize) -> &NodeChannel {
+    pub(crate) fn node_channel(&self, index: usize) -> &NodeChannel {
         &self.shared.nodes[index]
     }
 
@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// Sends `request` with `send` until a node answers, no node can answer, or the deadline has passed.
-    pub(crate) async fn call<Req, Resp, SendFn, Fut>(
+    pub(crate) async fn call_with_failover<Req, Resp, SendFn, Fut>(
         &self,
         retry_policy: RetryPolicy,
         request: Req,
@@ -167,7 +167,7 @@ impl Client {
         self.call_with_deadline(self.shared.deadline, retry_policy, request, send).await
     }
 
-    /// As [`Client::call`], with a deadline of its own.
+    /// As [`Client::call_with_failover`], with a deadline of its own.
     pub(crate) async fn call_with_deadline<Req, Resp, SendFn, Fut>(
         &self,
         deadline: Duration,
@@ -185,18 +185,18 @@ impl Client {
         let first = choices[0];
         match self.race_attempts(RetryState::new(choices, deadline, retry_policy), retry_policy, &request, &send).await
         {
-            Ok((index, answer)) => Ok(self.record_success(first, index, answer)),
+            Ok((index, answer)) => Ok(self.record_revision_and_preferred_node(first, index, answer)),
             Err(error) => {
                 if matches!(error, Error::Unavailable { .. }) {
                     self.prefer_other_region(first);
                 }
-                Err(self.explain_certificate_error(error))
+                Err(self.blame_own_certificate_if_invalid(error))
             }
         }
     }
 
     /// Asks one node once.
-    pub(crate) async fn try_node<Req, Resp, SendFn, Fut>(
+    pub(crate) async fn connect_and_send_once<Req, Resp, SendFn, Fut>(
         &self,
         index: usize,
         limit: Duration,
@@ -209,7 +209,7 @@ impl Client {
         SendFn: Fn(Channel, Request<Req>) -> Fut,
         Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
-        let connection = self.connect(index, limit, retry_policy).await?;
+        let connection = self.connection_for_attempt(index, limit, retry_policy).await?;
         self.send_on_connection(index, connection, limit, request, send).await
     }
 
@@ -226,12 +226,12 @@ impl Client {
         SendFn: Fn(Channel, Request<Req>) -> Fut,
         Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
-        let (node, sent) = (self.node(index), Instant::now());
+        let (node, sent) = (self.node_channel(index), Instant::now());
         let mut request = Request::new(request.clone());
         request.set_timeout(limit + Duration::from_millis(GRACE_MS));
         let outcome = match timeout(limit, send(connection.channel.clone(), request)).await {
             Ok(Ok(response)) => {
-                node.record_answer(sent);
+                node.record_answer_latency(sent);
                 return Ok(response.into_inner());
             }
             Ok(Err(status)) => AttemptFailure::from_status(&status),
@@ -240,23 +240,23 @@ impl Client {
         if !outcome.is_connection_broken() {
             return Err(outcome);
         }
-        node.discard(&connection);
+        node.forget_broken_connection(&connection);
         // A node that refuses our certificate has done nothing. Another node may accept it.
         let refused = connection
             .alert
             .get()
-            .and_then(|alert| self.shared.tls.current().own.error_for_alert(&node.endpoint, *alert));
+            .and_then(|alert| self.shared.tls.current().own.denied_error_for_tls_alert(&node.endpoint, *alert));
         Err(refused.map_or(outcome, AttemptFailure::Fallback))
     }
 
     /// A call that must not be sent twice gets a new connection: a kept one may be dead without our knowledge.
-    pub(crate) async fn connect(
+    pub(crate) async fn connection_for_attempt(
         &self,
         index: usize,
         limit: Duration,
         retry_policy: RetryPolicy,
     ) -> Result<OpenChannel, AttemptFailure> {
-        let (node, limit) = (self.node(index), limit.min(self.shared.connect_timeout));
+        let (node, limit) = (self.node_channel(index), limit.min(self.shared.connect_timeout));
         let opened = match retry_policy {
             RetryPolicy::Always | RetryPolicy::Sequential => {
                 node.get_or_connect(&self.shared.tls, self.shared.connect_timeout, limit).await
@@ -268,7 +268,7 @@ impl Client {
 
     /// A node that refuses our certificate closes the connection, and its alert may be lost. If our certificate is not
     /// valid now, that is the reason.
-    fn explain_certificate_error(&self, error: Error) -> Error {
+    fn blame_own_certificate_if_invalid(&self, error: Error) -> Error {
         let tls = self.shared.tls.current();
         match error {
             Error::Unavailable { why: Why::Unreachable, .. } if !tls.own.is_valid_now() => {
@@ -279,7 +279,7 @@ impl Client {
     }
 
     /// Records the revision of an answer, and the node that gave it if another one was asked first.
-    fn record_success<Resp: HasRevision>(&self, first: usize, index: usize, answer: Resp) -> Resp {
+    fn record_revision_and_preferred_node<Resp: HasRevision>(&self, first: usize, index: usize, answer: Resp) -> Resp {
         self.observe_revision(answer.revision());
         // An answer from a far node that was asked directly does not show that the near nodes are down.
         if index != first || (self.only.is_some() && !self.is_far(index)) {
@@ -304,7 +304,8 @@ impl Client {
                 let send =
                     |channel, request| async move { ClusterClient::new(channel).get_cluster_status(request).await };
                 let request = GetClusterStatusRequest {};
-                let status = client.try_node(index, client.deadline(), RetryPolicy::Always, &request, &send).await;
+                let status =
+                    client.connect_and_send_once(index, client.deadline(), RetryPolicy::Always, &request, &send).await;
                 if status.is_ok_and(|status| is_node_serving(&status)) {
                     client.shared.preferred.store(index, Ordering::Relaxed);
                 }
@@ -379,7 +380,7 @@ impl Client {
     }
 
     /// Read options that require at least the newest revision that this client has seen.
-    pub(crate) fn with_min_revision(&self, options: Option<ReadOptions>) -> Option<ReadOptions> {
+    pub(crate) fn read_options_with_seen_revision(&self, options: Option<ReadOptions>) -> Option<ReadOptions> {
         let mut read = options.unwrap_or_default();
         read.min_revision = read.min_revision.max(self.revision());
         Some(read)

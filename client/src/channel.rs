@@ -82,14 +82,14 @@ impl NodeChannel {
     }
 
     /// Records that a request, which left at `sent`, was answered just now.
-    pub(crate) fn record_answer(&self, sent: Instant) {
+    pub(crate) fn record_answer_latency(&self, sent: Instant) {
         let now = Instant::now();
         *lock(&self.last_answer) = Some((now, now - sent));
     }
 
     /// The time at which the node counts as silent for a request that was sent at `sent`, unless it answers some call
     /// first.
-    pub(crate) fn silence_deadline(&self, sent: Instant) -> Instant {
+    pub(crate) fn counts_as_silent_at(&self, sent: Instant) -> Instant {
         let recent = lock(&self.last_answer).filter(|(answered, _)| sent.duration_since(*answered) < LATENCY_KEPT);
         let (answered, took) = recent.unwrap_or((sent, Duration::ZERO));
         sent.max(answered) + (2 * took).clamp(SILENCE_MIN, SILENCE_MAX)
@@ -123,7 +123,7 @@ impl NodeChannel {
     }
 
     /// Forgets a broken connection, unless it was replaced already.
-    pub(crate) fn discard(&self, broken: &OpenChannel) {
+    pub(crate) fn forget_broken_connection(&self, broken: &OpenChannel) {
         let mut newest = lock(&self.newest);
         let is_broken = |channel: &OpenChannel| channel.number == broken.number;
         if newest.as_ref().is_some_and(|dialled| matches!(&*dialled.borrow(), Some(Ok(channel)) if is_broken(channel)))
@@ -186,7 +186,7 @@ fn next_channel_number() -> u64 {
 /// reconnect by itself when the connection breaks.
 async fn dial(endpoint: &Endpoint, tls: Arc<ReloadingCredentials>) -> DialResult {
     let tls = tls.reload_if_changed().config.clone();
-    let (stream, alert) = AlertRecordingStream::new(handshake(endpoint, tls).await?);
+    let (stream, alert) = AlertRecordingStream::new(connect_tcp_and_tls(endpoint, tls).await?);
     let slot = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
     let connector = service_fn(move |_| future::ready(take_stream(&slot)));
     let channel = tonic_endpoint(endpoint)?.connect_with_connector(connector).await;
@@ -199,7 +199,10 @@ fn take_stream<T>(slot: &Mutex<Option<T>>) -> Result<T, io::Error> {
     stream.ok_or_else(|| io::ErrorKind::NotConnected.into())
 }
 
-async fn handshake(endpoint: &Endpoint, tls: Arc<rustls::ClientConfig>) -> Result<TlsStream<TcpStream>, ConnectFailed> {
+async fn connect_tcp_and_tls(
+    endpoint: &Endpoint,
+    tls: Arc<rustls::ClientConfig>,
+) -> Result<TlsStream<TcpStream>, ConnectFailed> {
     let unreachable = |e: io::Error| ConnectFailed::Unreachable(e.to_string());
     let tcp = TcpStream::connect(endpoint.authority()).await.map_err(unreachable)?;
     tcp.set_nodelay(true).map_err(unreachable)?;

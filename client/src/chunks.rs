@@ -49,7 +49,7 @@ impl ChunkCipher {
     }
 
     /// Encrypts all of `from` into `to`, behind the header.
-    pub(crate) async fn seal(
+    pub(crate) async fn encrypt_stream_with_header(
         mut self,
         header: &[u8],
         version: u32,
@@ -58,7 +58,7 @@ impl ChunkCipher {
     ) -> Result<StreamDone, StreamError> {
         to.write_all(header).await.map_err(StreamError::Write)?;
         let seal = |chunk: &mut [u8], last: bool, out: &mut Vec<u8>| {
-            let (nonce, aad) = self.next_nonce(last).ok_or(ChunkError)?;
+            let (nonce, aad) = self.next_nonce_and_aad(last).ok_or(ChunkError)?;
             let tag = self.key.seal_in_place_separate_tag(nonce, aad, chunk).map_err(|_| ChunkError)?;
             out.extend_from_slice(chunk);
             out.extend_from_slice(tag.as_ref());
@@ -69,14 +69,14 @@ impl ChunkCipher {
     }
 
     /// Decrypts all of `from`, which begins behind the header, into `to`.
-    pub(crate) async fn open(
+    pub(crate) async fn decrypt_stream_after_header(
         mut self,
         version: u32,
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
         let open = |chunk: &mut [u8], last: bool, out: &mut Vec<u8>| {
-            let (nonce, aad) = self.next_nonce(last).ok_or(ChunkError)?;
+            let (nonce, aad) = self.next_nonce_and_aad(last).ok_or(ChunkError)?;
             // If the plaintext fills its last chunk, no empty chunk follows. So only the first chunk may be empty.
             if chunk.len() == TAG_BYTES && self.number != Some(1) {
                 return Err(ChunkError);
@@ -89,7 +89,7 @@ impl ChunkCipher {
     }
 
     /// The nonce of the next chunk: prefix 7, u32 number, u8 last.
-    fn next_nonce(&mut self, last: bool) -> Option<(Nonce, Aad<[u8; 32]>)> {
+    fn next_nonce_and_aad(&mut self, last: bool) -> Option<(Nonce, Aad<[u8; 32]>)> {
         let number = self.number?;
         self.number = number.checked_add(1);
         let mut nonce = [0; 12];
@@ -187,14 +187,14 @@ mod tests {
 
     async fn seal_bytes(plaintext: &[u8]) -> Vec<u8> {
         let mut sealed = Vec::new();
-        let done = test_cipher().seal(&HEADER, 3, plaintext, &mut sealed).await.unwrap();
+        let done = test_cipher().encrypt_stream_with_header(&HEADER, 3, plaintext, &mut sealed).await.unwrap();
         assert_eq!((done.version, done.written_bytes), (3, sealed.len() as u64));
         sealed
     }
 
     async fn open_bytes(sealed: &[u8]) -> Result<Vec<u8>, StreamError> {
         let mut opened = Vec::new();
-        test_cipher().open(3, &sealed[112..], &mut opened).await.map(|_| opened)
+        test_cipher().decrypt_stream_after_header(3, &sealed[112..], &mut opened).await.map(|_| opened)
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use tonic_health::pb::{
 const OTHERS_WAIT: Duration = Duration::from_millis(500);
 
 /// Increases with every change of members, and with every change of the state.
-fn status_freshness(status: &v1::GetClusterStatusResponse) -> (u64, u64) {
+fn member_list_epoch_and_revision(status: &v1::GetClusterStatusResponse) -> (u64, u64) {
     (status.roster_epoch, status.revision)
 }
 
@@ -31,13 +31,13 @@ impl Client {
     pub async fn is_serving(&self) -> Result<bool, Error> {
         let request = HealthCheckRequest { service: v1::crypto_server::SERVICE_NAME.into() };
         let send = |channel, request| async move { HealthClient::new(channel).check(request).await };
-        Ok(self.call(RetryPolicy::Always, request, send).await?.status() == ServingStatus::Serving)
+        Ok(self.call_with_failover(RetryPolicy::Always, request, send).await?.status() == ServingStatus::Serving)
     }
 
     /// The status of every node, as the answering node sees it.
     pub async fn cluster_status(&self) -> Result<v1::GetClusterStatusResponse, Error> {
         let request = v1::GetClusterStatusRequest {};
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ClusterClient::new(channel).get_cluster_status(request).await
         })
         .await
@@ -50,7 +50,7 @@ impl Client {
         let mut newest = Err(Error::Broken { message: "no node was asked".into() });
         for (_, answer) in self.ask_each(OTHERS_WAIT, |node| async move { node.cluster_status().await }).await {
             newest = match (newest, answer) {
-                (Ok(known), Ok(status)) => Ok(std::cmp::max_by_key(known, status, status_freshness)),
+                (Ok(known), Ok(status)) => Ok(std::cmp::max_by_key(known, status, member_list_epoch_and_revision)),
                 (Ok(known), Err(_)) => Ok(known),
                 // A refusal says more than a node that cannot be reached.
                 (Err(denied @ Error::Denied { .. }), Err(_)) => Err(denied),
@@ -65,7 +65,7 @@ impl Client {
     /// could reach the new leader.
     pub async fn transfer_leader(&self) -> Result<v1::TransferLeaderResponse, Error> {
         let request = v1::TransferLeaderRequest {};
-        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
             ClusterClient::new(channel).transfer_leader(request).await
         })
         .await
@@ -79,7 +79,7 @@ impl Client {
     ) -> Result<v1::CreateJoinTicketResponse, Error> {
         let request =
             v1::CreateJoinTicketRequest { node, good_for_seconds, request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Cluster/CreateJoinTicket",
             request,
@@ -122,7 +122,7 @@ impl Client {
         request: v1::SetMemberRoleRequest,
     ) -> Result<v1::SetMemberRoleResponse, Error> {
         let request = v1::SetMemberRoleRequest { request_id: self.request_id_or_new(Bytes::new()), ..request };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Cluster/SetMemberRole",
             request,
@@ -135,7 +135,7 @@ impl Client {
     /// third of the client's deadline to answer, so that third must be longer.
     pub async fn retire_member(&self, node: u64) -> Result<v1::RetireMemberResponse, Error> {
         let request = v1::RetireMemberRequest { node, request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Cluster/RetireMember",
             request,

@@ -33,7 +33,7 @@ pub(crate) type ConfirmationSigner = Arc<dyn Fn(&Unconfirmed) -> Result<Vec<u8>,
 impl Client {
     /// Makes a change that may need a security key. `method` is the RPC without its package. The client names it, and not the node:
     /// the requests of `DisableKey` and `EnableKey` have the same bytes.
-    pub(crate) async fn call_confirmed<Req, Resp, SendFn, Fut>(
+    pub(crate) async fn call_confirming_if_asked<Req, Resp, SendFn, Fut>(
         &self,
         method: &str,
         request: Req,
@@ -45,11 +45,11 @@ impl Client {
         SendFn: Fn(Channel, Request<Req>) -> Fut,
         Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
-        self.call_confirmed_with_policy(RetryPolicy::Always, method, request, send).await
+        self.call_confirming_with_retry_policy(RetryPolicy::Always, method, request, send).await
     }
 
-    /// As [`Client::call_confirmed`], for a change that may not be safe to repeat.
-    pub(crate) async fn call_confirmed_with_policy<Req, Resp, SendFn, Fut>(
+    /// As [`Client::call_confirming_if_asked`], for a change that may not be safe to repeat.
+    pub(crate) async fn call_confirming_with_retry_policy<Req, Resp, SendFn, Fut>(
         &self,
         retry_policy: RetryPolicy,
         method: &str,
@@ -62,22 +62,23 @@ impl Client {
         SendFn: Fn(Channel, Request<Req>) -> Fut,
         Fut: Future<Output = Result<Response<Resp>, Status>>,
     {
-        let signer = match (self.call(retry_policy, request.clone(), &send).await, self.signer()) {
-            (Err(Error::Refused { reason, .. }), Some(signer)) if reason == UNCONFIRMED => signer,
-            (answer, _) => return answer,
-        };
+        let signer =
+            match (self.call_with_failover(retry_policy, request.clone(), &send).await, self.confirmation_signer()) {
+                (Err(Error::Refused { reason, .. }), Some(signer)) if reason == UNCONFIRMED => signer,
+                (answer, _) => return answer,
+            };
         let (time_ms, signature) =
-            self.sign_call(signer, format!("claviger.v1.{method}"), request.encode_to_vec()).await?;
+            self.sign_confirmation_statement(signer, format!("claviger.v1.{method}"), request.encode_to_vec()).await?;
         let signed = |channel, mut request: Request<Req>| {
             request.metadata_mut().insert("claviger-signature-time", time_ms.into());
             request.metadata_mut().insert_bin("claviger-signature-bin", MetadataValue::from_bytes(&signature));
             send(channel, request)
         };
-        self.call(retry_policy, request, signed).await
+        self.call_with_failover(retry_policy, request, signed).await
     }
 
     /// The seal status of an open node. A node with an empty disk reports its status too, but knows no lineage.
-    async fn status_of_open_node(&self) -> Result<v1::GetSealStatusResponse, Error> {
+    async fn seal_status_of_open_node(&self) -> Result<v1::GetSealStatusResponse, Error> {
         let send = |channel, request| async move {
             let status = SealClient::new(channel).get_seal_status(request).await?;
             if status.get_ref().state() == v1::SealState::Open {
@@ -86,17 +87,17 @@ impl Client {
                 Err(Status::unavailable("the node is not open"))
             }
         };
-        self.call(RetryPolicy::Always, v1::GetSealStatusRequest {}, send).await
+        self.call_with_failover(RetryPolicy::Always, v1::GetSealStatusRequest {}, send).await
     }
 
     /// Returns the time in the statement, in milliseconds since 1970, and the signature.
-    async fn sign_call(
+    async fn sign_confirmation_statement(
         &self,
         signer: ConfirmationSigner,
         rpc: String,
         request: Vec<u8>,
     ) -> Result<(u64, Vec<u8>), Error> {
-        let status = self.status_of_open_node().await?;
+        let status = self.seal_status_of_open_node().await?;
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(since.as_millis()).unwrap_or_default();
         let statement = format!(

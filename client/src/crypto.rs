@@ -26,7 +26,7 @@ impl Client {
 
     /// As [`Client::encrypt`], with your own read options.
     pub async fn encrypt_with(&self, mut request: v1::EncryptRequest) -> Result<v1::EncryptResponse, Error> {
-        request.read = self.with_min_revision(request.read);
+        request.read = self.read_options_with_seen_revision(request.read);
         self.call_pipelined_or_unary(request, |channel, request| async move {
             CryptoClient::new(channel).encrypt(request).await
         })
@@ -47,7 +47,7 @@ impl Client {
 
     /// As [`Client::decrypt`], with your own read options.
     pub async fn decrypt_with(&self, mut request: v1::DecryptRequest) -> Result<v1::DecryptResponse, Error> {
-        request.read = self.with_min_revision(request.read);
+        request.read = self.read_options_with_seen_revision(request.read);
         self.call_pipelined_or_unary(request, |channel, request| async move {
             CryptoClient::new(channel).decrypt(request).await
         })
@@ -69,7 +69,7 @@ impl Client {
 
     /// As [`Client::re_encrypt`], with another key, another context, or your own read options.
     pub async fn re_encrypt_with(&self, mut request: v1::ReEncryptRequest) -> Result<v1::ReEncryptResponse, Error> {
-        request.read = self.with_min_revision(request.read);
+        request.read = self.read_options_with_seen_revision(request.read);
         self.call_pipelined_or_unary(request, |channel, request| async move {
             CryptoClient::new(channel).re_encrypt(request).await
         })
@@ -93,16 +93,16 @@ impl Client {
         &self,
         mut request: v1::GenerateDataKeyRequest,
     ) -> Result<v1::GenerateDataKeyResponse, Error> {
-        request.read = self.with_min_revision(request.read);
+        request.read = self.read_options_with_seen_revision(request.read);
         let send = |channel, request| async move { CryptoClient::new(channel).generate_data_key(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Up to 1,024 random bytes of a node.
     pub async fn generate_random_bytes(&self, length_bytes: u32) -> Result<v1::GenerateRandomBytesResponse, Error> {
         let request = v1::GenerateRandomBytesRequest { length_bytes };
         let send = |channel, request| async move { CryptoClient::new(channel).generate_random_bytes(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 }
 

@@ -129,9 +129,11 @@ impl fmt::Display for Error {
             Error::Refused { message, .. } => write!(f, "refused: {message}"),
             Error::Denied { message } => write!(f, "denied: {message}"),
             Error::Unavailable { why: Why::Other, message, .. } => write!(f, "unavailable: {message}"),
-            Error::Unavailable { why: Why::Sealed, message, tried } => write_node_states(f, "sealed", message, tried),
+            Error::Unavailable { why: Why::Sealed, message, tried } => {
+                write_which_nodes_are_in_state(f, "sealed", message, tried)
+            }
             Error::Unavailable { why: Why::NotFounded, message, tried } => {
-                write_node_states(f, "not initialized", message, tried)
+                write_which_nodes_are_in_state(f, "not initialized", message, tried)
             }
             Error::Unavailable { why, message, .. } => write!(f, "{why}: {message}"),
             Error::Broken { message } => write!(f, "a node failed: {message}"),
@@ -142,7 +144,12 @@ impl fmt::Display for Error {
 
 /// Names the nodes that answered with `message`, and the last outcome of each other one. It says nothing about the cluster: a node
 /// that was not asked or not reached may be open.
-fn write_node_states(f: &mut fmt::Formatter<'_>, state: &str, message: &str, tried: &[Tried]) -> fmt::Result {
+fn write_which_nodes_are_in_state(
+    f: &mut fmt::Formatter<'_>,
+    state: &str,
+    message: &str,
+    tried: &[Tried],
+) -> fmt::Result {
     let last: BTreeMap<String, &str> =
         tried.iter().map(|one| (one.endpoint.to_string(), one.outcome.as_str())).collect();
     let (these, others): (Vec<_>, Vec<_>) = last.into_iter().partition(|(_, outcome)| *outcome == message);
@@ -195,8 +202,13 @@ impl AttemptFailure {
     /// the server has none.
     pub(crate) fn from_status(status: &Status) -> AttemptFailure {
         let broken = std::error::Error::source(status).is_some();
-        let info = error_details::error_info(status);
-        match AttemptFailure::classify(status.code(), info.reason, strip_error_class(status.message()), broken) {
+        let info = error_details::decode_error_info(status);
+        match AttemptFailure::from_code_and_reason(
+            status.code(),
+            info.reason,
+            strip_error_class(status.message()),
+            broken,
+        ) {
             AttemptFailure::Final(error) if info.metadata.contains_key(REVISION_METADATA_KEY) => {
                 AttemptFailure::Fallback(error)
             }
@@ -206,10 +218,15 @@ impl AttemptFailure {
 
     /// Classifies the error of one item in a batch or a stream.
     pub(crate) fn from_item_error(item: &v1::ItemError) -> AttemptFailure {
-        AttemptFailure::classify(Code::from(item.code), item.reason.clone(), strip_error_class(&item.message), false)
+        AttemptFailure::from_code_and_reason(
+            Code::from(item.code),
+            item.reason.clone(),
+            strip_error_class(&item.message),
+            false,
+        )
     }
 
-    fn classify(code: Code, reason: String, message: String, broken: bool) -> AttemptFailure {
+    fn from_code_and_reason(code: Code, reason: String, message: String, broken: bool) -> AttemptFailure {
         let retryable = |why, message| AttemptFailure::Retryable { why, message, sent: true, broken };
         match code {
             Code::Unavailable if !broken => retryable(parse_unavailable_reason(&reason), message),

@@ -32,7 +32,7 @@ const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 const DETAILS_BYTES_MAX: usize = 16 << 10;
 
 /// The `ErrorInfo` of a status; empty if it has none.
-pub(crate) fn error_info(status: &Status) -> ErrorInfo {
+pub(crate) fn decode_error_info(status: &Status) -> ErrorInfo {
     let bytes = status.details();
     if bytes.is_empty() || bytes.len() > DETAILS_BYTES_MAX {
         return ErrorInfo::default();
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn malformed_details_give_no_reason() {
         let odd = Status::with_details(tonic::Code::Unavailable, "x", vec![0xff; 40].into());
-        assert_eq!(error_info(&odd), ErrorInfo::default());
-        assert_eq!(error_info(&status_with_reason(tonic::Code::Unavailable, "x", "sealed")).reason, "sealed");
+        assert_eq!(decode_error_info(&odd), ErrorInfo::default());
+        assert_eq!(decode_error_info(&status_with_reason(tonic::Code::Unavailable, "x", "sealed")).reason, "sealed");
     }
 }

@@ -29,7 +29,7 @@ impl Client {
         for (index, (_, node)) in self.node_indexes().zip(self.each()) {
             let (position, answer) = (outcomes.len(), call(node));
             pending.push(async move { (position, answer.await) });
-            outcomes.push((self.node(index), None));
+            outcomes.push((self.node_channel(index), None));
         }
         let mut ends: Option<Instant> = None;
         while !pending.is_empty() {

@@ -46,7 +46,7 @@ impl Client {
                 None => Some(now),
                 Some(_) if retry_policy != RetryPolicy::Always => None,
                 Some(&(index, at)) => {
-                    let silent = self.node(index).silence_deadline(at);
+                    let silent = self.node_channel(index).counts_as_silent_at(at);
                     let goes_far = !self.is_far(index) && retry.peek_next_node().is_some_and(|next| self.is_far(next));
                     Some(if goes_far && connected.is_empty() { silent.max(began + FAR_HEDGE_DELAY) } else { silent })
                 }
@@ -66,7 +66,9 @@ impl Client {
                         RetryStep::TryNode(index) => {
                             let limit = retry.attempt_timeout();
                             next_dial = now + if dials.is_empty() { FIRST_DIAL_DELAY } else { NEXT_DIAL_DELAY };
-                            dials.push(async move { (index, self.connect(index, limit, retry_policy).await) });
+                            dials.push(async move {
+                                (index, self.connection_for_attempt(index, limit, retry_policy).await)
+                            });
                             continue;
                         }
                         RetryStep::Wait(until) => wake = until,
@@ -87,19 +89,19 @@ impl Client {
                     }
                     Err(attempt) => (index, attempt),
                 },
-                () = sleep_until_some(wake) => continue,
+                () = sleep_until_or_for_ever(wake) => continue,
             };
             sent.retain(|(other, _)| *other != index);
             if attempt.is_connection_broken() {
                 self.prefer_next_node(index);
             }
-            retry.record_outcome(index, &self.node(index).endpoint, attempt)?;
+            retry.record_failure_or_give_up(index, &self.node_channel(index).endpoint, attempt)?;
         }
     }
 }
 
 /// Sleeps for ever if `time` is `None`.
-async fn sleep_until_some(time: Option<Instant>) {
+async fn sleep_until_or_for_ever(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,

@@ -17,7 +17,7 @@ impl Client {
         } else {
             RetryPolicy::Always
         };
-        self.call(retry_policy, request, |channel, request| async move {
+        self.call_with_failover(retry_policy, request, |channel, request| async move {
             KeysClient::new(channel).create_key(request).await
         })
         .await
@@ -25,8 +25,8 @@ impl Client {
 
     /// One key, without its material.
     pub async fn get_key(&self, name: &str) -> Result<v1::GetKeyResponse, Error> {
-        let request = v1::GetKeyRequest { name: name.into(), read: self.with_min_revision(None) };
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        let request = v1::GetKeyRequest { name: name.into(), read: self.read_options_with_seen_revision(None) };
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             KeysClient::new(channel).get_key(request).await
         })
         .await
@@ -34,8 +34,8 @@ impl Client {
 
     /// One page of a tenant's keys, as far as the caller may see them. `parent` is `tenants/{tenant}`.
     pub async fn list_keys(&self, mut request: v1::ListKeysRequest) -> Result<v1::ListKeysResponse, Error> {
-        request.read = self.with_min_revision(request.read);
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        request.read = self.read_options_with_seen_revision(request.read);
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             KeysClient::new(channel).list_keys(request).await
         })
         .await
@@ -45,7 +45,7 @@ impl Client {
     /// expected revision.
     pub async fn update_key(&self, mut request: v1::UpdateKeyRequest) -> Result<v1::UpdateKeyResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
-        self.call_confirmed("Keys/UpdateKey", request, |channel, request| async move {
+        self.call_confirming_if_asked("Keys/UpdateKey", request, |channel, request| async move {
             KeysClient::new(channel).update_key(request).await
         })
         .await
@@ -55,7 +55,7 @@ impl Client {
     pub async fn enable_key(&self, name: &str) -> Result<v1::EnableKeyResponse, Error> {
         let request =
             v1::EnableKeyRequest { name: name.into(), request_id: self.request_id_or_new(Default::default()) };
-        self.call_confirmed("Keys/EnableKey", request, |channel, request| async move {
+        self.call_confirming_if_asked("Keys/EnableKey", request, |channel, request| async move {
             KeysClient::new(channel).enable_key(request).await
         })
         .await
@@ -65,7 +65,7 @@ impl Client {
     pub async fn disable_key(&self, name: &str) -> Result<v1::DisableKeyResponse, Error> {
         let request =
             v1::DisableKeyRequest { name: name.into(), request_id: self.request_id_or_new(Default::default()) };
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             KeysClient::new(channel).disable_key(request).await
         })
         .await
@@ -75,7 +75,7 @@ impl Client {
     pub async fn rotate_key(&self, name: &str) -> Result<v1::RotateKeyResponse, Error> {
         let request =
             v1::RotateKeyRequest { name: name.into(), request_id: self.request_id_or_new(Default::default()) };
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             KeysClient::new(channel).rotate_key(request).await
         })
         .await
@@ -86,21 +86,23 @@ impl Client {
         let request =
             v1::PrepareKeyVersionRequest { name: name.into(), request_id: self.request_id_or_new(Default::default()) };
         let send = |channel, request| async move { KeysClient::new(channel).prepare_key_version(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// The public keys of the newest 16 versions that verify, the next one included, as a JWK Set.
     pub async fn get_public_key_set(&self, name: &str) -> Result<v1::GetPublicKeySetResponse, Error> {
-        let request = v1::GetPublicKeySetRequest { name: name.into(), read: self.with_min_revision(None) };
+        let request =
+            v1::GetPublicKeySetRequest { name: name.into(), read: self.read_options_with_seen_revision(None) };
         let send = |channel, request| async move { KeysClient::new(channel).get_public_key_set(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// The public key of a version, or of the primary one for 0, in PEM.
     pub async fn get_public_key(&self, name: &str, version: u32) -> Result<v1::GetPublicKeyResponse, Error> {
-        let request = v1::GetPublicKeyRequest { name: name.into(), version, read: self.with_min_revision(None) };
+        let request =
+            v1::GetPublicKeyRequest { name: name.into(), version, read: self.read_options_with_seen_revision(None) };
         let send = |channel, request| async move { KeysClient::new(channel).get_public_key(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Enables a disabled version.
@@ -111,7 +113,7 @@ impl Client {
             request_id: self.request_id_or_new(Default::default()),
         };
         let send = |channel, request| async move { KeysClient::new(channel).enable_key_version(request).await };
-        self.call_confirmed("Keys/EnableKeyVersion", request, send).await
+        self.call_confirming_if_asked("Keys/EnableKeyVersion", request, send).await
     }
 
     /// Disables one version on every node.
@@ -122,7 +124,7 @@ impl Client {
             request_id: self.request_id_or_new(Default::default()),
         };
         let send = |channel, request| async move { KeysClient::new(channel).disable_key_version(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Stops one version or all, and schedules the deletion of their material.
@@ -132,7 +134,7 @@ impl Client {
     ) -> Result<v1::DestroyKeyVersionResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
         let send = |channel, request| async move { KeysClient::new(channel).destroy_key_version(request).await };
-        self.call_confirmed("Keys/DestroyKeyVersion", request, send).await
+        self.call_confirming_if_asked("Keys/DestroyKeyVersion", request, send).await
     }
 
     /// Takes a scheduled destruction back. The versions are disabled then.
@@ -142,14 +144,14 @@ impl Client {
     ) -> Result<v1::RestoreKeyVersionResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
         let send = |channel, request| async move { KeysClient::new(channel).restore_key_version(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Creates a key from wrapped material, or adds a version to a key that was created so.
     pub async fn import_key(&self, mut request: v1::ImportKeyRequest) -> Result<v1::ImportKeyResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
         let send = |channel, request| async move { KeysClient::new(channel).import_key(request).await };
-        self.call_confirmed("Keys/ImportKey", request, send).await
+        self.call_confirming_if_asked("Keys/ImportKey", request, send).await
     }
 
     /// Wraps a version of an exportable key for an RSA public key in PEM. Refused as `unapproved` until custodians have approved it.
@@ -166,26 +168,26 @@ impl Client {
             request_id: self.request_id_or_new(Default::default()),
         };
         let send = |channel, request| async move { KeysClient::new(channel).export_key_version(request).await };
-        self.call_confirmed("Keys/ExportKeyVersion", request, send).await
+        self.call_confirming_if_asked("Keys/ExportKeyVersion", request, send).await
     }
 
     /// One page of the tenants that have keys. The first page has an empty token.
     pub async fn list_tenants(&self, page_token: bytes::Bytes) -> Result<v1::ListTenantsResponse, Error> {
         let send = |channel, request| async move { KeysClient::new(channel).list_tenants(request).await };
-        self.call(RetryPolicy::Always, v1::ListTenantsRequest { page_token }, send).await
+        self.call_with_failover(RetryPolicy::Always, v1::ListTenantsRequest { page_token }, send).await
     }
 
     /// The policy of `tenants/{tenant}`.
     pub async fn get_tenant(&self, name: &str) -> Result<v1::GetTenantResponse, Error> {
-        let request = v1::GetTenantRequest { name: name.into(), read: self.with_min_revision(None) };
+        let request = v1::GetTenantRequest { name: name.into(), read: self.read_options_with_seen_revision(None) };
         let send = |channel, request| async move { KeysClient::new(channel).get_tenant(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Changes those fields of a tenant's policy that are present.
     pub async fn update_tenant(&self, mut request: v1::UpdateTenantRequest) -> Result<v1::UpdateTenantResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
         let send = |channel, request| async move { KeysClient::new(channel).update_tenant(request).await };
-        self.call_confirmed("Keys/UpdateTenant", request, send).await
+        self.call_confirming_if_asked("Keys/UpdateTenant", request, send).await
     }
 }

@@ -9,7 +9,7 @@ impl Client {
     /// Generates a symmetric key.
     pub async fn create_object(&self, mut request: v1::CreateObjectRequest) -> Result<v1::CreateObjectResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).create_object(request).await
         })
         .await
@@ -21,7 +21,7 @@ impl Client {
         mut request: v1::RegisterObjectRequest,
     ) -> Result<v1::RegisterObjectResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).register_object(request).await
         })
         .await
@@ -30,7 +30,7 @@ impl Client {
     /// Replaces all names and attributes.
     pub async fn update_object(&self, mut request: v1::UpdateObjectRequest) -> Result<v1::UpdateObjectResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).update_object(request).await
         })
         .await
@@ -42,7 +42,7 @@ impl Client {
         mut request: v1::ActivateObjectRequest,
     ) -> Result<v1::ActivateObjectResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).activate_object(request).await
         })
         .await
@@ -51,7 +51,7 @@ impl Client {
     /// Stops nodes from encrypting with an object, for good.
     pub async fn revoke_object(&self, mut request: v1::RevokeObjectRequest) -> Result<v1::RevokeObjectResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).revoke_object(request).await
         })
         .await
@@ -63,7 +63,7 @@ impl Client {
         mut request: v1::DestroyObjectRequest,
     ) -> Result<v1::DestroyObjectResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).destroy_object(request).await
         })
         .await
@@ -76,7 +76,7 @@ impl Client {
     ) -> Result<v1::RestoreObjectResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
         let send = |channel, request| async move { ObjectsClient::new(channel).restore_object(request).await };
-        self.call_confirmed("Objects/RestoreObject", request, send).await
+        self.call_confirming_if_asked("Objects/RestoreObject", request, send).await
     }
 
     /// One page of a tenant's destroyed objects that can be restored.
@@ -85,7 +85,7 @@ impl Client {
         request: v1::ListRestorableObjectsRequest,
     ) -> Result<v1::ListRestorableObjectsResponse, Error> {
         let send = |channel, request| async move { ObjectsClient::new(channel).list_restorable_objects(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Limits the number of a tenant's objects.
@@ -95,12 +95,12 @@ impl Client {
     ) -> Result<v1::SetObjectQuotaResponse, Error> {
         request.request_id = self.request_id_or_new(request.request_id);
         let send = |channel, request| async move { ObjectsClient::new(channel).set_object_quota(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// One object, without its material.
     pub async fn get_object(&self, request: v1::GetObjectRequest) -> Result<v1::GetObjectResponse, Error> {
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).get_object(request).await
         })
         .await
@@ -108,7 +108,7 @@ impl Client {
 
     /// One page of a tenant's objects.
     pub async fn list_objects(&self, request: v1::ListObjectsRequest) -> Result<v1::ListObjectsResponse, Error> {
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).list_objects(request).await
         })
         .await
@@ -116,7 +116,7 @@ impl Client {
 
     /// The material in clear.
     pub async fn export_object(&self, request: v1::ExportObjectRequest) -> Result<v1::ExportObjectResponse, Error> {
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).export_object(request).await
         })
         .await
@@ -124,7 +124,7 @@ impl Client {
 
     /// Encrypts with plain AES.
     pub async fn encrypt_raw(&self, request: v1::EncryptRawRequest) -> Result<v1::EncryptRawResponse, Error> {
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).encrypt_raw(request).await
         })
         .await
@@ -132,7 +132,7 @@ impl Client {
 
     /// Decrypts with plain AES.
     pub async fn decrypt_raw(&self, request: v1::DecryptRawRequest) -> Result<v1::DecryptRawResponse, Error> {
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).decrypt_raw(request).await
         })
         .await
@@ -140,7 +140,7 @@ impl Client {
 
     /// Computes or verifies an HMAC.
     pub async fn mac_raw(&self, request: v1::MacRawRequest) -> Result<v1::MacRawResponse, Error> {
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             ObjectsClient::new(channel).mac_raw(request).await
         })
         .await

@@ -38,7 +38,7 @@ impl OwnCertificate {
     }
 
     /// Why a node ended the handshake with that alert. None if the alert is not about the certificate.
-    pub(crate) fn error_for_alert(&self, node: &Endpoint, alert: AlertDescription) -> Option<Error> {
+    pub(crate) fn denied_error_for_tls_alert(&self, node: &Endpoint, alert: AlertDescription) -> Option<Error> {
         let reason = match alert {
             AlertDescription::CertificateExpired => self.describe_validity(),
             AlertDescription::UnknownCA => {

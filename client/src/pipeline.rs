@@ -72,7 +72,7 @@ impl Client {
     /// Opens a stream to a node that answers. The deadline applies only to opening it. A broken stream is not resumed:
     /// you can send the items without an answer again, on a new stream.
     pub async fn pipeline(&self) -> Result<Pipeline, Error> {
-        let PipelineHalves(frames, answers) = self.call(RetryPolicy::Always, (), open_pipeline).await?;
+        let PipelineHalves(frames, answers) = self.call_with_failover(RetryPolicy::Always, (), open_pipeline).await?;
         let asks = PipelineAsks { client: self.clone(), frames };
         Ok(Pipeline { asks, answers: PipelineAnswers { client: self.clone(), answers } })
     }
@@ -95,7 +95,7 @@ impl PipelineAsks {
         context: &[(String, String)],
     ) -> Result<(), Error> {
         let (plaintext, context) = (plaintext.into(), to_context_pairs(context));
-        let read = self.client.with_min_revision(None);
+        let read = self.client.read_options_with_seen_revision(None);
         self.send(id, Ask::Encrypt(v1::EncryptRequest { name: name.into(), plaintext, context, read })).await
     }
 
@@ -108,14 +108,14 @@ impl PipelineAsks {
         context: &[(String, String)],
     ) -> Result<(), Error> {
         let (ciphertext, context) = (ciphertext.into(), to_context_pairs(context));
-        let read = self.client.with_min_revision(None);
+        let read = self.client.read_options_with_seen_revision(None);
         self.send(id, Ask::Decrypt(v1::DecryptRequest { name: name.into(), ciphertext, context, read, version: 0 }))
             .await
     }
 
     /// As [`Client::re_encrypt_with`].
     pub async fn re_encrypt(&self, id: u64, mut request: v1::ReEncryptRequest) -> Result<(), Error> {
-        request.read = self.client.with_min_revision(request.read);
+        request.read = self.client.read_options_with_seen_revision(request.read);
         self.send(id, Ask::ReEncrypt(request)).await
     }
 
@@ -131,10 +131,13 @@ impl PipelineAnswers {
     pub async fn next(&mut self) -> Result<Option<PipelineAnswer>, Error> {
         let answer =
             self.answers.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())?;
-        Ok(answer.map(|answer| PipelineAnswer { id: answer.id, outcome: self.decode_outcome(answer.outcome) }))
+        Ok(answer.map(|answer| PipelineAnswer {
+            id: answer.id,
+            outcome: self.decode_outcome_and_record_revision(answer.outcome),
+        }))
     }
 
-    fn decode_outcome(&self, outcome: Option<Outcome>) -> Result<PipelineDone, Error> {
+    fn decode_outcome_and_record_revision(&self, outcome: Option<Outcome>) -> Result<PipelineDone, Error> {
         let (revision, done) = match outcome.ok_or_else(unreadable_response_error)? {
             Outcome::Encrypt(one) => (one.revision, PipelineDone::Encrypted(one)),
             Outcome::Decrypt(one) => (one.revision, PipelineDone::Decrypted(one)),

@@ -27,7 +27,7 @@ impl ReloadingCredentials {
     /// files cannot be used, as in the middle of a renewal, the old credentials stay in use.
     pub(crate) fn reload_if_changed(&self) -> Arc<ClientCredentials> {
         let known = self.current();
-        if known.match_files(&self.files) {
+        if known.has_same_certificates_as_files(&self.files) {
             return known;
         }
         let Ok(new) = load_credentials(&self.files, self.domain.as_deref()) else { return known };

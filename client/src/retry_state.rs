@@ -74,7 +74,8 @@ impl RetryState {
     /// sealed, not initialized or unreachable; but never while an attempt is under way.
     pub(crate) fn next_step(&mut self) -> RetryStep {
         let now = Instant::now();
-        let is_useless = self.peek_next_node().is_none() && (!self.is_worth_retrying || self.has_no_quorum());
+        let is_useless =
+            self.peek_next_node().is_none() && (!self.is_worth_retrying || self.has_lacked_quorum_too_long());
         if is_useless || self.deadline <= now {
             return if self.in_flight.is_empty() { self.give_up() } else { RetryStep::Wait(None) };
         }
@@ -101,12 +102,12 @@ impl RetryState {
     }
 
     /// True if nodes have reported a missing quorum for some seconds.
-    fn has_no_quorum(&self) -> bool {
+    fn has_lacked_quorum_too_long(&self) -> bool {
         self.no_quorum_since.is_some_and(|since| since.elapsed() >= Duration::from_millis(NO_QUORUM_MS))
     }
 
     /// Records the outcome of an attempt. Returns the error if it is final.
-    pub(crate) fn record_outcome(
+    pub(crate) fn record_failure_or_give_up(
         &mut self,
         index: usize,
         endpoint: &Endpoint,
@@ -121,7 +122,7 @@ impl RetryState {
             }
             AttemptFailure::Retryable { why, message, sent, broken } => (why, message, sent, broken),
         };
-        self.record_cause(endpoint, why, &message);
+        self.record_attempt_and_best_cause(endpoint, why, &message);
         if why == Why::NoQuorum {
             self.no_quorum_since.get_or_insert_with(Instant::now);
         }
@@ -153,7 +154,7 @@ impl RetryState {
         half + half * u32::from(random_bytes::<1>()[0]) / 255
     }
 
-    fn record_cause(&mut self, endpoint: &Endpoint, why: Why, message: &str) {
+    fn record_attempt_and_best_cause(&mut self, endpoint: &Endpoint, why: Why, message: &str) {
         if self.tried.len() == TRIED_MAX {
             self.tried.remove(0);
         }
@@ -208,7 +209,7 @@ mod tests {
                 next = retry.next_step();
             }
             assert!(matches!(next, RetryStep::TryNode(0)));
-            retry.record_outcome(0, &endpoint, failure(why)).unwrap();
+            retry.record_failure_or_give_up(0, &endpoint, failure(why)).unwrap();
         }
         let RetryStep::GiveUp(Error::Unavailable { why, tried, .. }) = retry.next_step() else { panic!("it goes on") };
         assert_eq!((why, tried.len()), (Why::Leaving, 2));
@@ -220,7 +221,7 @@ mod tests {
             let mut retry = RetryState::new(vec![0, 1], Duration::from_secs(5), RetryPolicy::OnlyIfUnsent);
             let endpoint = "127.0.0.1:1".parse().unwrap();
             retry
-                .record_outcome(
+                .record_failure_or_give_up(
                     0,
                     &endpoint,
                     AttemptFailure::Retryable { why, message: String::new(), sent: true, broken },

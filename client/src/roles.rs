@@ -29,7 +29,7 @@ impl Client {
     ) -> Result<v1::SetRoleResponse, Error> {
         let request_id = self.request_id_or_new(Bytes::new());
         let request = v1::SetRoleRequest { role: Some(role), request_id, expected_revision };
-        self.call_confirmed("Roles/SetRole", request, |channel, request| async move {
+        self.call_confirming_if_asked("Roles/SetRole", request, |channel, request| async move {
             RolesClient::new(channel).set_role(request).await
         })
         .await
@@ -38,7 +38,7 @@ impl Client {
     /// The roles and keys of an identity.
     pub async fn get_role(&self, identity: &str) -> Result<v1::GetRoleResponse, Error> {
         let request = v1::GetRoleRequest { identity: identity.into() };
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             RolesClient::new(channel).get_role(request).await
         })
         .await
@@ -46,7 +46,7 @@ impl Client {
 
     /// One page of all roles.
     pub async fn list_roles(&self, request: v1::ListRolesRequest) -> Result<v1::ListRolesResponse, Error> {
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             RolesClient::new(channel).list_roles(request).await
         })
         .await
@@ -74,7 +74,7 @@ impl Client {
     ) -> Result<v1::DeleteRoleResponse, Error> {
         let request_id = self.request_id_or_new(Bytes::new());
         let request = v1::DeleteRoleRequest { identity: identity.into(), request_id, expected_revision };
-        self.call_confirmed("Roles/DeleteRole", request, |channel, request| async move {
+        self.call_confirming_if_asked("Roles/DeleteRole", request, |channel, request| async move {
             RolesClient::new(channel).delete_role(request).await
         })
         .await
@@ -84,7 +84,7 @@ impl Client {
     pub async fn deny_certificate(&self, key_hash: [u8; 32]) -> Result<v1::DenyCertificateResponse, Error> {
         let key_hash = Bytes::copy_from_slice(&key_hash);
         let request = v1::DenyCertificateRequest { key_hash, request_id: self.request_id_or_new(Bytes::new()) };
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             RolesClient::new(channel).deny_certificate(request).await
         })
         .await
@@ -94,7 +94,7 @@ impl Client {
     pub async fn allow_certificate(&self, key_hash: [u8; 32]) -> Result<v1::AllowCertificateResponse, Error> {
         let key_hash = Bytes::copy_from_slice(&key_hash);
         let request = v1::AllowCertificateRequest { key_hash, request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed("Roles/AllowCertificate", request, |channel, request| async move {
+        self.call_confirming_if_asked("Roles/AllowCertificate", request, |channel, request| async move {
             RolesClient::new(channel).allow_certificate(request).await
         })
         .await
@@ -104,6 +104,6 @@ impl Client {
     pub async fn denied_certificates(&self) -> Result<v1::ListDeniedCertificatesResponse, Error> {
         let request = v1::ListDeniedCertificatesRequest {};
         let send = |channel, request| async move { RolesClient::new(channel).list_denied_certificates(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 }

@@ -20,7 +20,7 @@ impl Client {
     /// The seal status of the node that answers. To ask a certain node, see [`Client::each`].
     pub async fn seal_status(&self) -> Result<v1::GetSealStatusResponse, Error> {
         let request = v1::GetSealStatusRequest {};
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             seal_client(channel).get_seal_status(request).await
         })
         .await
@@ -37,7 +37,7 @@ impl Client {
     /// Removes what an interrupted initialization has left behind. *Once*.
     pub async fn abandon_initialize(&self) -> Result<v1::AbandonInitializeResponse, Error> {
         let request = v1::AbandonInitializeRequest {};
-        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
             seal_client(channel).abandon_initialize(request).await
         })
         .await
@@ -46,7 +46,7 @@ impl Client {
     /// Begins an unseal ceremony, or returns the one that is running.
     pub async fn begin_unseal(&self) -> Result<v1::BeginUnsealResponse, Error> {
         let request = v1::BeginUnsealRequest {};
-        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Sequential, request, |channel, request| async move {
             seal_client(channel).begin_unseal(request).await
         })
         .await
@@ -55,7 +55,7 @@ impl Client {
     /// The progress of a ceremony.
     pub async fn ceremony(&self, id: impl Into<bytes::Bytes>) -> Result<v1::GetCeremonyResponse, Error> {
         let request = v1::GetCeremonyRequest { id: id.into() };
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             seal_client(channel).get_ceremony(request).await
         })
         .await
@@ -63,7 +63,7 @@ impl Client {
 
     /// Submits one share, encrypted for the ceremony's one-time key. *Once*: the second time it is a duplicate.
     pub async fn offer_share(&self, request: v1::OfferShareRequest) -> Result<v1::OfferShareResponse, Error> {
-        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
             seal_client(channel).offer_share(request).await
         })
         .await
@@ -94,7 +94,7 @@ impl Client {
     }
 
     async fn send_begin_recovery(&self, request: v1::BeginRecoveryRequest) -> Result<v1::BeginRecoveryResponse, Error> {
-        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Sequential, request, |channel, request| async move {
             seal_client(channel).begin_recovery(request).await
         })
         .await
@@ -103,7 +103,7 @@ impl Client {
     /// The mandate that the node requests, for the custodians who must sign it.
     pub async fn recovery(&self) -> Result<v1::GetRecoveryResponse, Error> {
         let request = v1::GetRecoveryRequest {};
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             seal_client(channel).get_recovery(request).await
         })
         .await
@@ -115,13 +115,13 @@ impl Client {
         request: v1::ConsentToRecoveryRequest,
     ) -> Result<v1::ConsentToRecoveryResponse, Error> {
         let send = |channel, request| async move { seal_client(channel).consent_to_recovery(request).await };
-        self.call(RetryPolicy::OnlyIfUnsent, request, send).await
+        self.call_with_failover(RetryPolicy::OnlyIfUnsent, request, send).await
     }
 
     /// Replaces the root key. This needs no custodians, and the nodes go on serving.
     pub async fn rotate_root(&self) -> Result<v1::RotateRootResponse, Error> {
         let request = v1::RotateRootRequest { request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Seal/RotateRoot",
             request,
@@ -133,7 +133,7 @@ impl Client {
     /// Adds a key slot for the HSM of this node. Ask only this node, see [`Client::each`].
     pub async fn add_slot(&self, node: u64) -> Result<v1::AddSlotResponse, Error> {
         let request = v1::AddSlotRequest { node, request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Seal/AddSlot",
             request,
@@ -145,7 +145,7 @@ impl Client {
     /// All key slots of the root key.
     pub async fn slots(&self) -> Result<v1::ListSlotsResponse, Error> {
         let request = v1::ListSlotsRequest {};
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             seal_client(channel).list_slots(request).await
         })
         .await
@@ -154,7 +154,7 @@ impl Client {
     /// Removes a key slot of this node's HSM, and replaces the root key in the remaining slots.
     pub async fn remove_slot(&self, slot: u32, node: u64) -> Result<v1::RemoveSlotResponse, Error> {
         let request = v1::RemoveSlotRequest { slot, node, request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Seal/RemoveSlot",
             request,
@@ -168,7 +168,7 @@ impl Client {
         let required = if both { v1::SlotsRequired::Both } else { v1::SlotsRequired::Either };
         let request =
             v1::RequireSlotsRequest { required: required.into(), request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Seal/RequireSlots",
             request,
@@ -180,7 +180,7 @@ impl Client {
     /// Begins a new barrier term, under which new records are sealed.
     pub async fn rotate_barrier(&self) -> Result<v1::RotateBarrierResponse, Error> {
         let request = v1::RotateBarrierRequest { request_id: self.request_id_or_new(Bytes::new()) };
-        self.call_confirmed_with_policy(
+        self.call_confirming_with_retry_policy(
             RetryPolicy::Sequential,
             "Seal/RotateBarrier",
             request,
@@ -192,7 +192,7 @@ impl Client {
     /// The holders of the shares that open the cluster, and when each share was last verified.
     pub async fn shares(&self) -> Result<v1::ListSharesResponse, Error> {
         let request = v1::ListSharesRequest {};
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             seal_client(channel).list_shares(request).await
         })
         .await
@@ -201,12 +201,12 @@ impl Client {
     /// The transcripts of what custodians have done, with their signatures.
     pub async fn transcripts(&self) -> Result<v1::ListTranscriptsResponse, Error> {
         let send = |channel, request| async move { seal_client(channel).list_transcripts(request).await };
-        self.call(RetryPolicy::Always, v1::ListTranscriptsRequest {}, send).await
+        self.call_with_failover(RetryPolicy::Always, v1::ListTranscriptsRequest {}, send).await
     }
 
     /// Proves that a custodian has their share.
     pub async fn prove_share(&self, request: v1::ProveShareRequest) -> Result<v1::ProveShareResponse, Error> {
-        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Sequential, request, |channel, request| async move {
             seal_client(channel).prove_share(request).await
         })
         .await
@@ -218,13 +218,13 @@ impl Client {
         request: v1::BeginResharingRequest,
     ) -> Result<v1::BeginResharingResponse, Error> {
         let send = |channel, request| async move { seal_client(channel).begin_resharing(request).await };
-        self.call_confirmed_with_policy(RetryPolicy::OnlyIfUnsent, "Seal/BeginResharing", request, send).await
+        self.call_confirming_with_retry_policy(RetryPolicy::OnlyIfUnsent, "Seal/BeginResharing", request, send).await
     }
 
     /// The resharing that is under way.
     pub async fn resharing(&self) -> Result<v1::GetResharingResponse, Error> {
         let request = v1::GetResharingRequest {};
-        self.call(RetryPolicy::Always, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Always, request, |channel, request| async move {
             seal_client(channel).get_resharing(request).await
         })
         .await
@@ -236,7 +236,7 @@ impl Client {
         request: v1::ConsentToResharingRequest,
     ) -> Result<v1::ConsentToResharingResponse, Error> {
         let send = |channel, request| async move { seal_client(channel).consent_to_resharing(request).await };
-        self.call(RetryPolicy::Sequential, request, send).await
+        self.call_with_failover(RetryPolicy::Sequential, request, send).await
     }
 
     /// Replaces the old shares with the new ones, although the holders in `unproven` cannot prove theirs: for a cluster
@@ -255,7 +255,7 @@ impl Client {
     /// Seals a node. *Once*; ask only this node, see [`Client::each`].
     pub async fn seal_node(&self) -> Result<v1::SealNodeResponse, Error> {
         let request = v1::SealNodeRequest {};
-        self.call(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::OnlyIfUnsent, request, |channel, request| async move {
             seal_client(channel).seal_node(request).await
         })
         .await
@@ -265,7 +265,7 @@ impl Client {
     /// no harm.
     pub async fn seal_all(&self) -> Result<v1::SealAllResponse, Error> {
         let request = v1::SealAllRequest {};
-        self.call(RetryPolicy::Sequential, request, |channel, request| async move {
+        self.call_with_failover(RetryPolicy::Sequential, request, |channel, request| async move {
             seal_client(channel).seal_all(request).await
         })
         .await

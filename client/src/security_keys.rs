@@ -10,7 +10,7 @@ impl Client {
     /// All registered keys, and whether they are required.
     pub async fn security_keys(&self) -> Result<v1::ListSecurityKeysResponse, Error> {
         let send = |channel, request| async move { SecurityKeysClient::new(channel).list_security_keys(request).await };
-        self.call(RetryPolicy::Always, v1::ListSecurityKeysRequest {}, send).await
+        self.call_with_failover(RetryPolicy::Always, v1::ListSecurityKeysRequest {}, send).await
     }
 
     /// Registers a key for an administrator.
@@ -23,7 +23,7 @@ impl Client {
         let request =
             v1::AddSecurityKeyRequest { identity: identity.into(), public_key: public_key.into(), request_id };
         let send = |channel, request| async move { SecurityKeysClient::new(channel).add_security_key(request).await };
-        self.call_confirmed("SecurityKeys/AddSecurityKey", request, send).await
+        self.call_confirming_if_asked("SecurityKeys/AddSecurityKey", request, send).await
     }
 
     /// Removes a key of an administrator, by its [`v1::SecurityKey::fingerprint`].
@@ -37,7 +37,7 @@ impl Client {
             v1::RemoveSecurityKeyRequest { identity: identity.into(), fingerprint: fingerprint.into(), request_id };
         let send =
             |channel, request| async move { SecurityKeysClient::new(channel).remove_security_key(request).await };
-        self.call_confirmed("SecurityKeys/RemoveSecurityKey", request, send).await
+        self.call_confirming_if_asked("SecurityKeys/RemoveSecurityKey", request, send).await
     }
 
     /// Replaces all keys of an administrator by this one. Refused as `unapproved` until custodians have approved it.
@@ -51,7 +51,7 @@ impl Client {
             v1::ReplaceSecurityKeysRequest { identity: identity.into(), public_key: public_key.into(), request_id };
         let send =
             |channel, request| async move { SecurityKeysClient::new(channel).replace_security_keys(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Sets whether dangerous calls need a security key. `false` is refused as `unapproved` until custodians have approved it.
@@ -62,6 +62,6 @@ impl Client {
         };
         let send =
             |channel, request| async move { SecurityKeysClient::new(channel).set_security_key_policy(request).await };
-        self.call_confirmed("SecurityKeys/SetSecurityKeyPolicy", request, send).await
+        self.call_confirming_if_asked("SecurityKeys/SetSecurityKeyPolicy", request, send).await
     }
 }

@@ -98,7 +98,7 @@ impl Client {
         Fut: Future<Output = Result<Response<I::Answer>, Status>>,
     {
         let ends = Instant::now() + self.deadline();
-        let (_in_flight, many) = self.shared_stream().track_call();
+        let (_in_flight, many) = self.shared_stream().count_call_and_check_if_many();
         if many
             && !self.is_pinned_to_node()
             && let Some(answer) = self.try_shared_stream(&request).await
@@ -111,21 +111,22 @@ impl Client {
 
     /// The answer from the shared stream. None if it is not final.
     async fn try_shared_stream<I: PipelinedRequest>(&self, request: &I) -> Option<Result<I::Answer, Error>> {
-        let open_stream = self.current_stream_or_reopen()?;
+        let open_stream = self.stream_if_open_else_schedule_reopen()?;
         let sent = Instant::now();
-        let answer = match self.send_and_wait_until_silent(&open_stream, request.clone().into_frame(), sent).await {
-            Some(Outcome::Error(item)) => match AttemptFailure::from_item_error(&item) {
-                // This node may never have had a revision that the client has seen. A call of its own finds that out.
-                AttemptFailure::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
-                AttemptFailure::Final(error) => Some(Err(error)),
-                AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. } => None,
-            },
-            Some(outcome) => I::from_outcome(outcome).map(Ok),
-            None => None,
-        };
+        let answer =
+            match self.send_and_wait_unless_node_is_silent(&open_stream, request.clone().into_frame(), sent).await {
+                Some(Outcome::Error(item)) => match AttemptFailure::from_item_error(&item) {
+                    // This node may never have had a revision that the client has seen. A call of its own finds that out.
+                    AttemptFailure::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
+                    AttemptFailure::Final(error) => Some(Err(error)),
+                    AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. } => None,
+                },
+                Some(outcome) => I::from_outcome(outcome).map(Ok),
+                None => None,
+            };
         match &answer {
             Some(Ok(answer)) => {
-                self.node(open_stream.index).record_answer(sent);
+                self.node_channel(open_stream.index).record_answer_latency(sent);
                 self.observe_revision(answer.revision());
             }
             Some(Err(_)) => {}
@@ -135,7 +136,7 @@ impl Client {
     }
 
     /// None if the stream has ended, if a third of the deadline has passed, or if its node is silent and there is another one.
-    async fn send_and_wait_until_silent(
+    async fn send_and_wait_unless_node_is_silent(
         &self,
         stream: &OpenSharedStream,
         request: Ask,
@@ -145,7 +146,8 @@ impl Client {
         let mut outcome = std::pin::pin!(stream.send_and_wait(request));
         loop {
             let has_others = self.node_indexes().len() > 1;
-            let until = if has_others { ends.min(self.node(stream.index).silence_deadline(sent)) } else { ends };
+            let until =
+                if has_others { ends.min(self.node_channel(stream.index).counts_as_silent_at(sent)) } else { ends };
             if until <= Instant::now() {
                 self.prefer_next_node(stream.index);
                 return None;
@@ -157,16 +159,16 @@ impl Client {
     }
 
     /// The shared stream, if it is open. If it is closed and its pause is over, opens it in the background.
-    fn current_stream_or_reopen(&self) -> Option<Arc<OpenSharedStream>> {
+    fn stream_if_open_else_schedule_reopen(&self) -> Option<Arc<OpenSharedStream>> {
         let now = Instant::now();
-        let mut state = self.shared_stream().state();
+        let mut state = self.shared_stream().lock_state();
         match &*state {
             SharedStreamState::Open(open_stream)
                 if !open_stream.waiting.has_ended() && open_stream.index == self.preferred_node() =>
             {
                 return Some(open_stream.clone());
             }
-            SharedStreamState::Open(_) => *state = closed_state(PAUSE_MS),
+            SharedStreamState::Open(_) => *state = closed_for_ms(PAUSE_MS),
             SharedStreamState::ClosedUntil(then) if now < *then => {}
             SharedStreamState::ClosedUntil(_) => {
                 *state = SharedStreamState::ClosedUntil(now + self.deadline() + Duration::from_millis(PAUSE_MS));
@@ -179,18 +181,18 @@ impl Client {
     /// Opens it to the node that answered last.
     async fn open_shared_stream(self) {
         let index = self.preferred_node();
-        let opened = self.try_node(index, self.deadline(), RetryPolicy::Always, &(), &open_pipeline).await;
-        *self.shared_stream().state() = match opened {
+        let opened = self.connect_and_send_once(index, self.deadline(), RetryPolicy::Always, &(), &open_pipeline).await;
+        *self.shared_stream().lock_state() = match opened {
             Ok(PipelineHalves(frames, answers)) => {
-                SharedStreamState::Open(OpenSharedStream::start(index, frames, answers))
+                SharedStreamState::Open(OpenSharedStream::start_response_reader(index, frames, answers))
             }
-            Err(AttemptFailure::Final(_)) => closed_state(REFUSED_PAUSE_MS),
-            Err(AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. }) => closed_state(PAUSE_MS),
+            Err(AttemptFailure::Final(_)) => closed_for_ms(REFUSED_PAUSE_MS),
+            Err(AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. }) => closed_for_ms(PAUSE_MS),
         };
     }
 }
 
-fn closed_state(pause_ms: u64) -> SharedStreamState {
+fn closed_for_ms(pause_ms: u64) -> SharedStreamState {
     SharedStreamState::ClosedUntil(Instant::now() + Duration::from_millis(pause_ms))
 }
 
@@ -203,20 +205,20 @@ impl SharedStream {
     }
 
     /// Counts one more call. True if there are many.
-    fn track_call(&self) -> (InFlightGuard<'_>, bool) {
+    fn count_call_and_check_if_many(&self) -> (InFlightGuard<'_>, bool) {
         let before = self.in_flight.fetch_add(1, Ordering::Relaxed);
         (InFlightGuard(self), before + 1 >= STREAM_CALLS_MIN)
     }
 
     /// New calls do not use this stream any more. Calls that are on it may still be answered.
     fn stop_using(&self, left: &Arc<OpenSharedStream>) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if matches!(&*state, SharedStreamState::Open(open_stream) if Arc::ptr_eq(open_stream, left)) {
-            *state = closed_state(PAUSE_MS);
+            *state = closed_for_ms(PAUSE_MS);
         }
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, SharedStreamState> {
+    fn lock_state(&self) -> std::sync::MutexGuard<'_, SharedStreamState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -228,13 +230,13 @@ impl Drop for InFlightGuard<'_> {
 }
 
 impl OpenSharedStream {
-    fn start(
+    fn start_response_reader(
         index: usize,
         frames: mpsc::Sender<v1::PipelineRequest>,
         answers: Streaming<v1::PipelineResponse>,
     ) -> Arc<Self> {
         let waiting = Arc::new(PendingCalls { capacity: Semaphore::new(STREAM_CALLS_MAX), calls: Mutex::default() });
-        tokio::spawn(ResponseReader(waiting.clone()).read_responses(answers));
+        tokio::spawn(ResponseReader(waiting.clone()).dispatch_responses_to_callers(answers));
         Arc::new(OpenSharedStream { index, frames, waiting })
     }
 
@@ -249,7 +251,7 @@ impl OpenSharedStream {
 
 impl PendingCalls {
     fn register_call(&self) -> Option<(PendingCallGuard<'_>, oneshot::Receiver<Outcome>)> {
-        let mut calls = self.calls();
+        let mut calls = self.lock_calls();
         if calls.ended {
             return None;
         }
@@ -261,28 +263,28 @@ impl PendingCalls {
 
     /// Ignores the answer if its caller has given up.
     fn complete_call(&self, id: u64, outcome: Outcome) {
-        if let Some(call) = self.calls().by_id.remove(&id) {
+        if let Some(call) = self.lock_calls().by_id.remove(&id) {
             call.send(outcome).ok();
         }
     }
 
     fn has_ended(&self) -> bool {
-        self.calls().ended
+        self.lock_calls().ended
     }
 
-    fn calls(&self) -> std::sync::MutexGuard<'_, PendingCallTable> {
+    fn lock_calls(&self) -> std::sync::MutexGuard<'_, PendingCallTable> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
-        self.waiting.calls().by_id.remove(&self.id);
+        self.waiting.lock_calls().by_id.remove(&self.id);
     }
 }
 
 impl ResponseReader {
-    async fn read_responses(self, mut answers: Streaming<v1::PipelineResponse>) {
+    async fn dispatch_responses_to_callers(self, mut answers: Streaming<v1::PipelineResponse>) {
         // An answer that this release cannot read ends the stream too.
         while let Ok(Some(v1::PipelineResponse { id, outcome: Some(outcome) })) = answers.message().await {
             self.0.complete_call(id, outcome);
@@ -292,7 +294,7 @@ impl ResponseReader {
 
 impl Drop for ResponseReader {
     fn drop(&mut self) {
-        let mut calls = self.0.calls();
+        let mut calls = self.0.lock_calls();
         calls.ended = true;
         calls.by_id.clear();
         drop(calls);

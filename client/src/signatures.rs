@@ -13,16 +13,16 @@ impl Client {
 
     /// As [`Client::sign`], with a digest or your own read options.
     pub async fn sign_with(&self, mut request: v1::SignRequest) -> Result<v1::SignResponse, Error> {
-        request.read = self.with_min_revision(request.read);
+        request.read = self.read_options_with_seen_revision(request.read);
         let send = |channel, request| async move { CryptoClient::new(channel).sign(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// As [`Client::sign_with`], with an older version than the primary one, or in the form of a JWT.
     pub async fn sign_version(&self, mut request: v1::SignVersionRequest) -> Result<v1::SignResponse, Error> {
-        request.read = self.with_min_revision(request.read);
+        request.read = self.read_options_with_seen_revision(request.read);
         let send = |channel, request| async move { CryptoClient::new(channel).sign_version(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// Succeeds only if `version`, or the primary one for 0, has made the signature. Else the reason is `bad_signature`.
@@ -39,9 +39,9 @@ impl Client {
 
     /// As [`Client::verify`], with a digest or your own read options.
     pub async fn verify_with(&self, mut request: v1::VerifyRequest) -> Result<v1::VerifyResponse, Error> {
-        request.read = self.with_min_revision(request.read);
+        request.read = self.read_options_with_seen_revision(request.read);
         let send = |channel, request| async move { CryptoClient::new(channel).verify(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     /// The shared secret of an encapsulation, or for ECDH of the other party's public key. Version 0 is the primary one.
@@ -55,10 +55,10 @@ impl Client {
             name: name.into(),
             version,
             ciphertext: ciphertext.into(),
-            read: self.with_min_revision(None),
+            read: self.read_options_with_seen_revision(None),
         };
         let send = |channel, request| async move { CryptoClient::new(channel).decapsulate(request).await };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 }
 

@@ -41,7 +41,7 @@ impl Client {
         let send = |channel: Channel, request: tonic::Request<v1::SaveSnapshotRequest>| async move {
             Ok(ClusterClient::new(channel).save_snapshot(request.into_inner()).await?.map(SnapshotPieces))
         };
-        self.call(RetryPolicy::Always, v1::SaveSnapshotRequest {}, send).await
+        self.call_with_failover(RetryPolicy::Always, v1::SaveSnapshotRequest {}, send).await
     }
 }
 

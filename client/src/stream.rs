@@ -82,17 +82,17 @@ impl Client {
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
-        let Some(key) = self.new_message_key(name, context).await.map_err(StreamError::NotBegun)? else {
+        let Some(key) = self.request_message_key(name, context).await.map_err(StreamError::NotBegun)? else {
             return self.encrypt_at_node(name, context, from, to).await;
         };
         let cipher = ChunkCipher::new(&key.header, &key.message_key, &key.associated_data);
         let cipher = cipher.ok_or_else(|| StreamError::NotBegun(unknown_format_error()))?;
-        cipher.seal(&key.header, key.version, from, to).await
+        cipher.encrypt_stream_with_header(&key.header, key.version, from, to).await
     }
 
     /// Requests a message key. Nodes of 0.2.0 have only `GenerateMessageKey`. Returns `None` for nodes of 0.1.0, which
     /// have neither call.
-    async fn new_message_key(
+    async fn request_message_key(
         &self,
         name: &str,
         context: &[(String, String)],
@@ -100,12 +100,12 @@ impl Client {
         let request = v1::GenerateFileKeyRequest {
             name: name.into(),
             context: to_context_pairs(context),
-            read: self.with_min_revision(None),
+            read: self.read_options_with_seen_revision(None),
         };
         let send = |channel, request| async move {
             none_if_unimplemented(CryptoClient::new(channel).generate_file_key(request).await)
         };
-        if let Some(key) = self.call(RetryPolicy::Always, request.clone(), send).await? {
+        if let Some(key) = self.call_with_failover(RetryPolicy::Always, request.clone(), send).await? {
             let v1::GenerateFileKeyResponse { header, message_key, associated_data, version, revision } = key;
             return Ok(Some(v1::GenerateMessageKeyResponse {
                 header,
@@ -120,7 +120,7 @@ impl Client {
         let send = |channel, request| async move {
             none_if_unimplemented(CryptoClient::new(channel).generate_message_key(request).await)
         };
-        self.call(RetryPolicy::Always, request, send).await
+        self.call_with_failover(RetryPolicy::Always, request, send).await
     }
 
     async fn encrypt_at_node(
@@ -144,9 +144,9 @@ impl Client {
             )
             .await
         };
-        let ends = self.call(RetryPolicy::Always, request, open).await.map_err(StreamError::NotBegun)?;
+        let ends = self.call_with_failover(RetryPolicy::Always, request, open).await.map_err(StreamError::NotBegun)?;
         let frame = |bytes| v1::EncryptStreamRequest { part: Some(to_seal::Part::Plaintext(bytes)) };
-        self.pump_stream(ends, frame, from, to).await
+        self.send_input_and_write_output(ends, frame, from, to).await
     }
 
     /// Decrypts the output of [`Client::encrypt_stream`] into `to`, with the same key and context.
@@ -162,7 +162,8 @@ impl Client {
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
         let header = read_up_to(&mut from, STREAM_HEADER_BYTES).await.map_err(StreamError::Read)?;
-        let (name, context, read) = (name.to_owned(), to_context_pairs(context), self.with_min_revision(None));
+        let (name, context, read) =
+            (name.to_owned(), to_context_pairs(context), self.read_options_with_seen_revision(None));
         let request =
             v1::OpenMessageKeyRequest { name: name.clone(), context: context.clone(), header: header.clone(), read };
         let send = |channel, request| async move {
@@ -170,14 +171,14 @@ impl Client {
         };
         // A node may know newer formats, and says best what is wrong with others.
         let key = match is_known_format(&header) {
-            true => self.call(RetryPolicy::Always, request, send).await.map_err(StreamError::NotBegun)?,
+            true => self.call_with_failover(RetryPolicy::Always, request, send).await.map_err(StreamError::NotBegun)?,
             false => None,
         };
         if let Some(key) = key {
             let cipher = ChunkCipher::new(&header, &key.message_key, &key.associated_data);
             return cipher
                 .ok_or_else(|| StreamError::NotBegun(unknown_format_error()))?
-                .open(key.version, from, to)
+                .decrypt_stream_after_header(key.version, from, to)
                 .await;
         }
         let start = v1::DecryptStreamStart { name, context, header, min_revision: self.revision() };
@@ -189,13 +190,13 @@ impl Client {
             )
             .await
         };
-        let ends = self.call(RetryPolicy::Always, request, open).await.map_err(StreamError::NotBegun)?;
+        let ends = self.call_with_failover(RetryPolicy::Always, request, open).await.map_err(StreamError::NotBegun)?;
         let frame = |bytes| v1::DecryptStreamRequest { part: Some(to_open::Part::Ciphertext(bytes)) };
-        self.pump_stream(ends, frame, from, to).await
+        self.send_input_and_write_output(ends, frame, from, to).await
     }
 
     /// Sends all of `from`, and writes all answers at the same time.
-    async fn pump_stream<Frame, Answer: IntoResponsePart>(
+    async fn send_input_and_write_output<Frame, Answer: IntoResponsePart>(
         &self,
         StreamHalves { frames, answers }: StreamHalves<Frame, Answer>,
         frame: impl Fn(Bytes) -> Frame,
@@ -203,7 +204,7 @@ impl Client {
         to: impl AsyncWrite + Unpin,
     ) -> Result<StreamDone, StreamError> {
         let mut progress = StreamProgress { version: 0, written_bytes: 0 };
-        let mut receiving = Box::pin(self.receive_output(answers, to, &mut progress));
+        let mut receiving = Box::pin(self.write_responses_to_output(answers, to, &mut progress));
         let mut sending = Box::pin(send_input(from, frames, frame));
         let sent = tokio::select! {
             biased;
@@ -221,7 +222,7 @@ impl Client {
         receiving.await
     }
 
-    async fn receive_output<Answer: IntoResponsePart>(
+    async fn write_responses_to_output<Answer: IntoResponsePart>(
         &self,
         mut answers: Streaming<Answer>,
         mut to: impl AsyncWrite + Unpin,

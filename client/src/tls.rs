@@ -7,7 +7,7 @@ use crate::config::Files;
 use crate::error::ConfigError;
 use crate::own_certificate::OwnCertificate;
 use claviger_host::pem_file;
-use claviger_host::private_file::is_too_open;
+use claviger_host::private_file::is_accessible_to_other_users;
 use claviger_host::x509::CertificateFields;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -67,7 +67,7 @@ pub(crate) struct ClientCredentials {
 impl ClientCredentials {
     /// Whether the files still have the same certificates. The key is not compared, because a new key needs a new
     /// certificate.
-    pub(crate) fn match_files(&self, files: &Files) -> bool {
+    pub(crate) fn has_same_certificates_as_files(&self, files: &Files) -> bool {
         let same =
             |path: &Path, read: &Vec<CertificateDer<'static>>| read_certificates(path).is_ok_and(|now| now == *read);
         same(&files.cert, &self.read[0]) && same(&files.ca, &self.read[1])
@@ -116,7 +116,7 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Config
 
 fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
     let metadata = fs::metadata(path).map_err(|e| ConfigError::Unreadable(path.into(), e.to_string()))?;
-    if is_too_open(path, &metadata) {
+    if is_accessible_to_other_users(path, &metadata) {
         return Err(ConfigError::KeyTooOpen(path.into()));
     }
     pem_file::parse_private_key(&read_pem_file(path)?).map_err(|wanted| ConfigError::NotPem(path.into(), wanted))

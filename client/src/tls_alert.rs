@@ -34,17 +34,17 @@ impl AlertRecordingStream {
     }
 
     /// After a failed write, reads first: the node may have sent an alert before it closed the connection.
-    fn handle_write_result<T>(&mut self, cx: &mut Context<'_>, result: Poll<Result<T>>) -> Poll<Result<T>> {
+    fn read_alert_if_write_failed<T>(&mut self, cx: &mut Context<'_>, result: Poll<Result<T>>) -> Poll<Result<T>> {
         match result {
             Poll::Ready(Err(error)) => {
                 self.write_error = Some(error);
-                self.poll_drain_after_error(cx)
+                self.poll_for_alert_then_fail(cx)
             }
             result => result,
         }
     }
 
-    fn poll_drain_after_error<T>(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
+    fn poll_for_alert_then_fail<T>(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
         let mut unread = [0; 256];
         loop {
             let mut to = ReadBuf::new(&mut unread);
@@ -74,10 +74,10 @@ impl AsyncRead for AlertRecordingStream {
 impl AsyncWrite for AlertRecordingStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
         if self.write_error.is_some() {
-            return self.poll_drain_after_error(cx);
+            return self.poll_for_alert_then_fail(cx);
         }
         let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.handle_write_result(cx, result)
+        self.read_alert_if_write_failed(cx, result)
     }
 
     fn poll_write_vectored(
@@ -86,10 +86,10 @@ impl AsyncWrite for AlertRecordingStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
         if self.write_error.is_some() {
-            return self.poll_drain_after_error(cx);
+            return self.poll_for_alert_then_fail(cx);
         }
         let result = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.handle_write_result(cx, result)
+        self.read_alert_if_write_failed(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -98,10 +98,10 @@ impl AsyncWrite for AlertRecordingStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         if self.write_error.is_some() {
-            return self.poll_drain_after_error(cx);
+            return self.poll_for_alert_then_fail(cx);
         }
         let result = Pin::new(&mut self.stream).poll_flush(cx);
-        self.handle_write_result(cx, result)
+        self.read_alert_if_write_failed(cx, result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {

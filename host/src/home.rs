@@ -7,7 +7,7 @@ const HOME: [&str; 3] = ["~/", "$HOME/", "${HOME}/"];
 
 /// Resolves a path in a configuration file of the folder `base`. None if it begins in the home folder and `HOME` is not
 /// set. An existing folder named `~` is used as it is: 0.1.0 created one.
-pub fn resolve_path(base: &Path, given: &str) -> Option<PathBuf> {
+pub fn resolve_against_home_or_base(base: &Path, given: &str) -> Option<PathBuf> {
     let literal = base.join(given);
     match HOME.into_iter().find_map(|home| given.strip_prefix(home)) {
         Some(rest) if !literal.exists() => {
@@ -26,12 +26,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let home = PathBuf::from(env::var_os("HOME").unwrap());
         for given in ["~/pki/x", "$HOME/pki/x", "${HOME}/pki/x"] {
-            assert_eq!(resolve_path(folder.path(), given).unwrap(), home.join("pki/x"));
+            assert_eq!(resolve_against_home_or_base(folder.path(), given).unwrap(), home.join("pki/x"));
         }
         for given in ["pki/x", "~other/x", "$HOMES/x", "/abs/~/x"] {
-            assert_eq!(resolve_path(folder.path(), given).unwrap(), folder.path().join(given));
+            assert_eq!(resolve_against_home_or_base(folder.path(), given).unwrap(), folder.path().join(given));
         }
         std::fs::create_dir_all(folder.path().join("~/data")).unwrap();
-        assert_eq!(resolve_path(folder.path(), "~/data").unwrap(), folder.path().join("~/data"), "it is in use");
+        assert_eq!(
+            resolve_against_home_or_base(folder.path(), "~/data").unwrap(),
+            folder.path().join("~/data"),
+            "it is in use"
+        );
     }
 }

@@ -10,7 +10,7 @@ const ALL_BUT_GROUP_READS: u32 = 0o037;
 /// True if the file's permissions let other users read or change it. Its group may read it if root owns the file, as
 /// Kubernetes mounts secrets for a pod's `fsGroup`, or if it is a systemd credential, in a folder that only the service
 /// can enter.
-pub fn is_too_open(file: &Path, metadata: &Metadata) -> bool {
+pub fn is_accessible_to_other_users(file: &Path, metadata: &Metadata) -> bool {
     let folder = env::var_os("CREDENTIALS_DIRECTORY").filter(|folder| !folder.is_empty());
     let credential = folder.is_some_and(|folder| file.starts_with(folder));
     metadata.mode() & forbidden_mode_bits(metadata.uid(), credential) != 0

@@ -28,7 +28,7 @@ impl<'a> CertificateFields<'a> {
     }
 
     /// The DNS names and IP addresses among the alternative names, in order.
-    pub fn hosts(&self) -> impl Iterator<Item = String> {
+    pub fn dns_names_and_ip_addresses(&self) -> impl Iterator<Item = String> {
         self.alternative_names().iter().filter_map(|name| match name {
             GeneralName::DNSName(dns) => Some((*dns).to_owned()),
             GeneralName::IPAddress(bytes) => {

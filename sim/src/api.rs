@@ -67,25 +67,30 @@ impl<'a> ApiCall<'a> {
 
 impl ApiCall<'_> {
     /// Runs `handler` on `node`.
-    pub async fn run<T, F>(&self, node: NodeId, handler: F) -> CallResult<T>
+    pub async fn run_on_node<T, F>(&self, node: NodeId, handler: F) -> CallResult<T>
     where
         T: Send + 'static,
         F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
     {
-        self.run_batch(node, handler, |_| Vec::new()).await
+        self.run_batch_on_node(node, handler, |_| Vec::new()).await
     }
 
-    /// Like [`ApiCall::run`], for a batch. `item_outcomes` lists the outcomes that the audit log must contain.
-    pub async fn run_batch<T, F>(&self, node: NodeId, handler: F, item_outcomes: ItemOutcomesFn<T>) -> CallResult<T>
+    /// Like [`ApiCall::run_on_node`], for a batch. `batch_item_outcomes_as_text` lists the outcomes that the audit log must contain.
+    pub async fn run_batch_on_node<T, F>(
+        &self,
+        node: NodeId,
+        handler: F,
+        item_outcomes: ItemOutcomesFn<T>,
+    ) -> CallResult<T>
     where
         T: Send + 'static,
         F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
     {
         let no_response = CallResult { node, received: None, responded: None, answer: None, served: false };
         tokio::time::sleep(self.random_latency()).await;
-        let Some(process) = self.cluster.process(node) else { return no_response };
-        let received = self.cluster.trace.timestamp();
-        let task = handle_request(
+        let Some(process) = self.cluster.running_process(node) else { return no_response };
+        let received = self.cluster.trace.next_unique_timestamp();
+        let task = serve_request_and_check_audit(
             self.cluster.clone(),
             process.clone(),
             self.principal.clone(),
@@ -100,7 +105,7 @@ impl ApiCall<'_> {
             Ok(Ok((responded, answer))) => {
                 let served = answer.is_ok();
                 tokio::time::sleep(self.random_latency()).await;
-                let lost = self.prng.once_in(self.cluster.plan.answer_lost_once_in);
+                let lost = self.prng.is_true_once_in(self.cluster.plan.answer_lost_once_in);
                 let answer = if lost { None } else { Some(answer) };
                 CallResult { responded: Some(responded), answer, served, ..no_response }
             }
@@ -120,10 +125,10 @@ impl ApiCall<'_> {
         L: Fn(&SimProcess, u64, &PipelineOutput) + Send + 'static,
     {
         tokio::time::sleep(self.random_latency()).await;
-        let process = self.cluster.process(node)?;
+        let process = self.cluster.running_process(node)?;
         let (requests, frames) = mpsc::unbounded_channel();
         let (sender, responses) = mpsc::unbounded_channel();
-        let server_task = pipeline::serve(
+        let server_task = pipeline::serve_pipeline_stream(
             self.cluster.clone(),
             process.clone(),
             self.principal.clone(),
@@ -146,11 +151,12 @@ impl ApiCall<'_> {
         L: Fn(&SimProcess, &StreamHeader) + Send + 'static,
     {
         tokio::time::sleep(self.random_latency()).await;
-        let process = self.cluster.process(node)?;
+        let process = self.cluster.running_process(node)?;
         let (pieces, frames) = mpsc::unbounded_channel();
         let (sender, events) = mpsc::unbounded_channel();
         let stream_context = (self.cluster.clone(), process.clone(), self.principal.clone());
-        let server_task = process.context.spawn(chunks::serve(stream_context, request, (frames, sender), on_header));
+        let server_task =
+            process.context.spawn(chunks::serve_chunk_stream(stream_context, request, (frames, sender), on_header));
         Some(ChunkConnection { pieces, events, server_task })
     }
 
@@ -163,7 +169,7 @@ impl ApiCall<'_> {
 /// Returns, for each item of a batch response, the operation that it is audited as, and its outcome.
 type ItemOutcomesFn<T> = fn(&T) -> Vec<(Operation, OutcomeCode)>;
 
-async fn handle_request<T, F>(
+async fn serve_request_and_check_audit<T, F>(
     cluster: Arc<SimCluster>,
     process: SimProcess,
     principal: SimPrincipal,
@@ -175,7 +181,7 @@ where
     F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>>,
 {
     let first_record = process.node.next_audit_record_number();
-    let ctx = process.node.service().request_context(Some(&principal.der), operation);
+    let ctx = process.node.service().begin_request_for_certificate(Some(&principal.der), operation);
     let answer = match ctx.authenticated() {
         Ok(ctx) => handler(process.clone(), ctx).await,
         Err(error) => Err(error),
@@ -186,18 +192,23 @@ where
             format!("node {} fails {operation:?} with an internal error: {cause}", process.id),
         );
     }
-    let answer =
-        check_audited(&cluster, &process, &principal, (operation, first_record), ctx.audit_answer(answer).await);
+    let answer = check_response_audited(
+        &cluster,
+        &process,
+        &principal,
+        (operation, first_record),
+        ctx.audit_answer(answer).await,
+    );
     if let Ok(answer) = &answer {
         check_items_audited(&cluster, &process, &principal, first_record, &item_outcomes(answer));
     }
-    (cluster.trace.timestamp(), answer)
+    (cluster.trace.next_unique_timestamp(), answer)
 }
 
 /// Checks, at the moment a response is sent, that the audit log has its record. `call` holds the operation, and the
 /// number of the next audit record when the call began. If the audit log cannot be written, sealing succeeds without a
 /// record, and all other calls are refused.
-fn check_audited<T>(
+fn check_response_audited<T>(
     cluster: &SimCluster,
     process: &SimProcess,
     principal: &SimPrincipal,
@@ -207,19 +218,19 @@ fn check_audited<T>(
     let ((operation, first_record), written) = (call, audited.recorded_outcome());
     let answer = audited.into_inner();
     let seals = matches!(operation, Operation::SealNode | Operation::SealAll);
-    let unwritten = seals && process.node.audit_log_failed();
+    let unwritten = seals && process.node.is_audit_log_unwritable();
     if unwritten || matches!(answer, Err(Error::Unavailable(UnavailableReason::AuditLogFull))) {
         return answer;
     }
-    cluster.violations.check(Invariant::Audit, matches_audit_outcome(&answer, written), || {
+    cluster.violations.report_unless(Invariant::Audit, matches_audit_outcome(&answer, written), || {
         format!(
             "node {} answers {operation:?} with {}, but its audit record says {written}",
             process.id,
             OutcomeCode::from_result(&answer)
         )
     });
-    cluster.audit.check_response(
-        &describe_response(cluster, process, principal, operation, written),
+    cluster.audit.check_response_has_own_record(
+        &build_audited_response(cluster, process, principal, operation, written),
         &process.node.audit_records_from(first_record),
     );
     answer
@@ -248,8 +259,8 @@ fn check_items_audited(
             |of: &[(Operation, OutcomeCode)]| of.iter().filter(|one| **one == (*operation, *outcome)).count();
         if count_equal(&items[..nth]) == 0 {
             let count = count_equal(items) as u64;
-            cluster.audit.check_response_items(
-                &describe_response(cluster, process, principal, *operation, *outcome),
+            cluster.audit.check_records_cover_response_items(
+                &build_audited_response(cluster, process, principal, *operation, *outcome),
                 count,
                 &records,
             );
@@ -257,7 +268,7 @@ fn check_items_audited(
     }
 }
 
-fn describe_response<'a>(
+fn build_audited_response<'a>(
     cluster: &SimCluster,
     process: &SimProcess,
     principal: &'a SimPrincipal,

@@ -22,9 +22,9 @@ const TRIES_MAX: usize = 40;
 
 /// Makes a few calls that need approval, in most runs.
 pub async fn run_approval_workload(sim: Arc<Simulation>) {
-    let prng = sim.prng("approvals");
+    let prng = sim.new_prng_for_purpose("approvals");
     let call_count = prng.in_range(0..5);
-    if call_count == 0 || !set_approval_policy(&sim, &prng).await {
+    if call_count == 0 || !require_approvals_to_allow_certificate(&sim, &prng).await {
         return;
     }
     for _ in 0..call_count {
@@ -36,23 +36,23 @@ pub async fn run_approval_workload(sim: Arc<Simulation>) {
             idempotency_key: IdempotencyKey::new(RequestId(prng.bytes()), &prng.bytes::<32>()),
         };
         if scenario.deny_certificate().await {
-            scenario.allow_until_approved().await;
+            scenario.retry_allow_certificate_until_approved().await;
         }
     }
 }
 
 /// Makes `AllowCertificate` require approvals. Returns true if that was acknowledged before the load ended.
-async fn set_approval_policy(sim: &Arc<Simulation>, prng: &Prng) -> bool {
+async fn require_approvals_to_allow_certificate(sim: &Arc<Simulation>, prng: &Prng) -> bool {
     while !sim.is_load_over() {
         tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..20_000))).await;
         let policy = ApprovalPolicy::new(APPROVALS_REQUIRED, vec![Operation::AllowCertificate])
             .expect("the operation supports approvals");
         let call = ApiCall::as_root(sim, Operation::SetApprovalPolicy, prng);
-        let call = call.run(random_node(sim, prng), |process, ctx| {
+        let call = call.run_on_node(random_node(sim, prng), |process, ctx| {
             Box::pin(async move { process.node.service().set_approval_policy(ctx, (policy, None)).await })
         });
         if let Some(Ok(_)) = call.await.answer {
-            sim.trace.log_event(0, "approval policy set");
+            sim.trace.log_and_keep_for_report(0, "approval policy set");
             return true;
         }
     }
@@ -68,12 +68,12 @@ pub async fn approve_pending_calls(sim: &Arc<Simulation>, prng: &Prng, operation
     for custodian in &sim.custodians {
         let new_call =
             |operation| ApiCall { principal: &custodian.principal, ..ApiCall::as_root(sim, operation, prng) };
-        let records = list_approvals(sim, prng, new_call(Operation::ListApprovals), operation).await;
+        let records = list_approvals_of_operation(sim, prng, new_call(Operation::ListApprovals), operation).await;
         for one in records.into_iter().filter(|one| one.executed_at.is_none()) {
             let signature = sign(&custodian.signing, &one.pending.signed_bytes());
             let request = ApproveRequestRequest { id: one.pending.approval_id(), signature };
             let call = new_call(Operation::ApproveRequest);
-            let call = call.run(random_node(sim, prng), |process, ctx| {
+            let call = call.run_on_node(random_node(sim, prng), |process, ctx| {
                 Box::pin(async move { process.node.service().approve_request(ctx, request).await })
             });
             drop(call.await);
@@ -82,13 +82,13 @@ pub async fn approve_pending_calls(sim: &Arc<Simulation>, prng: &Prng, operation
 }
 
 /// The pending and executed calls of `operation`, as a random node lists them. Empty if the listing fails.
-async fn list_approvals(
+async fn list_approvals_of_operation(
     sim: &Arc<Simulation>,
     prng: &Prng,
     call: ApiCall<'_>,
     operation: Operation,
 ) -> Vec<ApprovalRecord> {
-    let listed = call.run(random_node(sim, prng), |process, ctx| {
+    let listed = call.run_on_node(random_node(sim, prng), |process, ctx| {
         Box::pin(async move { process.node.service().list_approvals(ctx, None).await })
     });
     let Some(Ok(listed)) = listed.await.answer else { return Vec::new() };
@@ -99,11 +99,11 @@ async fn list_approvals(
 /// Checks that each executed call of `operation`, which always needs approval, was approved by a quorum of custodians.
 pub async fn check_approved_by_quorum(sim: &Arc<Simulation>, prng: &Prng, operation: Operation) {
     let call = ApiCall::as_root(sim, Operation::ListApprovals, prng);
-    let records = list_approvals(sim, prng, call, operation).await;
-    let required = sim.approval_quorum_min();
+    let records = list_approvals_of_operation(sim, prng, call, operation).await;
+    let required = sim.lowest_possible_approval_quorum();
     for one in records.iter().filter(|one| one.executed_at.is_some()) {
         let approval_count = one.approvals.len();
-        sim.violations.check(Invariant::Approvals, approval_count >= required, || {
+        sim.violations.report_unless(Invariant::Approvals, approval_count >= required, || {
             format!("{} was executed with {approval_count} approvals, but needs {required}", operation.as_str())
         });
     }
@@ -123,7 +123,7 @@ impl ApprovalScenario<'_> {
         while !self.sim.is_load_over() {
             let key = self.key;
             let call = ApiCall::as_root(self.sim, Operation::DenyCertificate, self.prng);
-            let call = call.run(random_node(self.sim, self.prng), move |process, ctx| {
+            let call = call.run_on_node(random_node(self.sim, self.prng), move |process, ctx| {
                 Box::pin(async move { process.node.service().deny_certificate(ctx, (key, None)).await })
             });
             if let Some(Ok(_)) = call.await.answer {
@@ -135,7 +135,7 @@ impl ApprovalScenario<'_> {
     }
 
     /// Repeats the call until it executes. Between attempts, a custodian may approve it.
-    async fn allow_until_approved(&self) {
+    async fn retry_allow_certificate_until_approved(&self) {
         let mut approved = BTreeSet::new();
         for _ in 0..TRIES_MAX {
             if self.sim.is_load_over() {
@@ -145,26 +145,26 @@ impl ApprovalScenario<'_> {
             let (key, idempotency_key) =
                 (self.key, IdempotencyKey { id: RequestId(self.prng.bytes()), ..self.idempotency_key.clone() });
             let call = ApiCall::as_root(self.sim, Operation::AllowCertificate, self.prng);
-            let call = call.run(random_node(self.sim, self.prng), move |process, ctx| {
-                Box::pin(
-                    async move { process.node.service().allow_certificate(ctx, (key, Some(idempotency_key))).await },
-                )
+            let call = call.run_on_node(random_node(self.sim, self.prng), move |process, ctx| {
+                Box::pin(async move {
+                    process.node.service().remove_certificate_denial(ctx, (key, Some(idempotency_key))).await
+                })
             });
             let result = call.await;
             if result.served || result.answer.is_some() {
-                let required = usize::from(APPROVALS_REQUIRED).min(self.sim.approval_quorum_min());
+                let required = usize::from(APPROVALS_REQUIRED).min(self.sim.lowest_possible_approval_quorum());
                 let good = !result.served || approved.len() >= required;
                 let approval_count = approved.len();
-                self.sim.violations.check(Invariant::Approvals, good, || {
+                self.sim.violations.report_unless(Invariant::Approvals, good, || {
                     format!("a call was executed with only {approval_count} approvals")
                 });
             }
             if let Some(Ok(_)) = result.answer {
                 self.sim.update_stats(|stats| stats.approved_calls += 1);
-                return self.sim.trace.log_event(0, "an approved call was executed");
+                return self.sim.trace.log_and_keep_for_report(0, "an approved call was executed");
             }
             tokio::time::sleep(Duration::from_millis(self.prng.in_range(200..8_000))).await;
-            if self.prng.once_in(2) {
+            if self.prng.is_true_once_in(2) {
                 self.approve_as_random_custodian(&mut approved).await;
             }
         }
@@ -174,7 +174,7 @@ impl ApprovalScenario<'_> {
     async fn approve_as_random_custodian(&self, approved: &mut BTreeSet<usize>) {
         let custodians = &self.sim.custodians;
         let holder = self.prng.in_range(0..custodians.len() as u64) as usize;
-        let is_honest = !self.prng.once_in(4);
+        let is_honest = !self.prng.is_true_once_in(4);
         let principal = &custodians[holder].principal;
         let new_call = |operation| ApiCall { principal, ..ApiCall::as_root(self.sim, operation, self.prng) };
         let Some(petition) = self.find_pending_approval(&new_call(Operation::ListApprovals)).await else { return };
@@ -186,7 +186,7 @@ impl ApprovalScenario<'_> {
         }
         let request = ApproveRequestRequest { id: petition.approval_id(), signature };
         let call = new_call(Operation::ApproveRequest);
-        let call = call.run(random_node(self.sim, self.prng), |process, ctx| {
+        let call = call.run_on_node(random_node(self.sim, self.prng), |process, ctx| {
             Box::pin(async move { process.node.service().approve_request(ctx, request).await })
         });
         let served = call.await.served;
@@ -199,7 +199,7 @@ impl ApprovalScenario<'_> {
 
     /// Finds this call in the list of approvals.
     async fn find_pending_approval(&self, call: &ApiCall<'_>) -> Option<PendingApproval> {
-        let listed = call.run(random_node(self.sim, self.prng), |process, ctx| {
+        let listed = call.run_on_node(random_node(self.sim, self.prng), |process, ctx| {
             Box::pin(async move { process.node.service().list_approvals(ctx, None).await })
         });
         let listed = listed.await.answer?.ok()?.pending.entries;

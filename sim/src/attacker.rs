@@ -1,7 +1,7 @@
 //! An attacker who has stolen a node's certificate and sees the traffic between nodes. It replays proposals, forges
 //! transactions, and impersonates the node with another key or another disk.
 
-use crate::credentials::{impostor_certificate, signing_key};
+use crate::credentials::{impostor_certificate, signing_key_from_seed};
 use crate::network::SimEndpoint;
 use crate::prng::Prng;
 use crate::simulation::Simulation;
@@ -50,7 +50,7 @@ impl CapturedProposals {
 }
 
 /// Sends a proposal to a node from outside the cluster, with the given certificate.
-pub async fn propose_as(
+pub async fn propose_with_certificate(
     sim: &Simulation,
     certificate: Arc<[u8]>,
     to: NodeId,
@@ -58,7 +58,7 @@ pub async fn propose_as(
 ) -> Result<(), PeerCallFailed> {
     let endpoint = SimEndpoint::new_external(sim.cluster.network.clone(), certificate);
     let (frame, to) =
-        (Frame { kind: FrameKind::Propose, body: request.encode_to_vec().into() }, sim.cluster.address(to));
+        (Frame { kind: FrameKind::Propose, body: request.encode_to_vec().into() }, sim.cluster.address_of_node(to));
     let result = tokio::time::timeout(PROPOSE_TIMEOUT, endpoint.call(&to, frame, PROPOSE_TIMEOUT)).await;
     result.map_or(Err(PeerCallFailed::TimedOut), |answer| answer.map(drop))
 }
@@ -74,13 +74,13 @@ pub struct Attacker {
 impl Attacker {
     /// An attacker who has the certificate of a random initial node.
     pub fn new(sim: &Arc<Simulation>, captured: Arc<CapturedProposals>) -> Attacker {
-        let prng = sim.prng("stranger");
+        let prng = sim.new_prng_for_purpose("stranger");
         let victim = NodeId(prng.in_range(1..sim.plan.nodes + 1));
         Attacker { sim: sim.clone(), captured, victim, prng }
     }
 
     /// Sends replayed and forged proposals until the load ends.
-    pub async fn run(self) {
+    pub async fn attack_until_load_ends(self) {
         while !self.sim.is_load_over() {
             tokio::time::sleep(Duration::from_millis(self.prng.in_range(500..8_000))).await;
             let Some(proposal) = self.captured.pick_random(&self.prng) else { continue };
@@ -94,7 +94,7 @@ impl Attacker {
         }
     }
 
-    fn random_target(&self) -> NodeId {
+    fn random_node_other_than_victim(&self) -> NodeId {
         let others: Vec<NodeId> = self.sim.cluster.node_ids().into_iter().filter(|n| *n != self.victim).collect();
         *self.prng.pick(&others).expect("three nodes at least")
     }
@@ -107,7 +107,7 @@ impl Attacker {
         disk: Option<[u8; 16]>,
     ) -> Option<pb::Envelope> {
         let lineage = captured.envelope.as_ref()?.lineage.clone();
-        let own = self.sim.cluster.process(self.victim).map(|process| process.node.ledger().disk_id().0);
+        let own = self.sim.cluster.running_process(self.victim).map(|process| process.node.ledger().disk_id().0);
         let disk = disk.or(own)?;
         let (sender, sender_disk, feature_level) = (self.victim.0, disk.to_vec().into(), FeatureLevel::SUPPORTED.0);
         Some(pb::Envelope { lineage, sender, sender_disk, target: to.0, feature_level })
@@ -119,27 +119,27 @@ impl Attacker {
         to: NodeId,
         request: pb::ProposeRequest,
     ) -> Result<(), PeerCallFailed> {
-        propose_as(&self.sim, certificate, to, request).await
+        propose_with_certificate(&self.sim, certificate, to, request).await
     }
 
     /// Replays a captured batch as the victim. The batch must not be applied twice.
     async fn replay_batch(&self, captured: pb::ProposeRequest) {
-        let to = self.random_target();
+        let to = self.random_node_other_than_victim();
         let Some(envelope) = self.victim_envelope(&captured, to, None) else { return };
         let request = pb::ProposeRequest { envelope: Some(envelope), batch: captured.batch };
         let answer = self.send_proposal(self.sim.cluster.certificate(self.victim), to, request).await;
-        self.trace_attack("replays a batch", to, &answer);
+        self.log_attack_and_answer("replays a batch", to, &answer);
     }
 
     /// Sends a modified batch, with its old signature or with one by the attacker's key.
     async fn send_forged_batch(&self, captured: pb::ProposeRequest) {
-        let to = self.random_target();
+        let to = self.random_node_other_than_victim();
         let Some(envelope) = self.victim_envelope(&captured, to, None) else { return };
         let Ok(signed) = SignedBatch::from_bytes(&captured.batch) else { return };
         let batch = self.forge_batch(signed).to_bytes().into();
         let request = pb::ProposeRequest { envelope: Some(envelope), batch };
         let answer = self.send_proposal(self.sim.cluster.certificate(self.victim), to, request).await;
-        self.trace_attack("forges a batch", to, &answer);
+        self.log_attack_and_answer("forges a batch", to, &answer);
     }
 
     fn forge_batch(&self, mut signed: SignedBatch) -> SignedBatch {
@@ -153,31 +153,41 @@ impl Attacker {
             txn.deletes.clear();
             txn.effect = claviger_core::txn::Effect::Records;
         }
-        self.sim.invariants.forgery.add_unsigned(id, record);
-        if self.prng.once_in(2) { crypto::sign_batch(&signing_key(self.prng.bytes()), signed.batch) } else { signed }
+        self.sim.invariants.forgery.track_unsigned_txn(id, record);
+        if self.prng.is_true_once_in(2) {
+            crypto::sign_batch(&signing_key_from_seed(self.prng.bytes()), signed.batch)
+        } else {
+            signed
+        }
     }
 
     async fn propose_with_wrong_disk(&self, captured: pb::ProposeRequest) {
-        let to = self.random_target();
+        let to = self.random_node_other_than_victim();
         let Some(envelope) = self.victim_envelope(&captured, to, Some(self.prng.bytes())) else { return };
         let request = pb::ProposeRequest { envelope: Some(envelope), batch: captured.batch };
         let answer = self.send_proposal(self.sim.cluster.certificate(self.victim), to, request).await;
-        self.trace_attack("proposes with a wrong disk id", to, &answer);
-        self.sim.invariants.member_list.check_refused("a member on another disk", answer.as_ref().copied());
+        self.log_attack_and_answer("proposes with a wrong disk id", to, &answer);
+        self.sim.invariants.member_list.check_non_member_refused("a member on another disk", answer.as_ref().copied());
     }
 
     async fn propose_with_wrong_key(&self, captured: pb::ProposeRequest) {
-        let to = self.random_target();
+        let to = self.random_node_other_than_victim();
         let Some(envelope) = self.victim_envelope(&captured, to, None) else { return };
         let request = pb::ProposeRequest { envelope: Some(envelope), batch: captured.batch };
         let certificate = impostor_certificate(self.sim.plan.seed, self.victim);
         let answer = self.send_proposal(certificate, to, request).await;
-        self.trace_attack("proposes with a wrong key", to, &answer);
-        self.sim.invariants.member_list.check_refused("a member's id with another key", answer.as_ref().copied());
+        self.log_attack_and_answer("proposes with a wrong key", to, &answer);
+        self.sim
+            .invariants
+            .member_list
+            .check_non_member_refused("a member's id with another key", answer.as_ref().copied());
     }
 
-    fn trace_attack(&self, what: &str, to: NodeId, answer: &Result<(), PeerCallFailed>) {
+    fn log_attack_and_answer(&self, what: &str, to: NodeId, answer: &Result<(), PeerCallFailed>) {
         let answer = answer.as_ref().map_err(ToString::to_string);
-        self.sim.trace.log_event(0, &format!("the attacker, as node {}, {what} at node {to}: {answer:?}", self.victim));
+        self.sim.trace.log_and_keep_for_report(
+            0,
+            &format!("the attacker, as node {}, {what} at node {to}: {answer:?}", self.victim),
+        );
     }
 }

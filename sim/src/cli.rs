@@ -5,8 +5,8 @@
 use crate::prng::derive_u64;
 use crate::report;
 use crate::run::{RunOptions, RunReport, install_panic_hook, run};
-use crate::shrink::shrink;
-use crate::swarm::{SwarmOptions, run_swarm};
+use crate::shrink::shrink_failing_run;
+use crate::swarm::{SwarmOptions, run_many_seeds_in_parallel};
 use clap::Parser;
 use claviger_core::mutants::Mutant;
 use std::collections::BTreeSet;
@@ -84,11 +84,11 @@ pub fn run_command(args: &SimArgs) -> ExitCode {
     install_panic_hook();
     let passed = match (&args.mutants, args.bench, args.seed) {
         (Some(which), ..) => {
-            crate::mutation_testing::test_mutants(&select_mutants(which, args), args.within, args.jobs)
+            crate::mutation_testing::check_mutants_are_caught(&select_mutants(which, args), args.within, args.jobs)
         }
         (None, Some(seeds), _) => run_benchmark(seeds),
-        (None, None, Some(seed)) => run_one_seed(args, seed),
-        (None, None, None) => run_many_seeds(args),
+        (None, None, Some(seed)) => run_and_report_one_seed(args, seed),
+        (None, None, None) => run_swarm_and_check_coverage(args),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -102,7 +102,7 @@ fn select_mutants(named: &[Mutant], args: &SimArgs) -> Vec<Mutant> {
     all.iter().cycle().skip(first).step_by(all.len() / 2 + 1).take(some).copied().collect()
 }
 
-fn run_one_seed(args: &SimArgs, seed: u64) -> bool {
+fn run_and_report_one_seed(args: &SimArgs, seed: u64) -> bool {
     let options = RunOptions {
         seed,
         mutant: args.mutant,
@@ -113,23 +113,26 @@ fn run_one_seed(args: &SimArgs, seed: u64) -> bool {
         ..RunOptions::default()
     };
     let report = run(&options);
-    println!("{}", report::format_run(&report));
+    println!("{}", report::format_one_line_run_summary(&report));
     println!("trace {}", report.trace_hash);
     if report.violations.is_empty() {
         return true;
     }
-    print_failure(args, &options, &report);
+    shrink_and_print_failure(args, &options, &report);
     false
 }
 
 /// Shrinks a failing run, and prints its failure report.
-fn print_failure(args: &SimArgs, options: &RunOptions, report: &RunReport) {
-    let (options, report) =
-        if args.no_shrink || options.canary { (options.clone(), report.clone()) } else { shrink(options, report) };
-    println!("{}", report::format_failure(&options, &report));
+fn shrink_and_print_failure(args: &SimArgs, options: &RunOptions, report: &RunReport) {
+    let (options, report) = if args.no_shrink || options.canary {
+        (options.clone(), report.clone())
+    } else {
+        shrink_failing_run(options, report)
+    };
+    println!("{}", report::format_failed_run_report(&options, &report));
 }
 
-fn run_many_seeds(args: &SimArgs) -> bool {
+fn run_swarm_and_check_coverage(args: &SimArgs) -> bool {
     let regression_seeds = match &args.seeds {
         Some(file) => match read_seed_file(file) {
             Ok(seeds) => seeds,
@@ -151,11 +154,11 @@ fn run_many_seeds(args: &SimArgs) -> bool {
         mutant: args.mutant,
         canary: args.canary,
     };
-    let summary = run_swarm(&swarm_options);
-    print!("{}", report::format_summary(&summary));
+    let summary = run_many_seeds_in_parallel(&swarm_options);
+    print!("{}", report::format_swarm_summary(&summary));
     let mut passed = summary.first_failure.is_none() && summary.nondeterministic_seeds.is_empty();
     if let Some((options, report)) = &summary.first_failure {
-        print_failure(args, options, report);
+        shrink_and_print_failure(args, options, report);
     }
     for seed in &summary.nondeterministic_seeds {
         println!("seed {seed} gave two different traces: run `make sim SEED={seed}` twice");

@@ -59,10 +59,10 @@ impl SimClient {
     /// Creates client `number`. `purpose` is part of the seed of its generators, so each instance of a client draws
     /// other values.
     pub fn new(sim: &Arc<Simulation>, number: u64, purpose: &str) -> SimClient {
-        let prng = sim.prng(&format!("client {number}, {purpose}"));
-        let plaintext_prng = sim.prng(&format!("plaintexts of client {number}, {purpose}"));
-        let batch_prng = sim.prng(&format!("many items of client {number}, {purpose}"));
-        let chunk_prng = sim.prng(&format!("chunks of client {number}, {purpose}"));
+        let prng = sim.new_prng_for_purpose(&format!("client {number}, {purpose}"));
+        let plaintext_prng = sim.new_prng_for_purpose(&format!("plaintexts of client {number}, {purpose}"));
+        let batch_prng = sim.new_prng_for_purpose(&format!("many items of client {number}, {purpose}"));
+        let chunk_prng = sim.new_prng_for_purpose(&format!("chunks of client {number}, {purpose}"));
         SimClient {
             sim: sim.clone(),
             number,
@@ -76,17 +76,17 @@ impl SimClient {
     }
 
     /// Runs random operations until the load ends.
-    pub async fn run(mut self) {
+    pub async fn run_until_load_ends(mut self) {
         while !self.sim.is_load_over() {
             tokio::time::sleep(Duration::from_millis(self.prng.in_range(0..self.sim.plan.pause_ms))).await;
-            let keys = self.sim.client_keys(self.number);
+            let keys = self.sim.key_numbers_of_client(self.number);
             let Some(key) = self.prng.pick(&keys).copied() else { return };
             self.operate_and_read_back(key).await;
-            if self.batch_prng.once_in(BATCH_ONCE_IN) {
-                self.run_batch_operation(key).await;
+            if self.batch_prng.is_true_once_in(BATCH_ONCE_IN) {
+                self.run_re_encrypt_batch_or_pipeline(key).await;
             }
-            if self.chunk_prng.once_in(CHUNKS_ONCE_IN) {
-                self.run_chunk_operation(key).await;
+            if self.chunk_prng.is_true_once_in(CHUNKS_ONCE_IN) {
+                self.run_random_stream_operation(key).await;
             }
         }
     }
@@ -94,39 +94,39 @@ impl SimClient {
     /// Runs one operation. If the revision advanced, it often reads the key right away, on a random node.
     async fn operate_and_read_back(&mut self, key: u64) {
         let revision = self.revision;
-        self.run_random_operation(key).await;
-        if self.revision > revision && self.prng.once_in(2) {
-            self.read_key(key).await;
+        self.run_random_key_operation(key).await;
+        if self.revision > revision && self.prng.is_true_once_in(2) {
+            self.get_key_and_record(key).await;
         }
     }
 
-    async fn run_random_operation(&mut self, key: u64) {
+    async fn run_random_key_operation(&mut self, key: u64) {
         if let Some(at) = self.disabled_keys.iter().position(|k| *k == key)
-            && !self.prng.once_in(4)
+            && !self.prng.is_true_once_in(4)
         {
             self.disabled_keys.swap_remove(at);
-            self.change_key(key, ClientOperation::Enable).await;
+            self.change_key_with_retries(key, ClientOperation::Enable).await;
             return;
         }
         match self.prng.in_range(0..100) {
             0..8 => {
-                let label = self.sim.next_label();
-                self.change_key(key, ClientOperation::Create { label }).await;
+                let label = self.sim.next_unused_label_value();
+                self.change_key_with_retries(key, ClientOperation::Create { label }).await;
             }
             8..18 => {
-                self.change_key(key, ClientOperation::Rotate).await;
+                self.change_key_with_retries(key, ClientOperation::Rotate).await;
             }
             18..24 => {
                 self.disabled_keys.push(key);
-                self.change_key(key, ClientOperation::Disable).await;
+                self.change_key_with_retries(key, ClientOperation::Disable).await;
             }
             24..32 => {
-                let label = self.sim.next_label();
-                self.change_key(key, ClientOperation::Relabel { label }).await;
+                let label = self.sim.next_unused_label_value();
+                self.change_key_with_retries(key, ClientOperation::Relabel { label }).await;
             }
-            32..50 => self.read_key(key).await,
-            50..78 => self.encrypt(key).await,
-            _ => self.decrypt(key).await,
+            32..50 => self.get_key_and_record(key).await,
+            50..78 => self.encrypt_random_plaintext(key).await,
+            _ => self.decrypt_random_ciphertext(key).await,
         }
     }
 
@@ -143,26 +143,26 @@ impl SimClient {
     }
 
     fn random_read_options(&self, stale_ms: u32) -> ReadOptions {
-        let min_revision = if self.prng.once_in(2) { self.revision } else { 0 };
+        let min_revision = if self.prng.is_true_once_in(2) { self.revision } else { 0 };
         ReadOptions { min_revision, allow_stale_ms: stale_ms }
     }
 
-    fn random_stale_ms(&self) -> u32 {
-        if self.prng.once_in(8) { self.prng.in_range(1..2_000) as u32 } else { 0 }
+    fn random_allowed_staleness_ms(&self) -> u32 {
+        if self.prng.is_true_once_in(8) { self.prng.in_range(1..2_000) as u32 } else { 0 }
     }
 
     /// Changes a key, with or without a request id. Without one, it does not retry after an unknown outcome.
-    pub async fn change_key(&mut self, key: u64, op: ClientOperation) -> ClientOutcome {
-        let invoked = self.sim.trace.timestamp();
-        let idempotency_key: OptionalIdempotencyKey = (!self.prng.once_in(3))
+    pub async fn change_key_with_retries(&mut self, key: u64, op: ClientOperation) -> ClientOutcome {
+        let invoked = self.sim.trace.next_unique_timestamp();
+        let idempotency_key: OptionalIdempotencyKey = (!self.prng.is_true_once_in(3))
             .then(|| IdempotencyKey::new(RequestId(self.prng.bytes()), format!("{key} {op:?}").as_bytes()));
         let (mut attempts, mut unknown) = (Vec::new(), false);
         let mut outcome = ClientOutcome::NotDone;
         let mut revision = 0;
         for _ in 0..ATTEMPTS_MAX {
-            let result = self.send_change(key, op, idempotency_key.clone()).await;
-            attempts.extend(to_attempt(&result));
-            (outcome, revision) = to_outcome(result);
+            let result = self.send_key_change_once(key, op, idempotency_key.clone()).await;
+            attempts.extend(attempt_if_received(&result));
+            (outcome, revision) = to_outcome_and_revision(result);
             unknown |= outcome == ClientOutcome::Unknown;
             if !matches!(outcome, ClientOutcome::Unknown | ClientOutcome::NotDone)
                 || (unknown && idempotency_key.is_none())
@@ -175,9 +175,9 @@ impl SimClient {
         if matches!(outcome, ClientOutcome::NotDone | ClientOutcome::Denied) && unknown {
             outcome = ClientOutcome::Unknown;
         }
-        let completed = (outcome != ClientOutcome::Unknown).then(|| self.sim.trace.timestamp());
-        self.observe_outcome(key, &outcome, revision);
-        let stopped_waiting = self.sim.trace.timestamp();
+        let completed = (outcome != ClientOutcome::Unknown).then(|| self.sim.trace.next_unique_timestamp());
+        self.track_revision_and_check_versions(key, &outcome, revision);
+        let stopped_waiting = self.sim.trace.next_unique_timestamp();
         let entry = HistoryEntry {
             client: self.number,
             key,
@@ -189,11 +189,11 @@ impl SimClient {
             revision,
             attempts,
         };
-        self.sim.record_operation(entry);
+        self.sim.record_client_operation(entry);
         outcome
     }
 
-    async fn send_change(
+    async fn send_key_change_once(
         &self,
         key: u64,
         op: ClientOperation,
@@ -212,32 +212,32 @@ impl SimClient {
         };
         let call = self.new_call(&self.sim.root, operation);
         let result = call
-            .run(self.random_node(), move |process, ctx| {
-                Box::pin(execute_change(process, ctx, name, op, idempotency_key))
+            .run_on_node(self.random_node(), move |process, ctx| {
+                Box::pin(execute_key_change_on_node(process, ctx, name, op, idempotency_key))
             })
             .await;
-        self.check_change_against_seal(&result);
+        self.check_change_not_accepted_while_sealed(&result);
         result
     }
 
-    async fn read_key(&mut self, key: u64) {
-        let (invoked, read) = (self.sim.trace.timestamp(), self.random_read_options(0));
+    async fn get_key_and_record(&mut self, key: u64) {
+        let (invoked, read) = (self.sim.trace.next_unique_timestamp(), self.random_read_options(0));
         let name = self.sim.keys[key as usize].clone();
         let call = self.new_call(&self.sim.root, Operation::GetKey);
-        let result = call.run(self.random_node(), move |process, ctx| {
+        let result = call.run_on_node(self.random_node(), move |process, ctx| {
             Box::pin(
                 async move { process.node.service().get_key(ctx, (name, read)).await.map(|((key, _), r, _)| (key, r)) },
             )
         });
         let result = result.await;
-        self.check_read_against_seal(&result, 0);
-        let attempts = to_attempt(&result).into_iter().collect();
-        let (outcome, revision) = to_outcome(result);
-        self.record_read(key, ClientOperation::Get, invoked, outcome, (revision, read), attempts);
+        self.check_read_not_served_while_sealed(&result, 0);
+        let attempts = attempt_if_received(&result).into_iter().collect();
+        let (outcome, revision) = to_outcome_and_revision(result);
+        self.record_read_only_operation(key, ClientOperation::Get, invoked, outcome, (revision, read), attempts);
     }
 
     /// Records a call that changes nothing in the history.
-    fn record_read(
+    fn record_read_only_operation(
         &mut self,
         key: u64,
         op: ClientOperation,
@@ -249,12 +249,16 @@ impl SimClient {
         let outcome = if outcome == ClientOutcome::Unknown { ClientOutcome::NotDone } else { outcome };
         let (revision, read_options) = read;
         if revision > 0 {
-            self.sim.invariants.time.check_response_revision(self.number, read_options.min_revision, revision);
+            self.sim.invariants.time.check_response_meets_min_revision(
+                self.number,
+                read_options.min_revision,
+                revision,
+            );
         }
-        self.observe_outcome(key, &outcome, revision);
-        let stopped_waiting = self.sim.trace.timestamp();
+        self.track_revision_and_check_versions(key, &outcome, revision);
+        let stopped_waiting = self.sim.trace.next_unique_timestamp();
         let completed = Some(stopped_waiting);
-        self.sim.record_operation(HistoryEntry {
+        self.sim.record_client_operation(HistoryEntry {
             client: self.number,
             key,
             op,
@@ -267,84 +271,106 @@ impl SimClient {
         });
     }
 
-    fn observe_outcome(&mut self, key: u64, outcome: &ClientOutcome, revision: u64) {
+    fn track_revision_and_check_versions(&mut self, key: u64, outcome: &ClientOutcome, revision: u64) {
         self.revision = self.revision.max(revision);
         if let ClientOutcome::Key(record) = outcome {
-            self.sim.invariants.versions.check_record(key, record);
+            self.sim.invariants.versions.check_key_record_versions_consistent(key, record);
         }
     }
 
-    fn check_read_against_seal<T>(&self, result: &CallResult<T>, stale_ms: u32) {
-        self.check_against_seal(result, result.responded, stale_ms);
+    fn check_read_not_served_while_sealed<T>(&self, result: &CallResult<T>, stale_ms: u32) {
+        self.check_not_served_while_sealed(result, result.responded, stale_ms);
     }
 
     /// A node that was sealed during a change may still acknowledge it: the change has happened, and the response
     /// reveals no secret.
-    fn check_change_against_seal<T>(&self, result: &CallResult<T>) {
-        self.check_against_seal(result, None, 0);
+    fn check_change_not_accepted_while_sealed<T>(&self, result: &CallResult<T>) {
+        self.check_not_served_while_sealed(result, None, 0);
     }
 
-    fn check_against_seal<T>(&self, result: &CallResult<T>, responded: Option<Timestamp>, stale_ms: u32) {
+    fn check_not_served_while_sealed<T>(&self, result: &CallResult<T>, responded: Option<Timestamp>, stale_ms: u32) {
         if let (Some(received), true) = (result.received, result.answer.is_some() || result.served) {
             let stale = Duration::from_millis(stale_ms.into());
-            self.sim.invariants.sealed.check_request(result.node, (received, responded), stale, result.served);
+            self.sim.invariants.sealed.check_request_refused_if_sealed(
+                result.node,
+                (received, responded),
+                stale,
+                result.served,
+            );
         }
     }
 
-    async fn encrypt(&mut self, key: u64) {
-        let (invoked, stale_ms) = (self.sim.trace.timestamp(), self.random_stale_ms());
+    async fn encrypt_random_plaintext(&mut self, key: u64) {
+        let (invoked, stale_ms) = (self.sim.trace.next_unique_timestamp(), self.random_allowed_staleness_ms());
         let read = self.random_read_options(stale_ms);
-        let plaintext = self.random_plaintext(&self.prng);
-        let context_value = self.prng.once_in(2).then(|| format!("context {}", self.prng.in_range(0..1_000)));
+        let plaintext = self.random_leak_watched_plaintext(&self.prng);
+        let context_value = self.prng.is_true_once_in(2).then(|| format!("context {}", self.prng.in_range(0..1_000)));
         let name = self.sim.keys[key as usize].clone();
         let job = EncryptJob { sim: self.sim.clone(), key, name, plaintext, context_value, read };
         let call = self.new_call(&self.sim.clients[self.number as usize], Operation::Encrypt);
-        let result = call.run(self.random_node(), move |process, ctx| Box::pin(job.run(process, ctx))).await;
-        self.check_read_against_seal(&result, stale_ms);
-        let attempts = to_attempt(&result).into_iter().collect();
+        let result = call
+            .run_on_node(self.random_node(), move |process, ctx| {
+                Box::pin(job.encrypt_and_check_ciphertext(process, ctx))
+            })
+            .await;
+        self.check_read_not_served_while_sealed(&result, stale_ms);
+        let attempts = attempt_if_received(&result).into_iter().collect();
         let (outcome, revision) = match result.answer {
-            Some(Ok(stored)) => self.store_ciphertext(stored),
-            Some(Err(error)) => (classify_error(&error), 0),
+            Some(Ok(stored)) => self.remember_issued_ciphertext(stored),
+            Some(Err(error)) => (client_outcome_of_error(&error), 0),
             None => (ClientOutcome::NotDone, 0),
         };
-        self.record_read(key, ClientOperation::Encrypt { stale_ms }, invoked, outcome, (revision, read), attempts);
+        self.record_read_only_operation(
+            key,
+            ClientOperation::Encrypt { stale_ms },
+            invoked,
+            outcome,
+            (revision, read),
+            attempts,
+        );
     }
 
     /// Stores a ciphertext for later decryption. Returns the outcome that its header shows, and the response's
     /// revision.
-    fn store_ciphertext(&self, stored: IssuedCiphertext) -> (ClientOutcome, u64) {
+    fn remember_issued_ciphertext(&self, stored: IssuedCiphertext) -> (ClientOutcome, u64) {
         let header = *Ciphertext::parse(&stored.ciphertext).expect("parsed once before").header();
         let (version, revision) = (stored.version, stored.revision);
-        self.sim.invariants.secret_leak.scan("a ciphertext", &stored.ciphertext);
-        self.sim.invariants.ciphertexts.add(stored);
+        self.sim.invariants.secret_leak.scan_for_secrets("a ciphertext", &stored.ciphertext);
+        self.sim.invariants.ciphertexts.remember_ciphertext(stored);
         (ClientOutcome::Encrypted { id: header.key, version, material: header.material }, revision)
     }
 
     /// Unique random bytes. The secret-leak checker reports them wherever they appear unencrypted.
-    fn random_plaintext(&self, prng: &Prng) -> Vec<u8> {
+    fn random_leak_watched_plaintext(&self, prng: &Prng) -> Vec<u8> {
         let width = prng.log_uniform(1, 300) as usize;
         let blocks = std::iter::repeat_with(|| self.plaintext_prng.bytes::<32>()).flatten();
         let plaintext: Vec<u8> = blocks.take(width).collect();
-        self.sim.invariants.secret_leak.watch_briefly(&format!("a plaintext of client {}", self.number), &plaintext);
+        self.sim
+            .invariants
+            .secret_leak
+            .watch_for_secret_until_evicted(&format!("a plaintext of client {}", self.number), &plaintext);
         plaintext
     }
 
-    async fn decrypt(&mut self, key: u64) {
-        let Some(stored) = self.sim.invariants.ciphertexts.pick_random(key, &self.prng) else { return };
-        let (node, stale_ms) = (self.random_node(), self.random_stale_ms());
-        let wrong_context = self.prng.once_in(10);
-        self.decrypt_at(node, stored, stale_ms, wrong_context).await;
+    async fn decrypt_random_ciphertext(&mut self, key: u64) {
+        let Some(stored) = self.sim.invariants.ciphertexts.pick_random_ciphertext_of_key(key, &self.prng) else {
+            return;
+        };
+        let (node, stale_ms) = (self.random_node(), self.random_allowed_staleness_ms());
+        let wrong_context = self.prng.is_true_once_in(10);
+        self.decrypt_on_node_and_check(node, stored, stale_ms, wrong_context).await;
     }
 
     /// Decrypts a stored ciphertext on `node`, with the right context or a wrong one.
-    pub async fn decrypt_at(
+    pub async fn decrypt_on_node_and_check(
         &mut self,
         node: NodeId,
         stored: IssuedCiphertext,
         stale_ms: u32,
         wrong_context: bool,
     ) -> ClientOutcome {
-        let (key, invoked, read) = (stored.key, self.sim.trace.timestamp(), self.random_read_options(stale_ms));
+        let (key, invoked, read) =
+            (stored.key, self.sim.trace.next_unique_timestamp(), self.random_read_options(stale_ms));
         let name = self.sim.keys[key as usize].clone();
         let context_value = if wrong_context { Some("another context".to_owned()) } else { stored.context.clone() };
         let request = DecryptRequest {
@@ -355,15 +381,15 @@ impl SimClient {
             read,
         };
         let call = self.new_call(&self.sim.clients[self.number as usize], Operation::Decrypt);
-        let result = call.run(node, move |process, ctx| {
+        let result = call.run_on_node(node, move |process, ctx| {
             Box::pin(async move {
                 let (clear, revision) = process.node.service().decrypt(ctx, request).await?;
                 Ok((clear.plaintext.expose().to_vec(), revision))
             })
         });
         let result = result.await;
-        self.check_read_against_seal(&result, stale_ms);
-        let attempts = to_attempt(&result).into_iter().collect();
+        self.check_read_not_served_while_sealed(&result, stale_ms);
+        let attempts = attempt_if_received(&result).into_iter().collect();
         let (answer, revision) = match result.answer {
             Some(Ok((plaintext, revision))) => (Some(Ok(plaintext)), revision),
             Some(Err(error)) => (Some(Err(error)), 0),
@@ -371,18 +397,20 @@ impl SimClient {
         };
         let ciphertexts = &self.sim.invariants.ciphertexts;
         match &answer {
-            Some(answer) if wrong_context => ciphertexts.check_wrong_context(node, &stored, answer),
+            Some(answer) if wrong_context => ciphertexts.check_wrong_context_refused(node, &stored, answer),
             // A stale read may not see the key version yet.
-            Some(answer) if stale_ms == 0 || answer.is_ok() => ciphertexts.check_decryption(node, &stored, answer),
+            Some(answer) if stale_ms == 0 || answer.is_ok() => {
+                ciphertexts.check_decrypted_to_plaintext(node, &stored, answer)
+            }
             Some(_) | None => {}
         }
         let outcome = match answer {
             Some(Ok(_)) => ClientOutcome::Decrypted,
-            Some(Err(error)) => classify_error(&error),
+            Some(Err(error)) => client_outcome_of_error(&error),
             None => ClientOutcome::NotDone,
         };
         let op = ClientOperation::Decrypt { version: stored.version, stale_ms };
-        self.record_read(key, op, invoked, outcome.clone(), (revision, read), attempts);
+        self.record_read_only_operation(key, op, invoked, outcome.clone(), (revision, read), attempts);
         outcome
     }
 }
@@ -398,7 +426,11 @@ struct EncryptJob {
 }
 
 impl EncryptJob {
-    async fn run(self, process: SimProcess, ctx: &RequestContext) -> Result<IssuedCiphertext, Error> {
+    async fn encrypt_and_check_ciphertext(
+        self,
+        process: SimProcess,
+        ctx: &RequestContext,
+    ) -> Result<IssuedCiphertext, Error> {
         let EncryptJob { sim, key, name, plaintext, context_value, read } = self;
         let request = EncryptRequest {
             name,
@@ -407,7 +439,7 @@ impl EncryptJob {
             read,
         };
         let (sealed, revision) = process.node.service().encrypt(ctx, request).await?;
-        check_new_ciphertext(&sim, &process, key, &sealed.ciphertext);
+        check_ciphertext_nonce_and_version(&sim, &process, key, &sealed.ciphertext);
         Ok(IssuedCiphertext {
             key,
             version: sealed.version,
@@ -420,8 +452,8 @@ impl EncryptJob {
 }
 
 /// Checks the nonce and key version of a new ciphertext. Runs on the node that created it, right after the encryption.
-fn check_new_ciphertext(sim: &Simulation, process: &SimProcess, key: u64, ciphertext: &[u8]) {
-    check_new_header(
+fn check_ciphertext_nonce_and_version(sim: &Simulation, process: &SimProcess, key: u64, ciphertext: &[u8]) {
+    check_header_nonce_and_version(
         sim,
         process,
         key,
@@ -429,17 +461,17 @@ fn check_new_ciphertext(sim: &Simulation, process: &SimProcess, key: u64, cipher
     );
 }
 
-/// Like [`check_new_ciphertext`], given only the header.
-fn check_new_header(sim: &Simulation, process: &SimProcess, key: u64, header: &CiphertextHeader) {
-    sim.invariants.nonces.check_unique(header);
+/// Like [`check_ciphertext_nonce_and_version`], given only the header.
+fn check_header_nonce_and_version(sim: &Simulation, process: &SimProcess, key: u64, header: &CiphertextHeader) {
+    sim.invariants.nonces.check_salt_and_nonce_unique(header);
     if let Some(oracle) = sim.oracle.get() {
-        let committed = oracle.read_key(&process.node.ledger().view(), &sim.keys[key as usize]);
+        let committed = oracle.decrypt_key_record(&process.node.ledger().view(), &sim.keys[key as usize]);
         let (id, version, material) = (header.key, header.version, header.material);
-        sim.invariants.versions.check_encryption(key, id, version, material, committed.as_ref());
+        sim.invariants.versions.check_encrypted_with_committed_version(key, id, version, material, committed.as_ref());
     }
 }
 
-async fn execute_change(
+async fn execute_key_change_on_node(
     process: SimProcess,
     ctx: &RequestContext,
     name: KeyName,
@@ -452,7 +484,7 @@ async fn execute_change(
             let request = CreateKeyParams {
                 name,
                 algorithm: Algorithm::Aes256Gcm,
-                labels: numbered_labels(label),
+                labels: single_label_with_number(label),
                 options: Default::default(),
                 idempotency_key,
             };
@@ -462,7 +494,7 @@ async fn execute_change(
         ClientOperation::Disable => service.disable_key(ctx, KeyRequest { name, idempotency_key }).await,
         ClientOperation::Enable => service.enable_key(ctx, KeyRequest { name, idempotency_key }).await,
         ClientOperation::Relabel { label } => {
-            let labels = Some(numbered_labels(label));
+            let labels = Some(single_label_with_number(label));
             let request =
                 UpdateKeyParams { name, change: UpdateKeyRequest { labels, ..Default::default() }, idempotency_key };
             service.update_key(ctx, request).await
@@ -473,7 +505,7 @@ async fn execute_change(
     }
 }
 
-fn numbered_labels(label: u32) -> Labels {
+fn single_label_with_number(label: u32) -> Labels {
     Labels::from([("n".parse().expect("a name"), label.to_string().parse().expect("digits are a name"))])
 }
 
@@ -483,23 +515,23 @@ fn encryption_context(context_value: Option<&str>) -> EncryptionContext {
     })
 }
 
-fn to_attempt<T>(result: &CallResult<T>) -> Option<NodeAttempt> {
+fn attempt_if_received<T>(result: &CallResult<T>) -> Option<NodeAttempt> {
     let received = result.received?;
     Some(NodeAttempt { node: result.node, received, responded: result.responded, served: result.served })
 }
 
 /// The outcome and revision of a call that reads or changes a key's metadata.
-fn to_outcome(result: CallResult<KeyResponse>) -> (ClientOutcome, u64) {
+fn to_outcome_and_revision(result: CallResult<KeyResponse>) -> (ClientOutcome, u64) {
     match result.answer {
         Some(Ok((key, revision))) => (ClientOutcome::Key(Box::new(key)), revision),
-        Some(Err(error)) => (classify_error(&error), 0),
+        Some(Err(error)) => (client_outcome_of_error(&error), 0),
         None if result.received.is_none() => (ClientOutcome::NotDone, 0),
         None => (ClientOutcome::Unknown, 0),
     }
 }
 
 /// Classifies an error by what it tells the client about the operation.
-fn classify_error(error: &Error) -> ClientOutcome {
+fn client_outcome_of_error(error: &Error) -> ClientOutcome {
     match error {
         Error::InvalidRequest(InvalidRequest::Disabled) => ClientOutcome::Disabled,
         Error::InvalidRequest(InvalidRequest::NotFound) => ClientOutcome::NotFound,
@@ -516,27 +548,27 @@ fn classify_error(error: &Error) -> ClientOutcome {
 
 /// Repeatedly revokes the rights of a random client, and restores them.
 pub async fn run_revocation_workload(sim: Arc<Simulation>) {
-    let prng = sim.prng("rights");
+    let prng = sim.new_prng_for_purpose("rights");
     while !sim.is_load_over() {
         tokio::time::sleep(Duration::from_millis(prng.in_range(10_000..60_000))).await;
         let client = prng.in_range(0..sim.clients.len() as u64);
-        set_rights(&sim, client, false, &prng).await;
+        try_grant_or_revoke_rights(&sim, client, false, &prng).await;
         tokio::time::sleep(Duration::from_millis(prng.in_range(500..15_000))).await;
-        while !set_rights(&sim, client, true, &prng).await {
+        while !try_grant_or_revoke_rights(&sim, client, true, &prng).await {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 }
 
 /// Makes one attempt to grant or revoke a client's rights. Returns true if it was acknowledged.
-async fn set_rights(sim: &Arc<Simulation>, client: u64, granted: bool, prng: &Prng) -> bool {
-    let invoked = sim.trace.timestamp();
+async fn try_grant_or_revoke_rights(sim: &Arc<Simulation>, client: u64, granted: bool, prng: &Prng) -> bool {
+    let invoked = sim.trace.next_unique_timestamp();
     let identity = sim.clients[client as usize].identity.clone();
     let operation = if granted { Operation::SetRole } else { Operation::DeleteRole };
     let timeout = Duration::from_secs(90);
     let call = ApiCall { cluster: &sim.cluster, principal: &sim.root, operation, timeout, prng };
     let node = *prng.pick(&sim.cluster.node_ids()).expect("a cluster has nodes");
-    let result = call.run(node, move |process, ctx| {
+    let result = call.run_on_node(node, move |process, ctx| {
         Box::pin(async move {
             let service = process.node.service();
             if !granted {
@@ -557,13 +589,13 @@ async fn set_rights(sim: &Arc<Simulation>, client: u64, granted: bool, prng: &Pr
             || result.received.is_none();
     let done = matches!(result.answer, Some(Ok(_)));
     if !had_no_effect {
-        let stopped_waiting = sim.trace.timestamp();
+        let stopped_waiting = sim.trace.next_unique_timestamp();
         let completed = done.then_some(stopped_waiting);
-        sim.trace.log_event(
+        sim.trace.log_and_keep_for_report(
             100 + client,
             &format!("set rights to granted={granted}: {}", if done { "done" } else { "unknown" }),
         );
-        for key in sim.client_keys(client) {
+        for key in sim.key_numbers_of_client(client) {
             sim.record_rights_change(RightsChange {
                 client,
                 key,

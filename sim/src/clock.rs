@@ -20,7 +20,7 @@ impl SkewedClock {
     }
 
     /// Moves the wall clock forward or back. Readings stop at 1970, but the offset is kept in full.
-    pub fn jump_ms(&self, ms: i64) {
+    pub fn shift_wall_clock_ms(&self, ms: i64) {
         let mut wall_ms = self.wall_at_start_ms.lock();
         *wall_ms = wall_ms.saturating_add(ms);
     }

@@ -97,7 +97,7 @@ impl SimCluster {
         founder: Identity,
     ) -> Arc<SimCluster> {
         let machine = |n| SimMachine::new(plan, &trace, n, n <= plan.nodes);
-        let machines = (1..=plan.last_node_id()).map(|n| (NodeId(n), machine(n))).collect();
+        let machines = (1..=plan.highest_node_id()).map(|n| (NodeId(n), machine(n))).collect();
         let prng = Prng::new(plan.seed, "house");
         Arc::new(SimCluster {
             plan: plan.clone(),
@@ -118,13 +118,13 @@ impl SimCluster {
     }
 
     /// The nodes that the plan has join later as voters.
-    pub fn newcomers(&self) -> Vec<NodeId> {
+    pub fn planned_newcomer_ids(&self) -> Vec<NodeId> {
         (self.plan.nodes + 1..=self.plan.nodes + self.plan.newcomers).map(NodeId).collect()
     }
 
     /// The nodes of the remote region, whether they have joined or not.
-    pub fn remote_nodes(&self) -> Vec<NodeId> {
-        (1..=self.plan.last_node_id()).skip((self.plan.nodes + self.plan.newcomers) as usize).map(NodeId).collect()
+    pub fn remote_region_node_ids(&self) -> Vec<NodeId> {
+        (1..=self.plan.highest_node_id()).skip((self.plan.nodes + self.plan.newcomers) as usize).map(NodeId).collect()
     }
 
     /// Records that a node has joined as a permanent learner, and must keep up from now on.
@@ -133,9 +133,9 @@ impl SimCluster {
     }
 
     /// The voters and permanent learners that are healthy. All of them must catch up in the end.
-    pub fn healthy_members(&self) -> Vec<NodeId> {
+    pub fn members_not_lost(&self) -> Vec<NodeId> {
         let machines = self.machines.lock();
-        let is_healthy_member = |d: &SimMachine| (d.is_voter || d.is_learner) && d.is_healthy();
+        let is_healthy_member = |d: &SimMachine| (d.is_voter || d.is_learner) && d.is_not_lost_or_damaged();
         machines.iter().filter(|(_, d)| is_healthy_member(d)).map(|(id, _)| *id).collect()
     }
 
@@ -151,11 +151,11 @@ impl SimCluster {
 
     /// The number of voters that are permanently lost, or about to be.
     pub fn lost_voter_count(&self) -> u64 {
-        self.voters().len().saturating_sub(self.healthy_voters().len()) as u64
+        self.voters().len().saturating_sub(self.voters_not_lost().len()) as u64
     }
 
     /// Gives a newcomer a join ticket, so that the supervisor starts it.
-    pub fn give_ticket(&self, id: NodeId, ticket: &str) {
+    pub fn give_join_ticket(&self, id: NodeId, ticket: &str) {
         self.update_machine(id, |machine| (machine.in_cluster, machine.ticket) = (true, Some(ticket.to_owned())));
     }
 
@@ -166,12 +166,12 @@ impl SimCluster {
 
     /// Records that a node is about to be retired. It may then exit, and is not restarted.
     pub fn mark_retiring(&self, id: NodeId) {
-        self.mark_lost(id, LOST_BY_RETIREMENT);
+        self.mark_permanently_lost(id, LOST_BY_RETIREMENT);
     }
 
     /// Adds a new machine on which to restore a snapshot. It is configured with the addresses of all earlier nodes.
-    pub fn add_restore_machine(&self) -> NodeId {
-        let number = self.plan.last_node_id() + 1;
+    pub fn add_machine_for_snapshot_restore(&self) -> NodeId {
+        let number = self.plan.highest_node_id() + 1;
         let machine = SimMachine::new(&self.plan, &self.trace, number, true);
         self.machines.lock().insert(NodeId(number), machine);
         NodeId(number)
@@ -179,19 +179,19 @@ impl SimCluster {
 
     /// Crashes a node and removes it, with its disk, from the simulation.
     pub async fn destroy_node(&self, id: NodeId) {
-        self.crash(id).await;
-        self.mark_lost(id, "destroyed together with all other nodes");
+        self.crash_node(id).await;
+        self.mark_permanently_lost(id, "destroyed together with all other nodes");
         self.update_machine(id, |machine| (machine.in_cluster, machine.is_voter) = (false, false));
     }
 
     /// A node's current generation. `None` if it is down or belongs to no cluster.
-    pub fn generation(&self, id: NodeId) -> Option<u64> {
-        let process = self.process(id)?;
+    pub fn generation_of_node(&self, id: NodeId) -> Option<u64> {
+        let process = self.running_process(id)?;
         process.node.ledger().view().newest_config().map(|signed_config| signed_config.config.generation)
     }
 
     /// Records that two separately recovered nodes are about to meet. Each may then exit, and is not restarted.
-    pub fn expect_split_brain(&self, survivors: [NodeId; 2]) {
+    pub fn allow_split_brain_exit(&self, survivors: [NodeId; 2]) {
         survivors.into_iter().for_each(|id| self.update_machine(id, |machine| machine.expects_split_brain = true));
     }
 
@@ -201,7 +201,7 @@ impl SimCluster {
     }
 
     /// Allows a node to exit in order to carry out a mandate.
-    pub fn expect_recovery_exit(&self, id: NodeId) {
+    pub fn allow_recovery_exit(&self, id: NodeId) {
         self.update_machine(id, |machine| machine.expects_recovery_exit = true);
     }
 
@@ -215,7 +215,7 @@ impl SimCluster {
     }
 
     /// Lets a lost node restart, although the cluster has recovered without it.
-    pub fn revive_lost_node(&self, id: NodeId) {
+    pub fn allow_lost_node_to_restart(&self, id: NodeId) {
         self.update_machine(id, |machine| {
             (machine.lost_reason, machine.is_revived, machine.is_voter, machine.is_learner) =
                 (None, true, false, false);
@@ -228,17 +228,17 @@ impl SimCluster {
     }
 
     /// The node's process, if it runs on a disk that was neither wiped nor rolled back.
-    pub fn process(&self, id: NodeId) -> Option<SimProcess> {
+    pub fn running_process(&self, id: NodeId) -> Option<SimProcess> {
         self.machines.lock().get(&id).filter(|d| d.has_original_disk())?.process.clone()
     }
 
     /// All running processes, except those on wiped or rolled-back disks.
-    pub fn processes(&self) -> Vec<SimProcess> {
+    pub fn running_processes(&self) -> Vec<SimProcess> {
         self.machines.lock().values().filter(|d| d.has_original_disk()).filter_map(|d| d.process.clone()).collect()
     }
 
     /// For each node: how often it was started, and whether it runs, on any disk.
-    pub fn start_counts(&self) -> BTreeMap<NodeId, (u64, bool)> {
+    pub fn start_counts_and_running_flags(&self) -> BTreeMap<NodeId, (u64, bool)> {
         self.machines.lock().iter().map(|(id, d)| (*id, (d.start_count, d.process.is_some()))).collect()
     }
 
@@ -248,13 +248,18 @@ impl SimCluster {
     }
 
     /// The processes that run on a wiped disk.
-    pub fn wiped_processes(&self) -> Vec<SimProcess> {
+    pub fn processes_on_wiped_disks(&self) -> Vec<SimProcess> {
         self.machines.lock().values().filter(|d| d.is_wiped).filter_map(|d| d.process.clone()).collect()
     }
 
     /// The voters that are not permanently lost, nor about to be. They may be down for now.
-    pub fn healthy_voters(&self) -> Vec<NodeId> {
-        self.machines.lock().iter().filter(|(_, d)| d.is_voter && d.is_healthy()).map(|(id, _)| *id).collect()
+    pub fn voters_not_lost(&self) -> Vec<NodeId> {
+        self.machines
+            .lock()
+            .iter()
+            .filter(|(_, d)| d.is_voter && d.is_not_lost_or_damaged())
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// A node's disk.
@@ -278,7 +283,7 @@ impl SimCluster {
     }
 
     /// The secret half of a node's identity key, for the secret-leak checker.
-    pub fn identity_seed(&self, id: NodeId) -> [u8; 32] {
+    pub fn secret_identity_key_seed(&self, id: NodeId) -> [u8; 32] {
         *self.machines.lock()[&id].key.seed().expose()
     }
 
@@ -290,7 +295,7 @@ impl SimCluster {
     /// The first node that considers itself the leader.
     pub fn leader(&self) -> Option<NodeId> {
         let leads = |process: &SimProcess| process.node.ledger().status().leader == Some(process.id);
-        self.processes().into_iter().find(leads).map(|process| process.id)
+        self.running_processes().into_iter().find(leads).map(|process| process.id)
     }
 
     fn update_machine(&self, id: NodeId, change: impl FnOnce(&mut SimMachine)) {
@@ -298,19 +303,19 @@ impl SimCluster {
     }
 
     /// Records that a disk fault allows a node to exit, or to fail its start.
-    pub fn expect_disk_failure(&self, id: NodeId) {
+    pub fn allow_exit_on_disk_failure(&self, id: NodeId) {
         self.update_machine(id, |machine| machine.expects_disk_failure = true);
     }
 
     /// Marks a node as permanently lost, so that it is not restarted.
-    pub fn mark_lost(&self, id: NodeId, reason: &str) {
-        self.trace.log_event(id.0, &format!("permanently lost: {reason}"));
+    pub fn mark_permanently_lost(&self, id: NodeId, reason: &str) {
+        self.trace.log_and_keep_for_report(id.0, &format!("permanently lost: {reason}"));
         self.update_machine(id, |machine| machine.lost_reason = Some(reason.to_owned()));
     }
 
     /// Records that a bit flipped in a node's memory after log entry `after`.
     pub fn mark_diverged(&self, id: NodeId, after: u64) {
-        self.trace.log_event(id.0, "diverges: a bit flips in its memory");
+        self.trace.log_and_keep_for_report(id.0, "diverges: a bit flips in its memory");
         let mut machines = self.machines.lock();
         machines.entry(id).and_modify(|machine| machine.diverged_after = Some(after));
         machines.values_mut().for_each(|machine| machine.may_refuse_snapshot = true);
@@ -318,7 +323,7 @@ impl SimCluster {
 
     /// Records that a snapshot has replaced the state of a diverged node.
     pub fn clear_diverged(&self, id: NodeId) {
-        self.trace.log_event(id.0, "a snapshot has repaired its state");
+        self.trace.log_and_keep_for_report(id.0, "a snapshot has repaired its state");
         self.update_machine(id, |machine| machine.diverged_after = None);
     }
 
@@ -333,13 +338,13 @@ impl SimCluster {
     }
 
     /// Tries to start a node on its corrupted disk, and then marks it as lost. Returns true if it started.
-    pub async fn try_start_on_corrupt_disk(self: &Arc<Self>, id: NodeId, reason: &str) -> bool {
+    pub async fn try_corrupt_start_then_mark_lost(self: &Arc<Self>, id: NodeId, reason: &str) -> bool {
         self.update_machine(id, |machine| machine.is_corrupted = true);
-        self.start(id).await;
-        // `process` hides a process on a rolled-back disk, but here it counts.
+        self.start_node(id).await;
+        // `running_process` hides a process on a rolled-back disk, but here it counts.
         let starts = self.machines.lock().get(&id).is_some_and(|machine| machine.process.is_some());
-        self.crash(id).await;
-        self.mark_lost(id, reason);
+        self.crash_node(id).await;
+        self.mark_permanently_lost(id, reason);
         starts
     }
 
@@ -359,14 +364,14 @@ impl SimCluster {
     }
 
     /// The nodes whose disk was rolled back, and that have not reported it.
-    pub fn undetected_rollbacks(&self) -> Vec<NodeId> {
+    pub fn nodes_with_undetected_rollback(&self) -> Vec<NodeId> {
         let machines = self.machines.lock();
         machines.iter().filter(|(_, d)| d.is_rolled_back && d.lost_reason.is_none()).map(|(id, _)| *id).collect()
     }
 
     /// Records that a node's disk was wiped.
     pub fn mark_wiped(&self, id: NodeId) {
-        self.trace.log_event(id.0, "disk wiped");
+        self.trace.log_and_keep_for_report(id.0, "disk wiped");
         self.update_machine(id, |machine| machine.is_wiped = true);
     }
 
@@ -376,20 +381,20 @@ impl SimCluster {
     }
 
     /// Starts a node, unless it is running, kept down or lost.
-    pub async fn start(self: &Arc<Self>, id: NodeId) {
-        let Some((incarnation, context)) = self.begin_start(id) else { return };
+    pub async fn start_node(self: &Arc<Self>, id: NodeId) {
+        let Some((incarnation, context)) = self.mark_starting_and_create_context(id) else { return };
         let now = SIMULATION_START.plus_ms(self.trace.elapsed().as_millis() as u64 + self.prng.in_range(0..600));
         let Ok(clock) = context.spawn(async move { Arc::new(SkewedClock::new(now)) }).await else { return };
         let listener = Arc::new(StartupListener::default());
-        self.network.listen(&self.address(id), self.certificate(id), listener.clone(), context.clone());
+        self.network.listen(&self.address_of_node(id), self.certificate(id), listener.clone(), context.clone());
         let (env, config) = self.build_env_and_config(id, incarnation, clock.clone());
         let starting = context.spawn(async move { Node::start(env, config).await });
         match tokio::time::timeout(START_TIMEOUT, starting).await {
             Ok(Ok(Ok(node))) => {
                 *listener.0.lock() = Some(node.peer_listener());
-                self.finish_start(SimProcess { id, incarnation, context, node: Arc::new(node), clock });
+                self.record_started_process(SimProcess { id, incarnation, context, node: Arc::new(node), clock });
             }
-            Ok(Ok(Err(error))) => self.handle_start_failure(id, &context, &error),
+            Ok(Ok(Err(error))) => self.clean_up_and_check_failed_start(id, &context, &error),
             // The node lost power while it was starting.
             Ok(Err(join_error)) if join_error.is_cancelled() => {}
             Ok(Err(panic)) => {
@@ -399,7 +404,7 @@ impl SimCluster {
         }
     }
 
-    fn begin_start(&self, id: NodeId) -> Option<(u64, Arc<NodeContext>)> {
+    fn mark_starting_and_create_context(&self, id: NodeId) -> Option<(u64, Arc<NodeContext>)> {
         let mut machines = self.machines.lock();
         let machine = machines.get_mut(&id)?;
         let is_running = machine.process.is_some() || machine.starting.is_some() || machine.is_crashing;
@@ -425,31 +430,31 @@ impl SimCluster {
             clock,
             entropy: Arc::new(SeededEntropy::new(seed)),
         };
-        let identity = crate::credentials::signing_key(*machine.key.seed().expose());
+        let identity = crate::credentials::signing_key_from_seed(*machine.key.seed().expose());
         let own = (machine.hsm.clone(), machine.ticket.as_deref());
-        let config = self.node_config(id, identity, own, self.configured_addresses(id, &machines));
+        let config = self.node_config(id, identity, own, self.addresses_in_config_of_node(id, &machines));
         // Nodes that join later run the newest release from the start.
         let first = self.plan.upgrade && incarnation == 1 && machine.ticket.is_none();
         let feature_level = if first { FeatureLevel::FIRST } else { FeatureLevel::SUPPORTED };
         (env, NodeConfig { feature_level, ..config })
     }
 
-    fn finish_start(self: &Arc<Self>, process: SimProcess) {
+    fn record_started_process(self: &Arc<Self>, process: SimProcess) {
         let mut machines = self.machines.lock();
         let Some(machine) = machines.get_mut(&process.id) else { return };
         machine.starting = None;
         // The node lost power right after its start completed.
-        if process.context.is_dead() {
+        if process.context.is_killed() {
             return;
         }
-        self.trace.log_event(process.id.0, &format!("started, incarnation {}", process.incarnation));
+        self.trace.log_and_keep_for_report(process.id.0, &format!("started, incarnation {}", process.incarnation));
         machine.expects_disk_failure = false;
         // The node started, so no bit flip in its memory had reached its disk.
         machine.diverged_after = None;
         machine.process = Some(process.clone());
         drop(machines);
         self.audit.on_node_start(process.id, process.incarnation);
-        self.watch_for_exit(process);
+        self.spawn_exit_watcher(process);
     }
 
     fn node_config(
@@ -486,7 +491,7 @@ impl SimCluster {
     }
 
     /// Cuts a node's power.
-    pub async fn crash(&self, id: NodeId) {
+    pub async fn crash_node(&self, id: NodeId) {
         let context = {
             let mut machines = self.machines.lock();
             let Some(machine) = machines.get_mut(&id) else { return };
@@ -497,7 +502,7 @@ impl SimCluster {
         };
         let Some(context) = context else { return };
         let guard = CrashGuard(self, id);
-        self.network.unbind(&self.address(id));
+        self.network.unbind(&self.address_of_node(id));
         context.kill();
         // A paused process also dies in a power cut.
         context.resume();
@@ -505,22 +510,23 @@ impl SimCluster {
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
-        self.trace.log_event(id.0, "crashed");
+        self.trace.log_and_keep_for_report(id.0, "crashed");
         drop(guard);
         self.maybe_change_address(id);
     }
 
     /// Restarts every node that is down and should be up, until the task is aborted.
-    pub async fn supervise(self: Arc<Self>) {
+    pub async fn keep_restarting_down_nodes(self: Arc<Self>) {
         loop {
             tokio::time::sleep(Duration::from_millis(self.prng.in_range(300..3_000))).await;
             // A node that cannot write its audit log reports that in its health, and its supervisor restarts it.
-            for process in self.processes().into_iter().filter(|process| process.node.audit_log_needs_restart()) {
-                self.trace.log_event(process.id.0, "restarts, because it cannot write its audit log");
-                self.crash(process.id).await;
+            for process in self.running_processes().into_iter().filter(|process| process.node.audit_log_needs_restart())
+            {
+                self.trace.log_and_keep_for_report(process.id.0, "restarts, because it cannot write its audit log");
+                self.crash_node(process.id).await;
             }
             for id in self.node_ids() {
-                self.start(id).await;
+                self.start_node(id).await;
             }
         }
     }
@@ -532,7 +538,7 @@ struct CrashGuard<'a>(&'a SimCluster, NodeId);
 
 impl Drop for CrashGuard<'_> {
     fn drop(&mut self) {
-        self.0.disk(self.1).crash();
+        self.0.disk(self.1).simulate_power_cut();
         self.0.update_machine(self.1, |machine| machine.is_crashing = false);
     }
 }

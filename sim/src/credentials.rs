@@ -36,10 +36,10 @@ impl SimPrincipal {
 }
 
 /// A node's peer key and certificate.
-pub fn node_credentials(seed: u64, node: NodeId) -> (SigningKey, Arc<[u8]>) {
+pub fn node_key_and_certificate(seed: u64, node: NodeId) -> (SigningKey, Arc<[u8]>) {
     let uri = format!("spiffe://{DOMAIN}/claviger/node/{node}");
     let key = derive_seed(seed, &uri);
-    (signing_key(key), self_signed_certificate(&key, &uri))
+    (signing_key_from_seed(key), self_signed_certificate(&key, &uri))
 }
 
 /// A certificate that names `node`, for a key that the cluster does not know.
@@ -48,7 +48,7 @@ pub fn impostor_certificate(seed: u64, node: NodeId) -> Arc<[u8]> {
 }
 
 /// The signing key for a 32-byte seed.
-pub fn signing_key(seed: [u8; 32]) -> SigningKey {
+pub fn signing_key_from_seed(seed: [u8; 32]) -> SigningKey {
     SigningKey::from_seed(Secret::from_fresh(Fresh::from_entropy(seed)))
 }
 
@@ -77,13 +77,13 @@ pub fn custodian_credentials(seed: u64, number: u8) -> CustodianCredentials {
     let secret = derive_seed(seed, &format!("age {number}"));
     let text = bech32::encode("age-secret-key-", secret.to_base32(), Variant::Bech32).expect("a good prefix");
     let age: x25519::Identity = text.to_uppercase().parse().expect("the text form of an age identity");
-    let signing = signing_key(derive_seed(seed, &format!("custodian {number}")));
+    let signing = signing_key_from_seed(derive_seed(seed, &format!("custodian {number}")));
     let keys = CustodianKeys::with_signed_duties(principal.identity.clone(), age.to_public().to_string(), &signing);
     CustodianCredentials { principal, keys, age, signing }
 }
 
 fn self_signed_certificate(key: &[u8; 32], uri: &str) -> Arc<[u8]> {
-    let der = key_encoding::ed25519_pkcs8(key).expose_owned();
+    let der = key_encoding::ed25519_seed_to_pkcs8(key).expose_owned();
     let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.as_slice().into(), &PKCS_ED25519).expect("an Ed25519 key");
     let mut params = CertificateParams::new(Vec::new()).expect("an empty list of names is valid");
     params.subject_alt_names = vec![SanType::URI(uri.try_into().expect("an ASCII URI"))];
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(principal.der, SimPrincipal::new(7, "service", "app1").der);
         let leaf = claviger_server::parse_leaf_certificate(&principal.der).expect("a certificate");
         assert_eq!(leaf.uris, [principal.identity.to_string()]);
-        let (key, der) = node_credentials(7, NodeId(2));
+        let (key, der) = node_key_and_certificate(7, NodeId(2));
         assert_eq!(claviger_server::parse_leaf_certificate(&der).and_then(|l| l.ed25519), Some(key.public_key()));
         assert_eq!(custodian_credentials(7, 1).keys, custodian_credentials(7, 1).keys);
     }

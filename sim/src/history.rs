@@ -63,7 +63,7 @@ impl ClientOperation {
     }
 
     /// The staleness that the client accepts, in milliseconds.
-    pub fn stale_ms(self) -> u32 {
+    pub fn allowed_staleness_ms(self) -> u32 {
         match self {
             ClientOperation::Encrypt { stale_ms } | ClientOperation::Decrypt { stale_ms, .. } => stale_ms,
             ClientOperation::Create { .. }

@@ -36,8 +36,8 @@ struct KeyLifecycleWorkload {
 
 /// Runs in only half of all runs, because each destruction purges the logs, and some runs need long logs.
 pub async fn run_key_lifecycle_workload(sim: Arc<Simulation>) {
-    let (prng, started) = (sim.prng("key lifecycle"), sim.trace.elapsed());
-    if prng.once_in(2) {
+    let (prng, started) = (sim.new_prng_for_purpose("key lifecycle"), sim.trace.elapsed());
+    if prng.is_true_once_in(2) {
         return;
     }
     let name = "tenants/acme/keys/scheduled".parse().expect("a name");
@@ -51,24 +51,24 @@ pub async fn run_key_lifecycle_workload(sim: Arc<Simulation>) {
     while !sim.is_load_over() {
         tokio::time::sleep(Duration::from_millis(workload.prng.in_range(2_000..8_000))).await;
         let Some(node) = workload.prng.pick(&sim.cluster.voters()).copied() else { continue };
-        match workload.check_key(node, started) {
-            Some(_) if workload.prng.once_in(4) => workload.abandon_update(node).await,
+        match workload.check_lifecycle_and_return_key(node, started) {
+            Some(_) if workload.prng.is_true_once_in(4) => workload.send_key_update_and_disconnect(node).await,
             Some(key) => workload.destroy_or_use_version(node, &key).await,
-            None => workload.create_key(node).await,
+            None => workload.create_auto_rotating_key(node).await,
         }
     }
 }
 
 impl KeyLifecycleWorkload {
     /// Checks the key in the view of `node`, and returns it.
-    fn check_key(&self, node: NodeId, started: Duration) -> Option<KeyRecord> {
-        let process = self.sim.cluster.process(node).filter(|process| process.node.is_open())?;
+    fn check_lifecycle_and_return_key(&self, node: NodeId, started: Duration) -> Option<KeyRecord> {
+        let process = self.sim.cluster.running_process(node).filter(|process| process.node.is_open())?;
         let (oracle, view, now) = (self.sim.oracle.get()?, process.node.ledger().view(), self.sim.trace.elapsed());
-        let (key, lifecycle) = (oracle.read_key(&view, &self.name)?, &self.sim.invariants.lifecycle);
-        lifecycle.check_rotations(&key, ROTATION_PERIOD, now - started);
+        let (key, lifecycle) = (oracle.decrypt_key_record(&view, &self.name)?, &self.sim.invariants.lifecycle);
+        lifecycle.check_rotated_at_most_once_per_period(&key, ROTATION_PERIOD, now - started);
         for version in key.versions.iter().filter(|version| version.state.is_destroyed()) {
             let waited = self.destroy_requested.get(&version.number).map(|requested| now - *requested);
-            lifecycle.check_destruction(
+            lifecycle.check_destroyed_fully_and_not_early(
                 version.number,
                 oracle.decrypt_material(&view, &key, version).is_some(),
                 waited,
@@ -80,24 +80,28 @@ impl KeyLifecycleWorkload {
         {
             let Some(txn) = record.txn else { continue };
             let is_late = record.outcome == OutcomeCode::from_result::<()>(&Err(UnavailableReason::Deadline.into()));
-            self.sim.violations.check(Invariant::Audit, !is_late || !oracle.has_audit_record_of(&view, txn), || {
-                format!("node {node} has recorded a change that took effect as `deadline`")
-            });
+            self.sim.violations.report_unless(
+                Invariant::Audit,
+                !is_late || !oracle.has_audit_record_of_txn(&view, txn),
+                || format!("node {node} has recorded a change that took effect as `deadline`"),
+            );
         }
         Some(key)
     }
 
     /// Requests a change, and disconnects at a random point of it.
-    async fn abandon_update(&self, node: NodeId) {
+    async fn send_key_update_and_disconnect(&self, node: NodeId) {
         let change = UpdateKeyRequest { labels: Some(Labels::new()), ..UpdateKeyRequest::default() };
         let request = UpdateKeyParams { name: self.name.clone(), change, idempotency_key: None };
         let timeout = Duration::from_micros(self.prng.log_uniform(500, 300_000));
         ApiCall { timeout, ..self.new_call(Operation::UpdateKey) }
-            .run(node, |process, ctx| Box::pin(async move { process.node.service().update_key(ctx, request).await }))
+            .run_on_node(node, |process, ctx| {
+                Box::pin(async move { process.node.service().update_key(ctx, request).await })
+            })
             .await;
     }
 
-    async fn create_key(&self, node: NodeId) {
+    async fn create_auto_rotating_key(&self, node: NodeId) {
         let [rotation_period_ms, destroy_wait_ms] =
             [ROTATION_PERIOD, DESTROY_WAIT].map(|time| Some(time.as_millis() as u64));
         let options = KeyOptions { rotation_period_ms, destroy_wait_ms, ..KeyOptions::default() };
@@ -109,7 +113,9 @@ impl KeyLifecycleWorkload {
             idempotency_key: None,
         };
         self.new_call(Operation::CreateKey)
-            .run(node, |process, ctx| Box::pin(async move { process.node.service().create_key(ctx, request).await }))
+            .run_on_node(node, |process, ctx| {
+                Box::pin(async move { process.node.service().create_key(ctx, request).await })
+            })
             .await;
     }
 
@@ -122,7 +128,7 @@ impl KeyLifecycleWorkload {
             self.destroy_requested.entry(old.number).or_insert(self.sim.trace.elapsed());
             let request = KeyVersionRequest { name, version: Some(old.number), idempotency_key: None };
             self.new_call(Operation::DestroyKeyVersion)
-                .run(node, |process, ctx| {
+                .run_on_node(node, |process, ctx| {
                     Box::pin(async move { process.node.service().destroy_key_version(ctx, request).await })
                 })
                 .await;
@@ -131,7 +137,9 @@ impl KeyLifecycleWorkload {
                 EncryptRequest { name, plaintext: SecretBytes::from_vec(b"for a while".to_vec()), context, read };
             let call = self.new_call(Operation::Encrypt);
             let done = call
-                .run(node, |process, ctx| Box::pin(async move { process.node.service().encrypt(ctx, request).await }))
+                .run_on_node(node, |process, ctx| {
+                    Box::pin(async move { process.node.service().encrypt(ctx, request).await })
+                })
                 .await;
             self.ciphertexts.extend(
                 done.answer.and_then(Result::ok).map(|(encrypted, _)| (encrypted.version, encrypted.ciphertext)),
@@ -144,9 +152,11 @@ impl KeyLifecycleWorkload {
             let request = DecryptRequest { name, ciphertext: ciphertext.clone(), version: 0, context, read };
             let call = self.new_call(Operation::Decrypt);
             let done = call
-                .run(node, |process, ctx| Box::pin(async move { process.node.service().decrypt(ctx, request).await }))
+                .run_on_node(node, |process, ctx| {
+                    Box::pin(async move { process.node.service().decrypt(ctx, request).await })
+                })
                 .await;
-            self.sim.invariants.lifecycle.check_destroyed_decryption(*number, done.served);
+            self.sim.invariants.lifecycle.check_destroyed_version_cannot_decrypt(*number, done.served);
         }
     }
 

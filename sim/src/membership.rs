@@ -2,8 +2,8 @@
 //! retires old nodes. The changes happen one after the other, at random times, during the planned faults.
 
 use crate::api::{ApiCall, POLL_INTERVAL};
-use crate::attacker::propose_as;
-use crate::ceremonies::register_new_keyring_secrets;
+use crate::attacker::propose_with_certificate;
+use crate::ceremonies::watch_new_keyring_for_leaks;
 use crate::cluster::SimProcess;
 use crate::invariants::Invariant;
 use crate::prng::Prng;
@@ -35,31 +35,31 @@ const INVALID_TICKET_WAIT: Duration = Duration::from_secs(30);
 /// Joins the nodes of the remote region. Then each newcomer replaces a voter or becomes an additional one, while the
 /// load lasts. A cluster that has grown sometimes shrinks again.
 pub async fn run_membership_workload(sim: Arc<Simulation>) {
-    join_remote_nodes(&sim).await;
-    let (prng, growth) = (sim.prng("registrar"), sim.prng("growth of members"));
-    for newcomer in sim.cluster.newcomers() {
+    join_remote_nodes_as_learners(&sim).await;
+    let (prng, growth) = (sim.new_prng_for_purpose("registrar"), sim.new_prng_for_purpose("growth of members"));
+    for newcomer in sim.cluster.planned_newcomer_ids() {
         tokio::time::sleep(Duration::from_millis(prng.in_range(5_000..120_000))).await;
-        let adds_voter = sim.plan.grows && growth.once_in(2);
+        let adds_voter = sim.plan.grows && growth.is_true_once_in(2);
         let change =
             MembershipChange { sim: &sim, newcomer, old: pick_voter_to_remove(&sim, &prng), adds_voter, prng: &prng };
         if sim.is_load_over() || change.add_or_replace_voter().await.is_none() {
             return;
         }
     }
-    while sim.cluster.voters().len() as u64 > sim.plan.nodes && growth.once_in(2) {
+    while sim.cluster.voters().len() as u64 > sim.plan.nodes && growth.is_true_once_in(2) {
         tokio::time::sleep(Duration::from_millis(growth.in_range(5_000..60_000))).await;
         let leaving = pick_voter_to_remove(&sim, &growth);
         // A removal does not use `newcomer`.
         let change = MembershipChange { sim: &sim, newcomer: leaving, old: leaving, adds_voter: false, prng: &growth };
-        if change.remove_voter().await.is_none() {
+        if change.demote_and_retire_voter().await.is_none() {
             return;
         }
     }
 }
 
-async fn join_remote_nodes(sim: &Arc<Simulation>) {
-    let prng = sim.prng("registrar of the far nodes");
-    for remote in sim.cluster.remote_nodes() {
+async fn join_remote_nodes_as_learners(sim: &Arc<Simulation>) {
+    let prng = sim.new_prng_for_purpose("registrar of the far nodes");
+    for remote in sim.cluster.remote_region_node_ids() {
         tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..60_000))).await;
         let change = MembershipChange { sim, newcomer: remote, old: remote, adds_voter: true, prng: &prng };
         if sim.is_load_over() || change.join_as_learner().await.is_none() {
@@ -73,7 +73,7 @@ async fn join_remote_nodes(sim: &Arc<Simulation>) {
 fn pick_voter_to_remove(sim: &Simulation, prng: &Prng) -> NodeId {
     let (voters, lost) = (sim.cluster.voters(), sim.cluster.lost_nodes());
     let lost_voters: Vec<NodeId> = voters.iter().copied().filter(|node| lost.contains(node)).collect();
-    let candidates = if lost_voters.is_empty() || prng.once_in(3) { &voters } else { &lost_voters };
+    let candidates = if lost_voters.is_empty() || prng.is_true_once_in(3) { &voters } else { &lost_voters };
     *prng.pick(candidates).expect("a cluster has voters")
 }
 
@@ -92,51 +92,51 @@ impl MembershipChange<'_> {
     async fn add_or_replace_voter(&self) -> Option<()> {
         let (cluster, new, old) = (&self.sim.cluster, self.newcomer, self.old);
         let how = if self.adds_voter { "beside" } else { "in place of" };
-        self.sim.trace.log_event(0, &format!("node {new} will join {how} node {old}"));
+        self.sim.trace.log_and_keep_for_report(0, &format!("node {new} will join {how} node {old}"));
         self.join_as_learner().await?;
         self.maybe_crash_newcomer().await;
         self.promote_newcomer().await?;
-        self.wait_for_leader_status(|status, _| {
+        self.wait_until_stable_leader_matches(|status, _| {
             is_raft_voter(status, new) == Some(true) && (self.adds_voter || is_raft_voter(status, old) != Some(true))
         })
         .await?;
         cluster.set_voter(new, true);
         self.sim.update_stats(|stats| stats.member_changes[1] += 1);
-        self.sim.trace.log_event(0, &format!("node {new} votes {how} node {old}"));
+        self.sim.trace.log_and_keep_for_report(0, &format!("node {new} votes {how} node {old}"));
         if self.adds_voter {
             return Some(());
         }
         cluster.set_voter(old, false);
-        if self.prng.once_in(4) { Some(()) } else { self.decommission().await }
+        if self.prng.is_true_once_in(4) { Some(()) } else { self.maybe_crash_then_retire_old_node().await }
     }
 
     /// Joins the newcomer as a learner.
     async fn join_as_learner(&self) -> Option<()> {
         let new = self.newcomer;
-        let ticket = self.create_ticket(new, TICKET_MS_MAX).await?;
+        let ticket = self.create_join_ticket_with_retries(new, TICKET_MS_MAX).await?;
         self.maybe_try_invalid_ticket(&ticket).await?;
-        self.sim.cluster.give_ticket(new, &ticket);
-        self.wait_for_leader_status(|status, _| is_raft_voter(status, new) == Some(false)).await?;
+        self.sim.cluster.give_join_ticket(new, &ticket);
+        self.wait_until_stable_leader_matches(|status, _| is_raft_voter(status, new) == Some(false)).await?;
         self.sim.update_stats(|stats| stats.member_changes[0] += 1);
         Some(())
     }
 
     /// Removes a voter without a replacement.
-    async fn remove_voter(&self) -> Option<()> {
+    async fn demote_and_retire_voter(&self) -> Option<()> {
         let old = self.old;
-        self.sim.trace.log_event(0, &format!("node {old} will be removed"));
+        self.sim.trace.log_and_keep_for_report(0, &format!("node {old} will be removed"));
         self.demote_old_voter().await?;
-        self.wait_for_leader_status(|status, _| is_raft_voter(status, old) != Some(true)).await?;
+        self.wait_until_stable_leader_matches(|status, _| is_raft_voter(status, old) != Some(true)).await?;
         self.sim.cluster.set_voter(old, false);
-        self.sim.trace.log_event(0, &format!("node {old} is no longer a voter"));
-        self.decommission().await
+        self.sim.trace.log_and_keep_for_report(0, &format!("node {old} is no longer a voter"));
+        self.maybe_crash_then_retire_old_node().await
     }
 
-    async fn decommission(&self) -> Option<()> {
+    async fn maybe_crash_then_retire_old_node(&self) -> Option<()> {
         let (cluster, old) = (&self.sim.cluster, self.old);
         // In half of all cases, crash the node before it is retired.
-        if self.prng.once_in(2) {
-            cluster.crash(old).await;
+        if self.prng.is_true_once_in(2) {
+            cluster.crash_node(old).await;
         }
         cluster.mark_retiring(old);
         self.retire_old_node().await
@@ -145,14 +145,15 @@ impl MembershipChange<'_> {
     /// Sometimes the newcomer first tries a ticket that is for another node, has expired, or is forged. It must not be
     /// admitted.
     async fn maybe_try_invalid_ticket(&self, valid_ticket: &str) -> Option<()> {
-        let (cluster, prng) = (&self.sim.cluster, self.sim.prng(&format!("false tickets of node {}", self.newcomer)));
+        let (cluster, prng) =
+            (&self.sim.cluster, self.sim.new_prng_for_purpose(&format!("false tickets of node {}", self.newcomer)));
         let ticket = match prng.in_range(0..6) {
-            0 => self.create_ticket(NodeId(UNUSED_NODE_ID), TICKET_MS_MAX).await?,
+            0 => self.create_join_ticket_with_retries(NodeId(UNUSED_NODE_ID), TICKET_MS_MAX).await?,
             1 => {
-                let short = self.create_ticket(self.newcomer, 1).await?;
+                let short = self.create_join_ticket_with_retries(self.newcomer, 1).await?;
                 // Tickets expire by cluster time, which advances at its own pace.
                 let expires = JoinTicket::from_text(&short).expect("it was written by a node").expires;
-                self.wait_for_leader_status(|status, _| status.position.cluster_time >= expires).await?;
+                self.wait_until_stable_leader_matches(|status, _| status.position.cluster_time >= expires).await?;
                 short
             }
             2 => {
@@ -161,32 +162,33 @@ impl MembershipChange<'_> {
             }
             _ => return Some(()),
         };
-        self.sim.trace.log_event(self.newcomer.0, "tries to join with an invalid ticket");
-        cluster.give_ticket(self.newcomer, &ticket);
+        self.sim.trace.log_and_keep_for_report(self.newcomer.0, "tries to join with an invalid ticket");
+        cluster.give_join_ticket(self.newcomer, &ticket);
         let since = self.sim.trace.elapsed();
         while self.sim.trace.elapsed() - since < INVALID_TICKET_WAIT {
-            self.sleep_unless_over().await?;
+            self.sleep_then_stop_if_load_over().await?;
         }
         let lists_newcomer = |process: &SimProcess| {
             process.node.ledger().member_list().is_some_and(|r| r.member(self.newcomer).is_some())
         };
-        let admitted_by = cluster.processes().iter().find(|process| lists_newcomer(process)).map(|process| process.id);
-        self.sim.violations.check(Invariant::MemberList, admitted_by.is_none(), || {
+        let admitted_by =
+            cluster.running_processes().iter().find(|process| lists_newcomer(process)).map(|process| process.id);
+        self.sim.violations.report_unless(Invariant::MemberList, admitted_by.is_none(), || {
             format!("node {} joined with an invalid ticket", self.newcomer)
         });
         // Restart it with the valid ticket.
-        cluster.give_ticket(self.newcomer, valid_ticket);
-        cluster.crash(self.newcomer).await;
+        cluster.give_join_ticket(self.newcomer, valid_ticket);
+        cluster.crash_node(self.newcomer).await;
         Some(())
     }
 
     /// Requests join tickets until a response arrives. A ticket whose response was lost is never used.
-    async fn create_ticket(&self, node: NodeId, good_for_ms: u64) -> Option<String> {
+    async fn create_join_ticket_with_retries(&self, node: NodeId, good_for_ms: u64) -> Option<String> {
         let request = JoinTicketRequest { node, good_for_ms };
         while !self.sim.is_load_over() {
             let request = (request.clone(), None);
             let call = ApiCall::as_root(self.sim, Operation::CreateJoinTicket, self.prng);
-            let response = call.run(self.random_voter(), |process, ctx| {
+            let response = call.run_on_node(self.random_voter(), |process, ctx| {
                 Box::pin(async move {
                     process.node.membership().create_join_ticket(ctx, request).await.map(|(ticket, _)| ticket.to_text())
                 })
@@ -202,52 +204,57 @@ impl MembershipChange<'_> {
     /// Sometimes crashes the newcomer right after it has joined. If other voters are lost, it must then not be
     /// promoted.
     async fn maybe_crash_newcomer(&self) {
-        if self.sim.prng(&format!("fall of node {}", self.newcomer)).once_in(3) {
-            self.sim.cluster.crash(self.newcomer).await;
+        if self.sim.new_prng_for_purpose(&format!("fall of node {}", self.newcomer)).is_true_once_in(3) {
+            self.sim.cluster.crash_node(self.newcomer).await;
         }
     }
 
     async fn promote_newcomer(&self) -> Option<()> {
         let in_place_of = (!self.adds_voter).then_some(self.old);
-        self.set_role(MemberRoleRequest::for_one_node(self.newcomer, MemberRole::Voter, in_place_of)).await
+        self.set_member_role_with_retries(MemberRoleRequest::for_one_node(
+            self.newcomer,
+            MemberRole::Voter,
+            in_place_of,
+        ))
+        .await
     }
 
     async fn demote_old_voter(&self) -> Option<()> {
-        self.set_role(MemberRoleRequest::for_one_node(self.old, MemberRole::Learner, None)).await
+        self.set_member_role_with_retries(MemberRoleRequest::for_one_node(self.old, MemberRole::Learner, None)).await
     }
 
-    async fn set_role(&self, request: MemberRoleRequest) -> Option<()> {
-        while !self.has_role(request.nodes[0], request.role) {
-            let before = self.sim.cluster.start_counts();
+    async fn set_member_role_with_retries(&self, request: MemberRoleRequest) -> Option<()> {
+        while !self.any_node_sees_member_role(request.nodes[0], request.role) {
+            let before = self.sim.cluster.start_counts_and_running_flags();
             let call = ApiCall::as_root(self.sim, Operation::SetMemberRole, self.prng);
             let attempt = request.clone();
-            let response = call.run(self.random_voter(), move |process, ctx| {
+            let response = call.run_on_node(self.random_voter(), move |process, ctx| {
                 Box::pin(async move { process.node.membership().set_member_role(ctx, (attempt, None)).await })
             });
             if let Some(Ok(_)) = self.check_no_internal_error("a role change", response.await.answer) {
                 self.check_new_quorum_was_up(&before);
             }
-            self.sleep_unless_over().await?;
+            self.sleep_then_stop_if_load_over().await?;
         }
         Some(())
     }
 
     /// Checks that a majority of the new voters was up at some time while the change was requested.
     fn check_new_quorum_was_up(&self, before: &BTreeMap<NodeId, (u64, bool)>) {
-        let after = self.sim.cluster.start_counts();
+        let after = self.sim.cluster.start_counts_and_running_flags();
         let was_up = |id: &NodeId| match (before.get(id), after.get(id)) {
             (Some(before), Some(after)) => before.1 || after.1 || before.0 < after.0,
             _ => false,
         };
         let member_lists =
-            self.sim.cluster.processes().into_iter().filter_map(|process| process.node.ledger().member_list());
+            self.sim.cluster.running_processes().into_iter().filter_map(|process| process.node.ledger().member_list());
         let Some(voters) =
             member_lists.max_by_key(|member_list| member_list.epoch).map(|member_list| member_list.voters())
         else {
             return;
         };
         let up_count = voters.iter().filter(|id| was_up(id)).count();
-        self.sim.violations.check(Invariant::MemberList, up_count > voters.len() / 2, || {
+        self.sim.violations.report_unless(Invariant::MemberList, up_count > voters.len() / 2, || {
             format!("{up_count} of {} voters were up during a membership change", voters.len())
         });
     }
@@ -255,19 +262,19 @@ impl MembershipChange<'_> {
     /// Retires the old node, and checks that the members who confirmed this reject it.
     async fn retire_old_node(&self) -> Option<()> {
         let node = self.old;
-        while !self.has_role(node, MemberRole::Retired) {
-            let before = self.incarnations();
+        while !self.any_node_sees_member_role(node, MemberRole::Retired) {
+            let before = self.incarnations_of_running_nodes();
             let call = ApiCall::as_root(self.sim, Operation::RetireMember, self.prng);
-            let retired = call.run(self.random_voter(), move |process, ctx| {
+            let retired = call.run_on_node(self.random_voter(), move |process, ctx| {
                 Box::pin(async move { process.node.unsealer().retire_member(ctx, (node, None)).await })
             });
             if let Some(Ok(retired)) = self.check_no_internal_error("a retirement", retired.await.answer) {
                 self.check_retired_node_rejected(&before, &retired.unconfirmed);
-                register_new_keyring_secrets(self.sim, self.sim.cluster.processes().into_iter().next());
+                watch_new_keyring_for_leaks(self.sim, self.sim.cluster.running_processes().into_iter().next());
             }
-            self.sleep_unless_over().await?;
+            self.sleep_then_stop_if_load_over().await?;
         }
-        self.sim.trace.log_event(0, &format!("node {node} is retired"));
+        self.sim.trace.log_and_keep_for_report(0, &format!("node {node} is retired"));
         self.sim.update_stats(|stats| stats.member_changes[2] += 1);
         self.propose_as_retired_node().await;
         Some(())
@@ -277,29 +284,31 @@ impl MembershipChange<'_> {
     /// Then the same batch is proposed with the certificate of a current member.
     async fn propose_as_retired_node(&self) {
         let (cluster, old) = (&self.sim.cluster, self.old);
-        let Some((batch, id, record)) = self.sign_outdated_batch() else { return };
-        self.sim.invariants.forgery.add_outdated(id, record);
+        let Some((batch, id, record)) = self.sign_batch_with_initial_txn_key() else { return };
+        self.sim.invariants.forgery.track_txn_signed_with_rotated_key(id, record);
         let key = cluster.public_key(old);
-        let others =
-            cluster.processes().into_iter().filter(|process| process.id != old && process.node.has_left_cluster(&key));
+        let others = cluster
+            .running_processes()
+            .into_iter()
+            .filter(|process| process.id != old && process.node.is_key_of_retired_member(&key));
         let targets: Vec<SimProcess> = others.collect();
         let Some(process) = self.prng.pick(&targets) else { return };
         let member = process.node.ledger().member_list().and_then(|member_list| member_list.member(old).cloned());
         let Some(member) = member else { return };
         let request = self.build_proposal(process, (old, member.disk.0), &batch);
-        let answer = propose_as(self.sim, cluster.certificate(old), process.id, request).await;
-        self.sim.invariants.member_list.check_refused("a retired node", answer.as_ref().copied());
+        let answer = propose_with_certificate(self.sim, cluster.certificate(old), process.id, request).await;
+        self.sim.invariants.member_list.check_non_member_refused("a retired node", answer.as_ref().copied());
         let accomplice = (process.id, process.node.ledger().disk_id().0);
         if let Some(other) = targets.iter().find(|other| other.id != process.id) {
             let request = self.build_proposal(other, accomplice, &batch);
             // The monitor checks on every node, for the rest of the run, that the batch is not applied.
-            let _ = propose_as(self.sim, cluster.certificate(process.id), other.id, request).await;
+            let _ = propose_with_certificate(self.sim, cluster.certificate(process.id), other.id, request).await;
         }
     }
 
     /// A batch that writes one record, signed with the cluster's first transaction key.
-    fn sign_outdated_batch(&self) -> Option<(Bytes, TxnId, RecordKey)> {
-        let process = self.sim.cluster.processes().into_iter().find(|process| process.node.is_open())?;
+    fn sign_batch_with_initial_txn_key(&self) -> Option<(Bytes, TxnId, RecordKey)> {
+        let process = self.sim.cluster.running_processes().into_iter().find(|process| process.node.is_open())?;
         let (view, oracle) = (process.node.ledger().view(), self.sim.oracle.get()?);
         let (record, id) = (RecordKey::from_hash(Table::Denied, self.prng.bytes()), TxnId(self.prng.bytes()));
         let position = view.applied_position();
@@ -315,7 +324,7 @@ impl MembershipChange<'_> {
         let config = &view.newest_config()?.config;
         let (lineage, generation) = (config.lineage, config.generation);
         let batch = TxnBatch { lineage, generation, author: self.old, signer: 1, txns: vec![txn] };
-        Some((oracle.sign_with_initial_key(batch).to_bytes().into(), id, record))
+        Some((oracle.sign_batch_with_initial_txn_key(batch).to_bytes().into(), id, record))
     }
 
     fn build_proposal(&self, to: &SimProcess, (sender, disk): (NodeId, [u8; 16]), batch: &Bytes) -> pb::ProposeRequest {
@@ -327,8 +336,8 @@ impl MembershipChange<'_> {
         pb::ProposeRequest { envelope: Some(envelope), batch: batch.clone() }
     }
 
-    fn incarnations(&self) -> BTreeMap<NodeId, u64> {
-        self.sim.cluster.processes().iter().map(|process| (process.id, process.incarnation)).collect()
+    fn incarnations_of_running_nodes(&self) -> BTreeMap<NodeId, u64> {
+        self.sim.cluster.running_processes().iter().map(|process| (process.id, process.incarnation)).collect()
     }
 
     /// Checks that each member that confirmed the retirement rejects the retired node. Members that have restarted
@@ -340,10 +349,12 @@ impl MembershipChange<'_> {
                 && before.get(&process.id) == Some(&process.incarnation)
                 && !unconfirmed.contains(&process.id)
         };
-        for process in self.sim.cluster.processes().into_iter().filter(confirmed) {
-            self.sim.violations.check(Invariant::MemberList, process.node.has_left_cluster(&key), || {
-                format!("node {} has confirmed that node {} is retired, but still accepts it", process.id, self.old)
-            });
+        for process in self.sim.cluster.running_processes().into_iter().filter(confirmed) {
+            self.sim.violations.report_unless(
+                Invariant::MemberList,
+                process.node.is_key_of_retired_member(&key),
+                || format!("node {} has confirmed that node {} is retired, but still accepts it", process.id, self.old),
+            );
         }
     }
 
@@ -357,31 +368,34 @@ impl MembershipChange<'_> {
         answer
     }
 
-    fn has_role(&self, node: NodeId, role: MemberRole) -> bool {
+    fn any_node_sees_member_role(&self, node: NodeId, role: MemberRole) -> bool {
         let shows_role = |process: &SimProcess| {
             let view = process.node.ledger().view();
             view.member_list()
                 .and_then(|member_list| member_list.member(node))
                 .is_some_and(|member| member.role == role)
         };
-        self.sim.cluster.processes().iter().any(shows_role)
+        self.sim.cluster.running_processes().iter().any(shows_role)
     }
 
     /// Waits until a leader has no membership change in progress, and its status meets `condition`.
-    async fn wait_for_leader_status(&self, condition: impl Fn(&LedgerStatus, &SimProcess) -> bool) -> Option<()> {
+    async fn wait_until_stable_leader_matches(
+        &self,
+        condition: impl Fn(&LedgerStatus, &SimProcess) -> bool,
+    ) -> Option<()> {
         loop {
             let leads = |process: &SimProcess| {
                 let status = process.node.ledger().status();
                 status.leader == Some(process.id) && !status.in_joint_consensus && condition(&status, process)
             };
-            if self.sim.cluster.processes().iter().any(leads) {
+            if self.sim.cluster.running_processes().iter().any(leads) {
                 return Some(());
             }
-            self.sleep_unless_over().await?;
+            self.sleep_then_stop_if_load_over().await?;
         }
     }
 
-    async fn sleep_unless_over(&self) -> Option<()> {
+    async fn sleep_then_stop_if_load_over(&self) -> Option<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
         (!self.sim.is_load_over()).then_some(())
     }

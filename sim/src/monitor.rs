@@ -38,9 +38,9 @@ impl MonitorTap {
 
 impl crate::network::NetworkTap for MonitorTap {
     fn on_request(&self, from: PeerCertificate, to: NodeId, sent: Instant, frame: &Frame) {
-        self.invariants.secret_leak.scan_traffic("a frame between nodes", &frame.body);
+        self.invariants.secret_leak.scan_and_remember_traffic("a frame between nodes", &frame.body);
         match frame.kind {
-            FrameKind::Raft => self.invariants.raft.check_request(from.claimed_id, to, sent, &frame.body),
+            FrameKind::Raft => self.invariants.raft.check_raft_request_is_safe(from.claimed_id, to, sent, &frame.body),
             FrameKind::Propose => self.captured.push(&frame.body),
             FrameKind::ReadIndex
             | FrameKind::Compare
@@ -57,18 +57,18 @@ impl crate::network::NetworkTap for MonitorTap {
 
     fn on_response(&self, from: NodeId, to: NodeId, request: &Frame, answer: &Result<Bytes, String>) {
         let Ok(body) = answer else { return };
-        self.invariants.secret_leak.scan_traffic("an answer between nodes", body);
+        self.invariants.secret_leak.scan_and_remember_traffic("an answer between nodes", body);
         if request.kind == FrameKind::Raft {
-            self.invariants.raft.check_reply(from, to, &request.body, body);
+            self.invariants.raft.check_reply_keeps_votes_monotonic(from, to, &request.body, body);
         }
     }
 }
 
 /// Checks all nodes periodically, until the task is aborted.
-pub async fn run_monitor(sim: Arc<Simulation>) {
+pub async fn check_nodes_periodically(sim: Arc<Simulation>) {
     for round in 1_u64.. {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        check_nodes(&sim);
+        check_invariants_on_all_nodes(&sim);
         if round.is_multiple_of(CHECKS_PER_DISK_SCAN) {
             scan_disks_for_secrets(&sim);
         }
@@ -76,28 +76,42 @@ pub async fn run_monitor(sim: Arc<Simulation>) {
 }
 
 /// Checks the current state of every running node.
-pub fn check_nodes(sim: &Simulation) {
+pub fn check_invariants_on_all_nodes(sim: &Simulation) {
     let diverged = sim.cluster.diverged_nodes();
-    for process in sim.cluster.processes() {
-        sim.invariants.sealed.observe_incarnation(process.id, process.incarnation, sim.trace.timestamp());
+    for process in sim.cluster.running_processes() {
+        sim.invariants.sealed.expect_sealed_if_restarted(
+            process.id,
+            process.incarnation,
+            sim.trace.next_unique_timestamp(),
+        );
         let ledger = process.node.ledger();
         let status = ledger.status();
         let (open, installed) = (process.node.is_open(), status.installed_index);
-        sim.invariants.snapshot_trust.check_node(
+        sim.invariants.snapshot_trust.check_trusted_once_opened(
             process.id,
             TrustObservation { incarnation: process.incarnation, open, installed, trusted: status.trusted },
         );
         let is_open_too_early = open && ledger.pending_mandate().is_some();
-        sim.violations.check(Invariant::MemberList, !is_open_too_early, || {
+        sim.violations.report_unless(Invariant::MemberList, !is_open_too_early, || {
             format!("node {} is open before its generation has begun", process.id)
         });
-        sim.invariants.member_list.check_addresses(process.id, process.incarnation, &ledger.announcements());
-        sim.invariants.raft.check_status(process.id, process.incarnation, status.term, status.applied_index);
+        sim.invariants.member_list.check_addresses_never_go_back(
+            process.id,
+            process.incarnation,
+            &ledger.address_announcements(),
+        );
+        sim.invariants.raft.check_term_and_applied_never_go_back(
+            process.id,
+            process.incarnation,
+            status.term,
+            status.applied_index,
+        );
         let is_expected = ledger.metrics().snapshots_refused == 0 || sim.cluster.may_refuse_snapshot(process.id);
-        sim.violations
-            .check(Invariant::NoNodeFailure, is_expected, || format!("node {} refuses an intact snapshot", process.id));
-        sim.invariants.raft.check_disk(process.id, status.applied_index, &sim.cluster.disk(process.id));
-        sim.invariants.time.check_cluster_time(
+        sim.violations.report_unless(Invariant::NoNodeFailure, is_expected, || {
+            format!("node {} refuses an intact snapshot", process.id)
+        });
+        sim.invariants.raft.check_log_and_vote_on_disk(process.id, status.applied_index, &sim.cluster.disk(process.id));
+        sim.invariants.time.check_time_monotonic_and_agreed(
             process.id,
             process.incarnation,
             status.position.revision,
@@ -108,18 +122,19 @@ pub fn check_nodes(sim: &Simulation) {
                 sim.cluster.clear_diverged(process.id);
                 continue;
             }
-            sim.invariants.states.check_corrupted_node(process.id, *since, status.agreed_index);
+            sim.invariants.states.check_corrupted_node_disagrees(process.id, *since, status.agreed_index);
         } else if let Some(state) = &status.state {
-            sim.invariants.states.check_state(process.id, state);
+            sim.invariants.states.check_state_agrees_with_all_seen(process.id, state);
         }
         check_audit_heads(sim, &ledger.view());
-        register_key_materials(sim, &ledger.view());
-        check_audit_log(sim, &process);
+        watch_new_key_material_for_leaks(sim, &ledger.view());
+        check_durable_audit_records(sim, &process);
     }
-    for process in sim.cluster.wiped_processes() {
+    for process in sim.cluster.processes_on_wiped_disks() {
         let is_member = process.node.is_open() || process.node.ledger().view().newest_config().is_some();
-        sim.violations
-            .check(Invariant::MemberList, !is_member, || format!("node {} has rejoined with a wiped disk", process.id));
+        sim.violations.report_unless(Invariant::MemberList, !is_member, || {
+            format!("node {} has rejoined with a wiped disk", process.id)
+        });
     }
 }
 
@@ -129,29 +144,32 @@ fn check_audit_heads(sim: &Simulation, view: &LedgerView) {
         let record = view.record(&RecordKey::from_number(Table::AuditHead, id.0));
         if let Some(head) = record.and_then(|record| SignedHead::from_bytes(&record.value).ok()) {
             let own = head.head.node == id;
-            sim.violations.check(Invariant::Audit, own, || {
+            sim.violations.report_unless(Invariant::Audit, own, || {
                 format!("the audit head of node {} is stored as that of node {id}", head.head.node)
             });
-            sim.invariants.audit.check_signed_head(&head, &sim.cluster.public_key(id));
+            sim.invariants.audit.verify_and_track_signed_head(&head, &sim.cluster.public_key(id));
         }
     }
 }
 
 /// Adds all new key material in a node's records to the secret-leak checker.
-fn register_key_materials(sim: &Simulation, view: &LedgerView) {
+fn watch_new_key_material_for_leaks(sim: &Simulation, view: &LedgerView) {
     let Some(oracle) = sim.oracle.get() else { return };
-    for (what, material) in sim.keys.iter().flat_map(|name| oracle.new_materials(view, name)) {
-        sim.violations
-            .check(Invariant::NoNodeFailure, material.is_some(), || format!("the oracle cannot decrypt {what}"));
-        sim.invariants.secret_leak.watch_and_rescan(material.iter().map(|material| (what.clone(), material.expose())));
+    for (what, material) in sim.keys.iter().flat_map(|name| oracle.take_unreported_key_materials(view, name)) {
+        sim.violations.report_unless(Invariant::NoNodeFailure, material.is_some(), || {
+            format!("the oracle cannot decrypt {what}")
+        });
+        sim.invariants
+            .secret_leak
+            .watch_secrets_and_rescan_traffic(material.iter().map(|material| (what.clone(), material.expose())));
     }
 }
 
 /// Checks a node's audit log.
-fn check_audit_log(sim: &Simulation, process: &SimProcess) {
+fn check_durable_audit_records(sim: &Simulation, process: &SimProcess) {
     let (disk, key) = (sim.cluster.disk(process.id), sim.cluster.public_key(process.id));
-    let (failed, at) = (process.node.audit_log_failed(), sim.trace.elapsed());
-    sim.invariants.audit.check_durable_records(&AuditLogProbe {
+    let (failed, at) = (process.node.is_audit_log_unwritable(), sim.trace.elapsed());
+    sim.invariants.audit.check_synced_part_of_log(&AuditLogProbe {
         node: process.id,
         incarnation: process.incarnation,
         key: &key,
@@ -165,12 +183,12 @@ fn check_audit_log(sim: &Simulation, process: &SimProcess) {
 pub fn scan_disks_for_secrets(sim: &Simulation) {
     for id in sim.cluster.node_ids() {
         let disk = sim.cluster.disk(id);
-        for (space, key, value) in disk.raw_pairs() {
-            sim.invariants.secret_leak.scan(&format!("the disk of node {id}, {space:?}"), &value);
-            sim.invariants.secret_leak.scan(&format!("the keys of the disk of node {id}, {space:?}"), &key);
+        for (space, key, value) in disk.all_pairs_unchecked() {
+            sim.invariants.secret_leak.scan_for_secrets(&format!("the disk of node {id}, {space:?}"), &value);
+            sim.invariants.secret_leak.scan_for_secrets(&format!("the keys of the disk of node {id}, {space:?}"), &key);
         }
         for (name, bytes) in disk.file_contents() {
-            sim.invariants.secret_leak.scan(&format!("file {name} of node {id}"), &bytes);
+            sim.invariants.secret_leak.scan_for_secrets(&format!("file {name} of node {id}"), &bytes);
         }
     }
 }

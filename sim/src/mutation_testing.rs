@@ -45,7 +45,7 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
 }
 
 /// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
-fn can_trigger(mutant: Mutant, plan: &RunPlan) -> bool {
+fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
     match mutant {
         Mutant::SealAllForgotten => plan.hsms && has(&[FaultKind::SealAll]),
@@ -67,13 +67,13 @@ struct CatchingRun {
 }
 
 /// Searches for each bug, with seeds from 1 up. Returns true if all were caught soon enough.
-pub fn test_mutants(mutants: &[Mutant], seeds_max: u64, jobs: usize) -> bool {
+pub fn check_mutants_are_caught(mutants: &[Mutant], seeds_max: u64, jobs: usize) -> bool {
     let (mut tries, mut missed) = (Vec::new(), Vec::new());
     for mutant in mutants {
         match find_catching_seed(*mutant, seeds_max, jobs) {
             Ok(caught) => {
                 tries.push(caught.tried);
-                println!("{}", format_catch(*mutant, &caught));
+                println!("{}", format_caught_mutant(*mutant, &caught));
             }
             Err(error) => {
                 println!("{:<26} NOT CAUGHT within {seeds_max} seeds: {error}", mutant.as_str());
@@ -87,7 +87,7 @@ pub fn test_mutants(mutants: &[Mutant], seeds_max: u64, jobs: usize) -> bool {
     missed.is_empty() && (mutants.len() < Mutant::ALL.len() || median <= MEDIAN_SEEDS_MAX)
 }
 
-fn format_catch(mutant: Mutant, caught: &CatchingRun) -> String {
+fn format_caught_mutant(mutant: Mutant, caught: &CatchingRun) -> String {
     let invariant = expected_invariant(mutant);
     let what = caught.report.violations.iter().find(|b| b.invariant == invariant).map_or("", |b| b.message.as_str());
     let what: String = what.lines().next().unwrap_or_default().chars().take(90).collect();
@@ -112,14 +112,14 @@ fn find_catching_seed(mutant: Mutant, seeds_max: u64, jobs: usize) -> Result<Cat
                     if seed > seeds_max {
                         return;
                     }
-                    if !can_trigger(mutant, &RunPlan::from_seed(seed)) {
+                    if !plan_can_trigger_mutant(mutant, &RunPlan::from_seed(seed)) {
                         continue;
                     }
                     let stop_on = Some(expected_invariant(mutant));
                     let report = run(&RunOptions { seed, mutant: Some(mutant), stop_on, ..RunOptions::default() });
                     executed.fetch_add(report.mutant_executions, Ordering::Relaxed);
                     others.lock().extend(report.violations.iter().map(|b| b.invariant));
-                    if confirm_catch(mutant, seed, &report) {
+                    if is_caught_and_control_run_passes(mutant, seed, &report) {
                         done.store(true, Ordering::Relaxed);
                         let mut best = best.lock();
                         if best.as_ref().is_none_or(|b| seed < b.seed) {
@@ -138,7 +138,7 @@ fn find_catching_seed(mutant: Mutant, seeds_max: u64, jobs: usize) -> Result<Cat
     })
 }
 
-fn confirm_catch(mutant: Mutant, seed: u64, report: &RunReport) -> bool {
+fn is_caught_and_control_run_passes(mutant: Mutant, seed: u64, report: &RunReport) -> bool {
     let invariant = expected_invariant(mutant);
     let is_violated = report.mutant_executions > 0 && report.violations.iter().any(|b| b.invariant == invariant);
     is_violated && run(&RunOptions { seed, control_for: Some(mutant), ..RunOptions::default() }).violations.is_empty()

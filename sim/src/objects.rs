@@ -25,11 +25,12 @@ struct ObjectWorkload {
 
 /// Runs in only a quarter of all runs, because each destruction purges the logs, and some runs need long logs.
 pub async fn run_object_workload(sim: Arc<Simulation>) {
-    let (prng, principal) = (sim.prng("objects"), SimPrincipal::new(sim.plan.seed, "service", "database"));
+    let (prng, principal) =
+        (sim.new_prng_for_purpose("objects"), SimPrincipal::new(sim.plan.seed, "service", "database"));
     let workload = ObjectWorkload { sim, prng, principal, tenant: "acme".parse().expect("a name") };
-    if workload.prng.once_in(4) {
+    if workload.prng.is_true_once_in(4) {
         while !workload.sim.is_load_over() {
-            workload.run_object_lifecycle().await;
+            workload.register_export_and_destroy_object().await;
         }
     }
 }
@@ -38,54 +39,54 @@ impl ObjectWorkload {
     /// Pauses, and then picks a node. `None` if that node is unusable or the load has ended.
     async fn pause_and_pick_node(&self) -> Option<NodeId> {
         tokio::time::sleep(Duration::from_millis(self.prng.in_range(1..6_000))).await;
-        self.pick_node().filter(|_| !self.sim.is_load_over())
+        self.pick_voter_that_supports_objects().filter(|_| !self.sim.is_load_over())
     }
 
     /// `None` if the chosen node is down or below the feature level. Such a node would audit the refusal as an older
     /// operation.
-    fn pick_node(&self) -> Option<NodeId> {
-        let process = self.sim.cluster.process(*self.prng.pick(&self.sim.cluster.voters())?)?;
+    fn pick_voter_that_supports_objects(&self) -> Option<NodeId> {
+        let process = self.sim.cluster.running_process(*self.prng.pick(&self.sim.cluster.voters())?)?;
         (process.node.ledger().view().feature_level() >= FeatureLevel::OBJECTS).then_some(process.id)
     }
 
     /// Registers, exports and destroys one object. Abandons it if the response to a change is lost.
-    async fn run_object_lifecycle(&self) -> Option<()> {
+    async fn register_export_and_destroy_object(&self) -> Option<()> {
         let node = self.pause_and_pick_node().await?;
         let material: Vec<u8> = (0..32).map(|_| self.prng.in_range(0..256) as u8).collect();
-        self.sim.invariants.secret_leak.watch("the material of an object", &material);
-        let path = self.register(node, SecretBytes::from_vec(material.clone())).await?;
-        let is_intact = match self.export(&path).await {
+        self.sim.invariants.secret_leak.watch_for_secret("the material of an object", &material);
+        let path = self.register_object_or_grant_missing_role(node, SecretBytes::from_vec(material.clone())).await?;
+        let is_intact = match self.export_object_at_random_node(&path).await {
             Some(Ok(exported)) => exported.expose() == material,
             Some(Err(error)) => error != InvalidRequest::NotFound.into() && !matches!(error, Error::Internal(_)),
             None => true,
         };
-        self.sim
-            .violations
-            .check(Invariant::Linearizable, is_intact, || format!("{path} is not exported as it was registered"));
-        let (call, request) = (self.new_call(Operation::DestroyObject), (path.clone(), None));
-        let destroyed = call.run(self.pause_and_pick_node().await?, |process, ctx| {
+        self.sim.violations.report_unless(Invariant::Linearizable, is_intact, || {
+            format!("{path} is not exported as it was registered")
+        });
+        let (call, request) = (self.new_api_call_as_service(Operation::DestroyObject), (path.clone(), None));
+        let destroyed = call.run_on_node(self.pause_and_pick_node().await?, |process, ctx| {
             Box::pin(async move { process.node.service().destroy_object(ctx, request).await })
         });
         destroyed.await.answer?.ok()?;
-        let is_gone = self.export(&path).await?.is_err();
+        let is_gone = self.export_object_at_random_node(&path).await?.is_err();
         self.sim
             .violations
-            .check(Invariant::Destroyed, is_gone, || format!("{path} is exported after its destruction"));
+            .report_unless(Invariant::Destroyed, is_gone, || format!("{path} is exported after its destruction"));
         Some(())
     }
 
-    async fn register(&self, node: NodeId, material: SecretBytes) -> Option<ObjectPath> {
+    async fn register_object_or_grant_missing_role(&self, node: NodeId, material: SecretBytes) -> Option<ObjectPath> {
         let new = NewObject {
-            spec: ObjectSpec::new_raw(ObjectKind::SecretData, 0, 0, 0),
+            spec: ObjectSpec::for_raw_bytes(ObjectKind::SecretData, 0, 0, 0),
             metadata: ObjectMetadata::default(),
             active: false,
         };
         let (call, request) = (
-            self.new_call(Operation::RegisterObject),
+            self.new_api_call_as_service(Operation::RegisterObject),
             (NewObjectRequest { tenant: self.tenant.clone(), new, idempotency_key: None }, material),
         );
         let answer = call
-            .run(node, |process, ctx| {
+            .run_on_node(node, |process, ctx| {
                 Box::pin(async move { process.node.service().register_object(ctx, request).await })
             })
             .await
@@ -102,24 +103,32 @@ impl ObjectWorkload {
                 grants: vec![grant],
             };
             let (call, request) = (
-                ApiCall { principal: &self.sim.root, ..self.new_call(Operation::SetRole) },
+                ApiCall { principal: &self.sim.root, ..self.new_api_call_as_service(Operation::SetRole) },
                 SetRoleRequest { role, expected: None, idempotency_key: None },
             );
-            call.run(node, |process, ctx| Box::pin(async move { process.node.service().set_role(ctx, request).await }))
-                .await;
+            call.run_on_node(node, |process, ctx| {
+                Box::pin(async move { process.node.service().set_role(ctx, request).await })
+            })
+            .await;
         }
         Some(answer.ok()?.0.path)
     }
 
-    async fn export(&self, path: &ObjectPath) -> Option<Result<SecretBytes, Error>> {
-        let (call, path, node) = (self.new_call(Operation::ExportObject), path.clone(), self.pick_node()?);
+    async fn export_object_at_random_node(&self, path: &ObjectPath) -> Option<Result<SecretBytes, Error>> {
+        let (call, path, node) = (
+            self.new_api_call_as_service(Operation::ExportObject),
+            path.clone(),
+            self.pick_voter_that_supports_objects()?,
+        );
         let done = call
-            .run(node, |process, ctx| Box::pin(async move { process.node.service().export_object(ctx, path).await }))
+            .run_on_node(node, |process, ctx| {
+                Box::pin(async move { process.node.service().export_object(ctx, path).await })
+            })
             .await;
         Some(done.answer?.map(|((_, material), _)| material))
     }
 
-    fn new_call(&self, operation: Operation) -> ApiCall<'_> {
+    fn new_api_call_as_service(&self, operation: Operation) -> ApiCall<'_> {
         ApiCall {
             principal: &self.principal,
             timeout: Duration::from_secs(10),

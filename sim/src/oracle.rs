@@ -56,10 +56,10 @@ pub fn unlock_root_key(guess: &[u8; 32], view: &LedgerView, hsms: &[Arc<SoftHsm>
     let slot = decide::read_slots(view).ok()?.into_iter().find(|slot| slot.kind == kind)?;
     let slot_kek = SlotKek::from_unsealing_secret(&Secret32::copy_from(guess)?, &context, slot.number);
     if !slot.holds_half {
-        return slot.unlock(&slot_kek, &config.lineage, &config.root_commitment);
+        return slot.unlock_root_key(&slot_kek, &config.lineage, &config.root_commitment);
     }
-    let custodian_half = slot.unlock_half(&slot_kek, &config.lineage)?;
-    let hsm_slots = decide::hsm_half_slots(decide::read_slots(view).ok()?, NodeId(0));
+    let custodian_half = slot.unlock_root_key_half(&slot_kek, &config.lineage)?;
+    let hsm_slots = decide::hsm_slots_holding_half_of_root(decide::read_slots(view).ok()?, NodeId(0));
     let hsm_half = hsm_slots.iter().find_map(|slot| {
         let (locked, context) = slot.locked_seed_and_context(&config.lineage);
         let seed = hsms.iter().find_map(|hsm| hsm.unlock_even_if_disconnected(&locked, &context))?;
@@ -112,7 +112,7 @@ impl OpenedKeyring {
     fn open(root: RootKey, lineage: &Lineage, view: &LedgerView) -> Option<OpenedKeyring> {
         let sealed = view.record(&RecordKey::singleton(Table::Keyring))?;
         let keyring = Keyring::open(&root, lineage, &sealed.value)?;
-        let (secrets, epochs) = parse_keyring_secrets(&root, lineage, &sealed.value)?;
+        let (secrets, epochs) = decrypt_and_parse_keyring_secrets(&root, lineage, &sealed.value)?;
         Some(OpenedKeyring { root, keyring, secrets, epochs })
     }
 }
@@ -148,7 +148,7 @@ impl Oracle {
     }
 
     /// The keyring that decrypts the records of `view`.
-    fn keyring_for(&self, view: &LedgerView) -> Arc<OpenedKeyring> {
+    fn opened_keyring_for_view(&self, view: &LedgerView) -> Arc<OpenedKeyring> {
         let Some(config) = latest_config(view) else { return self.initial_keyring.clone() };
         let open = || {
             let unsealing = self
@@ -166,41 +166,48 @@ impl Oracle {
 
     /// The root key and every secret of the keyring, as of `view`.
     pub fn root_and_keyring_secrets(&self, view: &LedgerView) -> Vec<LabeledSecret<Secret32>> {
-        let ring = self.keyring_for(view);
-        let root = (format!("root key {}", ring.root.number()), clone_secret(ring.root.key()));
+        let ring = self.opened_keyring_for_view(view);
+        let root = (format!("root key {}", ring.root.number()), clone_secret(ring.root.secret()));
         ring.secrets.iter().map(|(what, key)| (what.clone(), clone_secret(key))).chain([root]).collect()
     }
 
     /// The number of barrier terms in the keyring of `view`.
     pub fn barrier_term_count(&self, view: &LedgerView) -> usize {
-        self.keyring_for(view).keyring.term_count()
+        self.opened_keyring_for_view(view).keyring.barrier_term_count()
     }
 
     /// True if the state holds the audit record that travelled in this transaction, which was then accepted.
-    pub fn has_audit_record_of(&self, view: &LedgerView, txn: claviger_core::name::TxnId) -> bool {
-        view.record(&self.keyring_for(view).keyring.audit_record_key(&txn.0)).is_some()
+    pub fn has_audit_record_of_txn(&self, view: &LedgerView, txn: claviger_core::name::TxnId) -> bool {
+        view.record(&self.opened_keyring_for_view(view).keyring.record_key_of_audit_record(&txn.0)).is_some()
     }
 
     /// Decrypts the record of a key.
-    pub fn read_key(&self, view: &LedgerView, name: &KeyName) -> Option<KeyRecord> {
-        let ring = self.keyring_for(view);
-        let found = self.sealed_records(&ring).read::<KeyRecord>(view, &ring.keyring.key_record_key(name)).ok()?;
+    pub fn decrypt_key_record(&self, view: &LedgerView, name: &KeyName) -> Option<KeyRecord> {
+        let ring = self.opened_keyring_for_view(view);
+        let found = self
+            .record_decryptor_for_keyring(&ring)
+            .read_and_decrypt::<KeyRecord>(view, &ring.keyring.key_record_key(name))
+            .ok()?;
         found.map(|(record, _)| record)
     }
 
     /// Signs a batch with the cluster's first transaction key, which a removed node could have kept.
-    pub fn sign_with_initial_key(&self, batch: TxnBatch) -> SignedBatch {
+    pub fn sign_batch_with_initial_txn_key(&self, batch: TxnBatch) -> SignedBatch {
         self.initial_keyring.keyring.sign_batch(batch)
     }
 
     /// All bucket keys.
-    pub fn bucket_secrets(&self, view: &LedgerView) -> Vec<LabeledSecret<Secret32>> {
-        let wrapping_keys = self.load_bucket_keys(view);
+    pub fn labeled_bucket_keys(&self, view: &LedgerView) -> Vec<LabeledSecret<Secret32>> {
+        let wrapping_keys = self.refresh_and_lock_bucket_key_cache(view);
         wrapping_keys.keys.iter().zip(0..).map(|(key, b)| (format!("bucket key {b}"), clone_secret(key))).collect()
     }
 
     /// The materials of a key that no earlier call returned. A material that does not decrypt is `None`.
-    pub fn new_materials(&self, view: &LedgerView, name: &KeyName) -> Vec<LabeledSecret<Option<SecretBytes>>> {
+    pub fn take_unreported_key_materials(
+        &self,
+        view: &LedgerView,
+        name: &KeyName,
+    ) -> Vec<LabeledSecret<Option<SecretBytes>>> {
         let record_key = self.initial_keyring.keyring.key_record_key(name);
         let version = view.version(&record_key);
         let mut reported_materials = self.reported_materials.lock();
@@ -208,22 +215,22 @@ impl Oracle {
         if version <= *newest {
             return Vec::new();
         }
-        let Some(record) = self.read_key(view, name) else { return Vec::new() };
+        let Some(record) = self.decrypt_key_record(view, name) else { return Vec::new() };
         let new = record.versions.get(*count..).unwrap_or_default();
         (*newest, *count) = (version, record.versions.len());
         let label = |version: &KeyVersion| format!("the material of version {} of {name}", version.number);
         new.iter().map(|version| (label(version), self.decrypt_material(view, &record, version))).collect()
     }
 
-    fn sealed_records<'a>(&self, ring: &'a OpenedKeyring) -> SealedRecords<'a> {
+    fn record_decryptor_for_keyring<'a>(&self, ring: &'a OpenedKeyring) -> SealedRecords<'a> {
         SealedRecords { keyring: &ring.keyring, lineage: self.lineage }
     }
 
     /// Decrypts the key material of a version.
     pub fn decrypt_material(&self, view: &LedgerView, key: &KeyRecord, version: &KeyVersion) -> Option<SecretBytes> {
-        let ring = self.keyring_for(view);
+        let ring = self.opened_keyring_for_view(view);
         let record_key = ring.keyring.material_record_key(&key.id, version.number, &version.material);
-        let sealed = self.sealed_records(&ring).open(&record_key, &view.record(&record_key)?).ok()?;
+        let sealed = self.record_decryptor_for_keyring(&ring).decrypt(&record_key, &view.record(&record_key)?).ok()?;
         let tenant = ring.keyring.tenant_tag(&key.name.tenant);
         let ids = KdfContext::new()
             .fixed_width(&tenant.0)
@@ -231,8 +238,8 @@ impl Oracle {
             .u32(version.number)
             .fixed_width(&version.material.0);
         let ctx = ids.u8(key.algorithm as u8).u32(UsageMask::ENCRYPT_DECRYPT.bits()).u8(0).u8(Origin::Generated as u8);
-        let wrapping_keys = self.load_bucket_keys(view);
-        kdf::open(
+        let wrapping_keys = self.refresh_and_lock_bucket_key_cache(view);
+        kdf::open_with_single_use_key(
             wrapping_keys.keys.get(bucket_index(&version.material))?,
             label::MATERIAL,
             &ctx,
@@ -240,10 +247,10 @@ impl Oracle {
         )
     }
 
-    fn load_bucket_keys(&self, view: &LedgerView) -> MutexGuard<'_, BucketKeyCache> {
-        let ring = self.keyring_for(view);
+    fn refresh_and_lock_bucket_key_cache(&self, view: &LedgerView) -> MutexGuard<'_, BucketKeyCache> {
+        let ring = self.opened_keyring_for_view(view);
         let mut wrapping_keys = self.wrapping_keys.lock();
-        let record_key = ring.keyring.buckets_record_key();
+        let record_key = ring.keyring.wrapping_keys_record_key();
         let version = view.version(&record_key);
         if version != wrapping_keys.version {
             let keys =
@@ -259,36 +266,36 @@ impl Oracle {
         record_key: &RecordKey,
         record: &Record,
     ) -> Option<Vec<Secret32>> {
-        let table = self.sealed_records(ring).open(record_key, record).ok()?;
+        let table = self.record_decryptor_for_keyring(ring).decrypt(record_key, record).ok()?;
         let mut r = Reader::new(table.expose());
         let (_, epoch) = (r.u16().ok()?, r.u32().ok()?);
         let wrapping = ring.epochs.get(&epoch)?;
         let mut open = |b| {
             let ctx = KdfContext::new().fixed_width(&self.lineage.0).u32(epoch).u16(b);
             let wrapped = r.raw(32 + SU_BYTES).ok()?;
-            Secret32::copy_from(kdf::open(wrapping, label::BUCKET, &ctx, wrapped)?.expose())
+            Secret32::copy_from(kdf::open_with_single_use_key(wrapping, label::BUCKET, &ctx, wrapped)?.expose())
         };
         (0..BUCKETS as u16).map(&mut open).collect()
     }
 }
 
 /// Decrypts a keyring record. Returns all its secrets, and separately the epoch keys by number.
-fn parse_keyring_secrets(
+fn decrypt_and_parse_keyring_secrets(
     root: &RootKey,
     lineage: &Lineage,
     value: &[u8],
 ) -> Option<(Vec<LabeledSecret<Secret32>>, KeysByNumber)> {
     let ctx = KdfContext::new().fixed_width(&lineage.0).u32(root.number());
-    let key = kdf::derive(root.key(), label::KEYRING_KEY, &ctx);
+    let key = kdf::derive(root.secret(), label::KEYRING_KEY, &ctx);
     // The record starts with the format (u16) and the root key's number (u32), unencrypted.
-    let plaintext = kdf::open(&key, label::KEYRING, &ctx, value.get(6..)?)?;
+    let plaintext = kdf::open_with_single_use_key(&key, label::KEYRING, &ctx, value.get(6..)?)?;
     let mut r = Reader::new(plaintext.expose());
     let (_, number) = (r.u16().ok()?, r.u32().ok()?);
-    let mut secrets = vec![(format!("transaction key {number}"), read_secret(&mut r)?)];
+    let mut secrets = vec![(format!("transaction key {number}"), parse_32_byte_secret(&mut r)?)];
     let _: Vec<SlotPublic> = r.list(SLOTS_MAX).ok()?;
     let (terms, epochs, audit) =
-        (read_numbered_keys(&mut r)?, read_numbered_keys(&mut r)?, read_numbered_keys(&mut r)?);
-    secrets.push(("the index key".into(), read_secret(&mut r)?));
+        (parse_numbered_key_list(&mut r)?, parse_numbered_key_list(&mut r)?, parse_numbered_key_list(&mut r)?);
+    secrets.push(("the index key".into(), parse_32_byte_secret(&mut r)?));
     let _since = r.u64().ok()?;
     r.expect_end().ok()?;
     for (kind, keys) in [("barrier", &terms), ("epoch", &epochs), ("audit", &audit)] {
@@ -298,12 +305,12 @@ fn parse_keyring_secrets(
 }
 
 /// Reads a list of numbered keys.
-fn read_numbered_keys(r: &mut Reader<'_>) -> Option<KeysByNumber> {
+fn parse_numbered_key_list(r: &mut Reader<'_>) -> Option<KeysByNumber> {
     let count = r.u32().ok()?;
-    (0..count).map(|_| Some((r.u32().ok()?, read_secret(r)?))).collect()
+    (0..count).map(|_| Some((r.u32().ok()?, parse_32_byte_secret(r)?))).collect()
 }
 
-fn read_secret(r: &mut Reader<'_>) -> Option<Secret32> {
+fn parse_32_byte_secret(r: &mut Reader<'_>) -> Option<Secret32> {
     Secret32::copy_from(r.raw(32).ok()?)
 }
 
@@ -314,7 +321,7 @@ fn clone_secret(key: &Secret32) -> Secret32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::credentials::signing_key;
+    use crate::credentials::signing_key_from_seed;
     use claviger_core::drbg::{Drbg, Fresh};
 
     #[test]
@@ -322,12 +329,12 @@ mod tests {
         let (root, lineage) = (RootKey::new(1, Secret32::copy_from(&[5; 32]).unwrap()), Lineage([6; 32]));
         let keyring = Keyring::generate(&mut Drbg::from_seed(Fresh::from_entropy([7; 32])));
         let sealed = keyring.seal(&root, &lineage, Fresh::from_entropy([8; 32]));
-        let (secrets, epochs) = parse_keyring_secrets(&root, &lineage, &sealed).unwrap();
+        let (secrets, epochs) = decrypt_and_parse_keyring_secrets(&root, &lineage, &sealed).unwrap();
         let named: Vec<&str> = secrets.iter().map(|(what, _)| what.as_str()).collect();
         assert_eq!(named, ["transaction key 1", "the index key", "barrier key 1", "epoch key 0", "audit key 1"]);
-        assert_eq!(signing_key(*secrets[0].1.expose()).public_key(), keyring.txn_key().public);
+        assert_eq!(signing_key_from_seed(*secrets[0].1.expose()).public_key(), keyring.public_txn_key().public);
         assert_eq!(epochs[&0].expose(), secrets[3].1.expose());
         let other = RootKey::new(1, Secret32::copy_from(&[4; 32]).unwrap());
-        assert!(parse_keyring_secrets(&other, &lineage, &sealed).is_none());
+        assert!(decrypt_and_parse_keyring_secrets(&other, &lineage, &sealed).is_none());
     }
 }

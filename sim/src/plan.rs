@@ -99,7 +99,7 @@ impl FaultKind {
     ];
 
     /// True if the fault loses a node permanently. At most a minority may be lost.
-    pub fn is_permanent(self) -> bool {
+    pub fn loses_node_permanently(self) -> bool {
         matches!(
             self,
             FaultKind::CorruptDisk | FaultKind::WipeDisk | FaultKind::RollBackDisk | FaultKind::CorruptMemory
@@ -230,45 +230,54 @@ impl RunPlan {
             pause_ms: prng.log_uniform(600, 2_000),
             client_timeout_ms_max: prng.log_uniform(2_000, 60_000),
             answer_lost_once_in: *prng.pick(&[0, 20, 100]).expect("not empty"),
-            timings: draw_log_retention(draw_timings(&prng), &Prng::new(seed, "snapshots")),
+            timings: with_random_retention_and_chunk_size(
+                draw_random_ledger_timings(&prng),
+                &Prng::new(seed, "snapshots"),
+            ),
             request_wait: Duration::from_millis(prng.log_uniform(2_000, 30_000)),
-            strict_audit: prng.once_in(3),
+            strict_audit: prng.is_true_once_in(3),
             network_fault_once_in: *prng.pick(&[0, 0, 200, 50]).expect("not empty"),
             network_latency_us_max: prng.log_uniform(1_000, 40_000),
             disk_latency_us_max: prng.log_uniform(500, 40_000),
             disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,
             drift_ppm_max: *prng.pick(&[0, 200, 20_000]).expect("not empty"),
-            upgrade: Prng::new(seed, "upgrade").once_in(3),
+            upgrade: Prng::new(seed, "upgrade").is_true_once_in(3),
             actors: draw_actor_options(&prng),
             length: DEFAULT_LENGTH,
             faults: Vec::new(),
-            hsms: Prng::new(seed, "HSMs").once_in(3),
+            hsms: Prng::new(seed, "HSMs").is_true_once_in(3),
             may_require_both: false,
-            unseal_by_peers: Prng::new(seed, "opened by peers").once_in(3),
+            unseal_by_peers: Prng::new(seed, "opened by peers").is_true_once_in(3),
             newcomers: Prng::new(seed, "newcomers").in_range(0..4).saturating_sub(1),
             remote_nodes: 0,
             remote_latency_us: 0,
-            grows: Prng::new(seed, "growth").once_in(2),
+            grows: Prng::new(seed, "growth").is_true_once_in(2),
             address_change_once_in: *Prng::new(seed, "moves").pick(&[0, 0, 1, 4]).expect("not empty"),
         };
         // A newcomer's HSM has no slot, and the newcomer could be the only survivor.
-        plan.may_require_both = plan.hsms && plan.newcomers == 0 && Prng::new(seed, "custodians and HSMs").once_in(2);
-        plan.draw_slow_hardware(&Prng::new(seed, "slow disks"), &Prng::new(seed, "thin links"));
+        plan.may_require_both =
+            plan.hsms && plan.newcomers == 0 && Prng::new(seed, "custodians and HSMs").is_true_once_in(2);
+        plan.maybe_add_slow_disks_and_links(&Prng::new(seed, "slow disks"), &Prng::new(seed, "thin links"));
         let region = Prng::new(seed, "far nodes");
-        plan.draw_remote_region(&region);
-        plan.faults = plan.draw_faults(&Prng::new(seed, "faults"));
+        plan.maybe_add_remote_region(&region);
+        plan.faults = plan.draw_random_fault_schedule(&Prng::new(seed, "faults"));
         let (crashes, blocked) = (Prng::new(seed, "snapshot blows"), Prng::new(seed, "raft muted"));
-        plan.draw_extra_faults(
+        plan.schedule_extra_faults_of_kind(
             FaultKind::SnapshotCrashes,
-            if crashes.once_in(2) { crashes.in_range(1..5) } else { 0 },
+            if crashes.is_true_once_in(2) { crashes.in_range(1..5) } else { 0 },
             60_000,
             &crashes,
         );
-        plan.draw_extra_faults(FaultKind::RaftBlocked, blocked.in_range(0..4), 20_000, &blocked);
+        plan.schedule_extra_faults_of_kind(FaultKind::RaftBlocked, blocked.in_range(0..4), 20_000, &blocked);
         let clocks = Prng::new(seed, "time source");
-        plan.draw_extra_faults(FaultKind::BadTimeSource, u64::from(clocks.once_in(3)), 90_000, &clocks);
-        plan.draw_extra_faults(
+        plan.schedule_extra_faults_of_kind(
+            FaultKind::BadTimeSource,
+            u64::from(clocks.is_true_once_in(3)),
+            90_000,
+            &clocks,
+        );
+        plan.schedule_extra_faults_of_kind(
             FaultKind::IsolateRegion,
             if plan.remote_nodes > 0 { region.in_range(0..4) } else { 0 },
             120_000,
@@ -279,19 +288,19 @@ impl RunPlan {
 
     /// Gives a third of all clusters slow disks, and a third low bandwidth. Unlike faults, these last for the whole
     /// run.
-    fn draw_slow_hardware(&mut self, disks: &Prng, links: &Prng) {
-        if disks.once_in(3) {
+    fn maybe_add_slow_disks_and_links(&mut self, disks: &Prng, links: &Prng) {
+        if disks.is_true_once_in(3) {
             self.disk_extra_latency_us = disks.log_uniform(2_000, self.timings.heartbeat_ms * 400);
         }
-        if links.once_in(3) {
+        if links.is_true_once_in(3) {
             self.link_bytes_per_ms = links.log_uniform(1_000, 50_000);
         }
     }
 
     /// Gives a third of all clusters a remote region.
-    fn draw_remote_region(&mut self, prng: &Prng) {
+    fn maybe_add_remote_region(&mut self, prng: &Prng) {
         // The HSMs of remote nodes have no slots.
-        if prng.once_in(3) && !self.may_require_both {
+        if prng.is_true_once_in(3) && !self.may_require_both {
             (self.remote_nodes, self.remote_latency_us) = (prng.in_range(1..4), prng.log_uniform(20_000, 150_000));
             // Each snapshot chunk takes a round trip.
             self.timings.snapshot_chunk_bytes = self.timings.snapshot_chunk_bytes.max(4_000);
@@ -299,7 +308,7 @@ impl RunPlan {
     }
 
     /// The highest node id in the plan.
-    pub fn last_node_id(&self) -> u64 {
+    pub fn highest_node_id(&self) -> u64 {
         self.nodes + self.newcomers + self.remote_nodes
     }
 
@@ -331,7 +340,7 @@ impl RunPlan {
         }
     }
 
-    fn draw_faults(&self, prng: &Prng) -> Vec<ScheduledFault> {
+    fn draw_random_fault_schedule(&self, prng: &Prng) -> Vec<ScheduledFault> {
         let is_drawn_separately = |kind: &FaultKind| {
             matches!(
                 kind,
@@ -344,7 +353,7 @@ impl RunPlan {
         let drawn = FaultKind::ALL.into_iter().filter(|kind| !is_drawn_separately(kind));
         let mut enabled: Vec<FaultKind> = drawn.filter(|_| prng.in_range(0..5) < 3).collect();
         // Permanent faults are enabled less often, because each leaves fewer nodes for other faults.
-        enabled.retain(|kind| !kind.is_permanent() || prng.once_in(3));
+        enabled.retain(|kind| !kind.loses_node_permanently() || prng.is_true_once_in(3));
         if enabled.is_empty() {
             enabled.push(FaultKind::CrashOne);
         }
@@ -354,7 +363,7 @@ impl RunPlan {
         while at < last {
             let kind = *prng.pick(&enabled).expect("at least one");
             // The cluster must have dealt with a lost disk before the faults end.
-            let kind = if kind.is_permanent() && at + 60_000 > last { FaultKind::CrashOne } else { kind };
+            let kind = if kind.loses_node_permanently() && at + 60_000 > last { FaultKind::CrashOne } else { kind };
             let duration = Duration::from_millis(prng.log_uniform(200, 70_000));
             faults.push(ScheduledFault { number: faults.len(), at: Duration::from_millis(at), duration, kind });
             at += prng.in_range(gap_ms / 2..gap_ms * 2);
@@ -363,7 +372,7 @@ impl RunPlan {
     }
 
     /// Adds `count` faults of one kind. They use their own generator, so the seed's other faults do not change.
-    fn draw_extra_faults(&mut self, kind: FaultKind, count: u64, longest_ms: u64, prng: &Prng) {
+    fn schedule_extra_faults_of_kind(&mut self, kind: FaultKind, count: u64, longest_ms: u64, prng: &Prng) {
         let last = self.length.as_millis() as u64 - 60_000;
         for _ in 0..count {
             let (at, duration) = (prng.in_range(5_000..last), prng.log_uniform(2_000, longest_ms));
@@ -374,16 +383,16 @@ impl RunPlan {
     }
 
     /// How many voters may be lost permanently.
-    pub fn lost_voters_max(&self) -> u64 {
+    pub fn tolerated_voter_losses(&self) -> u64 {
         (self.nodes - 1) / 2
     }
 }
 
-fn draw_timings(prng: &Prng) -> LedgerTimings {
+fn draw_random_ledger_timings(prng: &Prng) -> LedgerTimings {
     let heartbeat_ms = prng.log_uniform(80, 400);
     let election_min_ms = heartbeat_ms * prng.in_range(3..6);
     // Half of all clusters purge their log so early that a node that was down needs a snapshot.
-    let (snapshots, kept) = if prng.once_in(2) { (40, 8) } else { (1_000, 200) };
+    let (snapshots, kept) = if prng.is_true_once_in(2) { (40, 8) } else { (1_000, 200) };
     LedgerTimings {
         heartbeat_ms,
         election_min_ms,
@@ -397,8 +406,8 @@ fn draw_timings(prng: &Prng) -> LedgerTimings {
 }
 
 /// Draws how much log is kept for lagging followers, in entries and in bytes, and the size of snapshot chunks.
-fn draw_log_retention(timings: LedgerTimings, prng: &Prng) -> LedgerTimings {
-    let bytes = if prng.once_in(2) { prng.log_uniform(4 << 10, 4 << 20) } else { 64 << 20 };
+fn with_random_retention_and_chunk_size(timings: LedgerTimings, prng: &Prng) -> LedgerTimings {
+    let bytes = if prng.is_true_once_in(2) { prng.log_uniform(4 << 10, 4 << 20) } else { 64 << 20 };
     LedgerTimings {
         log_bytes_kept: bytes,
         log_entries_max: timings.log_entries_kept + prng.log_uniform(1, 2_000),
@@ -412,7 +421,7 @@ fn draw_actor_options(prng: &Prng) -> ActorOptions {
     ActorOptions {
         bad_share_once_in: *prng.pick(&[0, 3, 8]).expect("not empty"),
         walk_away_once_in: *prng.pick(&[0, 4, 12]).expect("not empty"),
-        two_operators: prng.once_in(2),
+        two_operators: prng.is_true_once_in(2),
         attacker: prng.in_range(0..4) > 0,
         reaction_ms_max: prng.log_uniform(500, 12_000),
     }

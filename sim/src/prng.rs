@@ -22,7 +22,7 @@ impl Prng {
     }
 
     /// True with probability `1 / times`. Never true if `times` is 0.
-    pub fn once_in(&self, times: u64) -> bool {
+    pub fn is_true_once_in(&self, times: u64) -> bool {
         times > 0 && self.in_range(0..times) == 0
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 const EVENTS_SHOWN: usize = 60;
 
 /// Summarizes one run in one line.
-pub fn format_run(report: &RunReport) -> String {
+pub fn format_one_line_run_summary(report: &RunReport) -> String {
     let (stats, plan) = (&report.stats, &report.plan);
     let faults: u64 = stats.faults.values().sum();
     format!(
@@ -29,7 +29,7 @@ pub fn format_run(report: &RunReport) -> String {
 }
 
 /// Summarizes many runs.
-pub fn format_summary(summary: &SwarmSummary) -> String {
+pub fn format_swarm_summary(summary: &SwarmSummary) -> String {
     let mut out = String::new();
     let (answered, refused, unknown, ceremonies) = summary.calls;
     // Writing to a string does not fail.
@@ -72,7 +72,7 @@ pub fn format_summary(summary: &SwarmSummary) -> String {
 }
 
 /// The report of a failed run: the last events, the violations, and the command that replays it.
-pub fn format_failure(options: &RunOptions, report: &RunReport) -> String {
+pub fn format_failed_run_report(options: &RunOptions, report: &RunReport) -> String {
     let mut out = format!("\nVIOLATION in seed {}\n", report.seed);
     let Some(first) = report.violations.first() else { return out };
     let plan = &report.plan;
@@ -93,12 +93,12 @@ pub fn format_failure(options: &RunOptions, report: &RunReport) -> String {
     if report.violations.len() > 10 {
         let _ = writeln!(out, "  and {} more", report.violations.len() - 10);
     }
-    let _ = write!(out, "replay: {}", replay_command(options));
+    let _ = write!(out, "replay: {}", format_replay_command(options));
     out
 }
 
 /// The command that replays a run.
-pub fn replay_command(options: &RunOptions) -> String {
+pub fn format_replay_command(options: &RunOptions) -> String {
     let mut line = format!("make sim SEED={}", options.seed);
     if !options.skipped_faults.is_empty() {
         let _ = write!(line, " WITHOUT={}", format_skipped_faults(options));

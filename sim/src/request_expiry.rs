@@ -12,9 +12,9 @@ use std::time::Duration;
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Checks that expired requests are removed. Runs last, in a third of all runs.
-pub async fn check_request_expiry(sim: &Simulation) -> Option<()> {
-    let process = sim.cluster.processes().into_iter().find(|process| process.node.is_open());
-    let process = process.filter(|_| sim.prng("a day passes").once_in(3))?;
+pub async fn maybe_check_expired_requests_removed(sim: &Simulation) -> Option<()> {
+    let process = sim.cluster.running_processes().into_iter().find(|process| process.node.is_open());
+    let process = process.filter(|_| sim.new_prng_for_purpose("a day passes").is_true_once_in(3))?;
     let ledger = process.node.ledger().clone();
     let tomorrow = ledger.applied_position().cluster_time.plus_ms(REQUEST_KEPT_MS);
     let moved =
@@ -26,7 +26,10 @@ pub async fn check_request_expiry(sim: &Simulation) -> Option<()> {
     while !is_empty() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
-    sim.cluster.process(process.id).filter(|now| now.incarnation == process.incarnation && now.node.is_open())?;
-    sim.violations.check(Invariant::BoundedState, is_empty(), || format!("node {} keeps expired requests", process.id));
+    sim.cluster
+        .running_process(process.id)
+        .filter(|now| now.incarnation == process.incarnation && now.node.is_open())?;
+    sim.violations
+        .report_unless(Invariant::BoundedState, is_empty(), || format!("node {} keeps expired requests", process.id));
     Some(())
 }

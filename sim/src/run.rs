@@ -7,7 +7,7 @@ pub use self::interrupted::{
 };
 use crate::approvals::run_approval_workload;
 use crate::attacker::{Attacker, CapturedProposals};
-use crate::ceremonies::{initialize_cluster, run_unseal_operator};
+use crate::ceremonies::{initialize_cluster_and_create_oracle, run_unseal_operator};
 use crate::clients::{SimClient, run_revocation_workload};
 use crate::cluster::{SimCluster, SimProcess};
 use crate::credentials::SimPrincipal;
@@ -17,17 +17,19 @@ use crate::hsm::run_hsm_workload;
 use crate::invariants::{Invariant, Violation, Violations};
 use crate::key_lifecycle::run_key_lifecycle_workload;
 use crate::membership::run_membership_workload;
-use crate::monitor::{MonitorTap, check_nodes, run_monitor, scan_disks_for_secrets};
+use crate::monitor::{MonitorTap, check_invariants_on_all_nodes, check_nodes_periodically, scan_disks_for_secrets};
 use crate::network::{NetworkFaultOptions, SimNetwork};
 use crate::objects::run_object_workload;
 use crate::plan::RunPlan;
 use crate::prng::derive_u64;
-use crate::recovery::{maybe_recover_from_quorum_loss, maybe_recover_split_brain, restart_lost_node};
+use crate::recovery::{
+    check_revived_node_learns_of_removal, maybe_lose_quorum_and_recover, maybe_split_brain_and_check_both_stop,
+};
 use crate::resharing::run_resharing_workload;
 use crate::root_rotation::run_root_rotation_workload;
 use crate::share_verification::run_share_verification_workload;
 use crate::simulation::{InvariantCheckers, RunStats, Simulation};
-use crate::snapshot_restore::{maybe_restore_from_snapshot, run_backup_workload};
+use crate::snapshot_restore::{maybe_destroy_all_and_restore_snapshot, maybe_save_one_snapshot_during_load};
 use crate::trace::{Trace, TraceEvent};
 use claviger_core::custody::duties::DUTIES;
 use claviger_core::custody::transcript::TranscriptFile;
@@ -108,7 +110,7 @@ pub struct RunReport {
 
 impl RunReport {
     /// True if the run had enough simulated time, calls, faults and ceremonies to count towards `--at-least`.
-    pub fn is_qualifying(&self) -> bool {
+    pub fn has_enough_activity_to_count(&self) -> bool {
         let faults: u64 = self.stats.faults.values().sum();
         self.simulated_time >= Duration::from_secs(600)
             && self.stats.answered >= 500
@@ -144,7 +146,7 @@ pub fn run(options: &RunOptions) -> RunReport {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("a runtime can be made");
     RUNNING.set(true);
-    let report = runtime.block_on(simulate(options.clone()));
+    let report = runtime.block_on(run_all_phases_and_report(options.clone()));
     RUNNING.set(false);
     report
 }
@@ -181,7 +183,7 @@ fn mutant_stats() -> (u64, BTreeMap<&'static str, (bool, u64, u64)>) {
     (0, BTreeMap::new())
 }
 
-async fn simulate(options: RunOptions) -> RunReport {
+async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     let mut plan = RunPlan::from_seed(options.seed);
     if options.interrupt.is_some() {
         plan = plan.without_faults(options.interrupt.is_some_and(|interrupt| interrupt.change.needs_hsms()));
@@ -191,12 +193,12 @@ async fn simulate(options: RunOptions) -> RunReport {
     let trace = Arc::new(Trace::new(options.seed, file));
     let runner = SimRunner::new(&plan, &trace).await;
     let all_phases = async {
-        if runner.initialize().await {
+        if runner.initialize_cluster_and_check_success().await {
             match options.interrupt {
                 Some(interrupt) => runner.run_interrupted_change(interrupt).await,
                 None => runner.run_load_and_faults(options.skipped_faults).await,
             }
-            runner.check_liveness().await;
+            runner.check_keys_change_and_voters_decrypt().await;
             runner.run_final_checks().await;
             if options.interrupt.is_none() {
                 runner.run_disaster_scenarios().await;
@@ -236,15 +238,18 @@ impl SimRunner {
         let root = SimPrincipal::new(plan.seed, "operator", "root");
         let (invariants, captured) =
             (Arc::new(InvariantCheckers::new(plan, &violations)), Arc::new(CapturedProposals::default()));
-        network.tap(MonitorTap::new(invariants.clone(), captured.clone()));
+        network.add_tap(MonitorTap::new(invariants.clone(), captured.clone()));
         let cluster =
             SimCluster::new(plan, trace.clone(), invariants.audit.clone(), violations, network, root.identity.clone());
-        cluster.network.set_remote_region(cluster.remote_nodes().into_iter().collect(), plan.remote_latency_us);
+        cluster
+            .network
+            .set_remote_region(cluster.remote_region_node_ids().into_iter().collect(), plan.remote_latency_us);
         let sim = Simulation::new(cluster.clone(), invariants, root);
         for id in cluster.node_ids() {
-            cluster.start(id).await;
+            cluster.start_node(id).await;
         }
-        let (supervisor, monitor) = (tokio::spawn(cluster.supervise()), tokio::spawn(run_monitor(sim.clone())));
+        let (supervisor, monitor) =
+            (tokio::spawn(cluster.keep_restarting_down_nodes()), tokio::spawn(check_nodes_periodically(sim.clone())));
         SimRunner { sim, captured, supervisor, monitor }
     }
 
@@ -255,9 +260,9 @@ impl SimRunner {
         }
     }
 
-    async fn initialize(&self) -> bool {
-        let initialized = initialize_cluster(&self.sim).await;
-        self.sim.violations.check(Invariant::Liveness, initialized, || {
+    async fn initialize_cluster_and_check_success(&self) -> bool {
+        let initialized = initialize_cluster_and_create_oracle(&self.sim).await;
+        self.sim.violations.report_unless(Invariant::Liveness, initialized, || {
             "the cluster cannot be initialized, even without faults".into()
         });
         initialized
@@ -275,14 +280,15 @@ impl SimRunner {
         sim.cluster
             .node_ids()
             .into_iter()
-            .for_each(|id| sim.cluster.disk(id).set_fault_options(baseline_disk_options(sim)));
-        let clients = (0..sim.clients.len() as u64).map(|n| tokio::spawn(SimClient::new(sim, n, "at work").run()));
+            .for_each(|id| sim.cluster.disk(id).set_latency_and_stalls(baseline_disk_options(sim)));
+        let clients = (0..sim.clients.len() as u64)
+            .map(|n| tokio::spawn(SimClient::new(sim, n, "at work").run_until_load_ends()));
         let mut workloads: Vec<_> = clients.collect();
         workloads.push(tokio::spawn(run_revocation_workload(sim.clone())));
         if sim.plan.actors.attacker {
-            workloads.push(tokio::spawn(Attacker::new(sim, self.captured.clone()).run()));
+            workloads.push(tokio::spawn(Attacker::new(sim, self.captured.clone()).attack_until_load_ends()));
         }
-        workloads.push(tokio::spawn(run_backup_workload(sim.clone())));
+        workloads.push(tokio::spawn(maybe_save_one_snapshot_during_load(sim.clone())));
         workloads.push(tokio::spawn(run_root_rotation_workload(sim.clone())));
         workloads.push(tokio::spawn(run_key_lifecycle_workload(sim.clone())));
         workloads.push(tokio::spawn(run_object_workload(sim.clone())));
@@ -295,17 +301,17 @@ impl SimRunner {
         tokio::time::sleep(sim.plan.length).await;
         injector.abort();
         membership.abort();
-        self.maybe_lose_spare_voter().await;
-        self.end_faults().await;
+        self.maybe_crash_spare_voter_for_good().await;
+        self.heal_all_faults().await;
         self.wait_all_unsealed().await;
-        self.check_divergence_detected().await;
+        self.check_diverged_nodes_stop().await;
         // A node that missed a seal-all stays open until it has applied it.
         self.wait_all_caught_up().await;
         self.wait_all_unsealed().await;
-        self.end_load(workloads).await;
-        if maybe_recover_from_quorum_loss(sim).await {
+        self.stop_workloads_and_wait_unsealed(workloads).await;
+        if maybe_lose_quorum_and_recover(sim).await {
             self.wait_all_unsealed().await;
-            restart_lost_node(sim).await;
+            check_revived_node_learns_of_removal(sim).await;
             self.wait_all_unsealed().await;
         }
         operators.iter().for_each(JoinHandle::abort);
@@ -313,35 +319,35 @@ impl SimRunner {
 
     /// In half of all runs, loses one more voter permanently, if a quorum remains. Liveness must hold with just a
     /// quorum.
-    async fn maybe_lose_spare_voter(&self) {
-        let (cluster, prng) = (&self.sim.cluster, self.sim.prng("who stays away"));
-        let healthy = cluster.healthy_voters();
-        let can_lose = cluster.lost_voter_count() < self.sim.plan.lost_voters_max();
-        let Some(spare) = prng.pick(&healthy).filter(|_| prng.once_in(2) && can_lose) else { return };
-        cluster.crash(*spare).await;
-        cluster.mark_lost(*spare, "it stays down after the faults end");
+    async fn maybe_crash_spare_voter_for_good(&self) {
+        let (cluster, prng) = (&self.sim.cluster, self.sim.new_prng_for_purpose("who stays away"));
+        let healthy = cluster.voters_not_lost();
+        let can_lose = cluster.lost_voter_count() < self.sim.plan.tolerated_voter_losses();
+        let Some(spare) = prng.pick(&healthy).filter(|_| prng.is_true_once_in(2) && can_lose) else { return };
+        cluster.crash_node(*spare).await;
+        cluster.mark_permanently_lost(*spare, "it stays down after the faults end");
     }
 
     /// Heals all links, disks and processes, and lets crashed nodes restart.
-    async fn end_faults(&self) {
+    async fn heal_all_faults(&self) {
         let (cluster, network) = (&self.sim.cluster, &self.sim.cluster.network);
-        self.sim.trace.log_event(0, "faults end");
+        self.sim.trace.log_and_keep_for_report(0, "faults end");
         cluster.freeze_addresses();
         network.heal_partitions();
         network.heal_slow_links();
         network.unblock_raft(&cluster.node_ids());
-        network.set_snapshot_cuts(0, 0);
+        network.set_link_cuts_on_snapshot_chunks(0, 0);
         network.set_fault_options(NetworkFaultOptions::NO_FAULTS);
         for id in cluster.node_ids() {
-            cluster.disk(id).free_space();
-            cluster.disk(id).set_fault_options(Default::default());
+            cluster.disk(id).clear_full();
+            cluster.disk(id).set_latency_and_stalls(Default::default());
             cluster.set_kept_down(id, false);
         }
-        for process in cluster.processes() {
+        for process in cluster.running_processes() {
             process.context.resume();
             process.context.starve(0, 0);
         }
-        self.sim.invariants.audit.end_all_slowdowns(self.sim.trace.elapsed() + AFTEREFFECT_MAX);
+        self.sim.invariants.audit.record_end_of_all_slowdowns(self.sim.trace.elapsed() + AFTEREFFECT_MAX);
     }
 
     /// Waits until every healthy voter is up and unsealed.
@@ -349,22 +355,22 @@ impl SimRunner {
         let cluster = &self.sim.cluster;
         let since = self.sim.trace.elapsed();
         let not_open = || {
-            let open = |id: &NodeId| cluster.process(*id).is_some_and(|process| process.node.is_open());
-            cluster.healthy_voters().into_iter().filter(|id| !open(id)).collect::<Vec<_>>()
+            let open = |id: &NodeId| cluster.running_process(*id).is_some_and(|process| process.node.is_open());
+            cluster.voters_not_lost().into_iter().filter(|id| !open(id)).collect::<Vec<_>>()
         };
         while !not_open().is_empty() && self.sim.trace.elapsed() - since < LIVENESS_TIMEOUT {
             tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
-        self.sim.violations.check(Invariant::Liveness, not_open().is_empty(), || {
+        self.sim.violations.report_unless(Invariant::Liveness, not_open().is_empty(), || {
             format!("nodes {:?} are not open {LIVENESS_TIMEOUT:?} after the last fault", not_open())
         });
     }
 
     /// Stops the workloads, and waits until all nodes are unsealed again. A custodian may have been sealing them until
     /// now.
-    async fn end_load(&self, workloads: Vec<JoinHandle<()>>) {
+    async fn stop_workloads_and_wait_unsealed(&self, workloads: Vec<JoinHandle<()>>) {
         self.sim.stop_requested.store(true, Ordering::Relaxed);
-        self.sim.trace.log_event(0, "clients stop");
+        self.sim.trace.log_and_keep_for_report(0, "clients stop");
         self.join_workloads(workloads).await;
         drop(self.sim.seal_in_progress.write().await);
         self.wait_all_caught_up().await;
@@ -382,11 +388,13 @@ impl SimRunner {
             }
         };
         let drained = tokio::time::timeout(LIVENESS_TIMEOUT, all).await.is_ok();
-        self.sim.violations.check(Invariant::Liveness, drained, || format!("{count} workloads do not all finish"));
+        self.sim
+            .violations
+            .report_unless(Invariant::Liveness, drained, || format!("{count} workloads do not all finish"));
     }
 
     /// Checks that, without faults, every key can be changed and every healthy voter decrypts.
-    async fn check_liveness(&self) {
+    async fn check_keys_change_and_voters_decrypt(&self) {
         disable_buggify();
         let sim = &self.sim;
         sim.stop_requested.store(false, Ordering::Relaxed);
@@ -396,32 +404,32 @@ impl SimRunner {
             // Some of the nodes that the client tries may be permanently lost.
             for _ in 0..LIVENESS_ATTEMPTS_MAX {
                 if !succeeded {
-                    outcome = client.change_key(key, ClientOperation::Enable).await;
+                    outcome = client.change_key_with_retries(key, ClientOperation::Enable).await;
                     succeeded = matches!(outcome, ClientOutcome::Key(_) | ClientOutcome::NotFound);
                 }
             }
-            sim.violations.check(Invariant::Liveness, succeeded, || {
+            sim.violations.report_unless(Invariant::Liveness, succeeded, || {
                 format!("key {key} cannot be enabled after faults end: {outcome:?}")
             });
         }
         self.wait_all_caught_up().await;
         self.wait_membership_converged().await;
-        let sample = sim.invariants.ciphertexts.sample_evenly(FINAL_CIPHERTEXT_SAMPLE_SIZE);
+        let sample = sim.invariants.ciphertexts.sample_ciphertexts_evenly(FINAL_CIPHERTEXT_SAMPLE_SIZE);
         // Nodes that are joining or leaving were not waited for, so only healthy voters are checked.
         let cluster = &sim.cluster;
-        for process in cluster.healthy_voters().into_iter().filter_map(|id| cluster.process(id)) {
+        for process in cluster.voters_not_lost().into_iter().filter_map(|id| cluster.running_process(id)) {
             for stored in &sample {
                 let owner = stored.key / sim.plan.keys_per_group * sim.plan.clients_per_group;
                 let mut client = SimClient::new(sim, owner, &format!("in the end at {}", process.id));
                 let mut outcome = ClientOutcome::NotDone;
                 // Responses to clients can still be lost after faults end.
                 for _ in 0..LIVENESS_ATTEMPTS_MAX {
-                    outcome = client.decrypt_at(process.id, stored.clone(), 0, false).await;
+                    outcome = client.decrypt_on_node_and_check(process.id, stored.clone(), 0, false).await;
                     if outcome == ClientOutcome::Decrypted {
                         break;
                     }
                 }
-                sim.violations.check(Invariant::Liveness, outcome == ClientOutcome::Decrypted, || {
+                sim.violations.report_unless(Invariant::Liveness, outcome == ClientOutcome::Decrypted, || {
                     format!("node {} does not decrypt after faults end: {outcome:?}", process.id)
                 });
             }
@@ -434,57 +442,61 @@ impl SimRunner {
     async fn run_disaster_scenarios(&self) {
         self.monitor.abort();
         let operators = tokio::spawn(run_unseal_operator(self.sim.clone(), 2));
-        if !maybe_restore_from_snapshot(&self.sim).await {
-            maybe_recover_split_brain(&self.sim).await;
+        if !maybe_destroy_all_and_restore_snapshot(&self.sim).await {
+            maybe_split_brain_and_check_both_stop(&self.sim).await;
         }
         operators.abort();
-        crate::request_expiry::check_request_expiry(&self.sim).await;
+        crate::request_expiry::maybe_check_expired_requests_removed(&self.sim).await;
     }
 
     /// Waits until the leader has made Raft's membership match the member list. It does not wait for a future voter
     /// that was lost before it caught up.
     async fn wait_membership_converged(&self) {
         let cluster = &self.sim.cluster;
-        let is_available = |node: &NodeId| cluster.process(*node).is_some() && !cluster.lost_nodes().contains(node);
-        let converged = || cluster.processes().iter().any(|process| has_membership_converged(process, is_available));
+        let is_available =
+            |node: &NodeId| cluster.running_process(*node).is_some() && !cluster.lost_nodes().contains(node);
+        let converged =
+            || cluster.running_processes().iter().any(|process| has_membership_converged(process, is_available));
         let since = self.sim.trace.elapsed();
         while !converged() && self.sim.trace.elapsed() - since < LIVENESS_TIMEOUT {
             tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
-        self.sim.violations.check(Invariant::Liveness, converged(), || {
+        self.sim.violations.report_unless(Invariant::Liveness, converged(), || {
             "Raft's membership does not converge to the member list".to_string()
         });
     }
 
     /// Waits until every node has applied all entries that any node has applied so far.
     async fn wait_all_caught_up(&self) {
-        let processes = self.sim.cluster.processes();
+        let processes = self.sim.cluster.running_processes();
         let furthest = processes.iter().map(|process| process.node.ledger().view().applied_position().index).max();
-        self.wait_all_applied(furthest.unwrap_or(0)).await;
+        self.wait_all_applied_index(furthest.unwrap_or(0)).await;
     }
 
     /// Checks the invariants that need the whole history or the final state.
     async fn run_final_checks(&self) {
         let sim = &self.sim;
-        self.checkpoint_and_wait().await;
-        check_nodes(sim);
+        self.force_checkpoint_and_wait_applied().await;
+        check_invariants_on_all_nodes(sim);
         scan_disks_for_secrets(sim);
         let history = sim.history();
         let mut last_final_keys = Vec::new();
-        for process in sim.cluster.processes() {
+        for process in sim.cluster.running_processes() {
             let view = process.node.ledger().view();
-            let final_keys = self.read_final_keys(process.id);
+            let final_keys = self.read_and_check_key_records_of_node(process.id);
             // Nodes that are joining or have left were not waited for. They may lack a snapshot whose transfer was cut
             // until just now.
             if sim.cluster.is_voter(process.id) {
-                sim.invariants.durability.check_final_state(
+                sim.invariants.durability.check_final_state_lost_nothing(
                     process.id,
                     &history,
                     &final_keys,
                     view.applied_position().revision,
                 );
             }
-            sim.invariants.forgery.check_node(process.id, &view, |id| process.node.ledger().txn_outcome(id));
+            sim.invariants
+                .forgery
+                .check_node_applied_no_forgery(process.id, &view, |id| process.node.ledger().txn_outcome(id));
             if let Some(ClusterProof { signed_genesis, configs, member_list, .. }) =
                 process.node.ledger().cluster_proof()
             {
@@ -495,7 +507,7 @@ impl SimRunner {
                     transcripts: read_transcripts(&view),
                     duties: DUTIES.to_owned(),
                 };
-                sim.invariants.threshold.check_transcripts(
+                sim.invariants.threshold.check_transcripts_fully_proven(
                     process.id,
                     &view.newest_config().expect("it is founded").config.lineage,
                     &stored,
@@ -503,30 +515,35 @@ impl SimRunner {
             }
             last_final_keys = final_keys.into_iter().collect();
         }
-        let undetected = sim.cluster.undetected_rollbacks();
-        sim.violations.check(Invariant::NoNodeFailure, undetected.is_empty(), || {
+        let undetected = sim.cluster.nodes_with_undetected_rollback();
+        sim.violations.report_unless(Invariant::NoNodeFailure, undetected.is_empty(), || {
             format!("nodes {undetected:?} did not detect the rollback of their disks")
         });
-        for id in sim.cluster.healthy_voters() {
-            sim.invariants.audit.verify_log(id, &sim.cluster.disk(id).file_contents(), &sim.cluster.public_key(id));
+        for id in sim.cluster.voters_not_lost() {
+            sim.invariants.audit.verify_whole_log_and_count_records(
+                id,
+                &sim.cluster.disk(id).file_contents(),
+                &sim.cluster.public_key(id),
+            );
         }
-        sim.invariants.linearizable.check_history(&history);
-        sim.invariants.at_most_once.check_history(&history, &last_final_keys);
-        sim.invariants.revocation.check_history(&history, &sim.rights_changes());
-        sim.invariants.threshold.check_ceremonies_completed();
+        sim.invariants.linearizable.check_history_of_each_key(&history);
+        sim.invariants.at_most_once.check_no_request_applied_twice(&history, &last_final_keys);
+        sim.invariants.revocation.check_no_use_after_revocation(&history, &sim.rights_changes());
+        sim.invariants.threshold.check_ceremonies_opened_at_threshold();
         sim.violations.count_check(Invariant::NoNodeFailure);
     }
 
     /// Forces a checkpoint, at which the nodes compare their states, and waits until all have applied it.
-    async fn checkpoint_and_wait(&self) {
+    async fn force_checkpoint_and_wait_applied(&self) {
         let cluster = &self.sim.cluster;
-        let processes: Vec<_> = cluster.healthy_voters().into_iter().filter_map(|id| cluster.process(id)).collect();
+        let processes: Vec<_> =
+            cluster.voters_not_lost().into_iter().filter_map(|id| cluster.running_process(id)).collect();
         let Some(process) = processes.first().cloned() else { return };
         let (since, mut succeeded) = (self.sim.trace.elapsed(), false);
         // A node that has installed a snapshot since the last checkpoint is not trusted to make one, so try each in
         // turn.
         for process in processes.iter().cycle() {
-            succeeded = try_checkpoint(process).await;
+            succeeded = try_propose_checkpoint(process).await;
             if succeeded || self.sim.trace.elapsed() - since > LIVENESS_TIMEOUT {
                 break;
             }
@@ -534,54 +551,57 @@ impl SimRunner {
         }
         self.sim
             .violations
-            .check(Invariant::Liveness, succeeded, || "no node completes a checkpoint after faults end".into());
-        self.wait_all_applied(process.node.ledger().view().applied_position().index).await;
+            .report_unless(Invariant::Liveness, succeeded, || "no node completes a checkpoint after faults end".into());
+        self.wait_all_applied_index(process.node.ledger().view().applied_position().index).await;
     }
 
     /// Waits until every healthy node has applied log entry `index`. If a snapshot was lost in transfer, it is sent
     /// again after half a minute.
-    async fn wait_all_applied(&self, index: u64) {
+    async fn wait_all_applied_index(&self, index: u64) {
         let cluster = &self.sim.cluster;
-        for process in cluster.healthy_members().into_iter().filter_map(|id| cluster.process(id)) {
-            let mut position = process.node.ledger().subscribe();
+        for process in cluster.members_not_lost().into_iter().filter_map(|id| cluster.running_process(id)) {
+            let mut position = process.node.ledger().subscribe_to_applied_position();
             let applied = process
                 .context
                 .spawn(async move { position.wait_for(|r| (r.index >= index).then_some(())).await.is_ok() });
             let applied = tokio::time::timeout(LIVENESS_TIMEOUT, applied).await;
-            self.sim.violations.check(Invariant::Liveness, matches!(applied, Ok(Ok(true))), || {
+            self.sim.violations.report_unless(Invariant::Liveness, matches!(applied, Ok(Ok(true))), || {
                 format!("node {} does not apply entry {index} after faults end", process.id)
             });
         }
     }
 
     /// Forces checkpoints, and checks that every node with corrupted memory detects its divergence.
-    async fn check_divergence_detected(&self) {
+    async fn check_diverged_nodes_stop(&self) {
         let cluster = &self.sim.cluster;
         let since = self.sim.trace.elapsed();
         let had_diverged = !cluster.diverged_nodes().is_empty();
         while !cluster.diverged_nodes().is_empty() && self.sim.trace.elapsed() - since < LIVENESS_TIMEOUT {
-            for process in cluster.healthy_voters().into_iter().filter_map(|id| cluster.process(id)) {
+            for process in cluster.voters_not_lost().into_iter().filter_map(|id| cluster.running_process(id)) {
                 // If this node crashes or has no majority yet, the next one tries.
-                let _ = try_checkpoint(&process).await;
+                let _ = try_propose_checkpoint(&process).await;
             }
             tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
         let diverged = cluster.diverged_nodes();
         if had_diverged {
-            self.sim.violations.check(Invariant::StateAgreement, diverged.is_empty(), || {
+            self.sim.violations.report_unless(Invariant::StateAgreement, diverged.is_empty(), || {
                 format!("nodes {:?} have diverged, and keep running after checkpoints", diverged.keys())
             });
         }
     }
 
-    fn read_final_keys(&self, node: NodeId) -> BTreeMap<u64, KeyRecord> {
-        let (Some(oracle), Some(process)) = (self.sim.oracle.get(), self.sim.cluster.process(node)) else {
+    fn read_and_check_key_records_of_node(&self, node: NodeId) -> BTreeMap<u64, KeyRecord> {
+        let (Some(oracle), Some(process)) = (self.sim.oracle.get(), self.sim.cluster.running_process(node)) else {
             return BTreeMap::new();
         };
         let view = process.node.ledger().view();
-        let found = self.sim.keys.iter().zip(0..).filter_map(|(name, n)| Some((n, oracle.read_key(&view, name)?)));
+        let found =
+            self.sim.keys.iter().zip(0..).filter_map(|(name, n)| Some((n, oracle.decrypt_key_record(&view, name)?)));
         let final_keys: BTreeMap<u64, KeyRecord> = found.collect();
-        final_keys.iter().for_each(|(n, record)| self.sim.invariants.versions.check_record(*n, record));
+        final_keys
+            .iter()
+            .for_each(|(n, record)| self.sim.invariants.versions.check_key_record_versions_consistent(*n, record));
         final_keys
     }
 
@@ -602,11 +622,11 @@ impl SimRunner {
             stats: self.sim.stats(),
             check_counts: self.sim.violations.check_counts(),
             violations: self.sim.violations.to_vec(),
-            revocation_checks: self.sim.invariants.revocation.case_counts(),
-            unsearched_keys: self.sim.invariants.linearizable.inconclusive_keys(),
+            revocation_checks: self.sim.invariants.revocation.check_counts_per_case(),
+            unsearched_keys: self.sim.invariants.linearizable.inconclusive_key_count(),
             mutant_executions,
             buggify_counts,
-            events: trace.events(),
+            events: trace.recent_events(),
         }
     }
 }
@@ -622,7 +642,7 @@ fn has_membership_converged(process: &SimProcess, is_available: impl Fn(&NodeId)
 }
 
 /// Asks a node for a checkpoint. Returns true on success.
-async fn try_checkpoint(process: &SimProcess) -> bool {
+async fn try_propose_checkpoint(process: &SimProcess) -> bool {
     let node = process.node.clone();
     let task = process.context.spawn(async move { node.ledger().propose_checkpoint(Duration::from_secs(10)).await });
     matches!(task.await, Ok(Ok(_)))

@@ -47,29 +47,30 @@ impl DealtShareSet {
     }
 
     /// The payload of a custodian's share, if they hold one.
-    pub fn payload(&self, custodian: usize) -> Option<&Vec<u8>> {
+    pub fn share_payload_of_custodian(&self, custodian: usize) -> Option<&Vec<u8>> {
         self.holders.iter().position(|one| *one == custodian).map(|n| &self.payloads[n])
     }
 
     /// A custodian's parsed share, if they hold one.
-    pub fn share(&self, custodian: usize) -> Option<Share> {
-        self.payload(custodian).map(|payload| Share::from_payload(payload).expect("a dealt share parses"))
+    pub fn share_of_custodian(&self, custodian: usize) -> Option<Share> {
+        self.share_payload_of_custodian(custodian)
+            .map(|payload| Share::from_payload(payload).expect("a dealt share parses"))
     }
 
     /// The custodian who holds the next share, wrapping around.
-    pub fn next_holder(&self, custodian: usize) -> usize {
+    pub fn holder_of_next_share(&self, custodian: usize) -> usize {
         let position = self.holders.iter().position(|one| *one == custodian).map_or(0, |n| n + 1);
         self.holders[position % self.holders.len()]
     }
 
     /// Describes the share with this index for the invariant checkers.
-    pub fn describe_share(&self, index: u8) -> GenuineShare {
+    pub fn genuine_share_with_index(&self, index: u8) -> GenuineShare {
         GenuineShare { share_set: self.id, threshold: self.threshold, index }
     }
 
     /// Leaves out each of the first `threshold` shares in turn. Yields the remaining indices, and the secret that they
     /// combine to.
-    pub fn subsets_below_threshold(&self) -> impl Iterator<Item = (Vec<u8>, Option<[u8; 32]>)> {
+    pub fn combine_subsets_below_threshold(&self) -> impl Iterator<Item = (Vec<u8>, Option<[u8; 32]>)> {
         (0..self.threshold).map(|omitted| {
             let remaining: Vec<usize> = (0..self.threshold).filter(|n| *n != omitted).collect();
             let payloads: Vec<Vec<u8>> = remaining.iter().map(|n| self.payloads[*n].clone()).collect();

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Verifies a few shares, in most runs.
 pub async fn run_share_verification_workload(sim: Arc<Simulation>) {
-    let prng = sim.prng("rehearsals");
+    let prng = sim.new_prng_for_purpose("rehearsals");
     for _ in 0..prng.in_range(0..5) {
         tokio::time::sleep(Duration::from_millis(prng.in_range(5_000..150_000))).await;
         if sim.is_load_over() {
@@ -30,7 +30,7 @@ pub async fn run_share_verification_workload(sim: Arc<Simulation>) {
             holder: prng.in_range(0..sim.custodians.len() as u64) as usize,
         };
         let Some(node) = prng.pick(&sim.cluster.voters()).copied() else { continue };
-        custodian.verify_share(node).await;
+        custodian.submit_honest_or_false_share_proof(node).await;
     }
 }
 
@@ -41,48 +41,56 @@ struct VerifyingCustodian<'a> {
 }
 
 impl VerifyingCustodian<'_> {
-    async fn verify_share(&self, node: NodeId) {
-        let listed = self.new_call(Operation::ListShares);
-        let listed = listed
-            .run(node, |process, ctx| Box::pin(async move { process.node.unsealer().list_shares(ctx, ()).await }));
+    async fn submit_honest_or_false_share_proof(&self, node: NodeId) {
+        let listed = self.new_api_call_as_custodian(Operation::ListShares);
+        let listed = listed.run_on_node(node, |process, ctx| {
+            Box::pin(async move { process.node.unsealer().list_shares(ctx, ()).await })
+        });
         let Some(Ok(listing)) = listed.await.answer else { return };
-        let is_honest = !self.prng.once_in(3);
-        let Some(request) = self.build_proof(&listing, is_honest) else { return };
-        let call = self.new_call(Operation::ProveShare);
-        let call = call
-            .run(node, |process, ctx| Box::pin(async move { process.node.unsealer().prove_share(ctx, request).await }));
+        let is_honest = !self.prng.is_true_once_in(3);
+        let Some(request) = self.build_honest_or_false_share_proof(&listing, is_honest) else { return };
+        let call = self.new_api_call_as_custodian(Operation::ProveShare);
+        let call = call.run_on_node(node, |process, ctx| {
+            Box::pin(async move { process.node.unsealer().record_share_possession_proof(ctx, request).await })
+        });
         match (call.await.answer, is_honest) {
             (Some(answer), false) => {
                 let refused = answer.is_err();
-                self.sim.violations.check(Invariant::Threshold, refused, || {
+                self.sim.violations.report_unless(Invariant::Threshold, refused, || {
                     "a proof made with another custodian's share was accepted".into()
                 });
             }
-            (Some(Ok(_)), true) => {
-                self.sim.trace.log_event(node.0, &format!("custodian {} verified their share", self.holder + 1))
-            }
+            (Some(Ok(_)), true) => self
+                .sim
+                .trace
+                .log_and_keep_for_report(node.0, &format!("custodian {} verified their share", self.holder + 1)),
             (Some(Err(Error::InvalidRequest(InvalidRequest::Share(error)))), true) => {
                 // A resharing may have replaced the shares since they were listed.
-                self.sim
-                    .trace
-                    .log_event(node.0, &format!("custodian {} failed share verification: {error}", self.holder + 1));
+                self.sim.trace.log_and_keep_for_report(
+                    node.0,
+                    &format!("custodian {} failed share verification: {error}", self.holder + 1),
+                );
             }
             (Some(Err(_)) | None, true) | (None, false) => {}
         }
     }
 
-    fn new_call(&self, operation: Operation) -> ApiCall<'_> {
+    fn new_api_call_as_custodian(&self, operation: Operation) -> ApiCall<'_> {
         let principal = &self.sim.custodians[self.holder].principal;
         ApiCall { principal, ..ApiCall::as_root(self.sim, operation, self.prng) }
     }
 
     /// A proof signed with the custodian's own share or, if not `is_honest`, with another's. `None` if the custodian
     /// holds no share.
-    fn build_proof(&self, listing: &ShareListing, is_honest: bool) -> Option<ProveShareRequest> {
+    fn build_honest_or_false_share_proof(&self, listing: &ShareListing, is_honest: bool) -> Option<ProveShareRequest> {
         let (custodians, lineage) = (&listing.shares.custodians, self.sim.oracle.get()?.lineage);
-        let share_set = self.sim.share_set(&share_set_id(custodians));
-        let index = share_set.share(self.holder)?.index();
-        let share = share_set.share(if is_honest { self.holder } else { share_set.next_holder(self.holder) })?;
+        let share_set = self.sim.share_set_by_id(&share_set_id(custodians));
+        let index = share_set.share_of_custodian(self.holder)?.index();
+        let share = share_set.share_of_custodian(if is_honest {
+            self.holder
+        } else {
+            share_set.holder_of_next_share(self.holder)
+        })?;
         let digest = share_verification::digest_to_sign(&lineage, custodians, listing.time);
         let proof = Consent { index, ..self.sim.custodians[self.holder].sign_consent(&digest, &share) };
         Some(ProveShareRequest { time: listing.time, proof })

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns the options and the report of the smallest run found that violates the same invariant.
-pub fn shrink(options: &RunOptions, report: &RunReport) -> (RunOptions, RunReport) {
+pub fn shrink_failing_run(options: &RunOptions, report: &RunReport) -> (RunOptions, RunReport) {
     let mut shrinker = Shrinker { best: (options.clone(), report.clone()), start: Instant::now() };
-    shrinker.shorten_run();
-    shrinker.remove_faults();
-    shrinker.shorten_run();
+    shrinker.try_shorter_run_lengths();
+    shrinker.remove_faults_not_needed_to_fail();
+    shrinker.try_shorter_run_lengths();
     shrinker.best
 }
 
@@ -24,7 +24,7 @@ struct Shrinker {
 
 impl Shrinker {
     /// Runs a candidate. If it violates the same invariant, it becomes the best, and this returns true.
-    fn try_candidate(&mut self, options: RunOptions) -> bool {
+    fn run_and_keep_if_still_failing(&mut self, options: RunOptions) -> bool {
         if self.start.elapsed() > SHRINK_TIMEOUT {
             return false;
         }
@@ -38,7 +38,7 @@ impl Shrinker {
     }
 
     /// Tries to end the run soon after the violation, and then earlier still.
-    fn shorten_run(&mut self) {
+    fn try_shorter_run_lengths(&mut self) {
         let (options, report) = &self.best;
         let length = options.length.unwrap_or(report.plan.length);
         let after_violation = report.violations[0].at + Duration::from_secs(5);
@@ -46,7 +46,7 @@ impl Shrinker {
         for length in tries {
             let now = self.best.0.length.unwrap_or(self.best.1.plan.length);
             if length < now {
-                self.try_candidate(RunOptions {
+                self.run_and_keep_if_still_failing(RunOptions {
                     length: Some(Duration::from_secs(length.as_secs())),
                     ..self.best.0.clone()
                 });
@@ -55,20 +55,20 @@ impl Shrinker {
     }
 
     /// Leaves out halves of the faults, then quarters, down to single ones (Zeller's delta debugging, 2002).
-    fn remove_faults(&mut self) {
-        let mut size = self.remaining_faults().len().div_ceil(2);
+    fn remove_faults_not_needed_to_fail(&mut self) {
+        let mut size = self.remaining_fault_numbers().len().div_ceil(2);
         while size > 0 && self.start.elapsed() < SHRINK_TIMEOUT {
-            for part in self.remaining_faults().chunks(size).map(<[usize]>::to_vec).collect::<Vec<_>>() {
+            for part in self.remaining_fault_numbers().chunks(size).map(<[usize]>::to_vec).collect::<Vec<_>>() {
                 let mut skipped_faults: BTreeSet<usize> = self.best.0.skipped_faults.clone();
                 skipped_faults.extend(part);
-                self.try_candidate(RunOptions { skipped_faults, ..self.best.0.clone() });
+                self.run_and_keep_if_still_failing(RunOptions { skipped_faults, ..self.best.0.clone() });
             }
             size = if size == 1 { 0 } else { size.div_ceil(2) };
         }
     }
 
     /// The numbers of the faults that are not skipped and start before the load ends.
-    fn remaining_faults(&self) -> Vec<usize> {
+    fn remaining_fault_numbers(&self) -> Vec<usize> {
         let (options, report) = &self.best;
         let length = options.length.unwrap_or(report.plan.length);
         let remaining =

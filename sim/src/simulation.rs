@@ -170,13 +170,17 @@ impl Simulation {
         let plan = cluster.plan.clone();
         let client = |n| SimPrincipal::new(plan.seed, "service", &format!("app{n}"));
         let clients: Vec<SimPrincipal> = (0..plan.groups * plan.clients_per_group).map(client).collect();
-        let keys = (0..plan.groups * plan.keys_per_group).map(|n| key_name(plan.seed, n)).collect();
+        let keys = (0..plan.groups * plan.keys_per_group).map(|n| derive_canary_key_name(plan.seed, n)).collect();
         for name in &keys {
             let name: &KeyName = name;
-            invariants.secret_leak.watch(&format!("the name {name}"), name.key.as_str().as_bytes());
+            invariants.secret_leak.watch_for_secret(&format!("the name {name}"), name.key.as_str().as_bytes());
         }
-        for id in cluster.node_ids().into_iter().chain(cluster.newcomers()).chain(cluster.remote_nodes()) {
-            invariants.secret_leak.watch(&format!("the identity key of node {id}"), &cluster.identity_seed(id));
+        for id in
+            cluster.node_ids().into_iter().chain(cluster.planned_newcomer_ids()).chain(cluster.remote_region_node_ids())
+        {
+            invariants
+                .secret_leak
+                .watch_for_secret(&format!("the identity key of node {id}"), &cluster.secret_identity_key_seed(id));
         }
         Arc::new(Simulation {
             custodians: (1..=plan.custodians).map(|n| custodian_credentials(plan.seed, n)).collect(),
@@ -208,36 +212,36 @@ impl Simulation {
     }
 
     /// The share set with this digest in a cluster config.
-    pub fn share_set(&self, id: &Digest) -> Arc<DealtShareSet> {
+    pub fn share_set_by_id(&self, id: &Digest) -> Arc<DealtShareSet> {
         let share_sets = self.share_sets.lock();
         share_sets.iter().find(|one| one.id == *id).expect("every share set was recorded").clone()
     }
 
     /// The custodian's share of any share set other than `id`.
     pub fn share_from_other_set(&self, id: &Digest, custodian: usize) -> Option<Share> {
-        self.share_sets.lock().iter().filter(|one| one.id != *id).find_map(|one| one.share(custodian))
+        self.share_sets.lock().iter().filter(|one| one.id != *id).find_map(|one| one.share_of_custodian(custodian))
     }
 
     /// A lower bound on the approvals of a call that needs a quorum of custodians. It allows for a requester who is a
     /// custodian, and for any share set of the run.
-    pub fn approval_quorum_min(&self) -> usize {
+    pub fn lowest_possible_approval_quorum(&self) -> usize {
         let quorums = self.share_sets.lock().iter().map(|one| one.threshold.min(one.holders.len() - 1)).min();
         quorums.expect("an initialized cluster")
     }
 
     /// The keys that a client uses.
-    pub fn client_keys(&self, client: u64) -> Vec<u64> {
+    pub fn key_numbers_of_client(&self, client: u64) -> Vec<u64> {
         let group = client / self.plan.clients_per_group;
         (group * self.plan.keys_per_group..(group + 1) * self.plan.keys_per_group).collect()
     }
 
     /// A label value that has not been used yet.
-    pub fn next_label(&self) -> u32 {
+    pub fn next_unused_label_value(&self) -> u32 {
         self.next_label.fetch_add(1, Ordering::Relaxed) as u32
     }
 
     /// Adds an operation to the history, the trace and the statistics.
-    pub fn record_operation(&self, entry: HistoryEntry) {
+    pub fn record_client_operation(&self, entry: HistoryEntry) {
         let mut stats = self.stats.lock();
         match (&entry.outcome, entry.completed) {
             (crate::history::ClientOutcome::NotDone, _) => stats.refused += 1,
@@ -245,7 +249,7 @@ impl Simulation {
             (_, Some(_)) => stats.answered += 1,
         }
         drop(stats);
-        self.trace.log_event(100 + entry.client, &describe_operation(&entry));
+        self.trace.log_and_keep_for_report(100 + entry.client, &format_history_entry_for_trace(&entry));
         self.history.lock().push(entry);
     }
 
@@ -280,18 +284,18 @@ impl Simulation {
     }
 
     /// The generator for `purpose` in this run.
-    pub fn prng(&self, purpose: &str) -> Prng {
+    pub fn new_prng_for_purpose(&self, purpose: &str) -> Prng {
         Prng::new(self.plan.seed, purpose)
     }
 }
 
-fn key_name(seed: u64, number: u64) -> KeyName {
+fn derive_canary_key_name(seed: u64, number: u64) -> KeyName {
     let canary = derive_seed(seed, &format!("canary {number}"));
     let hex = hex::encode(&canary[..8]);
     format!("tenants/acme/keys/canary-{hex}-{number}").parse().expect("a good name")
 }
 
-fn describe_operation(entry: &HistoryEntry) -> String {
+fn format_history_entry_for_trace(entry: &HistoryEntry) -> String {
     let operation = match entry.op {
         ClientOperation::Create { label } => format!("creates, label {label}"),
         ClientOperation::Relabel { label } => format!("relabels, {label}"),

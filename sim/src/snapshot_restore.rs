@@ -4,7 +4,7 @@
 
 use crate::api::{ApiCall, POLL_INTERVAL};
 use crate::clients::SimClient;
-use crate::credentials::signing_key;
+use crate::credentials::signing_key_from_seed;
 use crate::history::ClientOutcome;
 use crate::invariants::Invariant;
 use crate::invariants::ciphertexts::IssuedCiphertext;
@@ -43,16 +43,16 @@ pub struct SavedSnapshot {
 }
 
 /// Saves one snapshot at a random time during the load, in a third of all runs.
-pub async fn run_backup_workload(sim: Arc<Simulation>) {
-    let prng = sim.prng("last file");
-    if !prng.once_in(3) {
+pub async fn maybe_save_one_snapshot_during_load(sim: Arc<Simulation>) {
+    let prng = sim.new_prng_for_purpose("last file");
+    if !prng.is_true_once_in(3) {
         return;
     }
     tokio::time::sleep(Duration::from_millis(prng.in_range(60_000..sim.plan.length.as_millis() as u64))).await;
     while !sim.is_load_over() {
-        let ciphertexts = sim.invariants.ciphertexts.sample_evenly(CIPHERTEXT_SAMPLE_SIZE);
-        if let Some(bytes) = try_save_snapshot(&sim, &prng).await {
-            sim.trace.log_event(0, &format!("saved a snapshot of {} bytes", bytes.len()));
+        let ciphertexts = sim.invariants.ciphertexts.sample_ciphertexts_evenly(CIPHERTEXT_SAMPLE_SIZE);
+        if let Some(bytes) = try_export_snapshot_from_random_node(&sim, &prng).await {
+            sim.trace.log_and_keep_for_report(0, &format!("saved a snapshot of {} bytes", bytes.len()));
             *sim.saved_snapshot.lock() = Some(SavedSnapshot { bytes, ciphertexts });
             return;
         }
@@ -60,13 +60,13 @@ pub async fn run_backup_workload(sim: Arc<Simulation>) {
     }
 }
 
-async fn try_save_snapshot(sim: &Arc<Simulation>, prng: &Prng) -> Option<Vec<u8>> {
-    let node = prng.pick(&sim.cluster.processes())?.id;
+async fn try_export_snapshot_from_random_node(sim: &Arc<Simulation>, prng: &Prng) -> Option<Vec<u8>> {
+    let node = prng.pick(&sim.cluster.running_processes())?.id;
     let was_diverged = sim.cluster.diverged_nodes().contains_key(&node);
     let call = ApiCall::as_root(sim, Operation::SaveSnapshot, prng);
-    let saving = call.run(node, |process, ctx| {
+    let saving = call.run_on_node(node, |process, ctx| {
         Box::pin(async move {
-            let mut export = process.node.service().save_snapshot(ctx, ()).await?;
+            let mut export = process.node.service().begin_snapshot_export(ctx, ()).await?;
             let mut bytes = Vec::new();
             while let Some(piece) = export.next_piece()? {
                 bytes.extend(piece);
@@ -84,34 +84,37 @@ async fn try_save_snapshot(sim: &Arc<Simulation>, prng: &Prng) -> Option<Vec<u8>
 
 /// Destroys all nodes and restores the saved snapshot, if there is one of the current generation. Returns true if it
 /// did.
-pub async fn maybe_restore_from_snapshot(sim: &Arc<Simulation>) -> bool {
+pub async fn maybe_destroy_all_and_restore_snapshot(sim: &Arc<Simulation>) -> bool {
     let Some(file) = sim.saved_snapshot.lock().take() else { return false };
     // The new node's HSM has no slot in the snapshot, and shares alone may not be enough to unseal.
     if sim.plan.may_require_both {
         return false;
     }
-    let (prng, cluster) = (sim.prng("restorer"), &sim.cluster);
+    let (prng, cluster) = (sim.new_prng_for_purpose("restorer"), &sim.cluster);
     let Ok(inspected) = verify_snapshot_file(&file.bytes) else {
         sim.violations.report(Invariant::NoNodeFailure, "a saved snapshot fails verification".into());
         return false;
     };
     let (old_nodes, generation) = (cluster.node_ids(), inspected.header.generation);
-    let alive: Vec<NodeId> =
-        cluster.healthy_voters().into_iter().filter(|id| cluster.generation(*id) == Some(generation)).collect();
+    let alive: Vec<NodeId> = cluster
+        .voters_not_lost()
+        .into_iter()
+        .filter(|id| cluster.generation_of_node(*id) == Some(generation))
+        .collect();
     // If a newer generation has begun, the file is obsolete.
     let Some(last) = prng.pick(&alive).copied() else { return false };
     for id in old_nodes.iter().filter(|id| **id != last) {
         cluster.destroy_node(*id).await;
     }
-    let new_node = cluster.add_restore_machine();
-    cluster.start(new_node).await;
-    sim.trace.log_event(new_node.0, "will restore a snapshot");
+    let new_node = cluster.add_machine_for_snapshot_restore();
+    cluster.start_node(new_node).await;
+    sim.trace.log_and_keep_for_report(new_node.0, "will restore a snapshot");
     let restore = RestoreScenario { sim, new_node, prng: &prng, file: &file, inspected: &inspected };
-    restore.check_refuses_recovery_beside(last).await;
+    restore.maybe_check_old_node_blocks_recovery(last).await;
     cluster.destroy_node(last).await;
-    cluster.expect_recovery_exit(new_node);
-    restore.recover_until_unsealed().await;
-    restore.check_restored_state().await;
+    cluster.allow_recovery_exit(new_node);
+    restore.restore_and_recover_until_unsealed().await;
+    restore.check_state_hash_and_old_ciphertexts().await;
     true
 }
 
@@ -120,7 +123,7 @@ fn verify_snapshot_file(
 ) -> Result<VerifiedSnapshotFile, claviger_core::snapshot::file::SnapshotFileError> {
     let mut reader = SnapshotFileReader::default();
     reader.feed(bytes)?;
-    reader.finish()
+    reader.finish_and_verify()
 }
 
 /// The restore of a snapshot file onto a new node.
@@ -134,58 +137,63 @@ struct RestoreScenario<'a> {
 
 impl RestoreScenario<'_> {
     /// Checks that the new node refuses to start a recovery while node `last` of the old cluster is reachable.
-    async fn check_refuses_recovery_beside(&self, last: NodeId) {
-        if !self.prng.once_in(2) || !self.try_restore().await || self.sim.cluster.process(last).is_none() {
+    async fn maybe_check_old_node_blocks_recovery(&self, last: NodeId) {
+        if !self.prng.is_true_once_in(2)
+            || !self.try_tampered_then_genuine_restore().await
+            || self.sim.cluster.running_process(last).is_none()
+        {
             return;
         }
         let call = ApiCall::as_root(self.sim, Operation::BeginRecovery, self.prng);
-        let begun = call.run(self.new_node, |process, ctx| {
+        let begun = call.run_on_node(self.new_node, |process, ctx| {
             Box::pin(async move { process.node.unsealer().begin_recovery(ctx, RecoveryRequest::default()).await })
         });
         let begun = matches!(begun.await.answer, Some(Ok(_)));
-        self.sim.violations.check(Invariant::MemberList, !begun, || {
+        self.sim.violations.report_unless(Invariant::MemberList, !begun, || {
             format!("node {} starts a recovery while node {last} still runs", self.new_node)
         });
     }
 
     /// Retries the restore and the recovery until the node has started the next generation and is unsealed.
-    async fn recover_until_unsealed(&self) {
+    async fn restore_and_recover_until_unsealed(&self) {
         let (sim, since) = (self.sim, self.sim.trace.elapsed());
         let next = self.inspected.header.generation + 1;
-        let begun = || sim.cluster.generation(self.new_node) == Some(next);
+        let begun = || sim.cluster.generation_of_node(self.new_node) == Some(next);
         while !begun() && sim.trace.elapsed() - since < RECOVERY_TIMEOUT {
-            if self.is_uninitialized() && self.try_restore().await {
+            if self.is_new_node_uninitialized() && self.try_tampered_then_genuine_restore().await {
                 MandateCeremony::new(sim, self.new_node, self.prng).try_collect_mandate().await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        sim.violations
-            .check(Invariant::Liveness, begun(), || format!("node {} does not start a new generation", self.new_node));
-        let open = || sim.cluster.process(self.new_node).is_some_and(|process| process.node.is_open());
+        sim.violations.report_unless(Invariant::Liveness, begun(), || {
+            format!("node {} does not start a new generation", self.new_node)
+        });
+        let open = || sim.cluster.running_process(self.new_node).is_some_and(|process| process.node.is_open());
         while !open() && sim.trace.elapsed() - since < RECOVERY_TIMEOUT {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        sim.violations
-            .check(Invariant::Liveness, open(), || format!("node {} is still sealed after the restore", self.new_node));
+        sim.violations.report_unless(Invariant::Liveness, open(), || {
+            format!("node {} is still sealed after the restore", self.new_node)
+        });
     }
 
-    fn is_uninitialized(&self) -> bool {
-        self.sim.cluster.process(self.new_node).is_some_and(|process| process.node.ledger().lineage().is_none())
+    fn is_new_node_uninitialized(&self) -> bool {
+        self.sim.cluster.running_process(self.new_node).is_some_and(|process| process.node.ledger().lineage().is_none())
     }
 
     /// Restores the file, often after trying a tampered copy. Returns true if the restore was acknowledged.
-    async fn try_restore(&self) -> bool {
-        if self.prng.once_in(2) {
-            let (what, tampered) = self.tampered_file();
-            let accepted = matches!(self.send_snapshot(tampered).await, Some(Ok(_)));
-            self.sim.violations.check(Invariant::NoForgery, !accepted, || format!("{what} was restored"));
+    async fn try_tampered_then_genuine_restore(&self) -> bool {
+        if self.prng.is_true_once_in(2) {
+            let (what, tampered) = self.randomly_tampered_snapshot_copy();
+            let accepted = matches!(self.send_snapshot_for_restore(tampered).await, Some(Ok(_)));
+            self.sim.violations.report_unless(Invariant::NoForgery, !accepted, || format!("{what} was restored"));
         }
-        match self.send_snapshot(self.file.bytes.clone()).await {
+        match self.send_snapshot_for_restore(self.file.bytes.clone()).await {
             Some(Ok(restored)) => {
                 let same = restored.header == self.inspected.header;
-                self.sim
-                    .violations
-                    .check(Invariant::StateAgreement, same, || "the restored state differs from the saved one".into());
+                self.sim.violations.report_unless(Invariant::StateAgreement, same, || {
+                    "the restored state differs from the saved one".into()
+                });
                 true
             }
             // The caller retries. If no attempt succeeds, the liveness check fails.
@@ -193,17 +201,19 @@ impl RestoreScenario<'_> {
         }
     }
 
-    async fn send_snapshot(&self, bytes: Vec<u8>) -> Option<Result<RestoredSnapshot, Error>> {
+    async fn send_snapshot_for_restore(&self, bytes: Vec<u8>) -> Option<Result<RestoredSnapshot, Error>> {
         let pieces: Vec<_> = bytes.chunks(PIECE_BYTES).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let call = ApiCall::as_root(self.sim, Operation::RestoreSnapshot, self.prng);
-        let restoring = call.run(self.new_node, |process, ctx| {
-            Box::pin(async move { process.node.unsealer().restore_snapshot(ctx, stream::iter(pieces)).await })
+        let restoring = call.run_on_node(self.new_node, |process, ctx| {
+            Box::pin(
+                async move { process.node.unsealer().stage_snapshot_for_recovery(ctx, stream::iter(pieces)).await },
+            )
         });
         restoring.await.answer
     }
 
     /// A copy of the file with a flipped bit, a missing end, an extra byte or a forged signature, and its description.
-    fn tampered_file(&self) -> (&'static str, Vec<u8>) {
+    fn randomly_tampered_snapshot_copy(&self) -> (&'static str, Vec<u8>) {
         let mut bytes = self.file.bytes.clone();
         let end = bytes.len() - TRAILER_BYTES;
         let offset = self.prng.in_range(0..bytes.len() as u64) as usize;
@@ -225,22 +235,22 @@ impl RestoreScenario<'_> {
                 let mut seed = [0; 32];
                 seed[..8].copy_from_slice(&derive_u64(self.sim.plan.seed, "forger").to_be_bytes());
                 bytes.truncate(end);
-                bytes.extend(encode_signed_trailer(self.inspected.node, &signing_key(seed), &chain_hash));
+                bytes.extend(encode_signed_trailer(self.inspected.node, &signing_key_from_seed(seed), &chain_hash));
                 ("a snapshot with a forged signature", bytes)
             }
         }
     }
 
     /// Checks that the restored state is the saved one, and that it decrypts the earlier ciphertexts.
-    async fn check_restored_state(&self) {
+    async fn check_state_hash_and_old_ciphertexts(&self) {
         let (sim, header) = (self.sim, &self.inspected.header);
-        self.check_state_hash(header);
+        self.check_snapshot_hash_matches_seen_state(header);
         for stored in &self.file.ciphertexts {
             let owner = stored.key / sim.plan.keys_per_group * sim.plan.clients_per_group;
             let mut client = SimClient::new(sim, owner, &format!("after all at {}", self.new_node));
             let mut outcome = ClientOutcome::NotDone;
             for _ in 0..ATTEMPTS_MAX {
-                outcome = client.decrypt_at(self.new_node, stored.clone(), 0, false).await;
+                outcome = client.decrypt_on_node_and_check(self.new_node, stored.clone(), 0, false).await;
                 if !matches!(outcome, ClientOutcome::NotDone) {
                     break;
                 }
@@ -248,13 +258,17 @@ impl RestoreScenario<'_> {
             // Rights and key states are those of the snapshot, so a refusal can be correct.
             let answered =
                 matches!(outcome, ClientOutcome::Decrypted | ClientOutcome::Denied | ClientOutcome::Disabled);
-            sim.violations.check(Invariant::Liveness, answered, || {
+            sim.violations.report_unless(Invariant::Liveness, answered, || {
                 format!("node {} does not decrypt what was encrypted before its snapshot: {outcome:?}", self.new_node)
             });
         }
     }
 
-    fn check_state_hash(&self, header: &SnapshotHeader) {
-        self.sim.invariants.states.check_snapshot(self.inspected.node, header.revision, header.shared);
+    fn check_snapshot_hash_matches_seen_state(&self, header: &SnapshotHeader) {
+        self.sim.invariants.states.check_snapshot_matches_seen_state(
+            self.inspected.node,
+            header.revision,
+            header.shared,
+        );
     }
 }

@@ -83,7 +83,7 @@ impl SwarmSummary {
 
     fn add_run(&mut self, options: &RunOptions, report: RunReport) {
         self.seeds += 1;
-        self.qualified += u64::from(report.is_qualifying());
+        self.qualified += u64::from(report.has_enough_activity_to_count());
         self.simulated += report.simulated_time;
         for (invariant, count) in &report.check_counts {
             *self.check_counts.entry(*invariant).or_default() += count;
@@ -116,13 +116,13 @@ impl SwarmSummary {
 }
 
 /// Runs the seeds, and returns their totals.
-pub fn run_swarm(swarm: &SwarmOptions) -> SwarmSummary {
+pub fn run_many_seeds_in_parallel(swarm: &SwarmOptions) -> SwarmSummary {
     let (summary, next, start) = (Mutex::new(SwarmSummary::default()), AtomicU64::new(0), Instant::now());
     let running_seeds: Vec<Mutex<Option<(u64, Instant)>>> = (0..swarm.jobs).map(|_| Mutex::new(None)).collect();
     std::thread::scope(|scope| {
         let workers: Vec<_> = running_seeds
             .iter()
-            .map(|running_seed| scope.spawn(|| run_worker(swarm, &next, start, &summary, running_seed)))
+            .map(|running_seed| scope.spawn(|| run_seeds_until_stop(swarm, &next, start, &summary, running_seed)))
             .collect();
         while !workers.iter().all(std::thread::ScopedJoinHandle::is_finished) {
             std::thread::park_timeout(Duration::from_millis(500));
@@ -132,7 +132,7 @@ pub fn run_swarm(swarm: &SwarmOptions) -> SwarmSummary {
     summary.into_inner()
 }
 
-fn run_worker(
+fn run_seeds_until_stop(
     swarm: &SwarmOptions,
     next: &AtomicU64,
     start: Instant,
@@ -142,7 +142,7 @@ fn run_worker(
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         let regression_seed = swarm.regression_seeds.get(number as usize).copied();
-        if should_stop(swarm, start, &summary.lock(), regression_seed.is_some()) {
+        if should_stop_starting_seeds(swarm, start, &summary.lock(), regression_seed.is_some()) {
             return;
         }
         let seed =
@@ -155,19 +155,24 @@ fn run_worker(
         if swarm.determinism_checks > 0
             && (number == 0 || (fresh..fresh + swarm.determinism_checks - 1).contains(&number))
         {
-            check_determinism(&options, &report, summary);
+            rerun_seed_and_compare_trace_hash(&options, &report, summary);
         }
         *running_seed.lock() = None;
         summary.lock().add_run(&options, report);
     }
 }
 
-fn should_stop(swarm: &SwarmOptions, start: Instant, summary: &SwarmSummary, is_regression_seed: bool) -> bool {
+fn should_stop_starting_seeds(
+    swarm: &SwarmOptions,
+    start: Instant,
+    summary: &SwarmSummary,
+    is_regression_seed: bool,
+) -> bool {
     summary.first_failure.is_some()
         || !is_regression_seed && start.elapsed() > swarm.time_limit && !summary.needs_more_seeds(swarm.qualified_min)
 }
 
-fn check_determinism(options: &RunOptions, first: &RunReport, summary: &Mutex<SwarmSummary>) {
+fn rerun_seed_and_compare_trace_hash(options: &RunOptions, first: &RunReport, summary: &Mutex<SwarmSummary>) {
     let second = run(options);
     let mut summary = summary.lock();
     summary.compared += 1;

@@ -61,7 +61,7 @@ impl Trace {
     ///
     /// # Panics
     /// When the file cannot be written.
-    pub fn log(&self, actor: u64, message: &str) {
+    pub fn add_line(&self, actor: u64, message: &str) {
         let line = format!("{} n{actor} {message}\n", self.elapsed().as_nanos());
         let mut lines = self.lines.lock();
         lines.digest = crypto::sha256(&[&lines.digest, line.as_bytes()]).0;
@@ -72,8 +72,8 @@ impl Trace {
     }
 
     /// Adds a line, and keeps it for the failure report.
-    pub fn log_event(&self, actor: u64, message: &str) {
-        self.log(actor, message);
+    pub fn log_and_keep_for_report(&self, actor: u64, message: &str) {
+        self.add_line(actor, message);
         let mut events = self.events.lock();
         if events.len() == EVENTS_MAX {
             events.pop_front();
@@ -82,12 +82,12 @@ impl Trace {
     }
 
     /// The events that are still kept, oldest first.
-    pub fn events(&self) -> Vec<TraceEvent> {
+    pub fn recent_events(&self) -> Vec<TraceEvent> {
         self.events.lock().iter().cloned().collect()
     }
 
     /// The current time, as a timestamp that is later than all before it.
-    pub fn timestamp(&self) -> Timestamp {
+    pub fn next_unique_timestamp(&self) -> Timestamp {
         Timestamp { order: self.order.fetch_add(1, Ordering::Relaxed), at: self.elapsed() }
     }
 
@@ -103,7 +103,7 @@ impl Trace {
     }
 
     /// True with probability `1 / times`.
-    pub fn once_in(&self, times: u64) -> bool {
+    pub fn is_true_once_in(&self, times: u64) -> bool {
         self.random_in_range(0..times) == 0
     }
 }

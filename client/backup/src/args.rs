@@ -76,7 +76,7 @@ pub struct BackupArgs {
     pub every: Duration,
     /// Keep every backup for so long: days, or as 48h, 26w, 6months. The newest seven always stay. Without --keep and
     /// --keep-daily none is deleted for its age.
-    #[arg(long, value_name = "TIME", value_parser = parse_keep)]
+    #[arg(long, value_name = "TIME", value_parser = parse_nonzero_retention_time)]
     keep: Option<Duration>,
     /// Keep the last backup of each day for so long.
     #[arg(long, value_name = "TIME", value_parser = parse_keep_daily)]
@@ -156,7 +156,7 @@ fn parse_days_or_duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|_| "wanted a number of days, or a time such as 48h, 26w or 6months".into())
 }
 
-fn parse_keep(text: &str) -> Result<Duration, String> {
+fn parse_nonzero_retention_time(text: &str) -> Result<Duration, String> {
     let time = parse_days_or_duration(text)?;
     if time.is_zero() {
         Err("0 would keep nothing; to keep all backups, leave out --keep and --keep-daily".into())
@@ -166,7 +166,7 @@ fn parse_keep(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_keep_daily(text: &str) -> Result<Duration, String> {
-    let time = parse_keep(text)?;
+    let time = parse_nonzero_retention_time(text)?;
     if time < DAY { Err("wanted a day or more, such as 35 or 35d".into()) } else { Ok(time) }
 }
 
@@ -180,12 +180,15 @@ mod tests {
         for (text, seconds) in
             [("35", 35 * 86_400), ("48h", 48 * 3_600), ("1h30m", 5_400), ("90min", 5_400), ("6M", 6 * 2_630_016)]
         {
-            assert_eq!(parse_keep(text), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(parse_nonzero_retention_time(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
         for (text, advice) in
             [("6m", "months"), ("1y 6m", "months"), ("0", "leave out"), ("0d", "leave out"), ("1d 5", "of days")]
         {
-            assert!(parse_keep(text).unwrap_err().contains(advice) && parse_keep_daily(text).is_err(), "{text}");
+            assert!(
+                parse_nonzero_retention_time(text).unwrap_err().contains(advice) && parse_keep_daily(text).is_err(),
+                "{text}"
+            );
         }
         assert!(
             parse_keep_daily("35sec").is_err()

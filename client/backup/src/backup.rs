@@ -41,7 +41,7 @@ pub fn stream_snapshot(client: &Client) -> impl Stream<Item = Result<Bytes, Back
             Some(pieces) => pieces,
             None => client.save_snapshot().await?,
         };
-        let silent = |_| BackupFailure::new("the snapshot", "the node stopped sending it").hint(STATUS_HINT);
+        let silent = |_| BackupFailure::new("the snapshot", "the node stopped sending it").with_hint(STATUS_HINT);
         let piece = timeout(SNAPSHOT_IDLE_TIMEOUT, pieces.next()).await.map_err(silent)??;
         Ok(piece.map(|piece| (piece, Some(pieces))))
     };
@@ -58,7 +58,7 @@ pub async fn fetch_peers_toml(client: &Client) -> Result<String, BackupFailure> 
 
 /// Reads a snapshot to its end. `copy` gets each piece before it is checked. The inner error means that the snapshot is
 /// not valid.
-async fn verify_snapshot(
+async fn copy_and_verify_snapshot(
     mut pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
     mut copy: impl Write,
 ) -> Result<Result<VerifiedSnapshotFile, SnapshotFileError>, BackupFailure> {
@@ -71,7 +71,7 @@ async fn verify_snapshot(
             return Ok(Err(broken));
         }
     }
-    Ok(reader.finish())
+    Ok(reader.finish_and_verify())
 }
 
 /// Copies a backup, and checks it as `claviger operator snapshot inspect` does. If it is damaged, the error names the
@@ -82,7 +82,7 @@ pub async fn fetch_and_verify(
     lineage: Option<&LineageArg>,
     copy: impl Write,
 ) -> Result<(), BackupFailure> {
-    let damaged = match verify_snapshot(destination.get(name).await?, copy).await? {
+    let damaged = match copy_and_verify_snapshot(destination.download_backup(name).await?, copy).await? {
         Ok(snapshot) => return check_lineage(&destination.display_path(name), &snapshot, lineage),
         Err(SnapshotFileError::Newer) => {
             return Err(BackupFailure::new(destination.display_path(name), SnapshotFileError::Newer));
@@ -90,9 +90,9 @@ pub async fn fetch_and_verify(
         Err(broken) => BackupFailure::new(destination.display_path(name), broken),
     };
     let Ok(backups) = destination.list().await else {
-        return Err(damaged.hint("`claviger-backup list` shows older backups"));
+        return Err(damaged.with_hint("`claviger-backup list` shows older backups"));
     };
-    Err(damaged.hint(match backups.iter().rfind(|other| other.name < *name) {
+    Err(damaged.with_hint(match backups.iter().rfind(|other| other.name < *name) {
         Some(before) => format!("fetch the backup before it, which may lack the newest keys: {}", before.name),
         None => "there is no older backup here; `claviger-backup list` shows all".to_owned(),
     }))
@@ -107,14 +107,14 @@ fn check_lineage(
         return Ok(());
     }
     let found = format!("it is of another cluster, whose lineage is {}", snapshot.header.lineage);
-    Err(BackupFailure::new(place, found).hint("check --lineage, and that the program asks the right cluster"))
+    Err(BackupFailure::new(place, found).with_hint("check --lineage, and that the program asks the right cluster"))
 }
 
 /// Uploads a snapshot. Deletes old backups only after the new one was read back and checked.
 ///
 /// # Errors
 /// There is no good new backup.
-pub async fn store_and_prune(
+pub async fn store_verify_and_prune(
     pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
     destination: &Destination,
     lineage: Option<&LineageArg>,
@@ -125,21 +125,22 @@ pub async fn store_and_prune(
     let before: Vec<_> = stored.into_iter().map(|old| old.name).collect();
     // First into a temporary file: the name depends on the contents, and a slow upload must not hold up the node.
     let spool = tempfile::tempfile().map_err(|e| BackupFailure::new(std::env::temp_dir().display(), e))?;
-    let sent = verify_snapshot(pieces, &spool).await?.map_err(|broken| BackupFailure::new("the snapshot", broken))?;
+    let sent =
+        copy_and_verify_snapshot(pieces, &spool).await?.map_err(|broken| BackupFailure::new("the snapshot", broken))?;
     check_lineage("the snapshot", &sent, lineage)?;
     let name = BackupName::from_snapshot(&sent, time);
     if let Some(other) = before.iter().find(|other| other.cluster != name.cluster) {
         return Err(BackupFailure::new(destination.display_path(other), "this backup is of another cluster")
-            .hint("give each cluster a folder of its own: --to"));
+            .with_hint("give each cluster a folder of its own: --to"));
     }
     destination.remove_partial_files();
-    let versioned = destination.put(&name, &spool).await?;
-    let bytes = read_back(destination, &name, &sent).await?;
+    let versioned = destination.upload_backup(&name, &spool).await?;
+    let bytes = verify_uploaded_backup(destination, &name, &sent).await?;
     let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
     let later = later.max_by_key(|other| other.generation_and_revision()).cloned();
     let mut backup = Backup { name, bytes, later, deleted: 0, undeleted: Vec::new(), versioned };
     if backup.later.is_none() {
-        for old in retention.expired(&backup.name, &before, &unchecked) {
+        for old in retention.deletable_backups(&backup.name, &before, &unchecked) {
             match destination.delete(old, unchecked.contains(old)).await {
                 Ok(()) => backup.deleted += 1,
                 Err(failure) => backup.undeleted.push(failure),
@@ -150,16 +151,16 @@ pub async fn store_and_prune(
 }
 
 /// Reads the uploaded backup back and checks it. Returns its length in bytes.
-async fn read_back(
+async fn verify_uploaded_backup(
     destination: &Destination,
     name: &BackupName,
     sent: &VerifiedSnapshotFile,
 ) -> Result<u64, BackupFailure> {
     let mut bytes = 0;
     let read_result = async {
-        let pieces = destination.get(name).await?;
+        let pieces = destination.download_backup(name).await?;
         let counted = pieces.inspect(|piece| bytes += piece.as_ref().map_or(0, |piece| piece.len() as u64));
-        verify_snapshot(counted, std::io::sink()).await
+        copy_and_verify_snapshot(counted, std::io::sink()).await
     };
     let verified = match read_result.await {
         Ok(verified) => verified,
@@ -185,5 +186,5 @@ async fn read_back(
         }
     };
     Err(BackupFailure::new(destination.display_path(name), format!("read back, it is not what was uploaded: {reason}"))
-        .hint(next))
+        .with_hint(next))
 }

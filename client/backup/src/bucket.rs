@@ -80,13 +80,13 @@ impl Bucket {
             _ => {
                 let wanted = "wanted a folder, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
                 return Err(BackupFailure::new(url, wanted)
-                    .hint("for another service than Amazon's, give s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
+                    .with_hint("for another service than Amazon's, give s3://BUCKET/FOLDER and set AWS_ENDPOINT_URL"));
             }
         };
         let is_complete = |group: &&[&str]| group.iter().all(|name| settings.contains_key(*name));
         if !instance_identity && !credentials.iter().any(is_complete) {
             let groups: Vec<String> = credentials.iter().map(|group| group.join(" with ")).collect();
-            return Err(BackupFailure::new(url, "there are no credentials").hint(format!(
+            return Err(BackupFailure::new(url, "there are no credentials").with_hint(format!(
                 "set {}; or give --instance-identity, if the cloud gives this machine an identity",
                 groups.join(", or ")
             )));
@@ -155,23 +155,22 @@ fn validate_settings(settings: &BTreeMap<String, String>) -> Result<(), BackupFa
         let is_document = name == "GOOGLE_SERVICE_ACCOUNT_KEY" || name.ends_with("_CERTIFICATE");
         if !is_document && value.contains(char::is_control) {
             return Err(BackupFailure::new(name, "has a line break or another control character in it")
-                .hint("set it to the value alone, on one line"));
+                .with_hint("set it to the value alone, on one line"));
         }
         if URL_SUFFIXES.iter().any(|end| name.ends_with(end)) && !name.contains("_USE_") && !is_http_url(value) {
             return Err(BackupFailure::new(name, "is not a URL that starts with https:// or http://")
-                .hint("write it as https://HOST or https://HOST:PORT, without quotes"));
+                .with_hint("write it as https://HOST or https://HOST:PORT, without quotes"));
         }
         if name.ends_with("_REGION") && !has_endpoint && !value.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') {
             return Err(BackupFailure::new(name, "is not the name of a region")
-                .hint("write it as eu-central-1, without quotes"));
+                .with_hint("write it as eu-central-1, without quotes"));
         }
     }
     let token_file = settings.get(TOKEN_FILE).filter(|_| !settings.contains_key("AWS_ACCESS_KEY_ID"));
     if token_file.and_then(|file| std::fs::read(file).ok()).is_some_and(|token| token.iter().any(u8::is_ascii_control))
     {
-        return Err(
-            BackupFailure::new(TOKEN_FILE, "the token in this file has a line end").hint("write it with `printf %s`")
-        );
+        return Err(BackupFailure::new(TOKEN_FILE, "the token in this file has a line end")
+            .with_hint("write it with `printf %s`"));
     }
     Ok(())
 }

@@ -102,7 +102,7 @@ impl Destination {
         // A disk that was mounted again may have another number, but it has the file of earlier backups.
         if device_id(&self.given, path)? != *device && !path.join(PEERS).exists() {
             return Err(BackupFailure::new(&self.given, "is now on another disk, which has no backups")
-                .hint("mount the disk that has them; or start the program again, to use this one"));
+                .with_hint("mount the disk that has them; or start the program again, to use this one"));
         }
         Ok(())
     }
@@ -150,9 +150,9 @@ impl Destination {
     }
 
     /// Uploads a file. The backup becomes visible only when it is complete. True if the bucket keeps versions.
-    pub async fn put(&self, name: &BackupName, file: &File) -> Result<bool, BackupFailure> {
+    pub async fn upload_backup(&self, name: &BackupName, file: &File) -> Result<bool, BackupFailure> {
         let bytes = file.metadata().map_err(|e| BackupFailure::new("the snapshot on this host", e))?.len();
-        let put = self.upload(&name.to_string(), file, bytes).await?;
+        let put = self.upload_with_checksum_fallback(&name.to_string(), file, bytes).await?;
         // Google gives a version to every object, the others only if the bucket keeps versions.
         let reports_versioning =
             matches!(&self.kind, DestinationKind::Bucket { bucket, .. } if bucket.cloud != Cloud::Google);
@@ -160,25 +160,30 @@ impl Destination {
     }
 
     /// S3 requires a checksum in a bucket with Object Lock, and some other services refuse one: they get a second try.
-    async fn upload(&self, name: &str, mut file: impl Read + Seek, bytes: u64) -> Result<PutResult, BackupFailure> {
+    async fn upload_with_checksum_fallback(
+        &self,
+        name: &str,
+        mut file: impl Read + Seek,
+        bytes: u64,
+    ) -> Result<PutResult, BackupFailure> {
         self.check_folder_mounted()?;
         let DestinationKind::Bucket { bucket, .. } = &self.kind else {
-            return self.put_object(&*self.store, name, file, bytes).await;
+            return self.put_whole_or_in_parts(&*self.store, name, file, bytes).await;
         };
         let at_once = bytes.min((PART_BYTES * PARTS_AT_ONCE) as u64);
         let refuses_checksum = |failure: &BackupFailure| {
             let cause = failure.message.trim_start_matches(&self.display_path(name)).to_ascii_lowercase();
             bucket.cloud == Cloud::Amazon && CHECKSUM_REFUSALS.iter().any(|word| cause.contains(word))
         };
-        match self.put_object(&*bucket.new_client(at_once, true)?, name, &mut file, bytes).await {
+        match self.put_whole_or_in_parts(&*bucket.new_client(at_once, true)?, name, &mut file, bytes).await {
             Err(failure) if refuses_checksum(&failure) => {
-                self.put_object(&*bucket.new_client(at_once, false)?, name, file, bytes).await
+                self.put_whole_or_in_parts(&*bucket.new_client(at_once, false)?, name, file, bytes).await
             }
             sent => sent,
         }
     }
 
-    async fn put_object(
+    async fn put_whole_or_in_parts(
         &self,
         store: &dyn ObjectStore,
         name: &str,
@@ -217,10 +222,10 @@ impl Destination {
     }
 
     async fn put_text(&self, name: &str, text: &str) -> Result<(), BackupFailure> {
-        self.upload(name, io::Cursor::new(text), text.len() as u64).await.map(drop)
+        self.upload_with_checksum_fallback(name, io::Cursor::new(text), text.len() as u64).await.map(drop)
     }
 
-    pub async fn get(
+    pub async fn download_backup(
         &self,
         name: &BackupName,
     ) -> Result<impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin, BackupFailure> {
@@ -271,6 +276,6 @@ fn list_files(folder: &std::path::Path) -> io::Result<Vec<(String, fs::Metadata)
 fn device_id(given: &str, folder: &std::path::Path) -> Result<u64, BackupFailure> {
     let found = folder.metadata().ok().filter(std::fs::Metadata::is_dir);
     let missing =
-        || BackupFailure::new(given, "there is no such folder").hint("create it, or mount the disk that has it");
+        || BackupFailure::new(given, "there is no such folder").with_hint("create it, or mount the disk that has it");
     found.map(|folder| folder.dev()).ok_or_else(missing)
 }

@@ -19,7 +19,7 @@ impl BackupFailure {
     }
 
     #[must_use]
-    pub fn hint(self, hint: impl Into<String>) -> BackupFailure {
+    pub fn with_hint(self, hint: impl Into<String>) -> BackupFailure {
         BackupFailure { hint: Some(hint.into()), ..self }
     }
 }
@@ -47,7 +47,7 @@ impl From<Error> for BackupFailure {
             }
             Error::Refused { .. } | Error::Broken { .. } => "the log of the node that answered says more",
         };
-        BackupFailure { message: error.to_string(), hint: None }.hint(hint)
+        BackupFailure { message: error.to_string(), hint: None }.with_hint(hint)
     }
 }
 
@@ -74,7 +74,7 @@ pub fn storage_failure(place: impl fmt::Display, error: &(dyn std::error::Error 
     };
     let hint = HINTS.iter().find(|(words, _)| words.iter().any(|word| text.contains(word)));
     BackupFailure::new(place, message)
-        .hint(hint.map_or("check --to and the way there, then try again", |(_, hint)| hint))
+        .with_hint(hint.map_or("check --to and the way there, then try again", |(_, hint)| hint))
 }
 
 /// Words in an error, and what to do about it; the first match counts. The text decides, because the errors of a list

@@ -44,19 +44,20 @@ fn main() -> ExitCode {
         }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result =
-        runtime.map_err(|e| BackupFailure::new("this host", e)).and_then(|runtime| runtime.block_on(run(cli.verb)));
+    let result = runtime
+        .map_err(|e| BackupFailure::new("this host", e))
+        .and_then(|runtime| runtime.block_on(run_verb(cli.verb)));
     result.unwrap_or_else(|failure| {
         print_failure(&failure);
         ExitCode::FAILURE
     })
 }
 
-async fn run(verb: Verb) -> Result<ExitCode, BackupFailure> {
+async fn run_verb(verb: Verb) -> Result<ExitCode, BackupFailure> {
     match verb {
         Verb::Run(args) => run_on_schedule(&args).await,
         Verb::Once(args) => {
-            let backup = make_backup(&args, &open_destination(&args.place)?).await?;
+            let backup = make_and_report_backup(&args, &open_destination(&args.place)?).await?;
             Ok(backup.later.map_or(ExitCode::SUCCESS, |_| ExitCode::from(EXIT_WENT_BACK)))
         }
         Verb::List(location) => {
@@ -100,7 +101,7 @@ async fn run_on_schedule(args: &BackupArgs) -> Result<ExitCode, BackupFailure> {
             () = tokio::time::sleep(wait) => {}
         }
         let started = tokio::time::Instant::now();
-        wait = match make_backup(args, &destination).await {
+        wait = match make_and_report_backup(args, &destination).await {
             Ok(_) => args.every.saturating_sub(started.elapsed()),
             Err(failure) => {
                 print_failure(&failure);
@@ -111,10 +112,10 @@ async fn run_on_schedule(args: &BackupArgs) -> Result<ExitCode, BackupFailure> {
 }
 
 /// Makes one backup, and reports it.
-async fn make_backup(args: &BackupArgs, destination: &Destination) -> Result<Backup, BackupFailure> {
+async fn make_and_report_backup(args: &BackupArgs, destination: &Destination) -> Result<Backup, BackupFailure> {
     let backup = async {
         let client = args.new_client()?;
-        let backup = backup::store_and_prune(
+        let backup = backup::store_verify_and_prune(
             backup::stream_snapshot(&client),
             destination,
             args.lineage.as_ref(),
@@ -129,7 +130,7 @@ async fn make_backup(args: &BackupArgs, destination: &Destination) -> Result<Bac
     }
     .await;
     if let Some(file) = &args.metrics {
-        BackupMetrics::update_file(file, &args.place.to, args.every, backup.as_ref())
+        BackupMetrics::record_outcome_in_file(file, &args.place.to, args.every, backup.as_ref())
             .unwrap_or_else(|failure| print_failure(&failure));
     }
     let backup = backup?;
@@ -147,7 +148,7 @@ async fn make_backup(args: &BackupArgs, destination: &Destination) -> Result<Bac
         let reason = "keeps versions, so a deleted backup can still be fetched, and old shares still open it";
         print_failure(
             &BackupFailure::new(&args.place.to, reason)
-                .hint("give the bucket a lifecycle rule that expires noncurrent versions"),
+                .with_hint("give the bucket a lifecycle rule that expires noncurrent versions"),
         );
     }
     if let Some(later) = &backup.later {
@@ -157,7 +158,7 @@ async fn make_backup(args: &BackupArgs, destination: &Destination) -> Result<Bac
         );
         print_failure(
             &BackupFailure::new(destination.display_path(later), reason)
-                .hint("find out why; then move the later backups to another folder"),
+                .with_hint("find out why; then move the later backups to another folder"),
         );
     }
     Ok(backup)
@@ -167,13 +168,13 @@ async fn make_backup(args: &BackupArgs, destination: &Destination) -> Result<Bac
 async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
     let (destination, out) = (open_destination(&args.place)?, &args.out);
     let name = match &args.name[..] {
-        "latest" => latest_backup(&destination, &args.place.to).await?,
+        "latest" => latest_backup_unless_went_back(&destination, &args.place.to).await?,
         name => name
             .parse()
-            .map_err(|error| BackupFailure::new(name, error).hint("`claviger-backup list` shows the names"))?,
+            .map_err(|error| BackupFailure::new(name, error).with_hint("`claviger-backup list` shows the names"))?,
     };
     if out.symlink_metadata().is_ok() {
-        return Err(BackupFailure::new(out.display(), "exists already").hint("choose another place"));
+        return Err(BackupFailure::new(out.display(), "exists already").with_hint("choose another place"));
     }
     let failed = |e: std::io::Error| BackupFailure::new(out.display(), e);
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty());
@@ -193,7 +194,7 @@ async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
 }
 
 /// The last backup. Refuses if an earlier one has a later state.
-async fn latest_backup(destination: &Destination, given: &str) -> Result<BackupName, BackupFailure> {
+async fn latest_backup_unless_went_back(destination: &Destination, given: &str) -> Result<BackupName, BackupFailure> {
     let mut backups = destination.list().await?;
     let last = backups.pop().ok_or_else(|| BackupFailure::new(given, "there is no backup"))?.name;
     match backups.into_iter().map(|backup| backup.name).max_by_key(BackupName::generation_and_revision) {
@@ -202,7 +203,7 @@ async fn latest_backup(destination: &Destination, given: &str) -> Result<BackupN
                 "is the last backup, but {other} is of a later state: the cluster went back in time, or a clock was wrong"
             );
             Err(BackupFailure::new(destination.display_path(&last), reason)
-                .hint("name the one that you want in place of `latest`"))
+                .with_hint("name the one that you want in place of `latest`"))
         }
         _ => Ok(last),
     }

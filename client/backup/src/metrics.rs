@@ -35,7 +35,7 @@ impl BackupMetrics {
     }
 
     /// Records the outcome of a backup. `to` is its destination, which distinguishes the backups of one host.
-    pub fn update_file(
+    pub fn record_outcome_in_file(
         file: &Path,
         to: &str,
         interval: Duration,
@@ -98,8 +98,8 @@ mod tests {
             versioned: false,
         };
         let (hour, failure) = (Duration::from_secs(3_600), BackupFailure::new("x", "y"));
-        BackupMetrics::update_file(&file, "/a \"b\"", hour, Ok(&backup)).unwrap();
-        BackupMetrics::update_file(&file, "/a \"b\"", hour, Err(&failure)).unwrap();
+        BackupMetrics::record_outcome_in_file(&file, "/a \"b\"", hour, Ok(&backup)).unwrap();
+        BackupMetrics::record_outcome_in_file(&file, "/a \"b\"", hour, Err(&failure)).unwrap();
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.contains("\nclaviger_backup_last_success_bytes{to=\"/a \\\"b\\\"\"} 600\n"), "{text}");
         let expected = BackupMetrics {

@@ -30,7 +30,7 @@ impl Retention {
     /// The backups in `all` that can be deleted now. Never `new_backup` itself, and none with a later time. The
     /// `unchecked` backups were not read back, so they count neither among the newest seven nor as the backup of their
     /// day.
-    pub fn expired<'a>(
+    pub fn deletable_backups<'a>(
         &self,
         new_backup: &BackupName,
         all: &'a [BackupName],
@@ -41,7 +41,8 @@ impl Retention {
         let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // the new backup is the first
         let mut expired = self.not_kept_by_rules(new_backup, all, unchecked);
         expired.retain(|name| {
-            seventh.is_some_and(|seventh| *name < seventh) || self.is_old_shares_expired(name, new_backup, all)
+            seventh.is_some_and(|seventh| *name < seventh)
+                || self.is_past_old_shares_grace_period(name, new_backup, all)
         });
         expired
     }
@@ -57,20 +58,20 @@ impl Retention {
         unchecked: &BTreeSet<BackupName>,
     ) -> Vec<&'a BackupName> {
         let age = |name: &BackupName| new_backup.seconds - name.seconds;
-        let last_of_days = self.daily_backups(new_backup, all, unchecked);
+        let last_of_days = self.last_backup_of_each_kept_day(new_backup, all, unchecked);
         let lost = backups_around_rollbacks(new_backup, all);
         let earlier =
             all.iter().filter(|name| name.seconds <= new_backup.seconds && *name != new_backup && !lost.contains(name));
         let is_expired = |name: &&BackupName| {
             let kept = self.every.is_some_and(|every| age(name) <= every.as_secs()) || last_of_days.contains(name);
             let has_age_rule = self.every.is_some() || self.days.is_some();
-            (has_age_rule && !kept) || self.is_old_shares_expired(name, new_backup, all)
+            (has_age_rule && !kept) || self.is_past_old_shares_grace_period(name, new_backup, all)
         };
         earlier.filter(is_expired).collect()
     }
 
     /// The last backup of each of the last days that have one.
-    fn daily_backups<'a>(
+    fn last_backup_of_each_kept_day<'a>(
         &self,
         new_backup: &'a BackupName,
         all: &'a [BackupName],
@@ -84,7 +85,7 @@ impl Retention {
     }
 
     /// True if newer shares open `new_backup`, and the first backup for newer shares is old enough.
-    fn is_old_shares_expired(&self, name: &BackupName, new_backup: &BackupName, all: &[BackupName]) -> bool {
+    fn is_past_old_shares_grace_period(&self, name: &BackupName, new_backup: &BackupName, all: &[BackupName]) -> bool {
         let newer = |other: &&BackupName| other.share_epoch > name.share_epoch && other.seconds <= new_backup.seconds;
         let first = all.iter().filter(newer).map(|other| other.seconds).min();
         new_backup.share_epoch > name.share_epoch
@@ -120,9 +121,9 @@ mod tests {
     }
 
     /// Which of the backups made these hours before noon are deleted.
-    fn expired_hours(rules: Retention, hours: &[u64], epoch: impl Fn(u64) -> u64) -> Vec<u64> {
+    fn ages_of_deletable_backups(rules: Retention, hours: &[u64], epoch: impl Fn(u64) -> u64) -> Vec<u64> {
         let all: Vec<_> = hours.iter().map(|hours| backup_hours_ago(*hours, epoch(*hours))).collect();
-        let gone = rules.expired(&backup_hours_ago(0, epoch(0)), &all, &BTreeSet::new());
+        let gone = rules.deletable_backups(&backup_hours_ago(0, epoch(0)), &all, &BTreeSet::new());
         gone.into_iter().map(|name| (NOON - name.seconds) / HOUR).collect()
     }
 
@@ -140,7 +141,7 @@ mod tests {
             // The newest seven stay.
             (Retention { every: hours(1), ..none }, &[100, 90, 61, 60, 37]),
         ] {
-            assert_eq!(expired_hours(rules, &all, |_| 1), expected, "{rules:?}");
+            assert_eq!(ages_of_deletable_backups(rules, &all, |_| 1), expected, "{rules:?}");
         }
     }
 
@@ -148,20 +149,25 @@ mod tests {
     fn unchecked_backup_does_not_count_as_daily_backup() {
         let all = [15, 14, 13, 6, 5, 4, 3, 2, 1].map(|hours| backup_hours_ago(hours, 1));
         let rules = Retention { days: Some(2), ..Retention::default() };
-        assert_eq!(rules.expired(&backup_hours_ago(0, 1), &all, &[all[2].clone()].into()), [&all[0], &all[2]]);
+        assert_eq!(
+            rules.deletable_backups(&backup_hours_ago(0, 1), &all, &[all[2].clone()].into()),
+            [&all[0], &all[2]]
+        );
     }
 
     #[test]
     fn backups_for_old_shares_expire_after_grace_period() {
         let rules = Retention { every: hours(1_000), days: None, old_shares: hours(24) };
         let new_since = |since: u64| move |hours: u64| if hours <= since { 2 } else { 1 };
-        assert!(expired_hours(rules, &[40, 30, 20, 10, 0], new_since(20)).is_empty());
-        assert_eq!(expired_hours(rules, &[40, 30, 24, 10, 0], new_since(24)), [40, 30]);
+        assert!(ages_of_deletable_backups(rules, &[40, 30, 20, 10, 0], new_since(20)).is_empty());
+        assert_eq!(ages_of_deletable_backups(rules, &[40, 30, 24, 10, 0], new_since(24)), [40, 30]);
         let without = Retention { old_shares: None, ..rules };
-        assert!(expired_hours(without, &[40, 30, 24, 10, 0], new_since(24)).is_empty());
+        assert!(ages_of_deletable_backups(without, &[40, 30, 24, 10, 0], new_since(24)).is_empty());
         // After a restore, older shares are valid again. The backups for newer shares contain changes that the cluster
         // lost.
-        assert!(expired_hours(rules, &[40, 30, 24, 10, 0], |hours| if hours > 20 { 2 } else { 1 }).is_empty());
+        assert!(
+            ages_of_deletable_backups(rules, &[40, 30, 24, 10, 0], |hours| if hours > 20 { 2 } else { 1 }).is_empty()
+        );
     }
 
     #[test]
@@ -188,14 +194,17 @@ mod tests {
         let rules = Retention { every: hours(48), days: Some(35), old_shares: hours(168) };
         let year = 365 * 24;
         let daily: Vec<u64> = (0..30).map(|day| year + day * 24).collect();
-        assert!(expired_hours(rules, &daily, |_| 1).is_empty());
+        assert!(ages_of_deletable_backups(rules, &daily, |_| 1).is_empty());
         let hourly: Vec<u64> = (72..80).collect();
-        let after_a_pause = expired_hours(Retention { every: hours(48), ..Retention::default() }, &hourly, |_| 1);
+        let after_a_pause =
+            ages_of_deletable_backups(Retention { every: hours(48), ..Retention::default() }, &hourly, |_| 1);
         assert_eq!(after_a_pause, [78, 79]);
         let ahead = BackupName { seconds: NOON + 365 * DAY_SECONDS, ..backup_hours_ago(0, 1) };
         let rules = Retention { every: hours(1), ..Retention::default() };
         assert!(
-            rules.expired(&backup_hours_ago(0, 1), &[ahead, backup_hours_ago(0, 1)], &BTreeSet::new()).is_empty(),
+            rules
+                .deletable_backups(&backup_hours_ago(0, 1), &[ahead, backup_hours_ago(0, 1)], &BTreeSet::new())
+                .is_empty(),
             "one from the future stays"
         );
     }

@@ -30,9 +30,9 @@ fn snapshot_stream(file: &[u8]) -> impl futures_util::Stream<Item = Result<Bytes
     futures_util::stream::iter(file.chunks(100_000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect::<Vec<_>>())
 }
 
-async fn store_backup(file: &[u8], to: &Destination) -> Result<Backup, BackupFailure> {
+async fn store_and_prune_after_an_hour(file: &[u8], to: &Destination) -> Result<Backup, BackupFailure> {
     let retention = Retention { every: Some(Duration::from_secs(3_600)), ..Retention::default() };
-    backup::store_and_prune(snapshot_stream(file), to, None, &retention).await
+    backup::store_verify_and_prune(snapshot_stream(file), to, None, &retention).await
 }
 
 fn failure_text(failure: &BackupFailure) -> String {
@@ -44,7 +44,7 @@ async fn folder_stores_backup_unchanged_and_prunes_old_ones() {
     let folder = tempfile::tempdir().unwrap();
     let to = Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap();
     let file = released_snapshot();
-    let stored = store_backup(&file, &to).await.unwrap();
+    let stored = store_and_prune_after_an_hour(&file, &to).await.unwrap();
     assert_eq!((stored.bytes, stored.deleted, stored.later), (file.len() as u64, 0, None));
     assert_eq!(fs::read(folder.path().join(stored.name.to_string())).unwrap(), file);
     assert!(SystemTime::now().duration_since(stored.name.time()).unwrap() < Duration::from_secs(60));
@@ -53,7 +53,7 @@ async fn folder_stores_backup_unchanged_and_prunes_old_ones() {
     let old = |hours: u64| BackupName { seconds: stored.name.seconds - hours * 3_600, ..stored.name.clone() };
     (2..=8).for_each(|hours| fs::write(folder.path().join(old(hours).to_string()), "").unwrap());
     fs::write(folder.path().join("letter.txt"), "no backup").unwrap();
-    let again = store_backup(&file, &to).await.unwrap();
+    let again = store_and_prune_after_an_hour(&file, &to).await.unwrap();
     assert_eq!(again.deleted, 1);
     let left = to.list().await.unwrap();
     assert_eq!((left.len(), &left[0].name, &left[6].name, left[6].bytes), (7, &old(7), &again.name, file.len() as u64));
@@ -70,15 +70,16 @@ async fn refuses_a_snapshot_that_is_cut_off_flipped_newer_or_of_another_cluster(
     newer[9] = 2;
     for (spoilt, why) in [(&file[..300_000], "ends too early"), (&flipped, "was changed"), (&newer, "a newer release")]
     {
-        let failure = store_backup(spoilt, &to).await.unwrap_err();
+        let failure = store_and_prune_after_an_hour(spoilt, &to).await.unwrap_err();
         assert!(failure_text(&failure).contains(why), "{failure}");
     }
     let other: LineageArg = "00000 00000 00000 00000 00000".parse().unwrap();
-    let failure =
-        backup::store_and_prune(snapshot_stream(&file), &to, Some(&other), &Retention::default()).await.unwrap_err();
+    let failure = backup::store_verify_and_prune(snapshot_stream(&file), &to, Some(&other), &Retention::default())
+        .await
+        .unwrap_err();
     assert!(failure_text(&failure).contains("of another cluster"), "{failure}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing was written there");
-    store_backup(&file, &to).await.unwrap();
+    store_and_prune_after_an_hour(&file, &to).await.unwrap();
 }
 
 #[tokio::test]
@@ -86,10 +87,10 @@ async fn nothing_is_pruned_beside_foreign_or_later_backups() {
     let folder = tempfile::tempdir().unwrap();
     let to = Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap();
     let file = released_snapshot();
-    let first = store_backup(&file, &to).await.unwrap().name;
+    let first = store_and_prune_after_an_hour(&file, &to).await.unwrap().name;
     let foreign = "2020-01-03T04-00-00Z.c00000000.g1.r1.s1.snapshot";
     fs::write(folder.path().join(foreign), "").unwrap();
-    let failure = store_backup(&file, &to).await.unwrap_err();
+    let failure = store_and_prune_after_an_hour(&file, &to).await.unwrap_err();
     assert!(
         failure_text(&failure).contains(foreign) && failure_text(&failure).contains("another cluster"),
         "{failure}"
@@ -98,7 +99,7 @@ async fn nothing_is_pruned_beside_foreign_or_later_backups() {
 
     let later = BackupName { seconds: first.seconds - 7_200, revision: first.revision + 1, ..first };
     fs::write(folder.path().join(later.to_string()), "").unwrap();
-    let stored = store_backup(&file, &to).await.unwrap();
+    let stored = store_and_prune_after_an_hour(&file, &to).await.unwrap();
     assert_eq!((stored.deleted, stored.later), (0, Some(later)));
 }
 
@@ -141,7 +142,7 @@ fn open_bucket_with(storage: &FakeS3, changed: &[(&str, &str)]) -> Result<Destin
     Destination::open("s3://bucket/backups", &settings, false)
 }
 
-fn hours_before(name: &BackupName, hours: u64) -> BackupName {
+fn backup_name_hours_before(name: &BackupName, hours: u64) -> BackupName {
     BackupName { seconds: name.seconds - hours * 3_600, ..name.clone() }
 }
 
@@ -149,7 +150,7 @@ fn hours_before(name: &BackupName, hours: u64) -> BackupName {
 async fn bucket_stores_backup_unchanged() {
     let storage = FakeS3::start(|_| FakeResponse::Good);
     let (file, to) = (released_snapshot(), open_bucket(&storage));
-    let stored = store_backup(&file, &to).await.unwrap();
+    let stored = store_and_prune_after_an_hour(&file, &to).await.unwrap();
     assert_eq!(stored.bytes, file.len() as u64);
     assert_eq!(storage.first_backup().unwrap(), file);
 }
@@ -170,7 +171,7 @@ async fn refuses_a_bucket_that_is_forbidden_full_or_wants_newer_credentials() {
             true => FakeResponse::Refusal(status, code),
             false => FakeResponse::Good,
         });
-        let failure = store_backup(&file, &open_bucket(&storage)).await.unwrap_err();
+        let failure = store_and_prune_after_an_hour(&file, &open_bucket(&storage)).await.unwrap_err();
         let text = failure_text(&failure);
         assert!(text.contains(&format!("{code}: no")) && text.contains(next), "{text}");
         assert!(!text.contains("secret") && !text.contains("Signature"), "{text}");
@@ -182,13 +183,13 @@ async fn refuses_a_bucket_that_is_forbidden_full_or_wants_newer_credentials() {
 async fn refuses_a_bucket_that_disconnects_or_corrupts_the_backup() {
     let file = released_snapshot();
     let storage = FakeS3::start(|line| if line.starts_with("PUT ") { FakeResponse::Gone } else { FakeResponse::Good });
-    let failure = store_backup(&file, &open_bucket(&storage)).await.unwrap_err();
+    let failure = store_and_prune_after_an_hour(&file, &open_bucket(&storage)).await.unwrap_err();
     assert!(failure_text(&failure).contains("check --to and the way there"), "{failure}");
     assert!(storage.first_backup().is_none());
 
     let storage =
         FakeS3::start(|line| if line.starts_with("GET /bucket/") { FakeResponse::Flipped } else { FakeResponse::Good });
-    let failure = store_backup(&file, &open_bucket(&storage)).await.unwrap_err();
+    let failure = store_and_prune_after_an_hour(&file, &open_bucket(&storage)).await.unwrap_err();
     assert!(failure_text(&failure).contains("read back, it is not what was uploaded"), "{failure}");
     assert!(storage.first_backup().is_none(), "it was deleted there");
 }
@@ -197,10 +198,12 @@ async fn refuses_a_bucket_that_disconnects_or_corrupts_the_backup() {
 async fn refuses_a_bucket_that_is_too_slow() {
     let storage =
         FakeS3::start(|line| if line.starts_with("PUT ") { FakeResponse::Silent } else { FakeResponse::Good });
-    let failure =
-        store_backup(&released_snapshot(), &open_bucket_with(&storage, &[("AWS_READ_TIMEOUT", "1s")]).unwrap())
-            .await
-            .unwrap_err();
+    let failure = store_and_prune_after_an_hour(
+        &released_snapshot(),
+        &open_bucket_with(&storage, &[("AWS_READ_TIMEOUT", "1s")]).unwrap(),
+    )
+    .await
+    .unwrap_err();
     assert!(failure_text(&failure).contains("too slow"), "{failure}");
     assert!(storage.first_backup().is_none());
 }
@@ -211,12 +214,12 @@ async fn refuses_a_folder_that_has_vanished_and_does_not_make_it_again() {
     let folder = disk.path().join("backups");
     fs::create_dir(&folder).unwrap();
     let (file, to) = (released_snapshot(), Destination::open(folder.to_str().unwrap(), &[], false).unwrap());
-    store_backup(&file, &to).await.unwrap();
+    store_and_prune_after_an_hour(&file, &to).await.unwrap();
     fs::rename(&folder, disk.path().join("unmounted")).unwrap();
-    let failure = store_backup(&file, &to).await.unwrap_err();
+    let failure = store_and_prune_after_an_hour(&file, &to).await.unwrap_err();
     assert!(failure_text(&failure).contains("mount the disk") && !folder.exists(), "{failure}");
     fs::rename(disk.path().join("unmounted"), &folder).unwrap();
-    store_backup(&file, &to).await.unwrap();
+    store_and_prune_after_an_hour(&file, &to).await.unwrap();
 }
 
 #[tokio::test]
@@ -224,7 +227,7 @@ async fn upload_that_cannot_be_read_back_fails_but_is_kept() {
     let storage = FakeS3::start(|line| {
         if line.starts_with("GET /bucket/") { FakeResponse::Refusal(503, "SlowDown") } else { FakeResponse::Good }
     });
-    let failure = store_backup(&released_snapshot(), &open_bucket(&storage)).await.unwrap_err();
+    let failure = store_and_prune_after_an_hour(&released_snapshot(), &open_bucket(&storage)).await.unwrap_err();
     assert!(failure_text(&failure).contains("uploaded and kept, but not read back"), "{failure}");
     assert_eq!(storage.first_backup().unwrap(), released_snapshot());
 }
@@ -232,8 +235,8 @@ async fn upload_that_cannot_be_read_back_fails_but_is_kept() {
 #[tokio::test]
 async fn versioned_bucket_is_detected() {
     let (plain, versioned) = (FakeS3::start(|_| FakeResponse::Good), FakeS3::start(|_| FakeResponse::Versioned));
-    assert!(!store_backup(&released_snapshot(), &open_bucket(&plain)).await.unwrap().versioned);
-    assert!(store_backup(&released_snapshot(), &open_bucket(&versioned)).await.unwrap().versioned);
+    assert!(!store_and_prune_after_an_hour(&released_snapshot(), &open_bucket(&plain)).await.unwrap().versioned);
+    assert!(store_and_prune_after_an_hour(&released_snapshot(), &open_bucket(&versioned)).await.unwrap().versioned);
 }
 
 #[tokio::test]
@@ -252,7 +255,7 @@ async fn a_bucket_may_require_checksums_or_refuse_them() {
         let (to, mut file) = (open_bucket(&storage), tempfile::tempfile().unwrap());
         let content = [b"start".to_vec(), vec![7; bytes]].concat();
         file.write_all(&content).unwrap();
-        to.put(&name, &file).await.unwrap();
+        to.upload_backup(&name, &file).await.unwrap();
         to.put_peers("[peers]".into()).await.unwrap();
         assert!(storage.first_backup().unwrap() == content, "locked: {locked}, {bytes} bytes");
     }
@@ -315,7 +318,7 @@ async fn slow_upload_outlasts_the_idle_timeout() {
         tokio::task::yield_now().await;
         drop(release);
     };
-    tokio::join!(store_backup(&file, &to), slow_link).0.unwrap();
+    tokio::join!(store_and_prune_after_an_hour(&file, &to), slow_link).0.unwrap();
     assert!(arrived.try_recv().is_err(), "the upload was not started again");
 }
 
@@ -323,8 +326,9 @@ async fn slow_upload_outlasts_the_idle_timeout() {
 async fn cleanup_removes_only_abandoned_partial_files() {
     let folder = tempfile::tempdir().unwrap();
     let (file, to) = (released_snapshot(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
-    let first = store_backup(&file, &to).await.unwrap().name;
-    let (crashed, written) = (format!("{}#1", hours_before(&first, 3)), format!("{}#1", hours_before(&first, 2)));
+    let first = store_and_prune_after_an_hour(&file, &to).await.unwrap().name;
+    let (crashed, written) =
+        (format!("{}#1", backup_name_hours_before(&first, 3)), format!("{}#1", backup_name_hours_before(&first, 2)));
     let files: [(&[u8], u64, bool); 6] = [
         (b"Icon\r", 2, true),
         (b"Pr\xfcfung.txt", 2, true),
@@ -339,7 +343,7 @@ async fn cleanup_removes_only_abandoned_partial_files() {
         fs::File::create(path(name)).unwrap().set_modified(modified).unwrap();
     }
     std::os::unix::fs::symlink("loop", path(b"loop")).unwrap();
-    store_backup(&file, &to).await.unwrap();
+    store_and_prune_after_an_hour(&file, &to).await.unwrap();
     for (name, _, stays) in files {
         assert_eq!(path(name).exists(), stays, "{}", name.escape_ascii());
     }
@@ -350,8 +354,8 @@ async fn foreign_object_in_bucket_is_skipped_or_named_in_the_error() {
     let storage = FakeS3::start(|_| FakeResponse::Good);
     storage.add_empty_object("backups/Icon\r");
     let to = open_bucket(&storage);
-    let name = store_backup(&released_snapshot(), &to).await.unwrap().name;
-    storage.add_empty_object(&format!("backups/{}", hours_before(&name, 1)));
+    let name = store_and_prune_after_an_hour(&released_snapshot(), &to).await.unwrap().name;
+    storage.add_empty_object(&format!("backups/{}", backup_name_hours_before(&name, 1)));
     assert_eq!(to.list().await.unwrap().len(), 2);
     storage.add_empty_object("backups/2020\rnotes");
     let failure = to.list().await.unwrap_err();
@@ -365,8 +369,8 @@ async fn foreign_object_in_bucket_is_skipped_or_named_in_the_error() {
 async fn fetching_a_damaged_backup_names_the_one_before() {
     let folder = tempfile::tempdir().unwrap();
     let (file, to) = (released_snapshot(), Destination::open(folder.path().to_str().unwrap(), &[], false).unwrap());
-    let newest = store_backup(&file, &to).await.unwrap().name;
-    let names = [0, 1, 2].map(|hours| hours_before(&newest, hours));
+    let newest = store_and_prune_after_an_hour(&file, &to).await.unwrap().name;
+    let names = [0, 1, 2].map(|hours| backup_name_hours_before(&newest, hours));
     names.iter().for_each(|name| fs::write(folder.path().join(name.to_string()), &file[..1_000]).unwrap());
     for (name, hint) in [(&names[0], names[1].to_string()), (&names[2], "no older backup".into())] {
         let failure = backup::fetch_and_verify(&to, name, None, io::sink()).await.unwrap_err();
@@ -385,18 +389,18 @@ async fn uploads_that_were_not_read_back_do_not_count_among_the_newest_seven() {
         }
     });
     let (file, to) = (released_snapshot(), open_bucket(&storage));
-    store_backup(&file, &to).await.unwrap_err();
+    store_and_prune_after_an_hour(&file, &to).await.unwrap_err();
     let upload = to.list().await.unwrap().remove(0);
     assert!(upload.unchecked);
     to.delete(&upload.name, true).await.unwrap();
 
-    let old = |hours| hours_before(&upload.name, hours);
+    let old = |hours| backup_name_hours_before(&upload.name, hours);
     (2..=12).for_each(|hours| storage.add_empty_object(&format!("backups/{}", old(hours))));
     for hours in [2, 3, 4, 12] {
         to.mark_unchecked(&old(hours)).await.unwrap();
     }
     readable.store(true, Ordering::SeqCst);
-    assert_eq!(store_backup(&file, &to).await.unwrap().deleted, 2);
+    assert_eq!(store_and_prune_after_an_hour(&file, &to).await.unwrap().deleted, 2);
     assert_eq!(to.list().await.unwrap()[0].name, old(10));
     assert_eq!(
         storage.keys().iter().filter(|key| key.ends_with(".unchecked")).count(),

@@ -156,13 +156,13 @@ pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> R
             };
             Ok(CommandReport::new(json, format!("{}\nsignatures   {signatures}", request.to_text()?)))
         }
-        ApprovalVerb::Sign(args) => sign(&args, settings, out).await,
+        ApprovalVerb::Sign(args) => show_or_sign_request(&args, settings, out).await,
         ApprovalVerb::Withdraw(call) => {
-            let revision = settings.client()?.withdraw_request(call.id.0).await?.revision;
+            let revision = settings.new_client()?.withdraw_request(call.id.0).await?.revision;
             Ok(CommandReport::new(json!({ "revision": revision }), format!("request {} is withdrawn", call.id)))
         }
         ApprovalVerb::Policy(PolicyArgs { none: false, approvals: None, .. }) => {
-            let policy = ApprovalRequestList::fetch(&settings.client()?).await?.policy();
+            let policy = ApprovalRequestList::fetch(&settings.new_client()?).await?.policy();
             Ok(CommandReport::new(json!({ "policy": policy_json(&policy) }), policy_text(&policy)))
         }
         ApprovalVerb::Policy(args) => set_policy(&args, settings).await,
@@ -214,7 +214,7 @@ impl ParsedApprovalRequest {
     }
 
     /// The first field that is set, such as `node: 4`. It distinguishes calls of the same kind in the list.
-    fn summary(&self) -> String {
+    fn first_field_summary(&self) -> String {
         let all = format_request_body(self.pending.operation, &self.pending.body).unwrap_or_default();
         all.lines()
             .map(str::trim)
@@ -246,7 +246,7 @@ impl ParsedApprovalRequest {
             self.pending.approval_id(),
             operation.as_str(),
             format_request_body(*operation, body)?
-                + &fingerprint_line(*operation, body)
+                + &security_key_fingerprint_line(*operation, body)
                 + consequences_note(*operation),
             format_expiry(*expires),
             self.state_text(),
@@ -266,12 +266,12 @@ pub fn format_request_body(operation: Operation, body: &[u8]) -> Result<String, 
     let descriptor = service.methods().find(|one| one.name() == method).ok_or_else(unreadable)?.input();
     let message = DynamicMessage::decode(descriptor, body).map_err(|_| unreadable())?;
     let mut lines = Vec::new();
-    format_fields(&message, "    ", &mut lines).ok_or_else(unreadable)?;
+    append_field_lines(&message, "    ", &mut lines).ok_or_else(unreadable)?;
     Ok(lines.join("\n"))
 }
 
 /// Adds a line for each field that is set. None if this release does not know one of them.
-fn format_fields(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Option<()> {
+fn append_field_lines(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Option<()> {
     if message.unknown_fields().next().is_some() {
         return None;
     }
@@ -294,7 +294,7 @@ fn format_fields(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>
             match one {
                 Value::Message(inner) => {
                     lines.push(format!("{margin}{}:", field.name()));
-                    format_fields(inner, &format!("{margin}  "), lines)?;
+                    append_field_lines(inner, &format!("{margin}  "), lines)?;
                 }
                 one => lines.push(format!("{margin}{}: {}", field.name(), format_scalar(&field, one)?)),
             }
@@ -346,7 +346,7 @@ impl ApprovalRequestList {
         self.last_page.policy.clone().unwrap_or_default()
     }
 
-    pub fn proof(&self) -> Option<&v1::ClusterProof> {
+    pub fn cluster_proof(&self) -> Option<&v1::ClusterProof> {
         self.last_page.proof.as_ref()
     }
 
@@ -361,7 +361,7 @@ const ALWAYS_REQUIRED_TEXT: &str = "`key export`, `operator slot require`, `oper
                       `security-key require --off`, and removing one of the last slots, always need approvals";
 
 /// A line with the fingerprint of the security key that the call registers, if it does.
-pub fn fingerprint_line(operation: Operation, body: &[u8]) -> String {
+pub fn security_key_fingerprint_line(operation: Operation, body: &[u8]) -> String {
     let line = match operation {
         Operation::AddSecurityKey => v1::AddSecurityKeyRequest::decode(body).ok().map(|request| request.public_key),
         Operation::ReplaceSecurityKeys => {
@@ -416,7 +416,7 @@ fn policy_json(policy: &v1::ApprovalPolicy) -> serde_json::Value {
 }
 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let approvals = ApprovalRequestList::fetch(&settings.client()?).await?;
+    let approvals = ApprovalRequestList::fetch(&settings.new_client()?).await?;
     let (policy, all) = (approvals.policy(), approvals.calls);
     let what = policy_text(&policy);
     let row = |one: &ParsedApprovalRequest| {
@@ -425,7 +425,7 @@ async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
         vec![
             number,
             operation.as_str().into(),
-            one.summary(),
+            one.first_field_summary(),
             one.state_text(),
             requester.to_string(),
             expires.to_string(),
@@ -450,7 +450,7 @@ async fn find_request(
     settings: &CliSettings,
 ) -> Result<(ParsedApprovalRequest, v1::ListApprovalsResponse), Failure> {
     let ApprovalRequestList { calls: all, last_page: response } =
-        ApprovalRequestList::fetch(&settings.client()?).await?;
+        ApprovalRequestList::fetch(&settings.new_client()?).await?;
     let found = all.into_iter().find(|one| one.pending.approval_id() == *id);
     let none = || {
         Failure::new("no call waits under that number")
@@ -482,9 +482,13 @@ fn verified_approvers(
     approvals.iter().filter(good).map(|one| one.custodian.clone()).collect()
 }
 
-async fn sign(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
-    let private = custodian_files::read_private(&args.identity)?;
-    let (own, certificate_identity) = (&private.keys.identity, settings.client()?.identity().to_owned());
+async fn show_or_sign_request(
+    args: &SignArgs,
+    settings: &CliSettings,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
+    let private = custodian_files::read_private_key_file(&args.identity)?;
+    let (own, certificate_identity) = (&private.keys.identity, settings.new_client()?.identity().to_owned());
     if certificate_identity != own.to_string() {
         return Err(Failure::new(format!(
             "the private file belongs to {own}, but your certificate names {certificate_identity}"
@@ -520,7 +524,7 @@ async fn sign(args: &SignArgs, settings: &CliSettings, out: &Printer) -> Result<
     let signature = private.sign(&request.pending.signed_bytes()).0.to_vec().into();
     let approved = v1::ApproveRequestRequest { approved_id: args.call.id.0.to_vec().into(), signature };
     let after = ParsedApprovalRequest::from_proto(
-        settings.client()?.approve_request(approved).await?.request.unwrap_or_default(),
+        settings.new_client()?.approve_request(approved).await?.request.unwrap_or_default(),
     )?;
     let json = json!({ "request": after.to_json(), "signed": true });
     Ok(CommandReport::new(json, format!("\nsigned: {}{}", after.state_text(), after.next_step_hint())))
@@ -530,7 +534,7 @@ async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<Command
     let operations: Vec<String> = args.operations.iter().map(|operation| operation.as_str().to_owned()).collect();
     // The API requires a number even if the policy lists no calls.
     let policy = v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations };
-    let revision = settings.client()?.set_approval_policy(policy.clone()).await?.revision;
+    let revision = settings.new_client()?.set_approval_policy(policy.clone()).await?.revision;
     let text = format!("from now on {}", policy_text(&policy));
     Ok(CommandReport::new(json!({ "policy": policy_json(&policy), "revision": revision }), text))
 }

@@ -88,26 +88,26 @@ pub async fn run(verb: AuditVerb, settings: &CliSettings, out: &Printer) -> Resu
         AuditVerb::Search(args) => search::run(&args, settings, out).await,
         AuditVerb::Tail(args) => tail::run(&args, settings, out).await,
         AuditVerb::Unusual(args) => unusual::run(&args, settings, out).await,
-        AuditVerb::Verify(args) => verify(&args),
+        AuditVerb::Verify(args) => verify_log_files(&args),
     }
 }
 
-fn verify(args: &VerifyArgs) -> Result<CommandReport, Failure> {
+fn verify_log_files(args: &VerifyArgs) -> Result<CommandReport, Failure> {
     let signer = signer_key(args)?;
     let known = args.snapshot.as_deref().map(|path| head_from_snapshot(path, &signer)).transpose()?;
     let sought = known.map_or(0, |head| head.number);
     let (mut reader, mut removals) = (AuditLogReader::new(signer, args.lineage).with_sought_record(sought), Vec::new());
     for (nth, path) in args.files.iter().enumerate() {
         if nth > 0 {
-            reader.next_file().map_err(|broken| file_error(&args.files[nth - 1], broken))?;
+            reader.begin_next_file().map_err(|broken| file_error(&args.files[nth - 1], broken))?;
         }
-        feed_file(&mut reader, path, &mut removals)?;
+        feed_file_and_collect_removals(&mut reader, path, &mut removals)?;
     }
     let summary = reader.finish();
     if let Some(head) = &known {
         check_contains_head(&summary, head)?;
     }
-    let coverage = signed_coverage(&summary, args.first, &removals)?;
+    let coverage = check_signed_coverage(&summary, args.first, &removals)?;
     let mut report = CommandReport::new(summary_json(&summary, &coverage), summary_text(&summary, &coverage));
     if let Some(head) = known {
         report.text += &format!("the newest record that the snapshot knows is in the files: {}\n", head.number);
@@ -119,7 +119,7 @@ fn verify(args: &VerifyArgs) -> Result<CommandReport, Failure> {
 /// The newest signed head of this node's log that the snapshot holds.
 fn head_from_snapshot(path: &Path, signer: &VerifyingKey) -> Result<AuditLogHead, Failure> {
     let heads = snapshot::read_and_verify(path)?.audit_heads;
-    heads.iter().find(|signed| signed.verify(signer)).map(|signed| signed.head).ok_or_else(|| {
+    heads.iter().find(|signed| signed.is_signed_by(signer)).map(|signed| signed.head).ok_or_else(|| {
         file_error(path, "holds no signature of this node's log")
             .with_next_step("check that the snapshot is of the same cluster, and that --cert or --key is this node's")
     })
@@ -163,7 +163,11 @@ struct SignedCoverage {
     uncovered: u64,
 }
 
-fn signed_coverage(summary: &AuditLogSummary, first: u64, removals: &[Removal]) -> Result<SignedCoverage, Failure> {
+fn check_signed_coverage(
+    summary: &AuditLogSummary,
+    first: u64,
+    removals: &[Removal],
+) -> Result<SignedCoverage, Failure> {
     let begins = summary.first;
     let head = summary.head.filter(|signed| signed.head.number >= begins).ok_or_else(|| {
         let failure = Failure::new("the node has signed none of these records, so anyone could have written them");
@@ -197,7 +201,11 @@ fn signer_key(args: &VerifyArgs) -> Result<VerifyingKey, Failure> {
     }
 }
 
-fn feed_file(reader: &mut AuditLogReader, path: &Path, removals: &mut Vec<Removal>) -> Result<(), Failure> {
+fn feed_file_and_collect_removals(
+    reader: &mut AuditLogReader,
+    path: &Path,
+    removals: &mut Vec<Removal>,
+) -> Result<(), Failure> {
     let mut file = std::fs::File::open(path).map_err(|e| file_error(path, e))?;
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {

@@ -13,7 +13,7 @@ const LINE_BYTES: usize = 57;
 const PIECE_BYTES: usize = 64 << 10;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-pub fn encode(bytes: &[u8]) -> Vec<u8> {
+pub fn encode_as_lines(bytes: &[u8]) -> Vec<u8> {
     let line = |piece: &[u8]| BASE64.encode(piece) + "\n";
     bytes.chunks(LINE_BYTES).map(line).collect::<String>().into_bytes()
 }
@@ -50,7 +50,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Encoder<W> {
         ready!(self.poll_write_lines(cx))?;
         self.rest.extend_from_slice(bytes);
         let whole = self.rest.len() / LINE_BYTES * LINE_BYTES;
-        self.lines = encode(&self.rest[..whole]);
+        self.lines = encode_as_lines(&self.rest[..whole]);
         self.rest.drain(..whole);
         Poll::Ready(Ok(bytes.len()))
     }
@@ -61,7 +61,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Encoder<W> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        let last = encode(&std::mem::take(&mut self.rest));
+        let last = encode_as_lines(&std::mem::take(&mut self.rest));
         self.lines.extend(last);
         ready!(self.poll_write_lines(cx))?;
         Pin::new(&mut self.to).poll_shutdown(cx)
@@ -156,7 +156,7 @@ mod tests {
                 to.write_all(piece).await.unwrap();
             }
             to.shutdown().await.unwrap();
-            assert!(to.to == encode(&all), "{bytes}");
+            assert!(to.to == encode_as_lines(&all), "{bytes}");
             assert!(to.to.split(|byte| *byte == b'\n').all(|line| line.len() <= 76));
             assert!(decode(&to.to).await.unwrap() == all, "{bytes}");
         }

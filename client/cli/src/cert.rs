@@ -205,7 +205,7 @@ fn create_ca(args: &CreateCaArgs) -> Result<CommandReport, Failure> {
     let certificate = params.self_signed(&key).map_err(generation_error)?;
     files::create_private_dir(&args.out)?;
     back_up_key_and_certificate(&certificate_file, &key_file)?;
-    write_key(&key_file, &key)?;
+    write_private_key(&key_file, &key)?;
     files::write_atomically(&certificate_file, certificate.pem().as_bytes(), ReadableBy::Anyone)?;
     let mut report = certificate_report(&certificate_file, Some(&key_file), certificate.der())?;
     if args.algorithm.is_none() {
@@ -231,7 +231,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
     let is_same_node =
         identity.kind == IdentityKind::Node && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
     let keeps_key = is_same_node && new.len() == 2 && key_file.exists() && !args.new_key;
-    let (issuer, authority) = load_authority(&args.ca)?;
+    let (issuer, authority) = load_certificate_authority(&args.ca)?;
     let leaf = leaf_params(
         &identity,
         &args.dns,
@@ -239,10 +239,10 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         compute_not_after_s(args.days, default_lifetime_s(identity.kind), &authority)?,
     )?;
     let (certificate, made_key) = match &args.csr {
-        Some(file) => (leaf.signed_by(&signing_request::read_public_key(file)?, &issuer), None),
+        Some(file) => (leaf.signed_by(&signing_request::read_verified_public_key(file)?, &issuer), None),
         None if keeps_key => {
             let other_key = "give --new-key to replace it; the key in [tls.peers] of a node that has run must stay";
-            let key = read_key(&key_file)
+            let key = read_private_key(&key_file)
                 .map_err(|error| if error.next.is_some() { error } else { error.with_next_step(other_key) })?;
             if key.algorithm() != issuer.key().algorithm() {
                 return Err(files::file_error(&key_file, "has another algorithm than the authority in --ca")
@@ -253,7 +253,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         }
         None => {
             let algorithm = issuer.key().algorithm();
-            let key = args.key.as_deref().map_or_else(|| generate_key(algorithm), read_key)?;
+            let key = args.key.as_deref().map_or_else(|| generate_key(algorithm), read_private_key)?;
             if key.algorithm() != algorithm {
                 return Err(Failure::new("--key: the key's algorithm is not that of the authority"));
             }
@@ -269,7 +269,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         if is_same_node || replaced.as_ref().is_some_and(|old| old.uris != [identity.to_string()]) {
             back_up_key_and_certificate(&certificate_file, &key_file)?;
         }
-        write_key(&key_file, key)?;
+        write_private_key(&key_file, key)?;
     }
     files::write_atomically(&certificate_file, certificate.pem().as_bytes(), ReadableBy::Anyone)?;
     if let Some(old) = replaced.filter(|old| !old.hosts.is_empty() && args.dns.is_empty() && args.ip.is_empty()) {
@@ -290,9 +290,13 @@ fn back_up_key_and_certificate(certificate_file: &Path, key_file: &Path) -> Resu
     let is_free = |copies: &[PathBuf; 2]| copies.iter().all(|copy| copy.symlink_metadata().is_err());
     let [certificate_copy, key_copy] =
         (1..).map(names).find(is_free).expect("a folder has fewer files than there are numbers");
-    files::write_atomically(&key_copy, &files::read(key_file, PEM_BYTES_MAX)?, ReadableBy::Owner)?;
+    files::write_atomically(&key_copy, &files::read_file_up_to(key_file, PEM_BYTES_MAX)?, ReadableBy::Owner)?;
     if certificate_file.exists() {
-        files::write_atomically(&certificate_copy, &files::read(certificate_file, PEM_BYTES_MAX)?, ReadableBy::Anyone)?;
+        files::write_atomically(
+            &certificate_copy,
+            &files::read_file_up_to(certificate_file, PEM_BYTES_MAX)?,
+            ReadableBy::Anyone,
+        )?;
     }
     output::warn(&format!("{} is replaced; the old key is now in {}", key_file.display(), key_copy.display()));
     Ok(())
@@ -344,7 +348,7 @@ fn base_params(name: &str, until_s: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    let mut serial = random::fresh_bytes::<16>().into_bytes();
+    let mut serial = random::fresh_random_bytes::<16>().into_bytes();
     serial[0] = serial[0] & 0x7f | 0x40; // positive, and always of 16 bytes
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -378,14 +382,14 @@ fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &Certificat
 }
 
 /// Reads the authority in a folder, and checks that its key and its certificate match.
-fn load_authority(folder: &Path) -> Result<(rcgen::Issuer<'static, KeyPair>, CertificateFacts), Failure> {
+fn load_certificate_authority(folder: &Path) -> Result<(rcgen::Issuer<'static, KeyPair>, CertificateFacts), Failure> {
     let (certificate_file, key_file) = (folder.join("ca.crt"), folder.join("ca.key"));
     let text = files::read_text(&certificate_file, PEM_BYTES_MAX)?;
     let facts = x509::read_certificates(&certificate_file)?.swap_remove(0);
     if !facts.authority {
         return Err(files::file_error(&certificate_file, "is not the certificate of an authority"));
     }
-    let key = read_key(&key_file)?;
+    let key = read_private_key(&key_file)?;
     if rcgen::PublicKeyData::der_bytes(&key) != facts.public_key {
         return Err(files::file_error(&key_file, "is not the key of ca.crt"));
     }
@@ -399,22 +403,22 @@ fn generate_key(algorithm: &'static SignatureAlgorithm) -> Result<KeyPair, Failu
 }
 
 /// Reads an existing private key. Fails if other users can read the file.
-fn read_key(path: &Path) -> Result<KeyPair, Failure> {
-    let text = files::read_private_text(path, PEM_BYTES_MAX)?;
+fn read_private_key(path: &Path) -> Result<KeyPair, Failure> {
+    let text = files::read_text_of_owner_only_file(path, PEM_BYTES_MAX)?;
     let key = KeyPair::from_pem(&text).map_err(|_| files::file_error(path, "holds no private key in PEM"))?;
     let known = [&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256].contains(&key.algorithm());
     if known { Ok(key) } else { Err(files::file_error(path, "is neither an Ed25519 nor a P-256 key")) }
 }
 
 /// Writes Ed25519 keys in version 1 of PKCS #8: OpenSSL before 3.2 cannot read version 2, which rcgen writes.
-fn write_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
+fn write_private_key(path: &Path, key: &KeyPair) -> Result<(), Failure> {
     if key.algorithm() != &PKCS_ED25519 {
         return files::write_atomically(path, Zeroizing::new(key.serialize_pem()).as_bytes(), ReadableBy::Owner);
     }
     let der = Zeroizing::new(key.serialize_der());
-    let seed =
-        key_encoding::ed25519_seed(&der).ok_or_else(|| Failure::new("the key that was made cannot be written"))?;
-    let version_1 = key_encoding::ed25519_pkcs8(seed.expose());
+    let seed = key_encoding::ed25519_seed_from_pkcs8(&der)
+        .ok_or_else(|| Failure::new("the key that was made cannot be written"))?;
+    let version_1 = key_encoding::ed25519_seed_to_pkcs8(seed.expose());
     let text = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", version_1.expose())));
     files::write_atomically(path, text.as_bytes(), ReadableBy::Owner)
 }

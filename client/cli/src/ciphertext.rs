@@ -47,14 +47,14 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
             failure("is a ciphertext as hexadecimal digits").with_next_step("make it binary first: `xxd -r -p`")
         );
     }
-    if let Some(kind) = armor_label(text) {
+    if let Some(kind) = parse_armor_label(text) {
         return Err(failure(&format!("is no ciphertext of Claviger, but armored text: {kind}")));
     }
     Err(failure("is not what claviger encrypt made"))
 }
 
 /// The KIND in `-----BEGIN KIND-----`.
-fn armor_label(text: &[u8]) -> Option<&str> {
+fn parse_armor_label(text: &[u8]) -> Option<&str> {
     let line = text.strip_prefix(b"-----BEGIN ")?.split(|byte| byte.is_ascii_control()).next()?;
     std::str::from_utf8(line).ok()?.strip_suffix("-----")
 }

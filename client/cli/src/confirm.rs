@@ -6,16 +6,16 @@ use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
 /// Asks at a terminal whether to go on. Without a terminal it fails, and the error names `--yes`.
 ///
 /// `warning` is a sentence about what is at stake, `action` an infinitive: "retire node 2".
-pub fn confirm(warning: &str, action: &str) -> Result<(), Failure> {
+pub fn confirm_or_require_yes_flag(warning: &str, action: &str) -> Result<(), Failure> {
     match is_interactive() {
         true => prompt_for_yes(warning, action),
         false => Err(Failure::new(warning).with_next_step(format!("to {action} anyway, add --yes"))),
     }
 }
 
-/// Like [`confirm`], but proceeds if there is no terminal: scripts already used these commands before the prompt was
+/// Like [`confirm_or_require_yes_flag`], but proceeds if there is no terminal: scripts already used these commands before the prompt was
 /// added.
-pub fn confirm_at_terminal(warning: &str, action: &str) -> Result<(), Failure> {
+pub fn confirm_only_if_interactive(warning: &str, action: &str) -> Result<(), Failure> {
     if is_interactive() { prompt_for_yes(warning, action) } else { Ok(()) }
 }
 

@@ -20,7 +20,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use http_body_util::Full;
 use hyper::{Method, Request, Response, StatusCode, header, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use layout::{Query, section, text_input};
+use layout::{Query, section_or_error, text_input};
 use login::{Login, LoginDecision};
 use maud::{Markup, html};
 use serde_json::json;
@@ -65,7 +65,7 @@ struct ConsoleServer<'a> {
 }
 
 pub async fn run(args: &ConsoleArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     // Report a wrong address or certificate here, and not in the browser. Sealed nodes answer this call, too.
     client.seal_status().await?;
     let bind_error = |error| {
@@ -73,7 +73,7 @@ pub async fn run(args: &ConsoleArgs, settings: &CliSettings, out: &Printer) -> R
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await.map_err(bind_error)?;
     let console = ConsoleServer { login: Login::new(listener.local_addr()?), client, settings, out };
-    let url = console.login.url();
+    let url = console.login.one_time_login_url();
     let text =
         format!("The console of {} runs until you press Ctrl-C. Open it here:\n{url}", console.client.identity());
     out.print(&CommandReport::new(json!({ "url": url }), text))?;
@@ -119,10 +119,10 @@ impl ConsoleServer<'_> {
             response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET"));
             return response;
         }
-        match self.login.check_request(&request) {
+        match self.login.authenticate_request(&request) {
             LoginDecision::Page(name) => self.render_page(name, &Query::parse(request.uri().query())).await,
             LoginDecision::LoggedIn { cookie, home } => {
-                let url = self.login.url();
+                let url = self.login.one_time_login_url();
                 let text = format!("A browser has connected. For another one:\n{url}");
                 let _ = self.out.print(&CommandReport::new(json!({ "url": url }), text)); // ignored: this browser is served anyway
                 let mut response = build_response(StatusCode::SEE_OTHER, HTML, String::new());
@@ -156,13 +156,13 @@ impl ConsoleServer<'_> {
             }
             _ => return build_response(StatusCode::NOT_FOUND, HTML, layout::refusal_page("There is no such page.")),
         };
-        build_response(StatusCode::OK, HTML, layout::render_page(name, title, client.identity(), &body))
+        build_response(StatusCode::OK, HTML, layout::wrap_in_page_frame(name, title, client.identity(), &body))
     }
 }
 
 /// The report reads all audit records of its period, so it is made only on request.
 async fn report_page(client: &Client, query: &Query) -> Markup {
-    let since = query.get("since");
+    let since = query.non_empty_value("since");
     let body = match since {
         None => Ok(
             html! { p { "The report lists evidence for PCI DSS, ISO 27001, SOC 2, HIPAA and GDPR. On a busy cluster a long period takes minutes." } },
@@ -177,7 +177,7 @@ async fn report_page(client: &Client, query: &Query) -> Markup {
             (text_input("since", "Period begins (a date, or how long ago)", since.unwrap_or("90d")))
             button type="submit" { "Make the report" }
         }
-        (section(None, body))
+        (section_or_error(None, body))
     }
 }
 

@@ -3,10 +3,10 @@
 
 use crate::base64;
 use crate::ciphertext::check_is_ciphertext;
-use crate::confirm::confirm_at_terminal;
+use crate::confirm::confirm_only_if_interactive;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
-use crate::key::{fetch_algorithm, parse_pair};
+use crate::key::{fetch_algorithm, parse_name_value_pair};
 use crate::output::{self, CommandReport};
 use crate::settings::CliSettings;
 use crate::sign::hash_name;
@@ -85,7 +85,7 @@ pub struct CryptArgs {
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
     /// A pair that decryption must repeat; may be given 64 times at most.
-    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     pub context: Vec<(String, String)>,
     /// The file to write, whole or not at all; without one, or with `-`, the standard output.
     #[arg(long, short, value_name = "FILE")]
@@ -101,13 +101,13 @@ pub struct CryptArgs {
 impl CryptArgs {
     /// Refuses a redirection onto the input file: the shell has emptied it. At a terminal, asks before a file is
     /// replaced, unless it is the input and `in_place` is true.
-    pub fn check_output(&self, in_place: bool) -> Result<(), Failure> {
+    pub fn check_output_overwrite(&self, in_place: bool) -> Result<(), Failure> {
         let Some(path) = self.output_path() else { return check_stdout_is_not_input(self.file.as_deref()) };
         let existing = std::fs::metadata(path).ok().filter(Metadata::is_file);
         if self.force || existing.is_none_or(|existing| in_place && is_input_file(self.file.as_deref(), &existing)) {
             return Ok(());
         }
-        confirm_at_terminal(&format!("{} exists already.", path.display()), "replace it")
+        confirm_only_if_interactive(&format!("{} exists already.", path.display()), "replace it")
     }
 
     /// The output file; None for standard output.
@@ -117,7 +117,7 @@ impl CryptArgs {
 
     /// The key's full name.
     pub fn key_name(&self, settings: &CliSettings) -> Result<String, Failure> {
-        settings.key_or_default(self.key.as_deref())
+        settings.full_key_name_or_default(self.key.as_deref())
     }
 
     /// Opens the ciphertext, and reads its beginning, or all of it if it is one message.
@@ -128,7 +128,7 @@ impl CryptArgs {
     ) -> Result<(InputSource, Zeroizing<Vec<u8>>), Failure> {
         let source = InputSource::open(self.file.as_deref())?;
         let mut source = if self.base64 { source.decode_base64() } else { source };
-        let head = source.read_head(CIPHERTEXT_BYTES_MAX + 1).await?;
+        let head = source.read_up_to(CIPHERTEXT_BYTES_MAX + 1).await?;
         let Err(unknown) = check_is_ciphertext(&source.name, &head) else { return Ok((source, head)) };
         // A ciphertext of RSA has no header, and is as long as the modulus.
         let decoded = text_encoding::to_text_if_ascii(&head).and_then(|text| text_encoding::from_base64(&text));
@@ -156,7 +156,7 @@ impl CryptArgs {
 
     pub fn write_ciphertext(&self, bytes: &[u8]) -> Result<CommandReport, Failure> {
         match self.base64 {
-            true => self.write_output(&base64::encode(bytes), ReadableBy::Anyone),
+            true => self.write_output(&base64::encode_as_lines(bytes), ReadableBy::Anyone),
             false => self.write_output(bytes, ReadableBy::Anyone),
         }
     }
@@ -165,7 +165,7 @@ impl CryptArgs {
     fn write_output(&self, bytes: &[u8], readers: ReadableBy) -> Result<CommandReport, Failure> {
         match self.output_path() {
             Some(path) => files::write_atomically(path, bytes, readers)?,
-            None => output::write_stdout_strict(bytes)?,
+            None => output::write_all_to_stdout_or_fail(bytes)?,
         }
         Ok(CommandReport::silent())
     }
@@ -190,7 +190,7 @@ fn rsa_decryption_error(version: Option<u32>, hash: HashAlgorithm) -> Failure {
 
 /// The shell empties the file after `>` before it starts a program.
 pub fn check_stdout_is_not_input(file: Option<&Path>) -> Result<(), Failure> {
-    let Some(output) = stream_metadata(std::io::stdout()).filter(|output| is_input_file(file, output)) else {
+    let Some(output) = file_descriptor_metadata(std::io::stdout()).filter(|output| is_input_file(file, output)) else {
         return Ok(());
     };
     let name = file.map_or("the input".into(), |file| file.display().to_string());
@@ -205,12 +205,12 @@ pub fn check_stdout_is_not_input(file: Option<&Path>) -> Result<(), Failure> {
 pub fn is_input_file(file: Option<&Path>, output: &Metadata) -> bool {
     let input = match file.filter(|path| *path != Path::new("-")) {
         Some(path) => std::fs::metadata(path).ok(),
-        None => stream_metadata(std::io::stdin()),
+        None => file_descriptor_metadata(std::io::stdin()),
     };
     input.is_some_and(|input| input.is_file() && (input.dev(), input.ino()) == (output.dev(), output.ino()))
 }
 
-fn stream_metadata(stream: impl AsFd) -> Option<Metadata> {
+fn file_descriptor_metadata(stream: impl AsFd) -> Option<Metadata> {
     File::from(stream.as_fd().try_clone_to_owned().ok()?).metadata().ok()
 }
 
@@ -218,10 +218,10 @@ fn stream_metadata(stream: impl AsFd) -> Option<Metadata> {
 pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let job = args.job;
     job.refuse_terminal_output()?;
-    job.check_output(false)?;
-    let (key, client) = (job.key_name(settings)?, settings.client()?);
+    job.check_output_overwrite(false)?;
+    let (key, client) = (job.key_name(settings)?, settings.new_client()?);
     let mut source = InputSource::open(job.file.as_deref())?;
-    let mut head = source.read_head(PLAINTEXT_BYTES_MAX + 1).await?;
+    let mut head = source.read_up_to(PLAINTEXT_BYTES_MAX + 1).await?;
     if head.len() > PLAINTEXT_BYTES_MAX {
         let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Anyone };
         return transfer.encrypt(&client, source.prepend_head(&head)).await;
@@ -233,8 +233,8 @@ pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<Comman
 /// Decrypts messages and streams.
 pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let job = args.job;
-    job.check_output(false)?;
-    let (key, client) = (job.key_name(settings)?, settings.client()?);
+    job.check_output_overwrite(false)?;
+    let (key, client) = (job.key_name(settings)?, settings.new_client()?);
     let (source, mut head) = job.open_ciphertext(&client, &key).await?;
     if Suite::detect(&head) == Some(Suite::Stream) {
         let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Owner };

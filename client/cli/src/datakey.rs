@@ -1,7 +1,7 @@
 //! `claviger datakey` and `claviger random`: bytes for encryption outside of the cluster.
 
 use crate::failure::Failure;
-use crate::key::parse_pair;
+use crate::key::parse_name_value_pair;
 use crate::output::{CommandReport, format_table};
 use crate::settings::CliSettings;
 use clap::Args;
@@ -32,7 +32,7 @@ pub struct DataKeyArgs {
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
     /// A pair that decryption must repeat; may be given 64 times at most.
-    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     context: Vec<(String, String)>,
     /// Its length.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(16..=1_024))]
@@ -53,13 +53,13 @@ pub struct RandomArgs {
 pub async fn generate_data_key(args: DataKeyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let context = args.context.into_iter().map(|(name, value)| v1::ContextPair { name, value }).collect();
     let request = v1::GenerateDataKeyRequest {
-        name: settings.key_or_default(args.key.as_deref())?,
+        name: settings.full_key_name_or_default(args.key.as_deref())?,
         context,
         length_bytes: args.bytes,
         without_plaintext: args.without_plaintext,
         read: None,
     };
-    let response = settings.client()?.generate_data_key_with(request).await?;
+    let response = settings.new_client()?.generate_data_key_with(request).await?;
     let (plaintext, ciphertext) = (BASE64.encode(&response.plaintext), BASE64.encode(&response.ciphertext));
     let json = json!({
         "plaintext": (!args.without_plaintext).then_some(&plaintext), "ciphertext": ciphertext, "version": response.version,
@@ -73,7 +73,7 @@ pub async fn generate_data_key(args: DataKeyArgs, settings: &CliSettings) -> Res
 }
 
 pub async fn generate_random(args: RandomArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let response = settings.client()?.generate_random_bytes(args.bytes).await?;
+    let response = settings.new_client()?.generate_random_bytes(args.bytes).await?;
     let text = BASE64.encode(&response.data);
     Ok(CommandReport::new(json!({ "data": text }), text))
 }

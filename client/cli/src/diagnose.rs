@@ -36,14 +36,14 @@ struct HardeningMeasure {
     good: Option<bool>,
 }
 
-pub fn run() -> Result<CommandReport, Failure> {
+pub fn check_process_hardening() -> Result<CommandReport, Failure> {
     let nodes: Vec<ProcessInfo> = clavigerd_pids()?.into_iter().filter_map(ProcessInfo::from_proc).collect();
     if nodes.is_empty() {
         return Err(Failure::new("no clavigerd runs on this host, or this user may not see it")
             .with_next_step("run this command on the node's host, as root"));
     }
     let measured: Vec<(u32, Vec<HardeningMeasure>)> =
-        nodes.iter().map(|process| (process.pid, process.check_measures())).collect();
+        nodes.iter().map(|process| (process.pid, process.hardening_measures())).collect();
     let missing = measured.iter().flat_map(|(_, measures)| measures).any(|measure| measure.good == Some(false));
     let json = measured.iter().map(|(pid, measures)| {
         let one = |m: &HardeningMeasure| json!({ "measure": m.name, "is": m.state, "good": m.good });
@@ -83,7 +83,7 @@ impl ProcessInfo {
         Some(ProcessInfo { pid, status: read("status")?, limits: read("limits")?, owner, swaps })
     }
 
-    fn check_measures(&self) -> Vec<HardeningMeasure> {
+    fn hardening_measures(&self) -> Vec<HardeningMeasure> {
         let measure = |name, is: &str, good| HardeningMeasure { name, state: is.to_owned(), good };
         let either = |what, good: bool, yes, no| measure(what, if good { yes } else { no }, Some(good));
         let user = self.status_field("Uid:", 1);
@@ -147,7 +147,7 @@ Max locked memory         unlimited            unlimited            bytes
 
     fn missing_measures(process: &ProcessInfo) -> Vec<&'static str> {
         process
-            .check_measures()
+            .hardening_measures()
             .into_iter()
             .filter(|measure| measure.good == Some(false))
             .map(|measure| measure.name)

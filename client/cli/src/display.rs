@@ -30,12 +30,12 @@ pub fn format_timestamp(stamp: Option<&prost_types::Timestamp>) -> String {
     stamp.map(|stamp| to_unix_ms(Some(stamp)).to_string()).unwrap_or_default()
 }
 
-/// As [`time`], without milliseconds.
+/// As [`format_timestamp`], without milliseconds.
 pub fn format_timestamp_seconds(stamp: Option<&prost_types::Timestamp>) -> String {
-    stamp.map(|stamp| format_unix_seconds(to_unix_ms(Some(stamp)))).unwrap_or_default()
+    stamp.map(|stamp| format_time_to_the_second(to_unix_ms(Some(stamp)))).unwrap_or_default()
 }
 
-pub fn format_unix_seconds(at: UnixMs) -> String {
+pub fn format_time_to_the_second(at: UnixMs) -> String {
     UnixMs(at.0 - at.0 % 1_000).to_string().replace(".000Z", "Z")
 }
 
@@ -57,7 +57,7 @@ pub fn pluralize<N: Display + PartialEq + From<u8>>(count: N, noun: &str) -> Str
 }
 
 /// What follows "There": `is 1 key`, `are 2 keys`.
-pub fn pluralize_with_verb(count: usize, noun: &str) -> String {
+pub fn pluralize_with_is_or_are(count: usize, noun: &str) -> String {
     format!("{} {}", if count == 1 { "is" } else { "are" }, pluralize(count, noun))
 }
 
@@ -72,7 +72,7 @@ pub fn shell_quote(word: &str) -> String {
 }
 
 /// True for the outcomes that `audit search --refused` finds.
-pub fn is_refusal(outcome: &str) -> bool {
+pub fn is_refusal_outcome(outcome: &str) -> bool {
     outcome != "ok"
         && (matches!(outcome, "denied" | "unauthenticated") || InvalidRequestKind::from_label(outcome).is_some())
 }
@@ -320,7 +320,7 @@ pub fn format_time_left(until: UnixMs, now: UnixMs) -> String {
 
 /// All digits, in groups of four, to be read out. The first digits are not enough: an attacker could make another
 /// number that begins with them.
-pub fn group_digits(digits: &str) -> String {
+pub fn group_digits_in_fours(digits: &str) -> String {
     let digits: Vec<char> = digits.chars().collect();
     digits.chunks(4).map(String::from_iter).collect::<Vec<_>>().join(" ")
 }
@@ -332,7 +332,7 @@ fn ceremony_expiry(ceremony: &v1::Ceremony) -> UnixMs {
 }
 
 /// True while the ceremony accepts shares.
-pub fn is_running(ceremony: &v1::Ceremony) -> bool {
+pub fn is_ceremony_running(ceremony: &v1::Ceremony) -> bool {
     !ceremony.complete && clock::now() < ceremony_expiry(ceremony)
 }
 
@@ -410,7 +410,7 @@ mod tests {
             [0, 59_999, 3_599_000, 86_400_000].map(left),
             ["over", "less than a minute left", "59 minutes left", "24 hours left"]
         );
-        assert_eq!(group_digits("6f1c2a0b9d"), "6f1c 2a0b 9d");
+        assert_eq!(group_digits_in_fours("6f1c2a0b9d"), "6f1c 2a0b 9d");
         assert_eq!((seal_state_label(3), seal_state_label(77), role_kind_label(5)), ("open", "unknown", "key_user"));
     }
 }

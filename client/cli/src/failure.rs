@@ -48,7 +48,7 @@ impl Failure {
 
     /// Rewrites the denial of a preparatory call, so that it names what `purpose` needs.
     #[must_use]
-    pub fn with_intended_operation(self, purpose: Operation) -> Self {
+    pub fn reword_denial_for_operation(self, purpose: Operation) -> Self {
         match self.message.split_once(" may not call ") {
             Some((who, call)) if &*self.reason == "denied" && !call.starts_with(purpose.as_str()) => {
                 let message =
@@ -107,8 +107,8 @@ impl From<Error> for Failure {
         let (message, reason) = (error.to_string(), reason_code(&error).to_owned());
         let failure = match error {
             // The call waits for approvals: it was not refused.
-            Error::Refused { reason, message, .. } if reason == "unapproved" => refusal_failure(message, &reason),
-            Error::Refused { reason, .. } => refusal_failure(message, &reason),
+            Error::Refused { reason, message, .. } if reason == "unapproved" => refusal_with_next_step(message, &reason),
+            Error::Refused { reason, .. } => refusal_with_next_step(message, &reason),
             Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).with_next_step(
                 "get another one from an authority that the nodes trust, or correct the clock that is wrong; `claviger \
                  cert show FILE` shows what this one says",
@@ -164,7 +164,7 @@ impl From<StreamError> for Failure {
     }
 }
 
-fn refusal_failure(message: String, reason: &str) -> Failure {
+fn refusal_with_next_step(message: String, reason: &str) -> Failure {
     let next = match reason {
         "not_found" if message.contains("there is no key") => "`claviger key list` shows the keys that you may use",
         "disabled" if message.contains("this version") => {

@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use clap::Args;
-use claviger_host::private_file::is_too_open;
+use claviger_host::private_file::is_accessible_to_other_users;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
@@ -35,7 +35,7 @@ pub struct OutputFileArgs {
 
 impl OutputFileArgs {
     /// Fails if the file exists, unless it may be replaced.
-    pub fn check_writable(&self) -> Result<(), Failure> {
+    pub fn refuse_existing_unless_forced(&self) -> Result<(), Failure> {
         refuse_existing(&[&self.out], self.force)
     }
 }
@@ -62,7 +62,8 @@ pub fn write_atomically(path: &Path, bytes: &[u8], readers: ReadableBy) -> Resul
     temp_file.persist(&file)
 }
 
-/// Like [`replace`] for a file that exists, which keeps its owner and its mode: the program that reads it still can.
+/// Like [`write_atomically`] for a file that exists, which keeps its owner and its mode: the program that reads it
+/// still can.
 pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let old = fs::metadata(path).map_err(|e| file_error(path, e))?;
     let (mut file, temp_file) = TempFile::create(path, ReadableBy::Owner)?;
@@ -72,7 +73,7 @@ pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Fail
     temp_file.persist(&file)
 }
 
-/// A temporary file beside its final path. It is deleted if it is dropped before [`Part::finish`].
+/// A temporary file beside its final path. It is deleted if it is dropped before [`TempFile::persist`].
 pub struct TempFile {
     path: PathBuf,
     temp_path: Option<PathBuf>,
@@ -81,7 +82,7 @@ pub struct TempFile {
 impl TempFile {
     /// Makes an empty temporary file beside `path`.
     pub fn create(path: &Path, readers: ReadableBy) -> Result<(File, TempFile), Failure> {
-        let path = resolve_output_path(path)?;
+        let path = follow_links_to_regular_file(path)?;
         let temp_path = temp_path_beside(&path)?;
         let mode = if readers == ReadableBy::Owner { 0o600 } else { 0o666 };
         let file = OpenOptions::new()
@@ -96,8 +97,10 @@ impl TempFile {
     /// Syncs the file and its folder, so that it survives a power cut at its final path.
     pub fn persist(mut self, file: &File) -> Result<(), Failure> {
         let Some(temp_path) = &self.temp_path else { return Ok(()) };
-        let put =
-            file.sync_all().and_then(|()| fs::rename(temp_path, &self.path)).and_then(|()| sync_folder(&self.path));
+        let put = file
+            .sync_all()
+            .and_then(|()| fs::rename(temp_path, &self.path))
+            .and_then(|()| sync_parent_folder(&self.path));
         put.map_err(|e| file_error(&self.path, e))?;
         self.temp_path = None;
         Ok(())
@@ -113,20 +116,20 @@ impl Drop for TempFile {
 }
 
 /// The path that is really written: links are followed. Fails for a device, a pipe or a folder, which a file would replace.
-fn resolve_output_path(path: &Path) -> Result<PathBuf, Failure> {
+fn follow_links_to_regular_file(path: &Path) -> Result<PathBuf, Failure> {
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => path.canonicalize().map_err(|e| file_error(path, e)),
         Ok(_) => Err(file_error(path, "exists but is not a regular file")
             .with_next_step("write to standard output, and redirect that")),
         Err(e) if e.kind() == ErrorKind::NotFound => match fs::read_link(path) {
-            Ok(target) => resolve_output_path(&path.parent().unwrap_or(Path::new("")).join(target)),
+            Ok(target) => follow_links_to_regular_file(&path.parent().unwrap_or(Path::new("")).join(target)),
             Err(_) => Ok(path.to_owned()),
         },
         Err(e) => Err(file_error(path, e)),
     }
 }
 
-fn sync_folder(path: &Path) -> std::io::Result<()> {
+fn sync_parent_folder(path: &Path) -> std::io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()
 }
@@ -136,11 +139,11 @@ fn temp_path_beside(path: &Path) -> Result<PathBuf, Failure> {
     let mut hidden = std::ffi::OsString::from(".");
     hidden.push(name);
     // Not the process's number: in containers every process may have the same one.
-    hidden.push(format!(".{}.part", hex::encode(crate::random::fresh_bytes::<8>().into_bytes())));
+    hidden.push(format!(".{}.part", hex::encode(crate::random::fresh_random_bytes::<8>().into_bytes())));
     Ok(path.with_file_name(hidden))
 }
 
-pub fn read(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+pub fn read_file_up_to(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let file = File::open(path).map_err(|e| file_error(path, e))?;
     read_bounded(file, bytes_max)
         .map_err(|e| file_error(path, e))?
@@ -165,7 +168,7 @@ pub fn read_bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Op
 }
 
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
-    let mut bytes = read(path, bytes_max)?;
+    let mut bytes = read_file_up_to(path, bytes_max)?;
     let text = String::from_utf8(std::mem::take(&mut *bytes))
         .map_err(|_| file_error(path, "is not text").with_next_step("if it is UTF-16, save it as UTF-8"))?;
     Ok(Zeroizing::new(text))
@@ -173,7 +176,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Fai
 
 /// Normalizes a text whose line ends, byte order mark or trailing whitespace a QR code reader or a mail program has
 /// changed.
-pub fn normalize_text(text: &str) -> Zeroizing<String> {
+pub fn normalize_line_ends_and_bom(text: &str) -> Zeroizing<String> {
     // The buffer never moves, so no copy of a secret is left in memory.
     let mut tidy = Zeroizing::new(String::with_capacity(text.len() + 1));
     for line in text.trim_start_matches('\u{feff}').trim_end().lines() {
@@ -186,7 +189,7 @@ pub fn normalize_text(text: &str) -> Zeroizing<String> {
 /// Renames a file so that another one can take its place. Returns the new path; None if there is no file.
 pub fn rename_to_backup(path: &Path) -> Result<Option<PathBuf>, Failure> {
     // If the path is a link, the new file replaces the file behind it: so that one is renamed.
-    let path = &resolve_output_path(path)?;
+    let path = &follow_links_to_regular_file(path)?;
     if path.symlink_metadata().is_err() {
         return Ok(None);
     }
@@ -198,8 +201,8 @@ pub fn rename_to_backup(path: &Path) -> Result<Option<PathBuf>, Failure> {
 }
 
 /// Reads a private file. Fails if other users can read it.
-pub fn read_private_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
-    if is_too_open(path, &fs::metadata(path).map_err(|e| file_error(path, e))?) {
+pub fn read_text_of_owner_only_file(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
+    if is_accessible_to_other_users(path, &fs::metadata(path).map_err(|e| file_error(path, e))?) {
         return Err(file_error(path, "other users can read this private file")
             .with_next_step(format!("chmod 600 {}", path.display())));
     }
@@ -247,10 +250,10 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(refuse_existing(&[&path], false).unwrap_err().next.unwrap().contains("--force"));
         write_atomically(&path, b"two", ReadableBy::Owner).unwrap();
-        assert_eq!(read_private_text(&path, 3).unwrap().as_str(), "two");
-        assert!(read(&path, 2).is_err());
+        assert_eq!(read_text_of_owner_only_file(&path, 3).unwrap().as_str(), "two");
+        assert!(read_file_up_to(&path, 2).is_err());
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(read_private_text(&path, 3).unwrap_err().next.unwrap().contains("chmod 600"));
+        assert!(read_text_of_owner_only_file(&path, 3).unwrap_err().next.unwrap().contains("chmod 600"));
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
     }
 }

@@ -69,7 +69,7 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
     if base64 {
         source = source.decode_base64();
     }
-    let head = source.read_head(CIPHERTEXT_BYTES_MAX + 1).await?;
+    let head = source.read_up_to(CIPHERTEXT_BYTES_MAX + 1).await?;
     check_is_ciphertext(&source.name, &head)?;
     let bad = |what: &str| Failure::new(format!("{}: {what}", source.name));
     let unknown = |_| bad("was made by a newer release, or is damaged");

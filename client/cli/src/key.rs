@@ -120,7 +120,7 @@ pub struct KeyCreateArgs {
     #[arg(value_name = "KEY")]
     name: String,
     /// A label; may be repeated, 32 at most.
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
     /// What the key does, and how.
     #[arg(long, short, value_name = "ALGORITHM", default_value = "aes_256_gcm", ignore_case = true, value_parser = algorithm_parser())]
@@ -155,7 +155,7 @@ pub struct KeyUpdateArgs {
     #[arg(value_name = "KEY")]
     name: String,
     /// A label; may be repeated. These labels replace all existing ones.
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
     /// Remove all labels.
     #[arg(long, conflicts_with = "labels")]
@@ -175,7 +175,7 @@ pub struct KeyUpdateArgs {
 }
 
 /// Reads `name=value`.
-pub fn parse_pair(text: &str) -> Result<(String, String), String> {
+pub fn parse_name_value_pair(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("wanted NAME=VALUE")?;
     if name.is_empty() { Err("the name is empty".into()) } else { Ok((name.into(), value.into())) }
 }
@@ -206,17 +206,17 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
     match verb {
         KeyVerb::Create(args) => create(args, settings).await,
         KeyVerb::Get(args) => {
-            let answer = settings.client()?.get_key(&full_key_name(&args, settings)?).await?;
+            let answer = settings.new_client()?.get_key(&full_key_name(&args, settings)?).await?;
             versions::detailed_key_report(answer.key, answer.revision)
         }
         KeyVerb::List(args) => list(args, settings).await,
         KeyVerb::Update(args) => update(args, settings).await,
         KeyVerb::Rotate(args) => rotation::rotate(&args, settings).await,
-        KeyVerb::Prepare(args) => rotation::prepare(&args, settings).await,
-        KeyVerb::Enable(args) => versions::enable(args, settings).await,
-        KeyVerb::Disable(args) => versions::disable(args, settings).await,
-        KeyVerb::Destroy(args) => versions::destroy(args, settings).await,
-        KeyVerb::Restore(args) => versions::restore(args, settings).await,
+        KeyVerb::Prepare(args) => rotation::prepare_next_signing_version(&args, settings).await,
+        KeyVerb::Enable(args) => versions::enable_key_or_version(args, settings).await,
+        KeyVerb::Disable(args) => versions::disable_key_or_version(args, settings).await,
+        KeyVerb::Destroy(args) => versions::schedule_destruction(args, settings).await,
+        KeyVerb::Restore(args) => versions::cancel_scheduled_destruction(args, settings).await,
         KeyVerb::Public(args) => public::run(args, settings).await,
         KeyVerb::Import(args) => transfer::import(args, settings).await,
         KeyVerb::Export(args) => transfer::export(args, settings).await,
@@ -224,7 +224,7 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
 }
 
 fn full_key_name(args: &KeyNameArgs, settings: &CliSettings) -> Result<String, Failure> {
-    Ok(settings.key_name(&args.name)?.to_string())
+    Ok(settings.to_full_key_name(&args.name)?.to_string())
 }
 
 fn key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
@@ -249,7 +249,7 @@ fn version_limit_warning(key: &v1::Key) -> Option<String> {
 }
 
 async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let name = settings.key_name(&args.name)?.to_string();
+    let name = settings.to_full_key_name(&args.name)?.to_string();
     let labels = collect_unique_labels(args.labels)?;
     let request = v1::CreateKeyRequest {
         name: name.clone(),
@@ -262,10 +262,10 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
         ..Default::default()
     };
     let takes_seconds = matches!(args.algorithm.family(), Family::Rsa(..));
-    let client = if takes_seconds { settings.client_for_slow_calls()? } else { settings.client()? };
+    let client = if takes_seconds { settings.client_for_slow_calls()? } else { settings.new_client()? };
     let answer = client.create_key(request).await?;
-    tenant_typo::warn_if_first_key(&client, &name).await;
-    check_node_supports_policy(
+    tenant_typo::warn_if_first_key_of_tenant(&client, &name).await;
+    check_node_applied_key_policy(
         &answer.key,
         args.rotate_every.or(args.destroy_after).is_some() || args.protected || args.exportable,
     )?;
@@ -273,7 +273,7 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
 }
 
 /// Nodes of older releases ignore the fields of a policy, and show none in their answers.
-fn check_node_supports_policy(key: &Option<v1::Key>, is_requested: bool) -> Result<(), Failure> {
+fn check_node_applied_key_policy(key: &Option<v1::Key>, is_requested: bool) -> Result<(), Failure> {
     if is_requested && key.as_ref().is_some_and(|key| key.destroy_scheduled_duration.is_none()) {
         let message = "the key was saved without rotation, protection or export: the node's release does not know them";
         return Err(Failure::new(message).with_next_step("install this release on every node"));
@@ -284,7 +284,7 @@ fn check_node_supports_policy(key: &Option<v1::Key>, is_requested: bool) -> Resu
 async fn update(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let labels = (args.no_labels || !args.labels.is_empty()).then(|| collect_unique_labels(args.labels)).transpose()?;
     let request = v1::UpdateKeyRequest {
-        name: settings.key_name(&args.name)?.to_string(),
+        name: settings.to_full_key_name(&args.name)?.to_string(),
         labels: labels.map(|labels| v1::Labels { labels }),
         min_decrypt_version: args.min_decrypt_version,
         rotation_period: args.rotate_every,
@@ -292,8 +292,8 @@ async fn update(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandRe
         expected_revision: args.expected_revision,
         ..Default::default()
     };
-    let answer = settings.client()?.update_key(request).await?;
-    check_node_supports_policy(&answer.key, args.rotate_every.is_some() || args.protected.is_some())?;
+    let answer = settings.new_client()?.update_key(request).await?;
+    check_node_applied_key_policy(&answer.key, args.rotate_every.is_some() || args.protected.is_some())?;
     key_report(answer.key, answer.revision)
 }
 
@@ -316,9 +316,9 @@ pub async fn list_all_keys(client: &Client, tenant: &str) -> Result<(Vec<v1::Key
 async fn list(args: KeyListArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let tenant = match args.tenant {
         Some(text) => text.parse().map_err(|bad| Failure::new(format!("--tenant: {bad}")))?,
-        None => settings.tenant()?,
+        None => settings.default_tenant()?,
     };
-    let (keys, revision) = list_all_keys(&settings.client()?, tenant.as_str()).await?;
+    let (keys, revision) = list_all_keys(&settings.new_client()?, tenant.as_str()).await?;
     if keys.is_empty() && tenant.as_str() != "default" {
         warn(&format!("the tenant {tenant} has no keys that you may see; `claviger tenant list` shows the tenants"));
     }

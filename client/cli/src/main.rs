@@ -57,7 +57,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     match variables::ignore_empty(Cli::command()).try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches))
     {
-        Ok(cli) => run(cli),
+        Ok(cli) => run_command_and_print_result(cli),
         Err(usage) => print_usage_error(&without_env_in_usage(usage)),
     }
 }
@@ -75,7 +75,7 @@ fn without_env_in_usage(usage: clap::Error) -> clap::Error {
 /// Usage errors exit with 1: clap's own 2 means "sealed" here.
 fn print_usage_error(usage: &clap::Error) -> ExitCode {
     let is_help_or_version = matches!(usage.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-    if !is_help_or_version && format_without_clap() == OutputFormat::Json {
+    if !is_help_or_version && output_format_for_usage_error() == OutputFormat::Json {
         let text = usage.to_string();
         return Failure::new(text.trim_start_matches("error: ").trim_end())
             .with_reason("usage")
@@ -86,7 +86,7 @@ fn print_usage_error(usage: &clap::Error) -> ExitCode {
 }
 
 /// The output format for a usage error. clap stops at the first error, which may come before `--output`.
-fn format_without_clap() -> OutputFormat {
+fn output_format_for_usage_error() -> OutputFormat {
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let value = |option: &str, variable: &str| {
         let separate = words.iter().skip_while(|word| *word != option).nth(1).cloned();
@@ -100,7 +100,7 @@ fn format_without_clap() -> OutputFormat {
     }
 }
 
-fn run(cli: Cli) -> ExitCode {
+fn run_command_and_print_result(cli: Cli) -> ExitCode {
     let settings = match CliSettings::load(&cli.global) {
         Ok(settings) => settings,
         Err(failure) => return failure.with_reason("config").print(cli.global.output.unwrap_or_default()),
@@ -113,7 +113,7 @@ fn run(cli: Cli) -> ExitCode {
     let result = dispatch(cli.verb, &settings, &out).and_then(|report| out.print(&report).map(|()| report.exit));
     match (result, purpose) {
         (Ok(exit), _) => ExitCode::from(exit),
-        (Err(failure), Some(purpose)) => failure.with_intended_operation(purpose).print(settings.output),
+        (Err(failure), Some(purpose)) => failure.reword_denial_for_operation(purpose).print(settings.output),
         (Err(failure), None) => failure.print(settings.output),
     }
 }

@@ -187,7 +187,7 @@ fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
 }
 
 pub async fn show_members(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let status = settings.client()?.newest_cluster_status().await?;
+    let status = settings.new_client()?.newest_cluster_status().await?;
     let rows: Vec<Vec<String>> = status.nodes.iter().map(|node| member_row(node, status.leader)).collect();
     let json = json!({
         "roster_epoch": status.roster_epoch, "moving": status.moving, "leader": status.leader,
@@ -199,10 +199,10 @@ pub async fn show_members(settings: &CliSettings) -> Result<CommandReport, Failu
     Ok(CommandReport::new(json, format!("member list epoch {}{moving}\n{members}", status.roster_epoch)))
 }
 
-pub async fn join(args: &JoinArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+pub async fn create_join_ticket_file(args: &JoinArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.file], false)
         .map_err(|error| error.with_next_step("choose another place, or remove it"))?;
-    let expires_ms = write_join_ticket(&settings.client()?, args.node, args.hours, &args.file).await?;
+    let expires_ms = write_join_ticket(&settings.new_client()?, args.node, args.hours, &args.file).await?;
     let file = args.file.display();
     let json = json!({ "node": args.node, "ticket": args.file, "expires_ms": expires_ms });
     Ok(CommandReport::new(
@@ -227,7 +227,7 @@ fn has_valid_ticket(file: &Path, node: u64, now: UnixMs) -> Result<bool, Failure
     if !file.exists() {
         return Ok(false);
     }
-    let text = files::read_private_text(file, TICKET_BYTES_MAX)?;
+    let text = files::read_text_of_owner_only_file(file, TICKET_BYTES_MAX)?;
     let ticket = JoinTicket::from_text(&text)
         .map_err(|_| file_error(file, "exists but is not a join ticket").with_next_step(OTHER_FILE_HINT))?;
     if ticket.node != NodeId(node) {
@@ -247,7 +247,7 @@ pub async fn promote(args: &PromoteArgs, settings: &CliSettings, out: &Printer) 
         ([node], []) => (*node, None),
         ([node], [other]) => (*node, Some(*other)),
         (promoted, demoted) => {
-            return VoterChange { promoted, demoted }.run(&client, args.yes, &args.patience, out).await;
+            return VoterChange { promoted, demoted }.apply_and_wait(&client, args.yes, &args.patience, out).await;
         }
     };
     let before = client.newest_cluster_status().await?;
@@ -289,7 +289,11 @@ fn check_replaced_is_not_voter(status: &v1::GetClusterStatusResponse, node: u64,
 }
 
 /// Retires a node for ever.
-pub async fn remove(args: &RemoveNodeArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+pub async fn confirm_and_retire_node(
+    args: &RemoveNodeArgs,
+    settings: &CliSettings,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
     let client = settings.client_for_slow_calls()?;
     let status = client.newest_cluster_status().await?;
     if find_member(&status, args.node)?.wanted() != v1::MemberRole::Retired {
@@ -298,10 +302,15 @@ pub async fn remove(args: &RemoveNodeArgs, settings: &CliSettings, out: &Printer
             confirm_if_node_answers(&status, args.node, false)?;
         }
     }
-    retire(&client, args.node, &args.patience, out).await
+    demote_and_retire_node(&client, args.node, &args.patience, out).await
 }
 
-async fn retire(client: &Client, node: u64, wait: &WaitArgs, out: &Printer) -> Result<CommandReport, Failure> {
+async fn demote_and_retire_node(
+    client: &Client,
+    node: u64,
+    wait: &WaitArgs,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
     let status = client.newest_cluster_status().await?;
     match find_member(&status, node)?.wanted() {
         v1::MemberRole::Retired => {
@@ -312,7 +321,7 @@ async fn retire(client: &Client, node: u64, wait: &WaitArgs, out: &Printer) -> R
         }
         v1::MemberRole::Voter => {
             check_not_last_open_node(&status, node)?;
-            if let Some(replaced_voter) = pending_promotion(&status, node) {
+            if let Some(replaced_voter) = pending_promotion_and_replaced_voter(&status, node) {
                 cancel_promotion(client, node, replaced_voter, wait, out).await?;
             } else {
                 client.set_member_role(node, v1::MemberRole::Learner, 0).await?;
@@ -336,7 +345,7 @@ async fn retire(client: &Client, node: u64, wait: &WaitArgs, out: &Printer) -> R
 }
 
 /// None unless the node waits to become a voter, which may never happen. Else the voter that it replaces, if there is one.
-fn pending_promotion(status: &v1::GetClusterStatusResponse, node: u64) -> Option<Option<u64>> {
+fn pending_promotion_and_replaced_voter(status: &v1::GetClusterStatusResponse, node: u64) -> Option<Option<u64>> {
     let all = || status.nodes.iter();
     all().find(|one| one.node == node && one.wanted() == v1::MemberRole::Voter && !one.votes)?;
     Some(all().find(|one| one.votes && one.wanted() == v1::MemberRole::Learner).map(|one| one.node))
@@ -361,7 +370,11 @@ async fn cancel_promotion(
         .map(drop)
 }
 
-pub async fn replace(args: &ReplaceNodeArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+pub async fn replace_node(
+    args: &ReplaceNodeArgs,
+    settings: &CliSettings,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
     let client = settings.client_for_slow_calls()?;
     let status = client.newest_cluster_status().await?;
     check_can_replace(&status, args.node, args.with)?;
@@ -383,7 +396,7 @@ pub async fn replace(args: &ReplaceNodeArgs, settings: &CliSettings, out: &Print
     let status = client.newest_cluster_status().await?;
     let is_to_vote = |node| find_member(&status, node).map(|one| one.wanted() == v1::MemberRole::Voter);
     let mut place = Some(args.node).filter(|_| is_to_vote(args.node).unwrap_or(false));
-    if let Some(replaced_voter) = pending_promotion(&status, args.node) {
+    if let Some(replaced_voter) = pending_promotion_and_replaced_voter(&status, args.node) {
         cancel_promotion(&client, args.node, replaced_voter, &args.patience, out).await?;
         place = replaced_voter;
     }
@@ -391,7 +404,7 @@ pub async fn replace(args: &ReplaceNodeArgs, settings: &CliSettings, out: &Print
         promote_and_wait(&client, args.with, place, &args.patience, out).await?;
         out.print_progress(&format!("node {} votes in place of node {}", args.with, place.unwrap_or(args.node)))?;
     }
-    let CommandReport { json, text, exit } = retire(&client, args.node, &args.patience, out).await?;
+    let CommandReport { json, text, exit } = demote_and_retire_node(&client, args.node, &args.patience, out).await?;
     let then = match is_voter(&client.newest_cluster_status().await?, args.with) {
         true => String::new(),
         false => format!(
@@ -556,14 +569,14 @@ mod tests {
             nodes: vec![one(1, true, voter), one(3, true, third), fourth],
             ..Default::default()
         };
-        assert_eq!(pending_promotion(&status(voter, one(4, false, voter)), 4), Some(None));
+        assert_eq!(pending_promotion_and_replaced_voter(&status(voter, one(4, false, voter)), 4), Some(None));
         assert_eq!(
-            pending_promotion(&status(learner, one(4, false, voter)), 4),
+            pending_promotion_and_replaced_voter(&status(learner, one(4, false, voter)), 4),
             Some(Some(3)),
             "node 4 should have replaced node 3"
         );
-        assert_eq!(pending_promotion(&status(voter, one(4, true, voter)), 4), None);
-        assert_eq!(pending_promotion(&status(voter, one(4, false, learner)), 4), None);
+        assert_eq!(pending_promotion_and_replaced_voter(&status(voter, one(4, true, voter)), 4), None);
+        assert_eq!(pending_promotion_and_replaced_voter(&status(voter, one(4, false, learner)), 4), None);
         let lost = v1::NodeStatus { reachable: false, ..one(4, false, voter) };
         assert!(stalled_change_hint(&status(learner, lost)).contains("`claviger operator remove 4`"));
         assert_eq!(stalled_change_hint(&status(learner, one(4, false, voter))), CONTINUE_HINT, "it catches up");

@@ -1,6 +1,6 @@
 //! `claviger object`: the raw keys and secrets of KMIP clients.
 
-use crate::confirm::confirm;
+use crate::confirm::confirm_or_require_yes_flag;
 use crate::display::format_timestamp;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
@@ -101,7 +101,7 @@ pub struct ConfirmedObjectArgs {
 
 impl ObjectTenantArgs {
     fn full_tenant_name(&self, settings: &CliSettings) -> Result<String, Failure> {
-        crate::tenant::full_name(self.tenant.as_deref(), settings)
+        crate::tenant::full_tenant_name(self.tenant.as_deref(), settings)
     }
 }
 
@@ -133,17 +133,17 @@ impl ConfirmedObjectArgs {
     ) -> Result<String, Failure> {
         let path = self.object.resolve_path(client, settings).await?;
         if !self.yes {
-            confirm(warning, &format!("{action} {path}"))?;
+            confirm_or_require_yes_flag(warning, &format!("{action} {path}"))?;
         }
         Ok(path)
     }
 }
 
 pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let object = match verb {
         ObjectVerb::List(args) if args.destroyed => {
-            return list_destroyed(&client, args.tenant.full_tenant_name(settings)?).await;
+            return destroyed_objects_report(&client, args.tenant.full_tenant_name(settings)?).await;
         }
         ObjectVerb::List(args) => return list(&client, args.tenant.full_tenant_name(settings)?).await,
         ObjectVerb::Restore(args) => restore(&client, &args, settings).await?,
@@ -218,7 +218,7 @@ async fn list(client: &Client, parent: String) -> Result<CommandReport, Failure>
 }
 
 /// Sorted by the time of deletion, earliest first.
-async fn list_restorable(client: &Client, parent: &str) -> Result<Vec<(v1::Object, String)>, Failure> {
+async fn fetch_restorable_objects(client: &Client, parent: &str) -> Result<Vec<(v1::Object, String)>, Failure> {
     let (mut request, mut all) =
         (v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() }, Vec::new());
     loop {
@@ -236,9 +236,9 @@ async fn list_restorable(client: &Client, parent: &str) -> Result<Vec<(v1::Objec
     }
 }
 
-async fn list_destroyed(client: &Client, parent: String) -> Result<CommandReport, Failure> {
+async fn destroyed_objects_report(client: &Client, parent: String) -> Result<CommandReport, Failure> {
     let (mut rows, mut objects) = (Vec::new(), Vec::new());
-    for (object, until) in list_restorable(client, &parent).await? {
+    for (object, until) in fetch_restorable_objects(client, &parent).await? {
         objects.push(json!({ "object": object_json(&object), "delete_time": until }));
         rows.push([object_row(&object), vec![until]].concat());
     }
@@ -262,7 +262,7 @@ async fn restore(
             .map(|path| (path.split("/objects/").next().unwrap_or_default().to_owned(), Some(path)))?,
         false => (args.tenant.full_tenant_name(settings)?, None),
     };
-    let mut found = list_restorable(client, &parent).await?;
+    let mut found = fetch_restorable_objects(client, &parent).await?;
     found.retain(|(object, _)| {
         path.as_ref().map_or_else(|| object.names.contains(&args.name), |path| object.name == *path)
     });

@@ -11,7 +11,7 @@ use crate::custody::reshare;
 use crate::custody::rollback_check::RollbackArgs;
 use crate::custody::transcripts;
 use crate::diagnose;
-use crate::display::{ceremony_json, ceremony_text, group_digits};
+use crate::display::{ceremony_json, ceremony_text, group_digits_in_fours};
 use crate::failure::{EXIT_FAILED, EXIT_SEALED, Failure};
 use crate::members;
 use crate::output::{CommandReport, Printer};
@@ -242,38 +242,40 @@ pub struct StatusArgs {
 pub async fn run(verb: OperatorVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
         OperatorVerb::Init(args) if args.abandon => abandon_init(settings).await,
-        OperatorVerb::Init(args) => init(&args, settings).await,
-        OperatorVerb::Unseal(args) => unseal(&args, settings, out).await,
+        OperatorVerb::Init(args) => init_cluster_and_write_shares(&args, settings).await,
+        OperatorVerb::Unseal(args) => begin_unseal_or_offer_share(&args, settings, out).await,
         OperatorVerb::Seal(args) if args.all => seal_all(settings).await,
         OperatorVerb::Seal(_) => seal_one_node(settings).await,
         OperatorVerb::RotateRoot => rotate_root(settings).await,
         OperatorVerb::RotateBarrier => rotate_barrier(settings).await,
         OperatorVerb::Slot(verb) => key_slots::run(verb, settings).await,
-        OperatorVerb::Refresh(args) => reshare::refresh(&args, settings).await,
-        OperatorVerb::Rekey(args) => reshare::rekey(&args, settings).await,
+        OperatorVerb::Refresh(args) => reshare::deal_new_shares_to_same_holders(&args, settings).await,
+        OperatorVerb::Rekey(args) => reshare::deal_shares_to_named_custodians(&args, settings).await,
         OperatorVerb::Transcript(verb) => transcripts::run(verb, settings).await,
         OperatorVerb::Shares => prove_share::show_shares(settings).await,
-        OperatorVerb::Resharing(args) => reshare::show_resharing(&args, settings).await,
-        OperatorVerb::Status(args) if args.watch => status::watch(&settings.client()?, out).await,
-        OperatorVerb::Status(args) if args.ready => status::check_ready(&settings.client()?).await,
-        OperatorVerb::Status(StatusArgs { wait: Some(seconds), .. }) => {
-            status::wait_until_serving(&settings.client()?, Duration::from_secs(seconds)).await
+        OperatorVerb::Resharing(args) => reshare::show_or_force_finish_resharing(&args, settings).await,
+        OperatorVerb::Status(args) if args.watch => {
+            status::print_status_on_each_change(&settings.new_client()?, out).await
         }
-        OperatorVerb::Status(_) => GatheredStatus::gather(&settings.client()?).await?.to_report(),
-        OperatorVerb::Diagnose => diagnose::run(),
+        OperatorVerb::Status(args) if args.ready => status::check_ready(&settings.new_client()?).await,
+        OperatorVerb::Status(StatusArgs { wait: Some(seconds), .. }) => {
+            status::wait_until_serving(&settings.new_client()?, Duration::from_secs(seconds)).await
+        }
+        OperatorVerb::Status(_) => GatheredStatus::gather(&settings.new_client()?).await?.to_report_with_exit_code(),
+        OperatorVerb::Diagnose => diagnose::check_process_hardening(),
         OperatorVerb::TransferLeader => transfer_leader(settings).await,
         OperatorVerb::Members => members::show_members(settings).await,
-        OperatorVerb::Join(args) => members::join(&args, settings).await,
+        OperatorVerb::Join(args) => members::create_join_ticket_file(&args, settings).await,
         OperatorVerb::Promote(args) => members::promote(&args, settings, out).await,
-        OperatorVerb::Remove(args) => members::remove(&args, settings, out).await,
-        OperatorVerb::Replace(args) => members::replace(&args, settings, out).await,
+        OperatorVerb::Remove(args) => members::confirm_and_retire_node(&args, settings, out).await,
+        OperatorVerb::Replace(args) => members::replace_node(&args, settings, out).await,
         OperatorVerb::Recover(args) => recovery::begin_recovery(&args, settings).await,
         OperatorVerb::Snapshot(verb) => snapshot::run(verb, settings).await,
     }
 }
 
 async fn rotate_barrier(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let answer = settings.client()?.rotate_barrier().await?;
+    let answer = settings.new_client()?.rotate_barrier().await?;
     let json = json!({ "term": answer.term, "revision": answer.revision });
     Ok(CommandReport::new(
         json,
@@ -286,7 +288,7 @@ async fn rotate_barrier(settings: &CliSettings) -> Result<CommandReport, Failure
 
 /// Clears the genesis of an unfinished initialization on every node that has one.
 async fn abandon_init(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let mut cleared = Vec::new();
     for (endpoint, node) in client.each() {
         node.abandon_initialize().await.map_err(|e| with_endpoint(&endpoint, e.into()))?;
@@ -295,12 +297,14 @@ async fn abandon_init(settings: &CliSettings) -> Result<CommandReport, Failure> 
     Ok(CommandReport::new(json!({ "cleared": cleared }), format!("cleared on {}", cleared.join(", "))))
 }
 
-async fn init(args: &InitArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+async fn init_cluster_and_write_shares(args: &InitArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let custodians = match args.threshold {
-        Some(threshold) => custodian_files::read_custodians(&args.custodians, threshold, args.spares)?,
+        Some(threshold) => {
+            custodian_files::read_custodians_and_check_threshold(&args.custodians, threshold, args.spares)?
+        }
         None => Vec::new(),
     };
-    let (administrators, client) = (parse_administrators(args)?, settings.client()?);
+    let (administrators, client) = (parse_administrators(args)?, settings.new_client()?);
     if !args.without_me && !administrators.iter().any(|name| name == client.identity()) {
         return Err(caller_not_administrator_error(client.identity()));
     }
@@ -394,11 +398,15 @@ fn init_failure(error: Error) -> Failure {
     failure.with_next_step(if next.is_empty() { advice.to_owned() } else { format!("{next}; {advice}") })
 }
 
-async fn unseal(args: &UnsealArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+async fn begin_unseal_or_offer_share(
+    args: &UnsealArgs,
+    settings: &CliSettings,
+    out: &Printer,
+) -> Result<CommandReport, Failure> {
     if let (Some(share), Some(identity)) = (&args.share, &args.identity) {
         return offer_share::offer_share((share, identity), (None, false), args.trust, settings, out).await;
     }
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     if let Some(report) = status::report_if_all_open(&client).await {
         return Ok(report);
     }
@@ -420,7 +428,7 @@ async fn unseal(args: &UnsealArgs, settings: &CliSettings, out: &Printer) -> Res
             found.key.lineage,
             spoken_fingerprint(&found.key.lineage),
             ceremony_text(&found.ceremony),
-            group_digits(&hex::encode(&found.ceremony.id))
+            group_digits_in_fours(&hex::encode(&found.ceremony.id))
         ),
     ))
 }
@@ -435,12 +443,12 @@ async fn seal_all(settings: &CliSettings) -> Result<CommandReport, Failure> {
         _ => failure,
     }
     };
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let answer = match client.seal_all().await {
         Err(Error::Unavailable { why: Why::NoQuorum | Why::Sealed | Why::NotFounded, .. })
             if is_any_node_open(&client).await =>
         {
-            return Ok(seal_each_node(&client).await);
+            return Ok(seal_each_node_without_majority(&client).await);
         }
         answer => answer.map_err(|error| sealed(error.into()))?,
     };
@@ -470,7 +478,7 @@ async fn is_any_node_open(client: &Client) -> bool {
 }
 
 /// Without a majority the cluster cannot be sealed as a whole, but each node that answers can.
-async fn seal_each_node(client: &Client) -> CommandReport {
+async fn seal_each_node_without_majority(client: &Client) -> CommandReport {
     let (mut sealed, mut left) = (Vec::new(), Vec::new());
     // Call all nodes concurrently: one that hangs must not delay the others.
     let all = client.each().into_iter().map(|(endpoint, node)| async move { (endpoint, node.seal_node().await) });
@@ -499,7 +507,7 @@ async fn rotate_root(settings: &CliSettings) -> Result<CommandReport, Failure> {
 }
 
 async fn seal_one_node(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let nodes = settings.client()?.each();
+    let nodes = settings.new_client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
         return Err(Failure::new("which node?").with_next_step("name one with --addr HOST:PORT, or all with --all"));
     };
@@ -510,7 +518,7 @@ async fn seal_one_node(settings: &CliSettings) -> Result<CommandReport, Failure>
 /// Only the leader can hand over the leadership: try each address until one accepts.
 async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let (mut messages, mut last) = (Vec::new(), Failure::new("no node was asked"));
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     // All at once first: one after another, each silent node would cost its own timeout.
     for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::fetch_each_seal_status(&client).await)
     {

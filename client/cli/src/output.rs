@@ -53,17 +53,19 @@ impl Printer {
     pub fn print(&self, report: &CommandReport) -> Result<(), Failure> {
         let text = match self.format {
             OutputFormat::Table | OutputFormat::Csv if report.text.is_empty() => return Ok(()),
-            OutputFormat::Json if report.json.is_null() => return write_stdout(report.text.as_bytes()),
+            OutputFormat::Json if report.json.is_null() => {
+                return write_stdout_ignoring_broken_pipe(report.text.as_bytes());
+            }
             OutputFormat::Table | OutputFormat::Csv => format!("{}\n", report.text.trim_end()),
             OutputFormat::Json => format!("{}\n", report.json),
         };
-        write_stdout(text.as_bytes())
+        write_stdout_ignoring_broken_pipe(text.as_bytes())
     }
 
     /// Prints a line of progress, for people only.
     pub fn print_progress(&self, line: &str) -> Result<(), Failure> {
         match self.format {
-            OutputFormat::Table => write_stdout(format!("{line}\n").as_bytes()),
+            OutputFormat::Table => write_stdout_ignoring_broken_pipe(format!("{line}\n").as_bytes()),
             OutputFormat::Json | OutputFormat::Csv => Ok(()),
         }
     }
@@ -87,7 +89,7 @@ pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
 }
 
 /// Writes bytes to standard output. It is no error if the reader closes the pipe early.
-pub fn write_stdout(bytes: &[u8]) -> Result<(), Failure> {
+pub fn write_stdout_ignoring_broken_pipe(bytes: &[u8]) -> Result<(), Failure> {
     match write_and_flush(bytes) {
         Err(e) if e.kind() != ErrorKind::BrokenPipe => Err(stdout_error(&e)),
         Ok(()) | Err(_) => Ok(()),
@@ -95,7 +97,7 @@ pub fn write_stdout(bytes: &[u8]) -> Result<(), Failure> {
 }
 
 /// Writes bytes to standard output, and fails unless all are written: for output that is useless in part.
-pub fn write_stdout_strict(bytes: &[u8]) -> Result<(), Failure> {
+pub fn write_all_to_stdout_or_fail(bytes: &[u8]) -> Result<(), Failure> {
     write_and_flush(bytes).map_err(|e| stdout_error(&e).with_next_step("the output is incomplete: delete it"))
 }
 

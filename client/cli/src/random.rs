@@ -2,7 +2,7 @@
 
 use claviger_core::drbg::Fresh;
 
-pub fn fresh_bytes<const N: usize>() -> Fresh<N> {
+pub fn fresh_random_bytes<const N: usize>() -> Fresh<N> {
     let mut bytes = [0; N];
     let generator = rustls::crypto::aws_lc_rs::default_provider().secure_random;
     generator.fill(&mut bytes).expect("the system has randomness");

@@ -6,7 +6,7 @@ use crate::crypt::{CIPHERTEXT_BYTES_MAX, CryptArgs};
 use crate::display::pluralize;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
-use crate::key::parse_pair;
+use crate::key::parse_name_value_pair;
 use crate::output::CommandReport;
 use crate::settings::CliSettings;
 use clap::Args;
@@ -47,7 +47,7 @@ pub struct ReEncryptArgs {
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
     /// A pair of the new context, which replaces the old one; may be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     new_context: Vec<(String, String)>,
     /// Give the new ciphertext no context.
     #[arg(long, conflicts_with = "new_context")]
@@ -83,11 +83,11 @@ struct ReEncryptProgress {
 pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let options = ReEncryptOptions::from_args(&args, settings)?;
     if !args.in_place.is_empty() {
-        return reencrypt_in_place(&options, args.in_place, &settings.client()?).await;
+        return reencrypt_in_place(&options, args.in_place, &settings.new_client()?).await;
     }
     args.job.refuse_terminal_output()?;
-    args.job.check_output(true)?;
-    let client = settings.client()?;
+    args.job.check_output_overwrite(true)?;
+    let client = settings.new_client()?;
     let (source, ciphertext) = args.job.open_ciphertext(&client, &options.name).await?;
     if ciphertext.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: {TOO_LONG}", source.name)));
@@ -98,7 +98,7 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
 
 impl ReEncryptOptions {
     fn from_args(args: &ReEncryptArgs, settings: &CliSettings) -> Result<ReEncryptOptions, Failure> {
-        let destination = args.to.as_ref().map(|to| settings.key_name(to)).transpose()?;
+        let destination = args.to.as_ref().map(|to| settings.to_full_key_name(to)).transpose()?;
         let replaced = args.no_context || !args.new_context.is_empty();
         Ok(ReEncryptOptions {
             name: args.job.key_name(settings)?,
@@ -133,7 +133,7 @@ async fn reencrypt_in_place(
 ) -> Result<CommandReport, Failure> {
     let (all, mut progress, mut batch) = (paths.len(), ReEncryptProgress::default(), FileBatch::default());
     for path in paths {
-        match files::read(&path, CIPHERTEXT_BYTES_MAX) {
+        match files::read_file_up_to(&path, CIPHERTEXT_BYTES_MAX) {
             Ok(ciphertext) => {
                 if let Err(error) = check_is_ciphertext(&path.display().to_string(), &ciphertext) {
                     progress.failures.push(error.message);
@@ -172,7 +172,7 @@ async fn reencrypt_batch(
             ..failure
         }
     })?;
-    progress.write_results(&batch.paths, each);
+    progress.replace_files_and_count_results(&batch.paths, each);
     Ok(())
 }
 
@@ -189,11 +189,11 @@ impl FileBatch {
 }
 
 impl ReEncryptProgress {
-    fn write_results(&mut self, paths: &[PathBuf], each: Each<v1::ReEncryptResponse>) {
+    fn replace_files_and_count_results(&mut self, paths: &[PathBuf], each: Each<v1::ReEncryptResponse>) {
         for (path, answer) in paths.iter().zip(each) {
             let written = answer
                 .map_err(|error| files::file_error(path, error))
-                .and_then(|new| replace_keeping_privacy(path, &new.ciphertext));
+                .and_then(|new| replace_file_keeping_it_private(path, &new.ciphertext));
             match written {
                 Ok(()) => self.done += 1,
                 Err(error) => self.failures.push(error.message),
@@ -215,7 +215,7 @@ impl ReEncryptProgress {
 }
 
 /// A file that only its owner can read stays private.
-fn replace_keeping_privacy(path: &Path, ciphertext: &[u8]) -> Result<(), Failure> {
+fn replace_file_keeping_it_private(path: &Path, ciphertext: &[u8]) -> Result<(), Failure> {
     let mode = std::fs::metadata(path).map_err(|e| files::file_error(path, e))?.permissions().mode();
     let readers = if mode & 0o077 == 0 { ReadableBy::Owner } else { ReadableBy::Anyone };
     files::write_atomically(path, ciphertext, readers)

@@ -13,7 +13,7 @@ pub mod page;
 
 use crate::audit::search::parse_time;
 use crate::clock;
-use crate::display::{format_unix_seconds, to_unix_ms};
+use crate::display::{format_time_to_the_second, to_unix_ms};
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
 use crate::output::{CommandReport, Printer};
@@ -68,7 +68,7 @@ pub struct EvidenceReport {
 
 pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     args.html.as_deref().map_or(Ok(()), |path| files::refuse_existing(&[path], args.force))?;
-    let (evidence, complete) = EvidenceReport::gather(&settings.client()?, &args.since).await?;
+    let (evidence, complete) = EvidenceReport::gather(&settings.new_client()?, &args.since).await?;
     let mut text = evidence.to_text();
     if let Some(path) = &args.html {
         // It names people and keys.
@@ -109,12 +109,12 @@ impl EvidenceReport {
         ))
     }
 
-    fn lines(&self) -> impl Iterator<Item = &EvidenceLine> {
+    fn evidence_lines(&self) -> impl Iterator<Item = &EvidenceLine> {
         self.areas.iter().flat_map(|(_, lines)| lines)
     }
 
     fn period_text(&self) -> String {
-        format!("{} to {}", format_unix_seconds(self.since), format_unix_seconds(self.created))
+        format!("{} to {}", format_time_to_the_second(self.since), format_time_to_the_second(self.created))
     }
 
     fn to_json(&self) -> Value {

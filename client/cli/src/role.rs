@@ -112,7 +112,7 @@ pub struct RoleSetArgs {
     #[arg(long = "grant", value_name = "KEY=USES")]
     grants: Vec<String>,
     /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
-    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = parse_object_rights)]
+    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = object_rights_to_grant_text)]
     objects: Vec<String>,
     /// Remove the custodian's role even from a person who holds a share.
     #[arg(long)]
@@ -135,17 +135,17 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
     match verb {
         RoleVerb::Set(args) => {
             let role = role_from_args(&args, settings)?;
-            rights::replace_rights(&settings.client()?, role, args.drop_custodian).await
+            rights::replace_rights(&settings.new_client()?, role, args.drop_custodian).await
         }
         RoleVerb::Grant(args) => rights::grant_rights(&args, settings).await,
         RoleVerb::Revoke(args) => rights::revoke_rights(&args, settings).await,
         RoleVerb::Get(args) => {
-            let answer = settings.client()?.get_role(&parse_identity(&args.identity)?).await?;
+            let answer = settings.new_client()?.get_role(&parse_identity(&args.identity)?).await?;
             role_report(answer.role, answer.revision)
         }
         RoleVerb::List => list(settings).await,
         RoleVerb::Delete(args) => {
-            let answer = settings.client()?.delete_role(&parse_identity(&args.identity)?).await?;
+            let answer = settings.new_client()?.delete_role(&parse_identity(&args.identity)?).await?;
             Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
                 format!("{} has no rights now", args.identity),
@@ -153,7 +153,7 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
         }
         RoleVerb::Deny(args) => {
             let hash = key_hash_from_args(&args, "deny")?;
-            let answer = settings.client()?.deny_certificate(hash.0).await?;
+            let answer = settings.new_client()?.deny_certificate(hash.0).await?;
             Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
                 format!("certificates with the key {hash} are refused"),
@@ -161,7 +161,7 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
         }
         RoleVerb::Allow(args) => {
             let hash = key_hash_from_args(&args, "allow")?;
-            let answer = settings.client()?.allow_certificate(hash.0).await?;
+            let answer = settings.new_client()?.allow_certificate(hash.0).await?;
             Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
                 format!("certificates with the key {hash} are no longer refused"),
@@ -202,7 +202,7 @@ fn parse_role_kind(word: &str) -> Result<i32, Failure> {
 }
 
 /// Writes `acme=create,export` as roles show it: `tenants/acme/objects/*=create,export`.
-fn parse_object_rights(text: &str) -> Result<String, &'static str> {
+fn object_rights_to_grant_text(text: &str) -> Result<String, &'static str> {
     let is_known = |word| GrantUse::from_label(word).is_some_and(GrantUse::is_for_objects);
     let parts = text.split_once('=').filter(|(_, rights)| rights.split(',').all(is_known));
     let (tenant, rights) = parts.ok_or("write TENANT=create,use,export,destroy with any of the four")?;
@@ -218,7 +218,7 @@ fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<v1::KeyGrant, F
     let (key, uses) = text.rsplit_once('=').ok_or_else(bad)?;
     let mut grant = v1::KeyGrant { key: resolve_key_pattern(key, settings)?, ..Default::default() };
     for word in uses.split(',') {
-        let right = use_flag_mut(&mut grant, GrantUse::from_label(word).ok_or_else(bad)?);
+        let right = grant_flag_for_use_mut(&mut grant, GrantUse::from_label(word).ok_or_else(bad)?);
         if std::mem::replace(right, true) {
             return Err(bad());
         }
@@ -229,7 +229,7 @@ fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<v1::KeyGrant, F
     Ok(grant)
 }
 
-fn use_flag_mut(grant: &mut v1::KeyGrant, usage: GrantUse) -> &mut bool {
+fn grant_flag_for_use_mut(grant: &mut v1::KeyGrant, usage: GrantUse) -> &mut bool {
     match usage {
         GrantUse::Encrypt => &mut grant.encrypt,
         GrantUse::Decrypt => &mut grant.decrypt,
@@ -245,13 +245,13 @@ fn use_flag_mut(grant: &mut v1::KeyGrant, usage: GrantUse) -> &mut bool {
 
 pub fn allowed_uses(grant: &v1::KeyGrant) -> impl Iterator<Item = GrantUse> {
     let mut grant = grant.clone();
-    GrantUse::ALL.iter().copied().filter(move |usage| *use_flag_mut(&mut grant, *usage))
+    GrantUse::ALL.iter().copied().filter(move |usage| *grant_flag_for_use_mut(&mut grant, *usage))
 }
 
 /// A key's full name, or for `*` all keys of the tenant.
 fn resolve_key_pattern(key: &str, settings: &CliSettings) -> Result<String, Failure> {
     if key == "*" {
-        return Ok(format!("tenants/{}/keys/*", settings.tenant()?));
+        return Ok(format!("tenants/{}/keys/*", settings.default_tenant()?));
     }
     if key.ends_with("/objects/*") {
         return Ok(key.to_owned());
@@ -259,9 +259,9 @@ fn resolve_key_pattern(key: &str, settings: &CliSettings) -> Result<String, Fail
     match key.strip_suffix("/keys/*") {
         Some(tenant) => Ok(format!(
             "{}/keys/*",
-            settings.key_name(&format!("{tenant}/keys/x"))?.to_string().trim_end_matches("/keys/x")
+            settings.to_full_key_name(&format!("{tenant}/keys/x"))?.to_string().trim_end_matches("/keys/x")
         )),
-        None => Ok(settings.key_name(key)?.to_string()),
+        None => Ok(settings.to_full_key_name(key)?.to_string()),
     }
 }
 
@@ -308,7 +308,7 @@ pub async fn list_all_roles(client: &Client) -> Result<(Vec<v1::Role>, u64), Fai
 }
 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (roles, revision) = list_all_roles(&settings.client()?).await?;
+    let (roles, revision) = list_all_roles(&settings.new_client()?).await?;
     let mut rows: Vec<Vec<String>> = roles.iter().map(role_row).collect();
     rows.sort_unstable();
     let json = json!({ "roles": roles.iter().map(role_json).collect::<Vec<_>>(), "revision": revision });
@@ -333,7 +333,7 @@ pub fn denied_certificate_row(one: &v1::DeniedCertificate) -> [String; 3] {
 }
 
 async fn list_denied(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (all, revision) = fetch_denied_certificates(&settings.client()?).await?;
+    let (all, revision) = fetch_denied_certificates(&settings.new_client()?).await?;
     let hashes: Vec<String> = all.iter().map(|one| format_key_hash(&one.key_hash)).collect();
     let as_json = |one: &v1::DeniedCertificate| json!({ "key_hash": format_key_hash(&one.key_hash), "denied_by": one.denied_by, "deny_time": format_timestamp(one.deny_time.as_ref()) });
     let certificates: Vec<_> = all.iter().map(as_json).collect();

@@ -107,7 +107,7 @@ impl NewSecurityKeyArgs {
 }
 
 pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let registered = |holder: &str, key: &SshPublicKey, revision: u64, what: &str| {
         let fingerprint = key.fingerprint();
         let text = format!("{fingerprint} is {what} of {holder} now");
@@ -140,7 +140,7 @@ pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<Comman
 }
 
 fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
-    let text = text_encoding::keep_ascii(&files::read(path, FILE_BYTES_MAX)?);
+    let text = text_encoding::keep_only_ascii_chars(&files::read_file_up_to(path, FILE_BYTES_MAX)?);
     if text.contains("PRIVATE KEY") {
         return Err(file_error(path, "is a private key").with_next_step("name the file beside it that ends in .pub"));
     }
@@ -150,7 +150,7 @@ fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
         );
     }
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let (options, key) = split_options(lines.next().unwrap_or_default());
+    let (options, key) = split_authorized_keys_options(lines.next().unwrap_or_default());
     if lines.next().is_some() {
         return Err(file_error(path, "has several lines").with_next_step("name a file with one public key on one line"));
     }
@@ -170,7 +170,7 @@ fn read_public_key(path: &Path) -> Result<SshPublicKey, Failure> {
 }
 
 /// Splits a line of `authorized_keys` or `allowed_signers` in front of the key's type. Options may have spaces in quotes.
-fn split_options(line: &str) -> (&str, &str) {
+fn split_authorized_keys_options(line: &str) -> (&str, &str) {
     let is_type = |word: &str| ["sk-ssh-", "sk-ecdsa-", "ssh-", "ecdsa-"].iter().any(|start| word.starts_with(start));
     let is_quoted = |before: &str| (before.matches('"').count() - before.matches("\\\"").count()) % 2 == 1;
     let words = std::iter::once(0).chain(line.match_indices([' ', '\t']).map(|(at, _)| at + 1));
@@ -233,16 +233,18 @@ async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<Co
     let registered = client.security_keys().await?.keys;
     let own = registered.iter().filter(|key| key.identity == client.identity());
     let own: Vec<SshPublicKey> = own.filter_map(|key| key.public_key.parse().ok()).collect();
-    let signature = sign::sign_with_ssh_keygen(settings.security_key(), MESSAGE).map_err(Failure::new)?;
-    SshPublicKey::verify_any(own.iter(), MESSAGE.as_bytes(), &signature).map_err(|error| match error {
-        ConfirmationRefused::UnknownKey => {
-            Failure::new(error.message()).with_next_step("`claviger security-key add FILE.pub`")
-        }
-        ConfirmationRefused::Unreadable => {
-            Failure::new("this is not the key of a security key").with_next_step(MAKE_KEY_HINT)
-        }
-        _ => Failure::new(error.message()),
-    })?;
+    let signature = sign::sign_with_ssh_keygen(settings.security_key_path(), MESSAGE).map_err(Failure::new)?;
+    SshPublicKey::verify_signed_by_any_with_touch_and_pin(own.iter(), MESSAGE.as_bytes(), &signature).map_err(
+        |error| match error {
+            ConfirmationRefused::UnknownKey => {
+                Failure::new(error.message()).with_next_step("`claviger security-key add FILE.pub`")
+            }
+            ConfirmationRefused::Unreadable => {
+                Failure::new("this is not the key of a security key").with_next_step(MAKE_KEY_HINT)
+            }
+            _ => Failure::new(error.message()),
+        },
+    )?;
     Ok(CommandReport::new(
         json!({ "works": true }),
         "good: this key is registered for you, and signs with PIN and touch",
@@ -281,7 +283,7 @@ mod tests {
     fn reads_the_key_after_options_but_not_from_a_comment() {
         for front in ["", "verify-required ", "# Olga\n\n", "olga@example.org\t", r#"command="echo \" ssh-rsa x",pty "#]
         {
-            for saved in text_encoding::editor_encodings(&format!("{front}{KEY}")) {
+            for saved in text_encoding::as_saved_by_each_editor(&format!("{front}{KEY}")) {
                 assert_eq!(read_key(&saved), Ok(KEY.parse().unwrap()), "{front}");
             }
         }

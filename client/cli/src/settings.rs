@@ -76,7 +76,7 @@ impl CliSettings {
             key_file: expand_home(&global.key_file)?.or(stored.key_file),
             security_key: expand_home(&global.security_key)?
                 .or(stored.security_key)
-                .or_else(|| home::resolve_path(Path::new(""), "~/.ssh/claviger")),
+                .or_else(|| home::resolve_against_home_or_base(Path::new(""), "~/.ssh/claviger")),
             domain: stored.domain,
             deadline_ms,
             tenant: stored.tenant,
@@ -89,7 +89,7 @@ impl CliSettings {
     }
 
     /// None only without a home folder.
-    pub fn security_key(&self) -> Option<&Path> {
+    pub fn security_key_path(&self) -> Option<&Path> {
         self.security_key.as_deref()
     }
 
@@ -98,7 +98,7 @@ impl CliSettings {
         self.addr.as_ref().is_some_and(|addr| !addr.is_empty())
     }
 
-    pub fn client(&self) -> Result<Client, Failure> {
+    pub fn new_client(&self) -> Result<Client, Failure> {
         self.client_with_default_deadline(None)
     }
 
@@ -133,22 +133,22 @@ impl CliSettings {
     }
 
     /// The tenant of short key names.
-    pub fn tenant(&self) -> Result<Segment, Failure> {
+    pub fn default_tenant(&self) -> Result<Segment, Failure> {
         let text = self.tenant.as_deref().unwrap_or("default");
         text.parse().map_err(|bad| Failure::new(format!("tenant: {bad}")))
     }
 
     /// The full name of the given key, or of the one in the configuration file.
-    pub fn key_or_default(&self, given: Option<&str>) -> Result<String, Failure> {
+    pub fn full_key_name_or_default(&self, given: Option<&str>) -> Result<String, Failure> {
         let given = given.or(self.key.as_deref()).ok_or_else(|| {
             Failure::new("no key is named")
                 .with_next_step("give --key NAME, set CLAVIGER_KEY, or write `key` into the configuration file")
         })?;
-        Ok(self.key_name(given)?.to_string())
+        Ok(self.to_full_key_name(given)?.to_string())
     }
 
     /// A key's full name: `invoices` means `tenants/default/keys/invoices`.
-    pub fn key_name(&self, given: &str) -> Result<KeyName, Failure> {
+    pub fn to_full_key_name(&self, given: &str) -> Result<KeyName, Failure> {
         let bad = |bad| {
             Failure::new(format!("the key's name: {bad}"))
                 .with_next_step("as `invoices`, or `tenants/acme/keys/invoices`")
@@ -156,7 +156,7 @@ impl CliSettings {
         if given.contains('/') {
             return given.parse().map_err(bad);
         }
-        Ok(KeyName { tenant: self.tenant()?, key: given.parse().map_err(bad)? })
+        Ok(KeyName { tenant: self.default_tenant()?, key: given.parse().map_err(bad)? })
     }
 }
 
@@ -179,7 +179,9 @@ fn expand_home(given: &Option<PathBuf>) -> Result<Option<PathBuf>, Failure> {
     let Some(path) = given else { return Ok(None) };
     // Paths that are not UTF-8 stay as they are.
     let Some(text) = path.to_str() else { return Ok(Some(path.clone())) };
-    home::resolve_path(Path::new(""), text).map(Some).ok_or_else(|| files::file_error(path, NO_HOME_MESSAGE))
+    home::resolve_against_home_or_base(Path::new(""), text)
+        .map(Some)
+        .ok_or_else(|| files::file_error(path, NO_HOME_MESSAGE))
 }
 
 fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
@@ -189,7 +191,7 @@ fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
     for file in [&mut stored.ca, &mut stored.cert, &mut stored.key_file, &mut stored.security_key].into_iter().flatten()
     {
         let homeless = || files::file_error(path, format!("{}: {NO_HOME_MESSAGE}", file.display()));
-        *file = home::resolve_path(folder, &file.to_string_lossy()).ok_or_else(homeless)?;
+        *file = home::resolve_against_home_or_base(folder, &file.to_string_lossy()).ok_or_else(homeless)?;
     }
     Ok(stored)
 }
@@ -197,13 +199,14 @@ fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
 /// `file:line: error`, with the name of the key.
 fn toml_error_with_location(path: &Path, text: &str, error: &toml::de::Error) -> Failure {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let (line, key) = (before.matches('\n').count() + 1, error.span().and_then(|span| key_on_line(text, span.start)));
+    let (line, key) =
+        (before.matches('\n').count() + 1, error.span().and_then(|span| toml_key_at_offset(text, span.start)));
     let key = key.map(|key| format!("`{key}`: ")).unwrap_or_default();
     Failure::new(format!("{}:{line}: {key}{}", path.display(), error.message()))
 }
 
 /// The key on the line at this offset.
-fn key_on_line(text: &str, offset: usize) -> Option<&str> {
+fn toml_key_at_offset(text: &str, offset: usize) -> Option<&str> {
     let start = text.get(..offset)?.rfind('\n').map_or(0, |at| at + 1);
     let key = text.get(start..)?.lines().next()?.split_once('=')?.0.trim();
     (!key.is_empty()).then_some(key)
@@ -240,13 +243,13 @@ mod tests {
     #[test]
     fn short_key_name_belongs_to_the_configured_tenant() {
         let settings = settings_with_file("tenant = \"acme\"", |_| ()).unwrap();
-        assert_eq!(settings.key_name("k").unwrap().to_string(), "tenants/acme/keys/k");
-        assert_eq!(settings.key_name("tenants/b/keys/k").unwrap().to_string(), "tenants/b/keys/k");
+        assert_eq!(settings.to_full_key_name("k").unwrap().to_string(), "tenants/acme/keys/k");
+        assert_eq!(settings.to_full_key_name("tenants/b/keys/k").unwrap().to_string(), "tenants/b/keys/k");
         assert_eq!(
-            settings_with_file("", |_| ()).unwrap().key_name("k").unwrap().to_string(),
+            settings_with_file("", |_| ()).unwrap().to_full_key_name("k").unwrap().to_string(),
             "tenants/default/keys/k"
         );
-        assert!(settings.key_name("K").is_err() && settings.key_name("a/b").is_err());
+        assert!(settings.to_full_key_name("K").is_err() && settings.to_full_key_name("a/b").is_err());
     }
 
     #[test]
@@ -257,10 +260,10 @@ mod tests {
         let kind = error_message("\n\ndeadline_ms = \"soon\"\n");
         assert!(kind.contains("config.toml:3: `deadline_ms`"), "{kind}");
         assert!(error_message("deadline_ms = 0").contains("deadline"));
-        let missing = settings_with_file("addr = \"a:1\"", |_| ()).unwrap().client().err().unwrap();
+        let missing = settings_with_file("addr = \"a:1\"", |_| ()).unwrap().new_client().err().unwrap();
         assert!(missing.next.unwrap().contains("CLAVIGER_CA"));
         assert!(
-            settings_with_file("", |_| ()).unwrap().client().err().unwrap().next.unwrap().contains("CLAVIGER_ADDR")
+            settings_with_file("", |_| ()).unwrap().new_client().err().unwrap().next.unwrap().contains("CLAVIGER_ADDR")
         );
     }
 }

@@ -5,7 +5,7 @@ mod rsa_padding;
 
 pub use formats::hash_name;
 
-use crate::confirm::confirm_at_terminal;
+use crate::confirm::confirm_only_if_interactive;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
 use crate::key::{fetch_algorithm, read_public_key};
@@ -116,9 +116,9 @@ const HASH_AS_DATA_HINT: &str =
     "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
 
 /// `given` is the digest itself, or names a file with it.
-async fn read_digest(given: &str, algorithm: Algorithm) -> Result<Vec<u8>, Failure> {
+async fn read_digest_from_arg_or_file(given: &str, algorithm: Algorithm) -> Result<Vec<u8>, Failure> {
     let name = display::algorithm_label(algorithm as i32);
-    let Some(hash) = algorithm.prehash() else {
+    let Some(hash) = algorithm.prehash_algorithm() else {
         return Err(Failure::new(format!("--digest is only for ECDSA and RSA keys: {name} signs the data itself"))
             .with_next_step(HASH_AS_DATA_HINT));
     };
@@ -130,10 +130,13 @@ async fn read_digest(given: &str, algorithm: Algorithm) -> Result<Vec<u8>, Failu
             return Err(Failure::new("--digest is both a digest and the name of a file")
                 .with_next_step(format!("write {}:DIGEST for the digest, or ./FILE for the file", hash_name(hash))));
         }
-        let content = InputSource::open(Some(Path::new(given)))?.read_head(formats::FILE_BYTES_MAX).await?;
+        let content = InputSource::open(Some(Path::new(given)))?.read_up_to(formats::FILE_BYTES_MAX).await?;
         let is_raw = content.len() == wanted && text_encoding::to_text_if_ascii(&content).is_none();
-        digest =
-            if is_raw { Some(content.to_vec()) } else { formats::parse_digest(&text_encoding::keep_ascii(&content)) };
+        digest = if is_raw {
+            Some(content.to_vec())
+        } else {
+            formats::parse_digest(&text_encoding::keep_only_ascii_chars(&content))
+        };
     }
     let found = match digest {
         Some(digest) if digest.len() == wanted => return Ok(digest),
@@ -152,15 +155,15 @@ impl SignedDataArgs {
         settings: &CliSettings,
     ) -> Result<(v1::SignRequest, Algorithm), Failure> {
         let (name, mut source) =
-            (settings.key_or_default(self.key.as_deref())?, InputSource::open(self.file.as_deref())?);
+            (settings.full_key_name_or_default(self.key.as_deref())?, InputSource::open(self.file.as_deref())?);
         let algorithm = fetch_algorithm(client, &name).await?;
         algorithm.check_purpose(Purpose::Sign).map_err(|error| Failure::new(format!("{name}: {error}")))?;
         if let Some(given) = &self.digest {
-            let digest = Some(read_digest(given, algorithm).await?.into());
+            let digest = Some(read_digest_from_arg_or_file(given, algorithm).await?.into());
             return Ok((v1::SignRequest { name, digest, ..Default::default() }, algorithm));
         }
-        let mut piece = source.read_head(DATA_BYTES_MAX + 1).await?;
-        let Some(hash) = algorithm.prehash() else {
+        let mut piece = source.read_up_to(DATA_BYTES_MAX + 1).await?;
+        let Some(hash) = algorithm.prehash_algorithm() else {
             if piece.len() > DATA_BYTES_MAX {
                 let long = Failure::new(format!(
                     "{}: has more than 64 KiB, the most that {} signs",
@@ -171,10 +174,10 @@ impl SignedDataArgs {
             }
             return Ok((v1::SignRequest { name, data: Some(piece.to_vec().into()), ..Default::default() }, algorithm));
         };
-        let mut digest = hash.new_context();
+        let mut digest = hash.start_incremental_hash();
         while !piece.is_empty() {
             digest.update(&piece);
-            piece = source.read_head(1 << 20).await?;
+            piece = source.read_up_to(1 << 20).await?;
         }
         Ok((
             v1::SignRequest { name, digest: Some(digest.finish().as_ref().to_vec().into()), ..Default::default() },
@@ -193,11 +196,11 @@ pub async fn sign(args: SignDataArgs, settings: &CliSettings) -> Result<CommandR
                 .with_next_step("name another file after -o"));
         }
         Some((out, Ok(existing))) if existing.is_file() => {
-            confirm_at_terminal(&format!("{} exists already.", out.display()), "replace it")?
+            confirm_only_if_interactive(&format!("{} exists already.", out.display()), "replace it")?
         }
         Some(_) => {}
     }
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let (request, _) = args.data.build_sign_request(&client, settings).await?;
     let (format, encoding) = match args.format {
         SignatureFormatArg::Der => (v1::SignatureFormat::Der, BASE64),
@@ -219,7 +222,7 @@ pub async fn sign(args: SignDataArgs, settings: &CliSettings) -> Result<CommandR
 }
 
 pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (content, client) = (files::read(&args.signature, formats::FILE_BYTES_MAX)?, settings.client()?);
+    let (content, client) = (files::read_file_up_to(&args.signature, formats::FILE_BYTES_MAX)?, settings.new_client()?);
     let (v1::SignRequest { name, data, digest, read }, algorithm) =
         args.data.build_sign_request(&client, settings).await?;
     let signature = formats::parse_signature(&args.signature, &content, algorithm)?;
@@ -237,7 +240,7 @@ pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result
             )
             .with_next_step(format!("if you trust that version, give --version {version}")));
         }
-        if let Some(failure) = explain_padding(&client, &request, algorithm).await {
+        if let Some(failure) = diagnose_rsa_padding_failure(&client, &request, algorithm).await {
             return Err(failure);
         }
     }
@@ -248,7 +251,11 @@ pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result
     ))
 }
 
-async fn explain_padding(client: &Client, request: &v1::VerifyRequest, algorithm: Algorithm) -> Option<Failure> {
+async fn diagnose_rsa_padding_failure(
+    client: &Client,
+    request: &v1::VerifyRequest,
+    algorithm: Algorithm,
+) -> Option<Failure> {
     let Family::Rsa(scheme, _, hash) = algorithm.family() else { return None };
     let public_key = pem::parse(client.get_public_key(&request.name, request.version).await.ok()?.pem).ok()?;
     rsa_padding::explain_padding_mismatch(
@@ -261,7 +268,7 @@ async fn explain_padding(client: &Client, request: &v1::VerifyRequest, algorithm
 }
 
 /// With the wrong version, decapsulation gives another secret and no error. So the version is never guessed.
-async fn sole_key_version(client: &Client, name: &str) -> Result<u32, Failure> {
+async fn require_single_key_version(client: &Client, name: &str) -> Result<u32, Failure> {
     let key = client.get_key(name).await?.key.unwrap_or_default();
     let decapsulates =
         Algorithm::from_number(key.algorithm).is_none_or(|known| known.check_purpose(Purpose::Decapsulate).is_ok());
@@ -277,11 +284,11 @@ async fn sole_key_version(client: &Client, name: &str) -> Result<u32, Failure> {
 }
 
 pub async fn decapsulate(args: DecapsulateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (name, theirs) = (settings.key_or_default(args.key.as_deref())?, read_public_key(&args.file)?);
-    let client = settings.client()?;
+    let (name, theirs) = (settings.full_key_name_or_default(args.key.as_deref())?, read_public_key(&args.file)?);
+    let client = settings.new_client()?;
     let version = match args.version {
         Some(version) => version,
-        None => sole_key_version(&client, &name).await?,
+        None => require_single_key_version(&client, &name).await?,
     };
     let shared = client.decapsulate(&name, version, theirs).await?;
     let text = BASE64.encode(&shared.shared_secret);

@@ -95,8 +95,8 @@ pub async fn run(verb: SnapshotVerb, settings: &CliSettings) -> Result<CommandRe
 }
 
 async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    args.check_writable()?;
-    let client = settings.client()?;
+    args.refuse_existing_unless_forced()?;
+    let client = settings.new_client()?;
     let mut pieces = client.save_snapshot().await?;
     let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
     let mut reader = SnapshotFileReader::default();
@@ -104,7 +104,7 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
         reader.feed(&piece).map_err(|broken| files::file_error(&args.out, broken))?;
         file.write_all(&piece).map_err(|e| files::file_error(&args.out, e))?;
     }
-    let inspected = reader.finish().map_err(|broken| files::file_error(&args.out, broken))?;
+    let inspected = reader.finish_and_verify().map_err(|broken| files::file_error(&args.out, broken))?;
     temp_file.persist(&file)?;
     let mut saved = snapshot_report(&args.out, &inspected);
     // The snapshot does not contain the addresses of the members, and a restore needs them when no node is left to ask.
@@ -130,7 +130,7 @@ fn inspect(args: &SnapshotInspectArgs) -> Result<CommandReport, Failure> {
 
 /// Reads the file twice: first checks it here, so that a bad file fails with the reason before the node refuses it.
 async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let nodes = settings.client()?.each();
+    let nodes = settings.new_client()?.each();
     let [(endpoint, node)] = &nodes[..] else {
         return Err(Failure::new("which node?").with_next_step("name the new node with --addr HOST:PORT"));
     };
@@ -174,31 +174,34 @@ fn stream_file(
 
 /// Reads and checks a whole snapshot.
 pub fn read_and_verify(path: &Path) -> Result<VerifiedSnapshotFile, Failure> {
-    read_chunks(path, |_| ())
+    read_and_verify_with_chunk_callback(path, |_| ())
 }
 
 /// Reads and checks a snapshot. `take` gets each chunk before the whole file is checked.
-pub fn read_chunks(path: &Path, mut take: impl FnMut(SnapshotChunk)) -> Result<VerifiedSnapshotFile, Failure> {
+pub fn read_and_verify_with_chunk_callback(
+    path: &Path,
+    mut take: impl FnMut(SnapshotChunk),
+) -> Result<VerifiedSnapshotFile, Failure> {
     let mut file = std::fs::File::open(path).map_err(|e| files::file_error(path, e))?;
     let (mut reader, mut piece) = (SnapshotFileReader::default(), vec![0; PIECE_BYTES]);
     loop {
         let count = file.read(&mut piece).map_err(|e| files::file_error(path, e))?;
         if count == 0 {
-            return reader.finish().map_err(|broken| files::file_error(path, broken));
+            return reader.finish_and_verify().map_err(|broken| files::file_error(path, broken));
         }
         reader.feed(&piece[..count]).map_err(|broken| files::file_error(path, broken))?.into_iter().for_each(&mut take);
     }
 }
 
 /// The nodes whose HSMs open the snapshot.
-fn hsm_nodes(slots: &[KeySlot]) -> Vec<u64> {
+fn nodes_with_hsm_slots(slots: &[KeySlot]) -> Vec<u64> {
     let of = |slot: &KeySlot| if let SlotKind::Hsm { node, .. } = slot.kind { Some(node.0) } else { None };
     slots.iter().filter_map(of).collect()
 }
 
 /// What opens the snapshot together with shares, or instead of them.
 fn describe_hsm_slots(slots: &[KeySlot]) -> String {
-    let nodes = hsm_nodes(slots).iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let nodes = nodes_with_hsm_slots(slots).iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     match (nodes.is_empty(), slots.iter().any(|slot| slot.holds_half)) {
         (true, _) => String::new(),
         (false, true) => format!(", together with the HSM of one of the nodes {nodes}"),
@@ -223,11 +226,11 @@ fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandRepo
         "generation": header.generation, "revision": header.revision, "cluster_time_ms": header.time.0,
         "last_entry": { "term": header.last.term, "index": header.last.index },
         "state_hash": { "shared": header.shared.to_string(), "local": header.local.to_string() },
-        "links": chain.length(), "members": members, "records": counted, "bytes": progress.bytes, "signed_by": node.0,
+        "links": chain.config_count(), "members": members, "records": counted, "bytes": progress.bytes, "signed_by": node.0,
         "shares": shares.map(|(epoch, threshold, holders)| {
             json!({ "epoch": epoch, "threshold": threshold, "holders": holders })
         }),
-        "hsms": hsm_nodes(slots), "hsm_needed": slots.iter().any(|slot| slot.holds_half),
+        "hsms": nodes_with_hsm_slots(slots), "hsm_needed": slots.iter().any(|slot| slot.holds_half),
     });
     let opened_by = shares.map_or("its static key".to_owned(), |(epoch, threshold, holders)| {
         format!("{threshold} of {holders} shares of epoch {epoch}{}", describe_hsm_slots(slots))
@@ -240,7 +243,7 @@ fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandRepo
         header.snapshot_id(),
         header.lineage,
         header.generation,
-        crate::display::pluralize(chain.length(), "cluster config"),
+        crate::display::pluralize(chain.config_count(), "cluster config"),
         header.revision,
         header.time,
         header.shared,

@@ -1,7 +1,7 @@
 //! The status of the nodes and of the cluster.
 
 use crate::audit::logs::format_nodes;
-use crate::display::{ceremony_json, ceremony_text, is_running, seal_state_label};
+use crate::display::{ceremony_json, ceremony_text, is_ceremony_running, seal_state_label};
 use crate::failure::{EXIT_FAILED, EXIT_NOT_SERVING, EXIT_SEALED, Failure};
 use crate::members::{member_state_label, table_with_locations, wanted_role_label};
 use crate::output::{CommandReport, Printer, format_table};
@@ -17,7 +17,7 @@ mod availability;
 #[cfg(test)]
 mod tests;
 
-use availability::{explain_reason, self_reported_reason};
+use availability::{not_serving_reason_in_words, self_reported_not_serving_reason};
 
 /// Longest wait for the other nodes after the first one has answered. A node waits a second for its silent peers.
 pub const OTHERS_WAIT: Duration = Duration::from_millis(1_500);
@@ -59,7 +59,7 @@ impl GatheredStatus {
     }
 
     /// A sealed node sets the exit code only if it was asked itself: other nodes' reports about it do not count.
-    pub fn to_report(&self) -> Result<CommandReport, Failure> {
+    pub fn to_report_with_exit_code(&self) -> Result<CommandReport, Failure> {
         let exit = match (self.seal_statuses().all(|status| status.state() == v1::SealState::Open), self.is_serving()) {
             (false, _) => EXIT_SEALED,
             (true, false) => EXIT_NOT_SERVING,
@@ -68,9 +68,10 @@ impl GatheredStatus {
         Ok(CommandReport { json: self.to_json(), text: self.to_text(), exit })
     }
 
-    /// As [`Status::report`], but the exit code is 0 only if every asked node serves, and no other member is sealed.
-    fn to_strict_report(&self) -> Result<CommandReport, Failure> {
-        let report = self.to_report()?;
+    /// As [`GatheredStatus::to_report_with_exit_code`], but the exit code is 0 only if every asked node serves, and no
+    /// other member is sealed.
+    fn to_report_requiring_all_serving(&self) -> Result<CommandReport, Failure> {
+        let report = self.to_report_with_exit_code()?;
         let exit = match report.exit {
             0 if self.unasked_members_not_open().next().is_some() => EXIT_SEALED,
             0 if !self.are_asked_nodes_serving() => EXIT_FAILED,
@@ -102,7 +103,7 @@ impl GatheredStatus {
     }
 
     /// The report with the newest member list and revision. Among equal ones, that of the node which reaches most others.
-    pub fn newest_view(&self) -> Option<&v1::GetClusterStatusResponse> {
+    pub fn newest_cluster_status(&self) -> Option<&v1::GetClusterStatusResponse> {
         let reached = |view: &v1::GetClusterStatusResponse| view.nodes.iter().filter(|node| node.reachable).count();
         self.views.iter().max_by_key(|view| (view.roster_epoch, view.revision, reached(view)))
     }
@@ -112,7 +113,7 @@ impl GatheredStatus {
         let begun = |ceremony: &&v1::Ceremony| ceremony.open_time.map(|time| (time.seconds, time.nanos));
         self.seal_statuses()
             .filter_map(|status| status.ceremony.as_ref())
-            .filter(|one| is_running(one))
+            .filter(|one| is_ceremony_running(one))
             .max_by_key(begun)
     }
 
@@ -123,7 +124,7 @@ impl GatheredStatus {
     fn to_json(&self) -> Value {
         let asked = |(endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResponse, String>)| match answer {
             Ok(status) => json!({
-                "endpoint": endpoint.to_string(), "seal": seal_json(status), "cannot_reach": self.unreachable_from(status.node),
+                "endpoint": endpoint.to_string(), "seal": seal_json(status), "cannot_reach": self.members_unreachable_from(status.node),
             }),
             Err(reason) => {
                 json!({ "endpoint": endpoint.to_string(), "error": reason, "no_member": self.have_all_members_answered() })
@@ -131,13 +132,13 @@ impl GatheredStatus {
         };
         json!({
             "endpoints": self.nodes.iter().map(asked).collect::<Vec<_>>(), "serving": self.is_serving(),
-            "cluster": self.newest_view().map(cluster_json), "majority": self.newest_view().map(|_| self.lost_majority().is_none()),
+            "cluster": self.newest_cluster_status().map(cluster_json), "majority": self.newest_cluster_status().map(|_| self.voter_counts_if_majority_lost().is_none()),
         })
     }
 
     fn to_text(&self) -> String {
         let mut text = String::new();
-        if let Some((lost, voters)) = self.lost_majority() {
+        if let Some((lost, voters)) = self.voter_counts_if_majority_lost() {
             text += &format!(
                 "NO MAJORITY: {lost} of {voters} nodes cannot be reached. Nothing is encrypted or decrypted.\n"
             );
@@ -178,7 +179,7 @@ impl GatheredStatus {
         if !notes.is_empty() {
             text += &format!("\n\n{}", notes.join("\n"));
         }
-        if let Some(cluster) = self.newest_view() {
+        if let Some(cluster) = self.newest_cluster_status() {
             // Nodes of 0.1.0 do not send their level.
             let level = cluster.feature_level.max(1);
             text +=
@@ -207,7 +208,7 @@ pub struct CallerShareStatus {
 }
 
 /// The caller's share, as the node with the newest share epoch reports it.
-pub async fn fetch_caller_share(client: &Client) -> Result<CallerShareStatus, Failure> {
+pub async fn fetch_caller_share_status(client: &Client) -> Result<CallerShareStatus, Failure> {
     let (mut newest, mut silent) = (None, None);
     for (_, answer) in fetch_each_seal_status(client).await {
         match answer {
@@ -282,7 +283,7 @@ pub async fn check_ready(client: &Client) -> Result<CommandReport, Failure> {
 pub async fn wait_until_serving(client: &Client, limit: Duration) -> Result<CommandReport, Failure> {
     let since = Instant::now();
     loop {
-        let report = GatheredStatus::gather(client).await.and_then(|status| status.to_strict_report());
+        let report = GatheredStatus::gather(client).await.and_then(|status| status.to_report_requiring_all_serving());
         if report.as_ref().is_ok_and(|report| report.exit == 0) || since.elapsed() >= limit {
             return report;
         }
@@ -307,13 +308,13 @@ pub async fn wait_for_nodes_to_seal(client: &Client) -> Result<Vec<u64>, Failure
 }
 
 /// Prints the status now and after each change. Fails if no node answers the first time.
-pub async fn watch(client: &Client, out: &Printer) -> Result<CommandReport, Failure> {
+pub async fn print_status_on_each_change(client: &Client, out: &Printer) -> Result<CommandReport, Failure> {
     let mut ticks = tokio::time::interval(Duration::from_millis(WATCH_MS));
     let mut shown = String::new();
     loop {
         ticks.tick().await;
         let report = match GatheredStatus::gather(client).await {
-            Ok(status) => status.to_report()?,
+            Ok(status) => status.to_report_with_exit_code()?,
             Err(failure) if shown.is_empty() => return Err(failure),
             Err(failure) => CommandReport::new(json!({ "error": failure.message }), failure.message),
         };
@@ -334,8 +335,8 @@ pub fn endpoint_row((endpoint, answer): &(Endpoint, Result<v1::GetSealStatusResp
 /// The state, and what keeps the node in it.
 fn describe_seal_state(status: &v1::GetSealStatusResponse) -> String {
     let mut state = seal_state_label(status.state).to_owned();
-    if let Some(reason) = self_reported_reason(status).filter(|_| status.state() == v1::SealState::Open) {
-        state += &format!(", but cannot answer: {}", explain_reason(reason));
+    if let Some(reason) = self_reported_not_serving_reason(status).filter(|_| status.state() == v1::SealState::Open) {
+        state += &format!(", but cannot answer: {}", not_serving_reason_in_words(reason));
     }
     if status.hsm == "away" {
         state += "; its HSM cannot be used, the node's log says why";

@@ -47,7 +47,7 @@ impl InputSource {
 
     /// Reads the first `bytes_max` bytes, or all if there are fewer. The buffer never moves, so no copy of a secret is
     /// left in memory.
-    pub async fn read_head(&mut self, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    pub async fn read_up_to(&mut self, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
         let mut head = Zeroizing::new(vec![0; bytes_max]);
         let mut filled = 0;
         while filled < bytes_max {
@@ -111,17 +111,17 @@ impl StreamTransfer<'_> {
             to.shutdown().await.map_err(StreamError::Write)?;
             Ok(done)
         };
-        self.run_to_output(&name, &bar, pass).await
+        self.run_transfer_to_file_or_stdout(&name, &bar, pass).await
     }
 
     pub async fn decrypt(&self, client: &Client, from: RejoinedInput<'_>) -> Result<CommandReport, Failure> {
         let (name, bar) = (from.name.clone(), self.progress_bar(from.bytes));
         let input = bar.wrap_async_read(from.input);
         let pass = async |to: Output| client.decrypt_stream(self.key, &self.job.context, input, to).await;
-        self.run_to_output(&name, &bar, pass).await
+        self.run_transfer_to_file_or_stdout(&name, &bar, pass).await
     }
 
-    async fn run_to_output(
+    async fn run_transfer_to_file_or_stdout(
         &self,
         name: &str,
         bar: &ProgressBar,
@@ -130,14 +130,16 @@ impl StreamTransfer<'_> {
         let Some(path) = self.job.output_path() else {
             let result = run_until_interrupted(pass(Box::new(to_unbuffered_file(std::io::stdout())?))).await;
             bar.finish_and_clear();
-            result.map_err(|failure| with_input_name(name, failure, "the output is incomplete: delete it"))?;
+            result.map_err(|failure| {
+                add_input_name_and_next_step(name, failure, "the output is incomplete: delete it")
+            })?;
             return Ok(CommandReport::silent());
         };
         let (file, temp_file) = TempFile::create(path, self.readers)?;
         let out = file.try_clone().map_err(|e| files::file_error(path, e))?;
         let result = run_until_interrupted(pass(Box::new(tokio::fs::File::from_std(out)))).await;
         bar.finish_and_clear();
-        result.map_err(|failure| with_input_name(name, failure, "nothing was written; start again"))?;
+        result.map_err(|failure| add_input_name_and_next_step(name, failure, "nothing was written; start again"))?;
         temp_file.persist(&file)?;
         Ok(CommandReport::silent())
     }
@@ -159,7 +161,7 @@ fn to_unbuffered_file(stream: impl AsFd) -> Result<tokio::fs::File, Failure> {
 }
 
 /// Adds the name of the input, and says in `next` what to do with the output.
-fn with_input_name(name: &str, failure: Failure, next: &str) -> Failure {
+fn add_input_name_and_next_step(name: &str, failure: Failure, next: &str) -> Failure {
     let next = failure.next.map_or(next.to_owned(), |also| format!("{also}; {next}"));
     Failure { message: format!("{name}: {}", failure.message), next: Some(next), ..failure }
 }

@@ -60,10 +60,10 @@ pub struct TenantSetArgs {
 }
 
 /// `tenants/{tenant}`, for the given tenant or else that of the settings.
-pub fn full_name(given: Option<&str>, settings: &CliSettings) -> Result<String, Failure> {
+pub fn full_tenant_name(given: Option<&str>, settings: &CliSettings) -> Result<String, Failure> {
     Ok(match given {
         Some(name) => format!("tenants/{}", name.strip_prefix("tenants/").unwrap_or(name)),
-        None => format!("tenants/{}", settings.tenant()?),
+        None => format!("tenants/{}", settings.default_tenant()?),
     })
 }
 
@@ -82,7 +82,7 @@ pub async fn list_all_tenants(client: &Client) -> Result<Vec<String>, Failure> {
 }
 
 pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let (tenant, revision) = match verb {
         TenantVerb::List => {
             let names = list_all_tenants(&client).await?;
@@ -90,16 +90,16 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
             return Ok(CommandReport::new(json!({ "names": full }), names.join("\n")));
         }
         TenantVerb::Get(args) => client
-            .get_tenant(&full_name(args.tenant.as_deref(), settings)?)
+            .get_tenant(&full_tenant_name(args.tenant.as_deref(), settings)?)
             .await
             .map(|got| (got.tenant, got.revision))?,
         TenantVerb::Set(args) => {
-            update_policy(&client, full_name(args.named.tenant.as_deref(), settings)?, &args).await?
+            update_policy(&client, full_tenant_name(args.named.tenant.as_deref(), settings)?, &args).await?
         }
     };
     let v1::Tenant { name, rotation_period, destroy_scheduled_duration: wait, keys_max, keys, objects_max, objects } =
         tenant.unwrap_or_default();
-    crate::tenant_typo::warn_if_empty(&client, &name).await;
+    crate::tenant_typo::warn_if_tenant_is_empty(&client, &name).await;
     let has_quota = keys_max > 0;
     let json = json!({
         "name": name, "rotation_period_seconds": period::to_seconds(rotation_period), "destroy_scheduled_seconds": period::to_seconds(wait),

@@ -10,7 +10,7 @@ use claviger_client::{Client, v1};
 const EDITS_MAX: usize = 2;
 
 /// For the full name of a tenant, key or grant that was just used. Warns if the tenant has neither keys nor objects.
-pub async fn warn_if_empty(client: &Client, name: &str) {
+pub async fn warn_if_tenant_is_empty(client: &Client, name: &str) {
     let Some(tenant) = non_default_tenant(name) else { return };
     if has_at_most_keys(client, tenant, 0).await && !has_objects(client, tenant).await {
         warn(&format!(
@@ -21,7 +21,7 @@ pub async fn warn_if_empty(client: &Client, name: &str) {
 }
 
 /// For the full name of a key that was just created.
-pub async fn warn_if_first_key(client: &Client, name: &str) {
+pub async fn warn_if_first_key_of_tenant(client: &Client, name: &str) {
     let Some(tenant) = non_default_tenant(name) else { return };
     if has_at_most_keys(client, tenant, 1).await {
         warn(&format!(

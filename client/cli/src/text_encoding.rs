@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 pub type WipedBytes = Zeroizing<Vec<u8>>;
 
 /// The ASCII characters of a text. This drops byte order marks, and the zeros of UTF-16.
-pub fn keep_ascii(bytes: &[u8]) -> Zeroizing<String> {
+pub fn keep_only_ascii_chars(bytes: &[u8]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(bytes.len()));
     text.extend(bytes.iter().filter(|byte| byte.is_ascii() && **byte != 0).map(|byte| char::from(*byte)));
     text
@@ -19,7 +19,7 @@ pub fn to_text_if_ascii(bytes: &[u8]) -> Option<Zeroizing<String>> {
     let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
     let bytes = marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(bytes);
     let is_text = bytes.iter().all(|byte| *byte == 0 || byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-    (is_text && bytes.iter().any(u8::is_ascii_graphic)).then(|| keep_ascii(bytes))
+    (is_text && bytes.iter().any(u8::is_ascii_graphic)).then(|| keep_only_ascii_chars(bytes))
 }
 
 /// Also with `0x` or PostgreSQL's `\x` in front, and with colons between the bytes.
@@ -54,7 +54,7 @@ fn decode(encoding: &Encoding, text: &str, separators: &[u8]) -> Option<WipedByt
 
 /// For tests: a text as it is, as Notepad saves it, and as PowerShell's `>` does.
 #[cfg(test)]
-pub fn editor_encodings(text: &str) -> [Vec<u8>; 3] {
+pub fn as_saved_by_each_editor(text: &str) -> [Vec<u8>; 3] {
     let notepad = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
     [text.into(), notepad.clone().into(), notepad.encode_utf16().flat_map(u16::to_le_bytes).collect()]
 }

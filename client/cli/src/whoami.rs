@@ -30,7 +30,7 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
     if !settings.has_addresses() {
         return Ok(CommandReport::new(json, text + "roles        not asked for: no node is named"));
     }
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     // Every accepted certificate may make this call.
     if let Err(error) = client.seal_status().await {
         let failure = Failure::from(error);

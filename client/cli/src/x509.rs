@@ -45,7 +45,7 @@ pub fn parse_certificate(der: &[u8]) -> Option<CertificateFacts> {
     let fields = CertificateFields::from_der(der)?;
     Some(CertificateFacts {
         uris: fields.uris().map(str::to_owned).collect(),
-        hosts: fields.hosts().collect(),
+        hosts: fields.dns_names_and_ip_addresses().collect(),
         authority: fields.is_authority(),
         subject: fields.subject(),
         issuer: fields.issuer(),

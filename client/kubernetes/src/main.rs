@@ -61,16 +61,17 @@ fn parse_context_pair(text: &str) -> Result<(String, String), &'static str> {
 async fn main() -> ExitCode {
     let cli = Cli::from_arg_matches(&variables::ignore_empty(Cli::command()).get_matches())
         .unwrap_or_else(|usage| usage.exit());
-    run(cli).await.inspect_err(|error| log(error)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    serve_until_signal(cli).await.inspect_err(|error| log(error)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
+async fn serve_until_signal(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
     EncryptionContext::new(&cli.context)?;
     let files = Files { ca: cli.tls_ca, cert: cli.tls_cert, key: cli.tls_key };
     let client =
         Client::new(&Config { deadline: DEADLINE, connect: CONNECT_TIMEOUT, ..Config::new(cli.addr.parse()?, files) })?;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let listener = socket::bind(&cli.socket).map_err(|error| format!("{}: {error}", cli.socket.display()))?;
+    let listener =
+        socket::bind_private_socket(&cli.socket).map_err(|error| format!("{}: {error}", cli.socket.display()))?;
     log(format_args!("serving {} on {}", cli.key, cli.socket.display()));
     let plugin = Plugin { client, key: cli.key.to_string(), context: cli.context };
     // No call changes anything, and kube-apiserver repeats one that is cut off.

@@ -9,7 +9,7 @@ use std::{fs, io};
 use tokio::net::UnixListener;
 
 /// Creates the socket with mode 0600, and missing folders with 0700. Replaces a socket only if nothing listens on it.
-pub fn bind(path: &Path) -> io::Result<UnixListener> {
+pub fn bind_private_socket(path: &Path) -> io::Result<UnixListener> {
     if path.as_os_str().as_encoded_bytes().starts_with(b"unix:") {
         return Err(io::Error::other("name the file without unix://"));
     }

@@ -3,7 +3,7 @@
 use claviger_client::{Client, Each, Error, Pipeline, PipelineDone, Why, v1};
 use claviger_fake_node::{
     ANSWERED_ONLY_AS_CALL, BREAKS_STREAM, FakeNode, NAME, NEVER_READ, NO_ANSWER, Script, TestPki, constant_script,
-    new_client, start_node,
+    new_client_with_deadline, start_open_fake_node,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,12 +29,12 @@ fn to_text(bytes: &[u8]) -> String {
 /// A node, and a client of it.
 fn start_node_and_client(script: Script, deadline_ms: u64) -> (FakeNode, Client) {
     let pki = TestPki::new();
-    let node = start_node(&pki, 1, script);
-    let client = new_client(&pki, &[node.address.to_string()], deadline_ms);
+    let node = start_open_fake_node(&pki, 1, script);
+    let client = new_client_with_deadline(&pki, &[node.address.to_string()], deadline_ms);
     (node, client)
 }
 
-fn pipeline_script(streams: impl Fn() -> Result<u64, Status> + Send + Sync + 'static) -> Script {
+fn script_for_opening_pipeline(streams: impl Fn() -> Result<u64, Status> + Send + Sync + 'static) -> Script {
     Arc::new(move |call, _| if call.rpc == "Pipeline" { streams() } else { Ok(7) })
 }
 
@@ -57,7 +57,7 @@ fn numbered_plaintexts(count: usize) -> Vec<Vec<u8>> {
 }
 
 /// Checks that every answer belongs to its own message.
-async fn assert_calls_succeed(client: &Client, count: usize) {
+async fn assert_concurrent_encrypts_succeed(client: &Client, count: usize) {
     for (n, answer) in encrypt_concurrently(client, numbered_plaintexts(count)).await.into_iter().enumerate() {
         assert_eq!(to_text(&answer.unwrap().ciphertext[128..]), format!("message {n}"));
     }
@@ -66,7 +66,7 @@ async fn assert_calls_succeed(client: &Client, count: usize) {
 /// Repeats calls until some of them go on a stream.
 async fn call_until_stream_is_shared(client: &Client, node: &FakeNode) {
     for _ in 0..ROUNDS_MAX {
-        assert_calls_succeed(client, CALLS).await;
+        assert_concurrent_encrypts_succeed(client, CALLS).await;
         if node.count_calls("Item") > 0 {
             return;
         }
@@ -98,7 +98,7 @@ async fn one_bad_item_of_a_batch_fails_alone() {
     );
     let one_short = client.encrypt_batch(vec![encrypt_request(b"x"), encrypt_request(NO_ANSWER)]).await;
     assert!(matches!(one_short, Err(Error::Broken { .. })), "{one_short:?}");
-    let seen: Vec<_> = node.calls().into_iter().map(|call| (call.rpc, call.min_revision)).collect();
+    let seen: Vec<_> = node.copy_of_received_calls().into_iter().map(|call| (call.rpc, call.min_revision)).collect();
     let wanted = [("BatchEncrypt", 0), ("BatchDecrypt", 7), ("BatchReEncrypt", 7), ("BatchEncrypt", 7)];
     assert_eq!(seen, wanted, "no later call may see less");
 }
@@ -107,16 +107,19 @@ async fn one_bad_item_of_a_batch_fails_alone() {
 async fn batch_fails_over_from_sealed_node_but_refusal_is_not_retried() {
     let pki = TestPki::new();
     let nodes = [
-        start_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed")))),
-        start_node(&pki, 2, constant_script(|| Ok(7))),
+        start_open_fake_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed")))),
+        start_open_fake_node(&pki, 2, constant_script(|| Ok(7))),
     ];
-    let both = new_client(&pki, &nodes.each_ref().map(|node| node.address.to_string()), 5_000);
+    let both = new_client_with_deadline(&pki, &nodes.each_ref().map(|node| node.address.to_string()), 5_000);
     assert_eq!(both.encrypt_batch(vec![encrypt_request(b"x")]).await.unwrap().len(), 1);
     let too_many =
-        start_node(&pki, 3, constant_script(|| Err(Status::invalid_argument("refused: items: 100 at most"))));
-    let client = new_client(&pki, &[too_many.address.to_string()], 5_000);
+        start_open_fake_node(&pki, 3, constant_script(|| Err(Status::invalid_argument("refused: items: 100 at most"))));
+    let client = new_client_with_deadline(&pki, &[too_many.address.to_string()], 5_000);
     let refused = client.encrypt_batch(vec![encrypt_request(b"x")]).await.unwrap_err();
-    assert_eq!((refused.to_string(), too_many.calls().len()), ("refused: items: 100 at most".into(), 1));
+    assert_eq!(
+        (refused.to_string(), too_many.copy_of_received_calls().len()),
+        ("refused: items: 100 at most".into(), 1)
+    );
 }
 
 #[tokio::test]
@@ -162,7 +165,7 @@ async fn broken_pipeline_reports_error_to_both_halves() {
 
 #[tokio::test]
 async fn unread_pipeline_applies_backpressure() {
-    let (_node, client) = start_node_and_client(pipeline_script(|| Ok(NEVER_READ)), 5_000);
+    let (_node, client) = start_node_and_client(script_for_opening_pipeline(|| Ok(NEVER_READ)), 5_000);
     let Pipeline { asks, answers } = client.pipeline().await.unwrap();
     let mut sent = 0;
     let send = |id| asks.encrypt(id, NAME, vec![0; 60_000], &[]);
@@ -179,13 +182,13 @@ async fn unread_pipeline_applies_backpressure() {
 async fn many_calls_share_a_stream_and_few_do_not() {
     let (node, client) = start_node_and_client(constant_script(|| Ok(7)), 5_000);
     for _ in 0..20 {
-        assert_calls_succeed(&client, 1).await;
+        assert_concurrent_encrypts_succeed(&client, 1).await;
     }
-    assert_calls_succeed(&client, 7).await;
+    assert_concurrent_encrypts_succeed(&client, 7).await;
     assert_eq!(node.count_calls("Pipeline"), 0);
     call_until_stream_is_shared(&client, &node).await;
     let before = node.count_calls("Encrypt");
-    assert_calls_succeed(&client, 1_000).await;
+    assert_concurrent_encrypts_succeed(&client, 1_000).await;
     let alone = node.count_calls("Encrypt") - before;
     assert!(alone < 20, "{alone} of 1000 calls went alone");
     assert_eq!((node.count_calls("Pipeline"), client.revision()), (1, 7));
@@ -212,9 +215,9 @@ async fn shared_stream_retries_unavailable_items_but_not_refused_ones() {
 
 #[tokio::test]
 async fn pipeline_is_tried_only_once_on_a_node_that_lacks_it() {
-    let (node, client) = start_node_and_client(pipeline_script(|| Err(Status::unimplemented(""))), 5_000);
+    let (node, client) = start_node_and_client(script_for_opening_pipeline(|| Err(Status::unimplemented(""))), 5_000);
     for _ in 0..10 {
-        assert_calls_succeed(&client, CALLS).await;
+        assert_concurrent_encrypts_succeed(&client, CALLS).await;
     }
     assert_eq!((node.count_calls("Pipeline"), node.count_calls("Encrypt")), (1, 10 * CALLS));
 }
@@ -247,13 +250,13 @@ async fn unanswered_call_times_out_without_blocking_others() {
 
 #[tokio::test]
 async fn calls_on_an_unread_stream_fall_back_to_unary() {
-    let (node, client) = start_node_and_client(pipeline_script(|| Ok(NEVER_READ)), 3_000);
+    let (node, client) = start_node_and_client(script_for_opening_pipeline(|| Ok(NEVER_READ)), 3_000);
     let began = Instant::now();
     while node.count_calls("Pipeline") == 0 {
         assert!(began.elapsed() < Duration::from_secs(3), "no stream is opened");
-        assert_calls_succeed(&client, CALLS).await;
+        assert_concurrent_encrypts_succeed(&client, CALLS).await;
     }
-    assert_calls_succeed(&client, 600).await;
+    assert_concurrent_encrypts_succeed(&client, 600).await;
     assert!(began.elapsed() < Duration::from_millis(2_900), "{:?}", began.elapsed());
     assert_eq!(node.count_calls("Item"), 0);
 }

@@ -1,7 +1,9 @@
 //! Tests a client with nodes that answer, refuse, hang, break, or claim a wrong identity.
 
 use claviger_client::{Client, Config, Error, Files, Why};
-use claviger_fake_node::{FakeNode, NAME, TestPki, WITHOUT_MAJORITY, constant_script, new_client, start_node};
+use claviger_fake_node::{
+    FakeNode, NAME, TestPki, WITHOUT_MAJORITY, constant_script, new_client_with_deadline, start_open_fake_node,
+};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,35 +16,42 @@ use tonic_types::{ErrorDetails, StatusExt};
 async fn a_call_moves_on_from_a_node_that_is_gone_or_sealed() {
     let pki = TestPki::new();
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let sealed = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed"))));
-    let open = start_node(&pki, 2, constant_script(|| Ok(7)));
-    let client = new_client(&pki, &[gone.to_string(), sealed.address.to_string(), open.address.to_string()], 5_000);
+    let sealed = start_open_fake_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed"))));
+    let open = start_open_fake_node(&pki, 2, constant_script(|| Ok(7)));
+    let client = new_client_with_deadline(
+        &pki,
+        &[gone.to_string(), sealed.address.to_string(), open.address.to_string()],
+        5_000,
+    );
     for _ in 0..4 {
         let sealed = client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
         assert_eq!((sealed.revision, sealed.ciphertext.len()), (7, 129));
     }
     assert_eq!(client.revision(), 7);
-    assert!(sealed.calls().len() <= 1, "the client stays with the node that answers");
-    assert_eq!(open.calls().len(), 4);
-    assert!(open.calls()[1..].iter().all(|call| call.min_revision == 7), "no later call may see less");
+    assert!(sealed.copy_of_received_calls().len() <= 1, "the client stays with the node that answers");
+    assert_eq!(open.copy_of_received_calls().len(), 4);
+    assert!(open.copy_of_received_calls()[1..].iter().all(|call| call.min_revision == 7), "no later call may see less");
 }
 
 #[tokio::test]
 async fn revision_seen_on_one_node_is_required_of_the_next() {
     let pki = TestPki::new();
     // The first node answers once, and is sealed then. From there on the second one is asked.
-    let first =
-        start_node(&pki, 1, Arc::new(|_, nth| if nth == 0 { Ok(41) } else { Err(Status::unavailable("sealed")) }));
-    let second = start_node(&pki, 2, constant_script(|| Ok(42)));
+    let first = start_open_fake_node(
+        &pki,
+        1,
+        Arc::new(|_, nth| if nth == 0 { Ok(41) } else { Err(Status::unavailable("sealed")) }),
+    );
+    let second = start_open_fake_node(&pki, 2, constant_script(|| Ok(42)));
     let addresses = [first.address.to_string(), second.address.to_string()];
-    let client = new_client(&pki, &addresses, 5_000);
+    let client = new_client_with_deadline(&pki, &addresses, 5_000);
     let alone = client.each();
     let (_, at_first) = alone.iter().find(|(node, _)| node.to_string() == addresses[0]).unwrap();
     assert_eq!(at_first.get_key(NAME).await.unwrap().revision, 41);
     assert_eq!(client.revision(), 41, "clones share what they have seen");
     client.decrypt(NAME, vec![0; 140], &[]).await.unwrap();
     client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
-    let asked: Vec<u64> = second.calls().iter().map(|call| call.min_revision).collect();
+    let asked: Vec<u64> = second.copy_of_received_calls().iter().map(|call| call.min_revision).collect();
     assert_eq!(asked, [41, 42]);
 }
 
@@ -52,7 +61,7 @@ async fn far_nodes_are_asked_while_no_near_one_answers() {
     let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     // Sealed when it is first asked, then open without a majority, then healthy.
     let looks = AtomicUsize::new(0);
-    let near = start_node(
+    let near = start_open_fake_node(
         &pki,
         1,
         Arc::new(move |call, nth| match call.rpc {
@@ -61,9 +70,9 @@ async fn far_nodes_are_asked_while_no_near_one_answers() {
             _ => Ok(7),
         }),
     );
-    let far = [2, 3].map(|number| start_node(&pki, number, constant_script(|| Ok(7))));
+    let far = [2, 3].map(|number| start_open_fake_node(&pki, number, constant_script(|| Ok(7))));
     let asked_far = || far.iter().map(|node| node.count_calls("Encrypt")).sum::<usize>();
-    let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
+    let (cert, key) = pki.issue_valid_until("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let addresses = format!("{gone},{};{},{}", near.address, far[0].address, far[1].address);
     let client = Client::new(&Config::new(addresses.parse().unwrap(), Files { ca: pki.ca_path(), cert, key })).unwrap();
     client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
@@ -96,16 +105,16 @@ async fn a_call_moves_on_from_a_node_that_is_older_than_what_the_client_saw() {
         0..=7 => Ok(7),
         _ => Err(unknown_revision_status(7)),
     };
-    let old = [1, 2].map(|number| start_node(&pki, number, Arc::new(behind)));
-    let newer = start_node(&pki, 3, constant_script(|| Ok(99)));
+    let old = [1, 2].map(|number| start_open_fake_node(&pki, number, Arc::new(behind)));
+    let newer = start_open_fake_node(&pki, 3, constant_script(|| Ok(99)));
     let addresses = [&old[0], &newer, &old[1]].map(|node| node.address.to_string());
     for _ in 0..8 {
         // Each client chooses its first node at random.
-        let client = new_client(&pki, &addresses, 5_000);
+        let client = new_client_with_deadline(&pki, &addresses, 5_000);
         client.at_least(99);
         client.get_key(NAME).await.unwrap();
     }
-    let client = new_client(&pki, &addresses[..1], 5_000);
+    let client = new_client_with_deadline(&pki, &addresses[..1], 5_000);
     client.at_least(99);
     let refused = client.get_key(NAME).await.unwrap_err();
     assert!(matches!(&refused, Error::Refused { code: Code::InvalidArgument, .. }), "{refused:?}");
@@ -114,13 +123,13 @@ async fn a_call_moves_on_from_a_node_that_is_older_than_what_the_client_saw() {
 #[tokio::test]
 async fn newest_cluster_status_picks_the_highest_revision() {
     let pki = TestPki::new();
-    let behind = [1, 2].map(|number| start_node(&pki, number, constant_script(|| Ok(41))));
-    let newest = start_node(&pki, 3, constant_script(|| Ok(42)));
+    let behind = [1, 2].map(|number| start_open_fake_node(&pki, number, constant_script(|| Ok(41))));
+    let newest = start_open_fake_node(&pki, 3, constant_script(|| Ok(42)));
     let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let running = behind.iter().chain([&newest]).map(|node| node.address);
     let addresses: Vec<_> = running.chain([hangs.local_addr().unwrap()]).map(|address| address.to_string()).collect();
     for _ in 0..3 {
-        let client = new_client(&pki, &addresses, 60_000);
+        let client = new_client_with_deadline(&pki, &addresses, 60_000);
         let status = tokio::time::timeout(Duration::from_secs(30), client.newest_cluster_status()).await;
         assert_eq!(status.expect("the call does not wait for a silent node").unwrap().revision, 42);
     }
@@ -129,13 +138,13 @@ async fn newest_cluster_status_picks_the_highest_revision() {
 #[tokio::test]
 async fn at_least_raises_min_revision_of_later_calls() {
     let pki = TestPki::new();
-    let node = start_node(&pki, 1, constant_script(|| Ok(7)));
-    let client = new_client(&pki, &[node.address.to_string()], 5_000);
+    let node = start_open_fake_node(&pki, 1, constant_script(|| Ok(7)));
+    let client = new_client_with_deadline(&pki, &[node.address.to_string()], 5_000);
     client.at_least(99);
     client.get_key(NAME).await.unwrap();
     client.at_least(3);
     client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
-    let asked: Vec<u64> = node.calls().iter().map(|call| call.min_revision).collect();
+    let asked: Vec<u64> = node.copy_of_received_calls().iter().map(|call| call.min_revision).collect();
     assert_eq!(asked, [99, 99], "neither a lower revision nor an answer lowers min_revision");
 }
 
@@ -144,11 +153,11 @@ async fn a_change_keeps_its_request_id_over_repetitions() {
     let pki = TestPki::new();
     let script: claviger_fake_node::Script =
         Arc::new(|_, nth| if nth < 3 { Err(Status::unavailable("no quorum yet")) } else { Ok(9) });
-    let node = start_node(&pki, 1, script);
-    let client = new_client(&pki, &[node.address.to_string()], 5_000);
+    let node = start_open_fake_node(&pki, 1, script);
+    let client = new_client_with_deadline(&pki, &[node.address.to_string()], 5_000);
     client.rotate_key(NAME).await.unwrap();
     client.rotate_key(NAME).await.unwrap();
-    let ids: Vec<Vec<u8>> = node.calls().into_iter().map(|call| call.request_id).collect();
+    let ids: Vec<Vec<u8>> = node.copy_of_received_calls().into_iter().map(|call| call.request_id).collect();
     assert_eq!(ids.len(), 5);
     assert!(ids[0].len() == 16 && ids[..4].iter().all(|id| *id == ids[0]), "one logical call, one id");
     assert_ne!(ids[4], ids[0], "another call, another id");
@@ -157,36 +166,42 @@ async fn a_change_keeps_its_request_id_over_repetitions() {
 #[tokio::test]
 async fn a_refusal_is_never_repeated() {
     let pki = TestPki::new();
-    let first =
-        start_node(&pki, 1, constant_script(|| Err(Status::failed_precondition("refused: the key is disabled"))));
-    let second =
-        start_node(&pki, 2, constant_script(|| Err(Status::failed_precondition("refused: the key is disabled"))));
-    let client = new_client(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
+    let first = start_open_fake_node(
+        &pki,
+        1,
+        constant_script(|| Err(Status::failed_precondition("refused: the key is disabled"))),
+    );
+    let second = start_open_fake_node(
+        &pki,
+        2,
+        constant_script(|| Err(Status::failed_precondition("refused: the key is disabled"))),
+    );
+    let client = new_client_with_deadline(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
     let refused = client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap_err();
     assert!(matches!(&refused, Error::Refused { message, .. } if message == "the key is disabled"), "{refused:?}");
-    assert_eq!(first.calls().len() + second.calls().len(), 1);
+    assert_eq!(first.copy_of_received_calls().len() + second.copy_of_received_calls().len(), 1);
 }
 
 #[tokio::test]
-async fn a_seal_is_sent_once_and_to_one_node() {
+async fn seal_node_call_is_not_retried() {
     let pki = TestPki::new();
-    let node = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("busy"))));
-    let client = new_client(&pki, &[node.address.to_string()], 5_000);
+    let node = start_open_fake_node(&pki, 1, constant_script(|| Err(Status::unavailable("busy"))));
+    let client = new_client_with_deadline(&pki, &[node.address.to_string()], 5_000);
     let [(_, one)] = &client.each()[..] else { panic!("one node") };
     assert!(matches!(one.seal_node().await, Err(Error::Unavailable { why: Why::Other, .. })));
-    assert_eq!(node.calls().len(), 1);
+    assert_eq!(node.copy_of_received_calls().len(), 1);
 }
 
 #[tokio::test]
 async fn seal_all_moves_on_to_an_open_node() {
     let pki = TestPki::new();
-    let sealed = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed"))));
-    let open = start_node(&pki, 2, constant_script(|| Ok(7)));
+    let sealed = start_open_fake_node(&pki, 1, constant_script(|| Err(Status::unavailable("sealed"))));
+    let open = start_open_fake_node(&pki, 2, constant_script(|| Ok(7)));
     // The first node is chosen at random.
     for done in 1..=8 {
-        let client = new_client(&pki, &[sealed.address.to_string(), open.address.to_string()], 5_000);
+        let client = new_client_with_deadline(&pki, &[sealed.address.to_string(), open.address.to_string()], 5_000);
         assert_eq!(client.seal_all().await.unwrap().seal_epoch, 1);
-        assert_eq!(open.calls().len(), done);
+        assert_eq!(open.copy_of_received_calls().len(), done);
     }
 }
 
@@ -194,8 +209,8 @@ async fn seal_all_moves_on_to_an_open_node() {
 async fn a_node_that_hangs_does_not_use_up_the_time_of_the_others() {
     let pki = TestPki::new();
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap(); // accepts connections, but never answers
-    let open = start_node(&pki, 2, constant_script(|| Ok(1)));
-    let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
+    let open = start_open_fake_node(&pki, 2, constant_script(|| Ok(1)));
+    let (cert, key) = pki.issue_valid_until("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let addresses = format!("{},{}", mute.local_addr().unwrap(), open.address);
     let mut config = Config::new(addresses.parse().unwrap(), Files { ca: pki.ca_path(), cert, key });
     config.connect = Duration::from_millis(100);
@@ -211,8 +226,8 @@ async fn a_node_that_hangs_does_not_use_up_the_time_of_the_others() {
 async fn concurrent_calls_share_one_dial() {
     let pki = TestPki::new();
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let open = start_node(&pki, 2, constant_script(|| Ok(1)));
-    let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
+    let open = start_open_fake_node(&pki, 2, constant_script(|| Ok(1)));
+    let (cert, key) = pki.issue_valid_until("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let addresses = format!("{},{}", mute.local_addr().unwrap(), open.address);
     let mut config = Config::new(addresses.parse().unwrap(), Files { ca: pki.ca_path(), cert, key });
     // One after another, these calls would need more time than they have.
@@ -229,37 +244,38 @@ async fn concurrent_calls_share_one_dial() {
 #[tokio::test]
 async fn a_node_that_falls_silent_on_a_live_connection_is_left_for_one_that_answers() {
     let pki = TestPki::new();
-    let silent = start_node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { claviger_fake_node::HANGS })));
-    let open = start_node(&pki, 2, constant_script(|| Ok(2)));
-    let client = new_client(&pki, &[silent.address.to_string(), open.address.to_string()], 6_000);
+    let silent =
+        start_open_fake_node(&pki, 1, Arc::new(|_, nth| Ok(if nth == 0 { 1 } else { claviger_fake_node::HANGS })));
+    let open = start_open_fake_node(&pki, 2, constant_script(|| Ok(2)));
+    let client = new_client_with_deadline(&pki, &[silent.address.to_string(), open.address.to_string()], 6_000);
     // The node that has answered is asked first from then on.
     let (_, alone) = client.each().swap_remove(0);
     alone.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap();
     assert_eq!(client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap().revision, 2);
     assert_eq!(client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap().revision, 2);
-    assert_eq!(silent.calls().len(), 2, "it is asked no more");
+    assert_eq!(silent.copy_of_received_calls().len(), 2, "it is asked no more");
 }
 
 #[tokio::test]
 async fn a_short_deadline_leaves_time_for_another_node() {
     let pki = TestPki::new();
-    let silent = start_node(&pki, 1, constant_script(|| Ok(claviger_fake_node::HANGS)));
-    let open = start_node(&pki, 2, constant_script(|| Ok(2)));
+    let silent = start_open_fake_node(&pki, 1, constant_script(|| Ok(claviger_fake_node::HANGS)));
+    let open = start_open_fake_node(&pki, 2, constant_script(|| Ok(2)));
     // The first node is chosen at random.
     for _ in 0..8 {
-        let client = new_client(&pki, &[silent.address.to_string(), open.address.to_string()], 1_000);
+        let client = new_client_with_deadline(&pki, &[silent.address.to_string(), open.address.to_string()], 1_000);
         for _ in 0..3 {
             assert_eq!(client.encrypt(NAME, b"x".to_vec(), &[]).await.unwrap().revision, 2);
         }
     }
-    assert!(silent.calls().len() <= 8, "each asks it once");
+    assert!(silent.copy_of_received_calls().len() <= 8, "each asks it once");
 }
 
 #[tokio::test]
 async fn a_call_ends_at_its_deadline_and_lists_its_attempts() {
     let pki = TestPki::new();
-    let node = start_node(&pki, 1, constant_script(|| Err(Status::unavailable("unavailable: no majority"))));
-    let client = new_client(&pki, &[node.address.to_string()], 300);
+    let node = start_open_fake_node(&pki, 1, constant_script(|| Err(Status::unavailable("unavailable: no majority"))));
+    let client = new_client_with_deadline(&pki, &[node.address.to_string()], 300);
     let started = std::time::Instant::now();
     let late = client.get_key(NAME).await.unwrap_err();
     assert!(started.elapsed() < Duration::from_secs(2));
@@ -271,11 +287,11 @@ async fn a_call_ends_at_its_deadline_and_lists_its_attempts() {
 #[tokio::test]
 async fn a_call_survives_the_death_of_the_node_that_answered() {
     let pki = TestPki::new();
-    let first = start_node(&pki, 1, constant_script(|| Ok(1)));
-    let second = start_node(&pki, 2, constant_script(|| Ok(2)));
-    let client = new_client(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
+    let first = start_open_fake_node(&pki, 1, constant_script(|| Ok(1)));
+    let second = start_open_fake_node(&pki, 2, constant_script(|| Ok(2)));
+    let client = new_client_with_deadline(&pki, &[first.address.to_string(), second.address.to_string()], 5_000);
     client.get_key(NAME).await.unwrap();
-    let survivor = if first.calls().is_empty() {
+    let survivor = if first.copy_of_received_calls().is_empty() {
         drop(second);
         first
     } else {
@@ -283,19 +299,19 @@ async fn a_call_survives_the_death_of_the_node_that_answered() {
         second
     };
     client.get_key(NAME).await.unwrap();
-    assert!(!survivor.calls().is_empty());
+    assert!(!survivor.copy_of_received_calls().is_empty());
 }
 
 /// A call to a node with this certificate must fail before the node receives it.
 async fn assert_node_certificate_refused(uris: &[&str], until: i32, wanted: &str) {
     let pki = TestPki::new();
-    let certificate = pki.issue("odd", uris, until);
+    let certificate = pki.issue_valid_until("odd", uris, until);
     let odd = FakeNode::start(&pki, &certificate, claviger_client::v1::SealState::Open, constant_script(|| Ok(1)));
-    let client = new_client(&pki, &[odd.address.to_string()], 2_000);
+    let client = new_client_with_deadline(&pki, &[odd.address.to_string()], 2_000);
     let refused = client.get_key(NAME).await.unwrap_err();
     let Error::Unavailable { why: Why::Unreachable, message, .. } = refused else { panic!("{refused:?}") };
     assert!(message.contains(wanted), "{message}");
-    assert!(odd.calls().is_empty());
+    assert!(odd.copy_of_received_calls().is_empty());
 }
 
 #[tokio::test]
@@ -312,7 +328,7 @@ async fn refuses_servers_without_a_valid_node_certificate() {
 #[tokio::test]
 async fn refuses_an_invalid_client_certificate_and_says_why() {
     let (pki, other) = (TestPki::new(), TestPki::new());
-    let node = start_node(&pki, 1, constant_script(|| Ok(1)));
+    let node = start_open_fake_node(&pki, 1, constant_script(|| Ok(1)));
     for (issuer, years, why) in [
         (&pki, 1975..2001, "it has expired; it is valid from 1975-01-01T00:00:00Z to 2001-01-01T00:00:00Z"),
         (&pki, 3000..4000, "it is not valid yet; it is valid from 3000-01-01T00:00:00Z"),
@@ -333,38 +349,39 @@ async fn refuses_an_invalid_client_certificate_and_says_why() {
         }
         assert!(started.elapsed() < config.deadline / 3, "it is not tried again and again");
     }
-    assert!(node.calls().is_empty());
+    assert!(node.copy_of_received_calls().is_empty());
 }
 
 #[tokio::test]
 async fn a_renewed_certificate_needs_no_restart() {
     let (pki, uris) = (TestPki::new(), ["spiffe://example.org/claviger/service/app"]);
-    let node = start_node(&pki, 1, constant_script(|| Ok(7)));
-    let (cert, key) = pki.issue("caller", &uris, 1990);
+    let node = start_open_fake_node(&pki, 1, constant_script(|| Ok(7)));
+    let (cert, key) = pki.issue_valid_until("caller", &uris, 1990);
     let files = Files { ca: pki.ca_path(), cert: cert.clone(), key };
     let client = Client::new(&Config::new(node.address.to_string().parse().unwrap(), files)).unwrap();
     assert!(matches!(client.get_key(NAME).await, Err(Error::Denied { .. })), "it has expired");
     std::fs::write(&cert, "not written to its end").unwrap();
     assert!(matches!(client.get_key(NAME).await, Err(Error::Denied { .. })), "the old one counts still");
-    pki.issue("caller", &uris, 4000);
+    pki.issue_valid_until("caller", &uris, 4000);
     assert_eq!(client.get_key(NAME).await.unwrap().revision, 7);
 }
 
 #[tokio::test]
 async fn refuses_a_node_of_another_authority() {
     let (ours, theirs) = (TestPki::new(), TestPki::new());
-    let foreign = start_node(&theirs, 1, constant_script(|| Ok(1)));
-    let refused = new_client(&ours, &[foreign.address.to_string()], 2_000).get_key(NAME).await.unwrap_err();
+    let foreign = start_open_fake_node(&theirs, 1, constant_script(|| Ok(1)));
+    let refused =
+        new_client_with_deadline(&ours, &[foreign.address.to_string()], 2_000).get_key(NAME).await.unwrap_err();
     assert!(refused.to_string().contains("not from the configured CA"), "{refused}");
-    assert!(foreign.calls().is_empty());
+    assert!(foreign.copy_of_received_calls().is_empty());
 }
 
 #[test]
 fn refuses_files_that_are_wrong_and_says_which() {
     use std::os::unix::fs::PermissionsExt;
     let pki = TestPki::new();
-    let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
-    let (other_cert, other_key) = pki.issue("other", &[], 4000);
+    let (cert, key) = pki.issue_valid_until("caller", &["spiffe://example.org/claviger/service/app"], 4000);
+    let (other_cert, other_key) = pki.issue_valid_until("other", &[], 4000);
     let config_error = |ca: &std::path::Path, cert: &std::path::Path, key: &std::path::Path| {
         let files = Files { ca: ca.into(), cert: cert.into(), key: key.into() };
         let config = Config::new("127.0.0.1:1".parse().unwrap(), files);

@@ -1,7 +1,9 @@
 //! Streams of any size through a fake node.
 
 use claviger_client::{Client, Error, StreamDone, StreamError};
-use claviger_fake_node::{FakeNode, NAME, Script, TestPki, constant_script, new_client, start_node};
+use claviger_fake_node::{
+    FakeNode, NAME, Script, TestPki, constant_script, new_client_with_deadline, start_open_fake_node,
+};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,8 +13,8 @@ use tonic::Status;
 
 fn start_node_and_client(script: Script) -> (FakeNode, Client) {
     let pki = TestPki::new();
-    let node = start_node(&pki, 1, script);
-    let client = new_client(&pki, &[node.address.to_string()], 5_000);
+    let node = start_open_fake_node(&pki, 1, script);
+    let client = new_client_with_deadline(&pki, &[node.address.to_string()], 5_000);
     (node, client)
 }
 

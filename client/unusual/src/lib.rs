@@ -96,7 +96,7 @@ struct CallerUsage {
 struct HourlyCounts(BTreeMap<Hour, u64>);
 
 impl Usage {
-    pub fn add(&mut self, hour: Hour, event: UsageEvent<'_>) {
+    pub fn record_event(&mut self, hour: Hour, event: UsageEvent<'_>) {
         self.began = Some(self.began.map_or(hour, |began| began.min(hour)));
         match event {
             UsageEvent::Used { caller, key, decryptions } => {
@@ -114,13 +114,13 @@ impl Usage {
     }
 
     /// The first hour in which anything can be found. None without any event.
-    pub fn learning_end(&self) -> Option<Hour> {
+    pub fn end_of_learning_period(&self) -> Option<Hour> {
         self.began.map(|began| began + LEARNING_DAYS * 24)
     }
 
     /// Everything unusual from the hour `from` on, oldest first.
-    pub fn findings(&self, limits: &Limits, from: Hour) -> Vec<Finding> {
-        let (from, mut all) = (from.max(self.learning_end().unwrap_or_default()), Vec::new());
+    pub fn find_unusual_use(&self, limits: &Limits, from: Hour) -> Vec<Finding> {
+        let (from, mut all) = (from.max(self.end_of_learning_period().unwrap_or_default()), Vec::new());
         for (caller, usage) in &self.callers {
             let mut note = |rule, key: Option<&String>, first: Option<(Hour, u64)>, most_before| {
                 all.extend(first.map(|(hour, count)| Finding {
@@ -141,7 +141,7 @@ impl Usage {
                 for (day, most) in counts
                     .days_with_history_peak(from)
                     .into_iter()
-                    .filter(|(day, _)| !self.is_in_learning_period(usage, key, *day))
+                    .filter(|(day, _)| !self.is_use_excused_by_new_key_or_right(usage, key, *day))
                 {
                     if most.is_none() {
                         note(Rule::FirstUse, Some(key), counts.first_hour_above(0, day, from), 0);
@@ -158,7 +158,7 @@ impl Usage {
 
     /// True if the key or the caller's rights are new, and the caller did not use the key before. A change of rights does not excuse
     /// the keys that a caller has used for long.
-    fn is_in_learning_period(&self, caller: &CallerUsage, key: &str, day: Day) -> bool {
+    fn is_use_excused_by_new_key_or_right(&self, caller: &CallerUsage, key: &str, day: Day) -> bool {
         let week = day.saturating_sub(LEARNING_DAYS)..=day;
         let changed = caller.rights_changed.range(week.clone()).next().is_some()
             || self.keys_created.get(key).is_some_and(|created| week.contains(created));
@@ -167,13 +167,15 @@ impl Usage {
 
     /// Drops the data that findings from `day` on do not need: all but the busiest hour of each earlier day, and the
     /// days before their history.
-    pub fn compact(&mut self, day: Day) {
+    pub fn drop_counts_not_needed_from_day(&mut self, day: Day) {
         let oldest = day.saturating_sub(HISTORY_DAYS);
         self.keys_created.retain(|_, created| *created >= oldest);
         self.callers.retain(|_, caller| {
             caller.rights_changed.retain(|changed| *changed >= oldest);
-            caller.keys.retain(|_, counts| counts.compact(oldest, day));
-            caller.refusals.compact(oldest, day) || !caller.keys.is_empty() || !caller.rights_changed.is_empty()
+            caller.keys.retain(|_, counts| counts.keep_only_peaks_of_earlier_days(oldest, day));
+            caller.refusals.keep_only_peaks_of_earlier_days(oldest, day)
+                || !caller.keys.is_empty()
+                || !caller.rights_changed.is_empty()
         });
     }
 }
@@ -216,7 +218,7 @@ impl HourlyCounts {
     }
 
     /// False if nothing is left.
-    fn compact(&mut self, oldest: Day, whole_from: Day) -> bool {
+    fn keep_only_peaks_of_earlier_days(&mut self, oldest: Day, whole_from: Day) -> bool {
         let peaks = self.daily_peaks(oldest);
         self.0
             .retain(|hour, _| hour / 24 >= whole_from || peaks.get(&(hour / 24)).is_some_and(|(_, peak)| peak == hour));

@@ -12,11 +12,11 @@ fn use_event(key: &str, decryptions: u64) -> UsageEvent<'_> {
 /// What is found today after these events, in a log of 40 days. Compacting must not change it.
 fn findings_today(events: &[(Hour, UsageEvent<'_>)]) -> Vec<(Rule, Hour, u64, u64)> {
     let mut usage = Usage::default();
-    usage.add(0, UsageEvent::Other);
-    events.iter().for_each(|(hour, event)| usage.add(*hour, *event));
-    let findings = usage.findings(&ROUND, TODAY);
-    usage.compact(TODAY / 24);
-    assert_eq!(usage.findings(&ROUND, TODAY), findings);
+    usage.record_event(0, UsageEvent::Other);
+    events.iter().for_each(|(hour, event)| usage.record_event(*hour, *event));
+    let findings = usage.find_unusual_use(&ROUND, TODAY);
+    usage.drop_counts_not_needed_from_day(TODAY / 24);
+    assert_eq!(usage.find_unusual_use(&ROUND, TODAY), findings);
     findings.iter().map(|one| (one.rule, one.hour - TODAY, one.count, one.most_before)).collect()
 }
 
@@ -70,8 +70,8 @@ fn new_rights_and_keys_excuse_only_new_use() {
 #[test]
 fn nothing_is_found_in_the_first_week_of_a_log() {
     let mut usage = Usage::default();
-    usage.add(100, UsageEvent::Other);
-    usage.add(100 + 7 * 24 - 1, use_event("k", 5_000));
-    usage.add(100 + 7 * 24, use_event("l", 1));
-    assert_eq!(usage.findings(&ROUND, 0).iter().map(|one| one.key.as_deref()).collect::<Vec<_>>(), [Some("l")]);
+    usage.record_event(100, UsageEvent::Other);
+    usage.record_event(100 + 7 * 24 - 1, use_event("k", 5_000));
+    usage.record_event(100 + 7 * 24, use_event("l", 1));
+    assert_eq!(usage.find_unusual_use(&ROUND, 0).iter().map(|one| one.key.as_deref()).collect::<Vec<_>>(), [Some("l")]);
 }

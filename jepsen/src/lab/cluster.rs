@@ -152,7 +152,7 @@ impl<'a> LabCluster<'a> {
         ids.iter().try_for_each(|id| self.process(*id)?.kill().map(drop))
     }
 
-    /// Allows the custodians to open these nodes in the next [`Cluster::wait_until_healthy`].
+    /// Allows the custodians to open these nodes in the next [`LabCluster::wait_until_healthy`].
     pub fn allow_sealed(&mut self, ids: &[NodeId]) {
         self.may_be_sealed.extend(ids);
     }

@@ -64,7 +64,7 @@ pub async fn check_all(cluster: &ProcessCluster, nodes: &[u64], histories: &[&Wr
 
 /// A client that asks only this node.
 fn client_for_node(cluster: &ProcessCluster, credentials: &TestCredentials, node: u64) -> Result<Client> {
-    let address = cluster.node(node)?.address().to_string();
+    let address = cluster.node(node)?.client_address().to_string();
     let found = load::new_client(cluster, credentials)?
         .each()
         .into_iter()
@@ -136,7 +136,7 @@ async fn retry_while_unavailable<T, Called: Future<Output = Result<T, Error>>>(
 
 fn check_audit_logs(cluster: &ProcessCluster, report: &mut CheckReport) {
     for node in &cluster.nodes {
-        match audit_log::verify_audit_log(cluster, node.id()) {
+        match audit_log::verify_audit_log_of_node(cluster, node.id()) {
             Ok(records) => report.audit_records += records,
             Err(error) => report
                 .anomalies

@@ -6,7 +6,7 @@ use super::prng::Prng;
 use super::rounds::print_anomalies;
 use super::testbed::{Testbed, find_disk_fault_line};
 use super::writer::WriterPool;
-use claviger_harness::connection::code_and_reason;
+use claviger_harness::connection::error_code_and_reason;
 use claviger_harness::disk::compile_preload_library;
 use claviger_harness::error::{ErrorContext, Result};
 use claviger_harness::narrator::print_line;
@@ -221,7 +221,8 @@ async fn wait_for_disk_full_refusal(testbed: &mut Testbed) -> Result<bool> {
     while started.elapsed() < REACTION_TIMEOUT && !testbed.cluster.node_mut(VICTIM)?.has_exited()? {
         let Ok(connection) = testbed.cluster.connect(VICTIM, &testbed.cluster.service).await else { continue };
         let request = EncryptRequest { name: PROBE_KEY.into(), ..Default::default() };
-        if code_and_reason(connection.crypto().encrypt(request).await).is_some_and(|(_, reason)| reason == "book_full")
+        if error_code_and_reason(connection.crypto().encrypt(request).await)
+            .is_some_and(|(_, reason)| reason == "book_full")
         {
             return Ok(true);
         }

@@ -34,7 +34,7 @@ pub struct Testbed {
 impl Testbed {
     /// Starts and initializes a cluster. `prepare` may put a shim between the nodes and their disks.
     pub async fn init(prng: &mut Prng, prepare: impl FnOnce(&mut ProcessCluster) -> Result<()>) -> Result<Testbed> {
-        let mut cluster = ProcessCluster::prepare(3, "powercut")?;
+        let mut cluster = ProcessCluster::prepare_without_starting(3, "powercut")?;
         let mut volumes = Vec::new();
         for node in &mut cluster.nodes {
             let volume = Volume::create(&cluster.folder, &format!("node-{}", node.id()), VOLUME_MB)?;
@@ -108,7 +108,7 @@ impl Testbed {
         self.record_log_offsets()?;
         for &id in nodes {
             let folder = &self.cluster.folder;
-            self.cluster.nodes.iter_mut().find(|n| n.id() == id).context("no such node")?.start(folder)?;
+            self.cluster.nodes.iter_mut().find(|n| n.id() == id).context("no such node")?.spawn(folder)?;
         }
         if let Err(error) = self.open_with_retries().await {
             return Ok(CheckReport::from_anomalies(self.diagnose_open_failure(&error)?));
@@ -145,7 +145,7 @@ impl Testbed {
         if self.are_all_open().await? {
             return Ok(());
         }
-        self.cluster.open().await?;
+        self.cluster.open_with_shares().await?;
         self.are_all_open().await?.then_some(()).context("not every node is open")
     }
 

@@ -149,7 +149,7 @@ async fn run_writer(
 
 /// A client that gives up early.
 fn short_deadline_client(cluster: &ProcessCluster, credentials: &TestCredentials) -> Result<Client> {
-    let addresses: Vec<_> = cluster.nodes.iter().map(|n| n.address().to_string()).collect();
+    let addresses: Vec<_> = cluster.nodes.iter().map(|n| n.client_address().to_string()).collect();
     let files = Files { ca: cluster.callers.cert_path(), cert: credentials.cert.clone(), key: credentials.key.clone() };
     let mut config = Config::new(addresses.join(",").parse().context("addresses")?, files);
     config.deadline = Duration::from_millis(CALL_MS_MAX);

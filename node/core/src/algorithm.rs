@@ -133,7 +133,7 @@ impl Algorithm {
     }
 
     /// The hash whose digest a caller may send in place of the data to sign. None if the algorithm needs the data.
-    pub fn prehash(self) -> Option<HashAlgorithm> {
+    pub fn prehash_algorithm(self) -> Option<HashAlgorithm> {
         match self.family() {
             Ecdsa(Curve::P256) => Some(Sha256),
             Ecdsa(Curve::P384) => Some(Sha384),

@@ -90,7 +90,7 @@ impl ApprovalPolicy {
     }
 
     /// How many custodians must approve: at least 1.
-    pub fn approvals(&self) -> u8 {
+    pub fn required_approvals(&self) -> u8 {
         self.approvals
     }
 
@@ -266,32 +266,32 @@ mod tests {
     use super::*;
     use Operation::{AddSlot, DeleteRole, EnableKey, RotateRoot, SealAll, SetRole};
 
-    fn policy(approvals: u8, operations: &[Operation]) -> ApprovalPolicy {
+    fn new_policy(approvals: u8, operations: &[Operation]) -> ApprovalPolicy {
         ApprovalPolicy::new(approvals, operations.to_vec()).unwrap()
     }
 
     #[test]
     fn policy_is_looser_with_fewer_operations_or_approvals() {
-        let now = policy(2, &[EnableKey, AddSlot]);
+        let now = new_policy(2, &[EnableKey, AddSlot]);
         for tighter in [
-            policy(2, &[EnableKey, AddSlot]),
-            policy(3, &[AddSlot, EnableKey]),
-            policy(2, &[EnableKey, AddSlot, RotateRoot]),
+            new_policy(2, &[EnableKey, AddSlot]),
+            new_policy(3, &[AddSlot, EnableKey]),
+            new_policy(2, &[EnableKey, AddSlot, RotateRoot]),
         ] {
             assert!(!now.is_stricter_than(&tighter), "{tighter:?}");
         }
-        for looser in [policy(1, &[EnableKey, AddSlot]), policy(9, &[EnableKey]), policy(9, &[])] {
+        for looser in [new_policy(1, &[EnableKey, AddSlot]), new_policy(9, &[EnableKey]), new_policy(9, &[])] {
             assert!(now.is_stricter_than(&looser), "{looser:?}");
         }
-        assert!(!policy(3, &[]).is_stricter_than(&policy(1, &[])), "nothing waits either way");
+        assert!(!new_policy(3, &[]).is_stricter_than(&new_policy(1, &[])), "nothing waits either way");
     }
 
     #[test]
     fn security_key_changes_need_approval_if_role_changes_do() {
         for call in [Operation::AddSecurityKey, Operation::RemoveSecurityKey] {
             assert!(
-                policy(1, &[SetRole, DeleteRole]).requires_approval(call)
-                    && !policy(1, &[EnableKey]).requires_approval(call)
+                new_policy(1, &[SetRole, DeleteRole]).requires_approval(call)
+                    && !new_policy(1, &[EnableKey]).requires_approval(call)
             );
         }
     }
@@ -306,7 +306,7 @@ mod tests {
         );
         assert!(ApprovalPolicy::new(1, vec![SetRole, DeleteRole]).is_some());
         assert_eq!(ApprovalPolicy::new(1, vec![SealAll]), None);
-        let written = policy(2, &[RotateRoot, EnableKey, EnableKey]);
+        let written = new_policy(2, &[RotateRoot, EnableKey, EnableKey]);
         assert_eq!(written.operations(), [EnableKey, RotateRoot]);
         let mut bytes = written.to_bytes();
         assert_eq!(ApprovalPolicy::from_bytes(&bytes), Ok(written));

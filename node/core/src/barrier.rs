@@ -67,13 +67,13 @@ impl Keyring {
         salt: Fresh<SALT_BYTES>,
     ) -> Vec<u8> {
         assert!(plaintext.len() <= RECORD_PLAINTEXT_BYTES_MAX, "records are bounded where they are made");
-        let (term, barrier) = self.current_term();
+        let (term, barrier) = self.current_barrier_term_and_key();
         let padded = pad(plaintext);
         let mut w = Writer::with_capacity(CLEAR_BYTES + padded.expose().len() + SU_BYTES);
         w.u16(FORMAT).u32(term).u64(replaces);
         let mut value = w.into_bytes();
         let ctx = record_kdf_context(lineage, key, replaces, term);
-        kdf::seal_append(&mut value, barrier, label::RECORD, &ctx, padded.expose(), salt);
+        kdf::seal_and_append_to(&mut value, barrier, label::RECORD, &ctx, padded.expose(), salt);
         if has_room_for_plaintext(key) && mutation!(RecordInClear) {
             append_plaintext(&mut value, plaintext);
         }
@@ -89,7 +89,7 @@ impl Keyring {
         drbg: &mut Drbg,
     ) -> Result<Option<Vec<u8>>, SealedRecordError> {
         let (term, replaces) = parse_clear_header(value)?;
-        if term == self.current_term().0 {
+        if term == self.current_barrier_term_and_key().0 {
             return Ok(None);
         }
         let plaintext = self.open_record(lineage, key, value)?;
@@ -105,10 +105,10 @@ impl Keyring {
         let value =
             if has_room_for_plaintext(key) && mutation!(RecordInClear) { strip_plaintext(value) } else { value };
         let (term, replaces) = parse_clear_header(value)?;
-        let barrier = self.term_key(term).ok_or(SealedRecordError::Term(term))?;
+        let barrier = self.key_of_barrier_term(term).ok_or(SealedRecordError::Term(term))?;
         let ctx = record_kdf_context(lineage, key, replaces, term);
-        let padded =
-            kdf::open(barrier, label::RECORD, &ctx, &value[CLEAR_BYTES..]).ok_or(SealedRecordError::Tampered)?;
+        let padded = kdf::open_with_single_use_key(barrier, label::RECORD, &ctx, &value[CLEAR_BYTES..])
+            .ok_or(SealedRecordError::Tampered)?;
         Ok(unpad(padded.expose())?)
     }
 }

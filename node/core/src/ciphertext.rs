@@ -188,7 +188,7 @@ impl DerivedKey {
 }
 
 fn ciphertext_format(material: &Material) -> u8 {
-    if material.context().is_portable() { 2 } else { 1 }
+    if material.context().is_exportable_or_imported() { 2 } else { 1 }
 }
 
 fn bound_tenant_tag(material: &Material) -> Option<TenantTag> {

@@ -59,7 +59,7 @@ impl ConfigChain {
         let named = config.member_list == crypto::sha256(&[&genesis.member_list.to_bytes()]);
         let keyed = config.txn_key.public == genesis.txn_public && config.generation == FIRST_GENERATION;
         let signed = crypto::verify(&genesis.txn_public, &config.signed_bytes(), &signed_config.signature);
-        if !(first && named && keyed && signed && is_countersigned(&signed_genesis)) {
+        if !(first && named && keyed && signed && is_countersigned_by_all_members(&signed_genesis)) {
             return None;
         }
         Some(ConfigChain {
@@ -104,14 +104,14 @@ impl ConfigChain {
         (named && alone).then_some(ConfigChain { member_list: Some(member_list), ..self })
     }
 
-    pub fn length(&self) -> u64 {
+    pub fn config_count(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.config.number + 1)
     }
 
     /// Of two chains of one cluster, the higher rank wins: the later generation or, in the same generation, the longer
     /// chain. A rehearsal ranks below the cluster that it copies.
-    pub fn rank(&self) -> (u64, u64) {
-        (if self.rehearsal { 0 } else { self.generation() }, self.length())
+    pub fn precedence_rank(&self) -> (u64, u64) {
+        (if self.rehearsal { 0 } else { self.generation() }, self.config_count())
     }
 
     /// True if the chain belongs to a restore rehearsal. Other nodes must not take it for the state of the cluster.
@@ -125,7 +125,7 @@ impl ConfigChain {
     }
 
     /// SHA-256 of the newest config.
-    pub fn head_digest(&self) -> Option<Digest> {
+    pub fn newest_config_digest(&self) -> Option<Digest> {
         self.recent_digests.back().copied()
     }
 
@@ -135,7 +135,7 @@ impl ConfigChain {
     }
 
     /// The first generation for which the two chains have different mandates.
-    pub fn forked_generation(&self, other: &ConfigChain) -> Option<u64> {
+    pub fn first_forked_generation(&self, other: &ConfigChain) -> Option<u64> {
         let differs = |(generation, mandate): &(&u64, &Digest)| {
             other.mandates.get(generation).is_some_and(|theirs| theirs != *mandate)
         };
@@ -192,7 +192,7 @@ impl ConfigChain {
         let before = &head.config;
         let placed = next.number == before.number + 1 && next.previous == crypto::sha256(&[&head.to_bytes()]);
         let same = next.lineage == before.lineage
-            && self.expected_generation(next) == Some(next.generation)
+            && self.generation_required_of_next_config(next) == Some(next.generation)
             && self.has_authorized_custodians(next);
         let renewed = next.txn_key.number == before.txn_key.number.wrapping_add(1);
         let keyed = next.txn_key == before.txn_key || renewed;
@@ -219,7 +219,7 @@ impl ConfigChain {
     }
 
     /// The generation that the next config must have: the current one, or the next one if it carries a valid mandate.
-    fn expected_generation(&self, next: &ClusterConfig) -> Option<u64> {
+    fn generation_required_of_next_config(&self, next: &ClusterConfig) -> Option<u64> {
         let before = &self.head.as_ref()?.config;
         match &next.mandate {
             None => Some(before.generation),
@@ -230,7 +230,7 @@ impl ConfigChain {
     /// True if the custodians are unchanged, or if the current ones consented to the change.
     fn has_authorized_custodians(&self, next: &ClusterConfig) -> bool {
         let same = self.head.as_ref().is_some_and(|head| head.config.custodians == next.custodians);
-        next.resharing.as_ref().map_or(same, |signed| signed.allows_config(self, next))
+        next.resharing.as_ref().map_or(same, |signed| signed.authorizes_next_config(self, next))
     }
 
     /// The epoch of the shares that open the cluster.
@@ -239,7 +239,7 @@ impl ConfigChain {
     }
 
     /// The newest config.
-    pub fn head(&self) -> Option<&SignedConfig> {
+    pub fn newest_config(&self) -> Option<&SignedConfig> {
         self.head.as_ref()
     }
 
@@ -283,7 +283,7 @@ pub fn spoken_fingerprint(lineage: &Lineage) -> String {
 const ALOUD_DOMAIN: &[u8] = b"claviger/v1/aloud\0";
 
 /// True if exactly the members of the first member list have signed, in its order.
-fn is_countersigned(signed_genesis: &SignedGenesis) -> bool {
+fn is_countersigned_by_all_members(signed_genesis: &SignedGenesis) -> bool {
     let (members, bytes) = (&signed_genesis.genesis.member_list.members, signed_genesis.genesis.signed_bytes());
     let pairs = members.iter().zip(&signed_genesis.countersignatures);
     members.len() == signed_genesis.countersignatures.len()

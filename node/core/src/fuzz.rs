@@ -43,7 +43,7 @@ pub type Target = (&'static str, fn(&[u8]));
 pub const TARGETS: &[Target] = &[
     ("ciphertext", fuzz_ciphertext),
     ("stream-header", fuzz_stream_header),
-    ("context", fuzz_context),
+    ("context", fuzz_encryption_context),
     ("share-file", fuzz_share_file),
     ("share-payload", fuzz_share_payload),
     ("ticket", fuzz_ticket),
@@ -60,7 +60,7 @@ pub const TARGETS: &[Target] = &[
 ];
 
 /// Initial inputs that are not among the format vectors.
-pub fn seeds() -> Vec<Vec<u8>> {
+pub fn initial_fuzz_inputs() -> Vec<Vec<u8>> {
     let mut audit_log = Vec::new();
     let mut writer = AuditLogWriter::begin_file(AuditLogPosition::first(NodeId(1), None), &mut audit_log);
     writer.append(&mut sample_audit_record(), &mut audit_log);
@@ -150,13 +150,13 @@ fn sample_audit_record() -> AuditRecord {
 }
 
 /// A value must have exactly the bytes that it was read from. If it had two forms, one could be signed and the other shown.
-fn assert_canonical_bytes<T: Canonical>(bytes: &[u8]) {
+fn assert_reencodes_to_same_bytes<T: Canonical>(bytes: &[u8]) {
     if let Ok(value) = T::from_bytes(bytes) {
         assert!(value.to_bytes() == bytes, "{} has two forms", std::any::type_name::<T>());
     }
 }
 
-fn assert_canonical_text<T: FromStr + Display>(text: &str) {
+fn assert_prints_as_same_text<T: FromStr + Display>(text: &str) {
     if let Ok(value) = text.parse::<T>() {
         assert!(value.to_string() == text, "{} has two forms", std::any::type_name::<T>());
     }
@@ -186,7 +186,7 @@ fn fuzz_stream_header(bytes: &[u8]) {
 }
 
 /// Lines are names and values, alternating.
-fn fuzz_context(bytes: &[u8]) {
+fn fuzz_encryption_context(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let lines: Vec<&str> = text.split('\n').collect();
     let mut pairs: Vec<(&str, &str)> = lines.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
@@ -203,7 +203,7 @@ fn fuzz_context(bytes: &[u8]) {
 
 fn fuzz_share_file(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
-        assert_canonical_text::<ShareFile>(text);
+        assert_prints_as_same_text::<ShareFile>(text);
     }
 }
 
@@ -223,14 +223,14 @@ fn fuzz_ticket(bytes: &[u8]) {
 
 fn fuzz_names(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    assert_canonical_text::<Segment>(text);
-    assert_canonical_text::<KeyName>(text);
-    assert_canonical_text::<Identity>(text);
-    assert_canonical_text::<Lineage>(text);
-    assert_canonical_text::<Digest>(text);
-    assert_canonical_text::<Signature>(text);
-    assert_canonical_text::<CeremonyId>(text);
-    assert_canonical_text::<RequestId>(text);
+    assert_prints_as_same_text::<Segment>(text);
+    assert_prints_as_same_text::<KeyName>(text);
+    assert_prints_as_same_text::<Identity>(text);
+    assert_prints_as_same_text::<Lineage>(text);
+    assert_prints_as_same_text::<Digest>(text);
+    assert_prints_as_same_text::<Signature>(text);
+    assert_prints_as_same_text::<CeremonyId>(text);
+    assert_prints_as_same_text::<RequestId>(text);
     if text.parse::<KeyName>().is_ok() || text.parse::<Identity>().is_ok() {
         assert!(
             text.bytes().all(|b| b.is_ascii_graphic() && !b.is_ascii_uppercase()),
@@ -240,50 +240,50 @@ fn fuzz_names(bytes: &[u8]) {
 }
 
 fn fuzz_transactions(bytes: &[u8]) {
-    assert_canonical_bytes::<SignedBatch>(bytes);
-    assert_canonical_bytes::<TxnBatch>(bytes);
-    assert_canonical_bytes::<Txn>(bytes);
-    assert_canonical_bytes::<Effect>(bytes);
-    assert_canonical_bytes::<Checkpoint>(bytes);
-    assert_canonical_bytes::<TxnOutcome>(bytes);
-    assert_canonical_bytes::<Conflict>(bytes);
+    assert_reencodes_to_same_bytes::<SignedBatch>(bytes);
+    assert_reencodes_to_same_bytes::<TxnBatch>(bytes);
+    assert_reencodes_to_same_bytes::<Txn>(bytes);
+    assert_reencodes_to_same_bytes::<Effect>(bytes);
+    assert_reencodes_to_same_bytes::<Checkpoint>(bytes);
+    assert_reencodes_to_same_bytes::<TxnOutcome>(bytes);
+    assert_reencodes_to_same_bytes::<Conflict>(bytes);
 }
 
 fn fuzz_records(bytes: &[u8]) {
-    assert_canonical_bytes::<RecordKey>(bytes);
-    assert_canonical_bytes::<KeyRecord>(bytes);
-    assert_canonical_bytes::<RoleBinding>(bytes);
-    assert_canonical_bytes::<GrantRecord>(bytes);
-    assert_canonical_bytes::<DeniedRecord>(bytes);
-    assert_canonical_bytes::<TicketRecord>(bytes);
-    assert_canonical_bytes::<RoleCursor>(bytes);
-    assert_canonical_bytes::<AuditRecord>(bytes);
+    assert_reencodes_to_same_bytes::<RecordKey>(bytes);
+    assert_reencodes_to_same_bytes::<KeyRecord>(bytes);
+    assert_reencodes_to_same_bytes::<RoleBinding>(bytes);
+    assert_reencodes_to_same_bytes::<GrantRecord>(bytes);
+    assert_reencodes_to_same_bytes::<DeniedRecord>(bytes);
+    assert_reencodes_to_same_bytes::<TicketRecord>(bytes);
+    assert_reencodes_to_same_bytes::<RoleCursor>(bytes);
+    assert_reencodes_to_same_bytes::<AuditRecord>(bytes);
 }
 
 fn fuzz_member_list_and_configs(bytes: &[u8]) {
-    assert_canonical_bytes::<ClusterConfig>(bytes);
-    assert_canonical_bytes::<Mandate>(bytes);
-    assert_canonical_bytes::<SignedMandate>(bytes);
-    assert_canonical_bytes::<SignedConfig>(bytes);
-    assert_canonical_bytes::<MemberList>(bytes);
-    assert_canonical_bytes::<Custodians>(bytes);
-    assert_canonical_bytes::<Genesis>(bytes);
-    assert_canonical_bytes::<SignedGenesis>(bytes);
-    assert_canonical_bytes::<Countersignature>(bytes);
+    assert_reencodes_to_same_bytes::<ClusterConfig>(bytes);
+    assert_reencodes_to_same_bytes::<Mandate>(bytes);
+    assert_reencodes_to_same_bytes::<SignedMandate>(bytes);
+    assert_reencodes_to_same_bytes::<SignedConfig>(bytes);
+    assert_reencodes_to_same_bytes::<MemberList>(bytes);
+    assert_reencodes_to_same_bytes::<Custodians>(bytes);
+    assert_reencodes_to_same_bytes::<Genesis>(bytes);
+    assert_reencodes_to_same_bytes::<SignedGenesis>(bytes);
+    assert_reencodes_to_same_bytes::<Countersignature>(bytes);
 }
 
 fn fuzz_signed_statements(bytes: &[u8]) {
-    assert_canonical_bytes::<CeremonyKey>(bytes);
-    assert_canonical_bytes::<Transcript>(bytes);
-    assert_canonical_bytes::<TranscriptFile>(bytes);
-    assert_canonical_bytes::<KeySlot>(bytes);
-    assert_canonical_bytes::<KemPublic>(bytes);
-    assert_canonical_bytes::<SealedBox>(bytes);
-    assert_canonical_bytes::<SignedHead>(bytes);
-    assert_canonical_bytes::<AddressAnnouncement>(bytes);
+    assert_reencodes_to_same_bytes::<CeremonyKey>(bytes);
+    assert_reencodes_to_same_bytes::<Transcript>(bytes);
+    assert_reencodes_to_same_bytes::<TranscriptFile>(bytes);
+    assert_reencodes_to_same_bytes::<KeySlot>(bytes);
+    assert_reencodes_to_same_bytes::<KemPublic>(bytes);
+    assert_reencodes_to_same_bytes::<SealedBox>(bytes);
+    assert_reencodes_to_same_bytes::<SignedHead>(bytes);
+    assert_reencodes_to_same_bytes::<AddressAnnouncement>(bytes);
     if let (Ok(key), Some((signature, _))) = (CeremonyKey::from_bytes(bytes), bytes.split_first_chunk::<64>()) {
         let signed = SignedCeremonyKey { key, signature: Signature(*signature) };
-        assert!(!signed.verify(&VerifyingKey([7; 32])), "a signature out of nothing");
+        assert!(!signed.is_signed_by(&VerifyingKey([7; 32])), "a signature out of nothing");
     }
 }
 
@@ -307,14 +307,14 @@ fn fuzz_audit_log(bytes: &[u8]) {
 /// A whole snapshot from a sender that chains arbitrary parts with valid hashes. Accepted pairs must ascend, and must
 /// be counted.
 fn fuzz_snapshot(bytes: &[u8]) {
-    assert_canonical_bytes::<SnapshotHeader>(bytes);
-    assert_canonical_bytes::<SnapshotPart>(bytes);
+    assert_reencodes_to_same_bytes::<SnapshotHeader>(bytes);
+    assert_reencodes_to_same_bytes::<SnapshotPart>(bytes);
     let mut r = Reader::new(bytes);
     let Ok(Ok(header)) = r.len_prefixed(HEADER_BYTES_MAX).map(SnapshotHeader::from_bytes) else { return };
     let (mut progress, mut pairs) = (SnapshotProgress::new(header.snapshot_id()), Vec::new());
     while let (Ok(part), Ok(_)) = (r.len_prefixed(CHUNK_BYTES_MAX), r.array::<32>()) {
-        let link = progress.next_digest(part);
-        match progress.accept_part(part, &link) {
+        let link = progress.digest_after_part(part);
+        match progress.verify_and_count_part(part, &link) {
             Ok(SnapshotPart::Chunk(chunk)) => pairs.extend(chunk.pairs.into_iter().map(|pair| (pair.table, pair.key))),
             Ok(SnapshotPart::End(end)) => assert!(end.pairs == pairs.len() as u64, "an end that does not fit"),
             // A refused part must not affect the next one.
@@ -331,7 +331,7 @@ fn fuzz_snapshot_file(bytes: &[u8]) {
     let read = |cut: usize| {
         let mut reader = SnapshotFileReader::default();
         reader.feed(&bytes[..cut]).and_then(|_| reader.feed(&bytes[cut..]))?;
-        reader.finish().map(|inspected| inspected.header)
+        reader.finish_and_verify().map(|inspected| inspected.header)
     };
     let whole = read(bytes.len());
     assert!(whole == read(bytes.len() / 2), "it matters how a file is handed over");
@@ -339,17 +339,20 @@ fn fuzz_snapshot_file(bytes: &[u8]) {
 }
 
 fn fuzz_security_key(bytes: &[u8]) {
-    assert_canonical_bytes::<SecurityKeys>(bytes);
+    assert_reencodes_to_same_bytes::<SecurityKeys>(bytes);
     if let Ok(key) = String::from_utf8_lossy(bytes).parse::<SshPublicKey>() {
         assert_eq!(key.to_string().parse(), Ok(key));
     }
     let keys = samples::keys_and_signatures().map(|(key, _)| key);
     let other = [samples::MESSAGE, b"."].concat();
-    assert!(SshPublicKey::verify_any(keys.iter(), &other, bytes).is_err(), "no key has signed this message");
+    assert!(
+        SshPublicKey::verify_signed_by_any_with_touch_and_pin(keys.iter(), &other, bytes).is_err(),
+        "no key has signed this message"
+    );
 }
 
 fn fuzz_watermark(bytes: &[u8]) {
-    assert_canonical_bytes::<DurableWatermark>(bytes);
+    assert_reencodes_to_same_bytes::<DurableWatermark>(bytes);
 }
 
 #[cfg(test)]
@@ -358,8 +361,8 @@ mod tests {
 
     #[test]
     fn fuzz_properties_hold_for_seeds_and_mutants() {
-        let seeds: Vec<_> = seeds().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
-        claviger_fuzz::run_targets(TARGETS, &seeds, 4_000);
+        let seeds: Vec<_> = initial_fuzz_inputs().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
+        claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds, 4_000);
     }
 
     type ParsesFn = fn(&[u8]) -> bool;
@@ -367,7 +370,7 @@ mod tests {
     /// Each format must be read at least once. Otherwise its target checks nothing.
     #[test]
     fn every_format_has_a_valid_seed() {
-        let all: Vec<_> = seeds().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
+        let all: Vec<_> = initial_fuzz_inputs().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
         let text = |seed: &[u8]| String::from_utf8(seed.to_vec()).unwrap_or_default();
         let read: [(&str, ParsesFn); 14] = [
             ("ciphertext", |b| Ciphertext::parse(b).is_ok()),
@@ -382,7 +385,7 @@ mod tests {
             ("stream header", |b| StreamHeader::parse(b).is_ok()),
             ("announcement", |b| AddressAnnouncement::from_bytes(b).is_ok()),
             ("snapshot header", |b| SnapshotHeader::from_bytes(b).is_ok()),
-            ("whole snapshot", is_whole_snapshot),
+            ("whole snapshot", starts_with_header_and_chunk),
             ("mark", |b| DurableWatermark::from_bytes(b).is_ok()),
         ];
         for (what, reads) in read {
@@ -393,7 +396,7 @@ mod tests {
         assert!(all.iter().any(|seed| JoinTicket::from_text(&text(seed)).is_ok()), "no seed is a ticket");
     }
 
-    fn is_whole_snapshot(bytes: &[u8]) -> bool {
+    fn starts_with_header_and_chunk(bytes: &[u8]) -> bool {
         let mut r = Reader::new(bytes);
         let header = r.len_prefixed(HEADER_BYTES_MAX).and_then(SnapshotHeader::from_bytes);
         let first = r.len_prefixed(CHUNK_BYTES_MAX).and_then(SnapshotPart::from_bytes);

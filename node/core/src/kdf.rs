@@ -158,14 +158,20 @@ pub(crate) fn derive_into(key: &Secret32, label: Label, ctx: &[u8], out: &mut [u
 }
 
 /// `SU(K, label; ctx)` over the plaintext: salt, ciphertext, tag.
-pub fn seal(key: &Secret32, label: Label, ctx: &KdfContext, plaintext: &[u8], salt: Fresh<SALT_BYTES>) -> Vec<u8> {
+pub fn seal_with_single_use_key(
+    key: &Secret32,
+    label: Label,
+    ctx: &KdfContext,
+    plaintext: &[u8],
+    salt: Fresh<SALT_BYTES>,
+) -> Vec<u8> {
     let mut sealed = Vec::with_capacity(plaintext.len() + SU_BYTES);
-    seal_append(&mut sealed, key, label, ctx, plaintext, salt);
+    seal_and_append_to(&mut sealed, key, label, ctx, plaintext, salt);
     sealed
 }
 
 /// `SU`, appended to `out`.
-pub(crate) fn seal_append(
+pub(crate) fn seal_and_append_to(
     out: &mut Vec<u8>,
     key: &Secret32,
     label: Label,
@@ -182,8 +188,8 @@ pub(crate) fn seal_append(
     out.extend_from_slice(&tag);
 }
 
-/// Opens what [`seal`] made with the same key, label and context. None otherwise.
-pub fn open(key: &Secret32, label: Label, ctx: &KdfContext, sealed: &[u8]) -> Option<SecretBytes> {
+/// Opens what [`seal_with_single_use_key`] made with the same key, label and context. None otherwise.
+pub fn open_with_single_use_key(key: &Secret32, label: Label, ctx: &KdfContext, sealed: &[u8]) -> Option<SecretBytes> {
     let (salt, body) = sealed.split_first_chunk::<SALT_BYTES>()?;
     let (key, aad, _) = derive_single_use_key(key, label, ctx, *salt);
     key.open(&[0; NONCE_BYTES], &aad, body)
@@ -237,18 +243,25 @@ mod tests {
     #[test]
     fn refuses_another_key_label_context_and_every_flipped_bit() {
         let ctx = KdfContext::new().u32(1);
-        let sealed = seal(&test_key(1), label::RECORD, &ctx, b"plaintext", Fresh::from_entropy([2; 32]));
+        let sealed =
+            seal_with_single_use_key(&test_key(1), label::RECORD, &ctx, b"plaintext", Fresh::from_entropy([2; 32]));
         assert_eq!(sealed.len(), 9 + SU_BYTES);
         assert_eq!(sealed.len(), sealed.capacity());
-        assert_eq!(open(&test_key(1), label::RECORD, &ctx, &sealed).unwrap().expose(), b"plaintext");
-        assert!(open(&test_key(2), label::RECORD, &ctx, &sealed).is_none());
-        assert!(open(&test_key(1), label::BUCKET, &ctx, &sealed).is_none());
-        assert!(open(&test_key(1), label::RECORD, &KdfContext::new().u32(2), &sealed).is_none());
+        assert_eq!(
+            open_with_single_use_key(&test_key(1), label::RECORD, &ctx, &sealed).unwrap().expose(),
+            b"plaintext"
+        );
+        assert!(open_with_single_use_key(&test_key(2), label::RECORD, &ctx, &sealed).is_none());
+        assert!(open_with_single_use_key(&test_key(1), label::BUCKET, &ctx, &sealed).is_none());
+        assert!(open_with_single_use_key(&test_key(1), label::RECORD, &KdfContext::new().u32(2), &sealed).is_none());
         for bit in 0..sealed.len() * 8 {
             let mut changed = sealed.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&test_key(1), label::RECORD, &ctx, &changed).is_none(), "bit {bit}");
+            assert!(open_with_single_use_key(&test_key(1), label::RECORD, &ctx, &changed).is_none(), "bit {bit}");
         }
-        assert!((0..sealed.len()).all(|n| open(&test_key(1), label::RECORD, &ctx, &sealed[..n]).is_none()));
+        assert!(
+            (0..sealed.len())
+                .all(|n| open_with_single_use_key(&test_key(1), label::RECORD, &ctx, &sealed[..n]).is_none())
+        );
     }
 }

@@ -61,7 +61,7 @@ impl KemSecret {
         &self.0
     }
 
-    pub fn public(&self) -> KemPublic {
+    pub fn public_key(&self) -> KemPublic {
         let bytes = self.decapsulation_key().encapsulation_key().to_bytes();
         KemPublic(bytes.as_slice().try_into().expect("an X-Wing public key has 1,216 bytes"))
     }
@@ -94,7 +94,7 @@ impl Canonical for SealedBox {
 ///
 /// # Panics
 /// If the plaintext is longer.
-pub fn seal_to(
+pub fn seal_to_public_key(
     public: &KemPublic,
     label: Label,
     ctx: &KdfContext,
@@ -107,22 +107,26 @@ pub fn seal_to(
     let randomness = Zeroizing::new(randomness.into_bytes());
     let (encapsulation, shared) = key.encapsulate_deterministic((&*randomness).into());
     let encapsulation = Box::new(encapsulation.as_slice().try_into().expect("an encapsulation has 1,120 bytes"));
-    let ctx = bind_context(ctx, public, &encapsulation);
-    let sealed = kdf::seal(&take_shared_secret(shared), label, &ctx, plaintext, salt);
+    let ctx = context_with_key_and_encapsulation(ctx, public, &encapsulation);
+    let sealed = kdf::seal_with_single_use_key(&take_shared_secret(shared), label, &ctx, plaintext, salt);
     Some(SealedBox { encapsulation, sealed })
 }
 
 /// Opens a box that was sealed to this key with the same label and context. None otherwise.
-pub fn open(key: &KemSecret, label: Label, ctx: &KdfContext, sealed: &SealedBox) -> Option<SecretBytes> {
+pub fn open_sealed_box(key: &KemSecret, label: Label, ctx: &KdfContext, sealed: &SealedBox) -> Option<SecretBytes> {
     let mut encapsulation = Ciphertext::default();
     encapsulation.copy_from_slice(sealed.encapsulation.as_slice());
     let shared = key.decapsulation_key().try_decapsulate(&encapsulation).ok()?;
-    let ctx = bind_context(ctx, &key.public(), &sealed.encapsulation);
-    kdf::open(&take_shared_secret(shared), label, &ctx, &sealed.sealed)
+    let ctx = context_with_key_and_encapsulation(ctx, &key.public_key(), &sealed.encapsulation);
+    kdf::open_with_single_use_key(&take_shared_secret(shared), label, &ctx, &sealed.sealed)
 }
 
 /// Binds the context, the recipient and the encapsulation, as one context of three fields.
-fn bind_context(ctx: &KdfContext, public: &KemPublic, encapsulation: &[u8; ENCAPSULATION_BYTES]) -> KdfContext {
+fn context_with_key_and_encapsulation(
+    ctx: &KdfContext,
+    public: &KemPublic,
+    encapsulation: &[u8; ENCAPSULATION_BYTES],
+) -> KdfContext {
     let encapsulation = sha256(&[encapsulation]);
     KdfContext::new().len_prefixed(ctx.as_slice()).fixed_width(&public.fingerprint().0).fixed_width(&encapsulation.0)
 }
@@ -144,8 +148,15 @@ mod tests {
 
     fn seal_test_box(plaintext: &[u8]) -> SealedBox {
         let (randomness, salt) = (Fresh::from_entropy([3; 64]), Fresh::from_entropy([4; 32]));
-        seal_to(&test_kem_secret(1).public(), SLOT_ROOT, &KdfContext::new().u32(7), plaintext, randomness, salt)
-            .unwrap()
+        seal_to_public_key(
+            &test_kem_secret(1).public_key(),
+            SLOT_ROOT,
+            &KdfContext::new().u32(7),
+            plaintext,
+            randomness,
+            salt,
+        )
+        .unwrap()
     }
 
     #[test]
@@ -153,7 +164,7 @@ mod tests {
         for plaintext in [&b""[..], b"root", &[9; BOX_PLAINTEXT_BYTES_MAX]] {
             let read = SealedBox::from_bytes(&seal_test_box(plaintext).to_bytes()).unwrap();
             assert_eq!(
-                open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(7), &read).unwrap().expose(),
+                open_sealed_box(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(7), &read).unwrap().expose(),
                 plaintext
             );
         }
@@ -162,10 +173,10 @@ mod tests {
     #[test]
     fn refuses_another_key_label_or_context() {
         let sealed = seal_test_box(b"root");
-        assert!(open(&test_kem_secret(2), SLOT_ROOT, &KdfContext::new().u32(7), &sealed).is_none());
-        assert!(open(&test_kem_secret(1), SLOT_LOCK, &KdfContext::new().u32(7), &sealed).is_none());
-        assert!(open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(8), &sealed).is_none());
-        assert!(open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new(), &sealed).is_none());
+        assert!(open_sealed_box(&test_kem_secret(2), SLOT_ROOT, &KdfContext::new().u32(7), &sealed).is_none());
+        assert!(open_sealed_box(&test_kem_secret(1), SLOT_LOCK, &KdfContext::new().u32(7), &sealed).is_none());
+        assert!(open_sealed_box(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(8), &sealed).is_none());
+        assert!(open_sealed_box(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new(), &sealed).is_none());
     }
 
     /// An X25519 point of small order gives a shared secret that anyone can compute.
@@ -174,17 +185,17 @@ mod tests {
         let mut sealed = seal_test_box(b"root");
         sealed.encapsulation[1_088..].fill(0);
         assert!(test_kem_secret(1).decapsulation_key().try_decapsulate(&(*sealed.encapsulation).into()).is_err());
-        assert!(open(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(7), &sealed).is_none());
+        assert!(open_sealed_box(&test_kem_secret(1), SLOT_ROOT, &KdfContext::new().u32(7), &sealed).is_none());
     }
 
     #[test]
     fn refuses_invalid_public_key() {
-        let mut bytes = test_kem_secret(1).public().to_bytes();
+        let mut bytes = test_kem_secret(1).public_key().to_bytes();
         assert!(KemPublic::from_bytes(&bytes).is_ok());
         bytes[..3].fill(0xff); // a coefficient over q
         assert_eq!(KemPublic::from_bytes(&bytes), Err(Malformed::Unknown));
         let public = KemPublic(bytes.try_into().unwrap());
-        let sealed = seal_to(
+        let sealed = seal_to_public_key(
             &public,
             SLOT_ROOT,
             &KdfContext::new(),
@@ -196,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_boxes_out_of_bounds() {
+    fn refuses_boxes_that_are_too_short_or_too_long() {
         let bytes = seal_test_box(b"").to_bytes();
         assert!(SealedBox::from_bytes(&bytes).is_ok());
         assert_eq!(SealedBox::from_bytes(&bytes[..bytes.len() - 1]), Err(Malformed::Short));

@@ -94,7 +94,7 @@ pub struct KeyRecord {
 }
 
 impl KeyRecord {
-    pub fn version(&self, number: u32) -> Option<&KeyVersion> {
+    pub fn find_version(&self, number: u32) -> Option<&KeyVersion> {
         let at = self.versions.binary_search_by_key(&number, |v| v.number).ok()?;
         self.versions.get(at)
     }
@@ -105,7 +105,7 @@ impl KeyRecord {
     }
 
     /// The version that the next rotation of a signing key makes primary. Verifiers can learn it before it signs.
-    pub fn next_version(&self) -> Option<&KeyVersion> {
+    pub fn prepared_next_version(&self) -> Option<&KeyVersion> {
         self.versions.last().filter(|newest| newest.number > self.primary)
     }
 
@@ -125,18 +125,18 @@ impl KeyRecord {
     /// # Errors
     /// `Disabled`; `BadVersion` if there is no such version; `BelowMinimum`; the state of a version that is not enabled.
     pub fn version_for_decryption(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
-        let version = self.require_enabled()?.version(number).ok_or(InvalidRequest::BadVersion)?;
+        let version = self.require_enabled()?.find_version(number).ok_or(InvalidRequest::BadVersion)?;
         version.state.check_enabled()?;
         if number < self.min_decrypt { Err(InvalidRequest::BelowMinimum) } else { Ok(version) }
     }
 
     /// True if the first release can read the record.
     pub fn is_readable_at_first_feature_level(&self) -> bool {
-        self.algorithm == Algorithm::Aes256Gcm && self.lowest_format() == FORMAT
+        self.algorithm == Algorithm::Aes256Gcm && self.lowest_format_that_fits() == FORMAT
     }
 
     /// The lowest format that holds the record.
-    fn lowest_format(&self) -> u16 {
+    fn lowest_format_that_fits(&self) -> u16 {
         let plain =
             |version: &KeyVersion| (version.origin, version.state) == (Origin::Generated, VersionState::Enabled);
         if self.policy == KeyPolicy::default() && self.versions.iter().all(plain) { FORMAT } else { FORMAT_WITH_POLICY }
@@ -152,7 +152,7 @@ impl KeyRecord {
     /// Checks the rules in the type's documentation. A record that breaks one is not read.
     fn is_valid(&self) -> bool {
         self.has_ascending_versions()
-            && self.version(self.primary).is_some()
+            && self.find_version(self.primary).is_some()
             && (1..=self.primary).contains(&self.min_decrypt)
     }
 
@@ -165,7 +165,7 @@ impl KeyRecord {
 
 impl Canonical for KeyRecord {
     fn write(&self, w: &mut Writer) {
-        let format = self.lowest_format();
+        let format = self.lowest_format_that_fits();
         w.u16(format).raw(&self.id.0);
         self.name.write(w);
         self.algorithm.write(w);
@@ -200,7 +200,11 @@ impl Canonical for KeyRecord {
         }
         let record =
             KeyRecord { id, name, algorithm, state, primary, min_decrypt, versions, labels, created, updated, policy };
-        if record.is_valid() && record.lowest_format() == format { Ok(record) } else { Err(Malformed::Unknown) }
+        if record.is_valid() && record.lowest_format_that_fits() == format {
+            Ok(record)
+        } else {
+            Err(Malformed::Unknown)
+        }
     }
 }
 

@@ -49,7 +49,7 @@ struct NumberedKey {
 }
 
 impl NumberedKey {
-    fn generate(number: u32, drbg: &mut Drbg) -> Vec<Self> {
+    fn generate_series_of_one(number: u32, drbg: &mut Drbg) -> Vec<Self> {
         vec![NumberedKey { number, key: Secret32::from_fresh(drbg.fresh()) }]
     }
 
@@ -88,10 +88,10 @@ impl Keyring {
             txn_number: 1,
             txn: SigningKey::from_seed(Secret32::from_fresh(drbg.fresh())),
             slots: Vec::new(),
-            terms: NumberedKey::generate(1, drbg),
+            terms: NumberedKey::generate_series_of_one(1, drbg),
             term_started_at: UnixMs(0),
-            epochs: NumberedKey::generate(0, drbg),
-            audit: NumberedKey::generate(1, drbg),
+            epochs: NumberedKey::generate_series_of_one(0, drbg),
+            audit: NumberedKey::generate_series_of_one(1, drbg),
             index: Secret32::from_fresh(drbg.fresh()),
         }
     }
@@ -100,7 +100,7 @@ impl Keyring {
     /// [`KEYS_MAX`] audit keys are kept, because older tags were made with them.
     pub fn with_new_txn_and_audit_keys(&self, drbg: &mut Drbg) -> Self {
         let mut next = self.deep_copy();
-        next.audit.extend(NumberedKey::generate(newest_key(&self.audit).0 + 1, drbg));
+        next.audit.extend(NumberedKey::generate_series_of_one(newest_key(&self.audit).0 + 1, drbg));
         next.audit.drain(..next.audit.len().saturating_sub(KEYS_MAX));
         (next.txn_number, next.txn) = (self.txn_number + 1, SigningKey::from_seed(Secret32::from_fresh(drbg.fresh())));
         next
@@ -110,10 +110,10 @@ impl Keyring {
     ///
     /// # Panics
     /// If there are [`KEYS_MAX`] terms already. Check [`Keyring::has_room_for_a_term`] first.
-    pub fn with_new_term(&self, now: UnixMs, drbg: &mut Drbg) -> Self {
+    pub fn with_new_barrier_term(&self, now: UnixMs, drbg: &mut Drbg) -> Self {
         assert!(self.has_room_for_a_term(), "whoever adds one asks first");
         let mut next = self.deep_copy();
-        next.terms.extend(NumberedKey::generate(newest_key(&self.terms).0 + 1, drbg));
+        next.terms.extend(NumberedKey::generate_series_of_one(newest_key(&self.terms).0 + 1, drbg));
         next.term_started_at = now;
         next
     }
@@ -138,14 +138,14 @@ impl Keyring {
     }
 
     /// The same keyring with only its newest barrier term. Records under older terms no longer open.
-    pub fn with_only_newest_term(&self) -> Self {
+    pub fn with_only_newest_barrier_term(&self) -> Self {
         let mut next = self.deep_copy();
         next.terms.drain(..next.terms.len() - 1);
         next
     }
 
     /// Number of barrier terms: more than one while records must still be resealed under the newest.
-    pub fn term_count(&self) -> usize {
+    pub fn barrier_term_count(&self) -> usize {
         self.terms.len()
     }
 
@@ -179,7 +179,7 @@ impl Keyring {
         w.u16(FORMAT).u32(root.number());
         let mut value = w.into_bytes();
         let (key, ctx) = derive_keyring_key(root, lineage);
-        kdf::seal_append(&mut value, &key, label::KEYRING, &ctx, plaintext.expose(), salt);
+        kdf::seal_and_append_to(&mut value, &key, label::KEYRING, &ctx, plaintext.expose(), salt);
         value
     }
 
@@ -190,12 +190,12 @@ impl Keyring {
             return None;
         }
         let (key, ctx) = derive_keyring_key(root, lineage);
-        let plaintext = kdf::open(&key, label::KEYRING, &ctx, &value[CLEAR_BYTES..])?;
+        let plaintext = kdf::open_with_single_use_key(&key, label::KEYRING, &ctx, &value[CLEAR_BYTES..])?;
         Keyring::from_plaintext(plaintext.expose()).ok()
     }
 
     /// The transaction key T: its number and public half.
-    pub fn txn_key(&self) -> TxnKey {
+    pub fn public_txn_key(&self) -> TxnKey {
         TxnKey { number: self.txn_number, public: self.txn.public_key() }
     }
 
@@ -211,7 +211,7 @@ impl Keyring {
     }
 
     /// The authentic public halves of the slots, in the order of their numbers.
-    pub fn slots(&self) -> &[SlotPublic] {
+    pub fn slot_public_keys(&self) -> &[SlotPublic] {
         &self.slots
     }
 
@@ -219,7 +219,7 @@ impl Keyring {
     ///
     /// # Panics
     /// If there are more than [`SLOTS_MAX`] slots.
-    pub fn upsert_slot(&mut self, slot: SlotPublic) {
+    pub fn upsert_slot_public_key(&mut self, slot: SlotPublic) {
         self.slots.retain(|s| s.number != slot.number);
         self.slots.push(slot);
         self.slots.sort_by_key(|s| s.number);
@@ -228,13 +228,14 @@ impl Keyring {
 
     /// A tenant's tag: the first half of HMAC(I, "claviger/v1/tenant-tag" 00 ctx(tenant)).
     pub fn tenant_tag(&self, tenant: &Segment) -> TenantTag {
-        let tag = self.index_hmac(label::TENANT_TAG, &KdfContext::new().len_prefixed(tenant.as_str().as_bytes()));
+        let tag =
+            self.hmac_with_index_key(label::TENANT_TAG, &KdfContext::new().len_prefixed(tenant.as_str().as_bytes()));
         TenantTag(*tag.first_chunk().expect("half of an HMAC"))
     }
 
     /// The record key of a key's metadata.
     pub fn key_record_key(&self, name: &KeyName) -> RecordKey {
-        let ctx = tenant_tag_context(Table::Key, &name.tenant).len_prefixed(name.key.as_str().as_bytes());
+        let ctx = record_tag_context_for_tenant(Table::Key, &name.tenant).len_prefixed(name.key.as_str().as_bytes());
         RecordKey { tenant: self.tenant_tag(&name.tenant), ..self.derive_record_key(Table::Key, &ctx) }
     }
 
@@ -242,13 +243,15 @@ impl Keyring {
     pub fn grant_record_key(&self, user: &Identity) -> RecordKey {
         self.derive_record_key(
             Table::Grant,
-            &tenantless_tag_context(Table::Grant).len_prefixed(user.to_string().as_bytes()),
+            &record_tag_context_without_tenant(Table::Grant).len_prefixed(user.to_string().as_bytes()),
         )
     }
 
     /// The record key of the outcome of a caller's request.
     pub fn request_record_key(&self, caller: &Identity, id: &RequestId) -> RecordKey {
-        let ctx = tenantless_tag_context(Table::Request).len_prefixed(caller.to_string().as_bytes()).fixed_width(&id.0);
+        let ctx = record_tag_context_without_tenant(Table::Request)
+            .len_prefixed(caller.to_string().as_bytes())
+            .fixed_width(&id.0);
         self.derive_record_key(Table::Request, &ctx)
     }
 
@@ -256,26 +259,31 @@ impl Keyring {
     pub fn approval_record_key(&self, id: &RequestId) -> RecordKey {
         self.derive_record_key(
             Table::PendingApproval,
-            &tenantless_tag_context(Table::PendingApproval).fixed_width(&id.0),
+            &record_tag_context_without_tenant(Table::PendingApproval).fixed_width(&id.0),
         )
     }
 
     pub fn material_record_key(&self, key: &KeyId, version: u32, material: &MaterialId) -> RecordKey {
-        let ctx = tenantless_tag_context(Table::Material).fixed_width(&key.0).u32(version).fixed_width(&material.0);
+        let ctx = record_tag_context_without_tenant(Table::Material)
+            .fixed_width(&key.0)
+            .u32(version)
+            .fixed_width(&material.0);
         self.derive_record_key(Table::Material, &ctx)
     }
 
     /// Stored in the material table. The tag cannot collide with that of any material, because material tags are
     /// derived without a tenant.
-    pub fn tenant_record_key(&self, tenant: &Segment) -> RecordKey {
-        self.derive_record_key(Table::Material, &tenant_tag_context(Table::Material, tenant).u8(1))
+    pub fn tenant_policy_record_key(&self, tenant: &Segment) -> RecordKey {
+        self.derive_record_key(Table::Material, &record_tag_context_for_tenant(Table::Material, tenant).u8(1))
     }
 
-    /// Stored in the material table, like [`Keyring::tenant_record_key`].
+    /// Stored in the material table, like [`Keyring::tenant_policy_record_key`].
     pub fn last_use_record_key(&self, name: &KeyName) -> RecordKey {
         self.derive_record_key(
             Table::Material,
-            &tenant_tag_context(Table::Material, &name.tenant).u8(2).len_prefixed(name.key.as_str().as_bytes()),
+            &record_tag_context_for_tenant(Table::Material, &name.tenant)
+                .u8(2)
+                .len_prefixed(name.key.as_str().as_bytes()),
         )
     }
 
@@ -285,19 +293,19 @@ impl Keyring {
     }
 
     pub fn destroyed_object_record_key(&self, path: &ObjectPath) -> RecordKey {
-        let ctx = tenant_tag_context(Table::Material, &path.tenant).u8(3).fixed_width(&path.id.0);
+        let ctx = record_tag_context_for_tenant(Table::Material, &path.tenant).u8(3).fixed_width(&path.id.0);
         RecordKey { tenant: TenantTag([0xff; 16]), ..self.derive_record_key(Table::Material, &ctx) }
     }
 
     pub fn restorable_object_record_key(&self, path: &ObjectPath) -> RecordKey {
-        let ctx = tenant_tag_context(Table::RestorableObject, &path.tenant).fixed_width(&path.id.0);
+        let ctx = record_tag_context_for_tenant(Table::RestorableObject, &path.tenant).fixed_width(&path.id.0);
         RecordKey { tenant: self.tenant_tag(&path.tenant), ..self.derive_record_key(Table::RestorableObject, &ctx) }
     }
 
     pub fn object_material_record_key(&self, path: &ObjectPath) -> RecordKey {
         self.derive_record_key(
             Table::Material,
-            &tenant_tag_context(Table::Material, &path.tenant).u8(4).fixed_width(&path.id.0),
+            &record_tag_context_for_tenant(Table::Material, &path.tenant).u8(4).fixed_width(&path.id.0),
         )
     }
 
@@ -305,22 +313,25 @@ impl Keyring {
     pub fn object_name_record_key(&self, tenant: &Segment, name: &str) -> RecordKey {
         self.derive_record_key(
             Table::Material,
-            &tenant_tag_context(Table::Material, tenant).u8(5).len_prefixed(name.as_bytes()),
+            &record_tag_context_for_tenant(Table::Material, tenant).u8(5).len_prefixed(name.as_bytes()),
         )
     }
 
-    pub fn buckets_record_key(&self) -> RecordKey {
+    pub fn wrapping_keys_record_key(&self) -> RecordKey {
         RecordKey::singleton(Table::WrappingKeys)
     }
 
     /// The record key of an audit record that travels in a transaction.
-    pub fn audit_record_key(&self, txn_id: &[u8; 16]) -> RecordKey {
-        self.derive_record_key(Table::AuditRecord, &tenantless_tag_context(Table::AuditRecord).fixed_width(txn_id))
+    pub fn record_key_of_audit_record(&self, txn_id: &[u8; 16]) -> RecordKey {
+        self.derive_record_key(
+            Table::AuditRecord,
+            &record_tag_context_without_tenant(Table::AuditRecord).fixed_width(txn_id),
+        )
     }
 
     /// The record key of a join ticket, by the digest of its secret.
     pub fn ticket_record_key(&self, ticket: &Digest) -> RecordKey {
-        self.derive_record_key(Table::Ticket, &tenantless_tag_context(Table::Ticket).fixed_width(&ticket.0))
+        self.derive_record_key(Table::Ticket, &record_tag_context_without_tenant(Table::Ticket).fixed_width(&ticket.0))
     }
 
     /// Replaces a sensitive string in an audit record: the audit key's number, and HMAC(A, "claviger/v1/audit-tag" 00 ctx(text)).
@@ -330,7 +341,7 @@ impl Keyring {
     }
 
     /// Recognizes a secret without letting outsiders test guesses: the audit tag of its SHA-256.
-    pub fn fingerprint(&self, secret: &crate::secret::SecretBytes) -> [u8; 32] {
+    pub fn keyed_fingerprint_of_secret(&self, secret: &crate::secret::SecretBytes) -> [u8; 32] {
         self.audit_tag(&crate::crypto::sha256(&[secret.expose()]).0).1
     }
 
@@ -345,30 +356,30 @@ impl Keyring {
     }
 
     /// The barrier term that seals records now.
-    pub(crate) fn current_term(&self) -> (u32, &Secret32) {
+    pub(crate) fn current_barrier_term_and_key(&self) -> (u32, &Secret32) {
         newest_key(&self.terms)
     }
 
     /// None if this term is no longer kept.
-    pub(crate) fn term_key(&self, term: u32) -> Option<&Secret32> {
+    pub(crate) fn key_of_barrier_term(&self, term: u32) -> Option<&Secret32> {
         find_key(&self.terms, term)
     }
 
     /// The epoch that wraps bucket keys now.
-    pub(crate) fn current_epoch(&self) -> (u32, &Secret32) {
+    pub(crate) fn current_wrapping_epoch_and_key(&self) -> (u32, &Secret32) {
         newest_key(&self.epochs)
     }
 
     /// None if this epoch is no longer kept.
-    pub(crate) fn epoch_key(&self, epoch: u32) -> Option<&Secret32> {
+    pub(crate) fn key_of_wrapping_epoch(&self, epoch: u32) -> Option<&Secret32> {
         find_key(&self.epochs, epoch)
     }
 
     fn derive_record_key(&self, table: Table, ctx: &KdfContext) -> RecordKey {
-        RecordKey::from_hash(table, self.index_hmac(label::RECORD_TAG, ctx))
+        RecordKey::from_hash(table, self.hmac_with_index_key(label::RECORD_TAG, ctx))
     }
 
-    fn index_hmac(&self, label: Label, ctx: &KdfContext) -> [u8; 32] {
+    fn hmac_with_index_key(&self, label: Label, ctx: &KdfContext) -> [u8; 32] {
         labeled_hmac(&self.index, label, ctx)
     }
 
@@ -426,19 +437,19 @@ fn labeled_hmac(key: &Secret32, label: Label, ctx: &KdfContext) -> [u8; 32] {
     hmac_sha256(key, &[label.as_str().as_bytes(), &[0], ctx.as_slice()])
 }
 
-fn tenant_tag_context(table: Table, tenant: &Segment) -> KdfContext {
+fn record_tag_context_for_tenant(table: Table, tenant: &Segment) -> KdfContext {
     KdfContext::new().u8(table as u8).len_prefixed(tenant.as_str().as_bytes())
 }
 
 /// A context without a tenant: an empty string, which no segment can be.
-fn tenantless_tag_context(table: Table) -> KdfContext {
+fn record_tag_context_without_tenant(table: Table) -> KdfContext {
     KdfContext::new().u8(table as u8).len_prefixed(b"")
 }
 
 /// The key and the context that seal a keyring.
 fn derive_keyring_key(root: &RootKey, lineage: &Lineage) -> (Secret32, KdfContext) {
     let ctx = KdfContext::new().fixed_width(&lineage.0).u32(root.number());
-    (kdf::derive(root.key(), label::KEYRING_KEY, &ctx), ctx)
+    (kdf::derive(root.secret(), label::KEYRING_KEY, &ctx), ctx)
 }
 
 #[cfg(test)]

@@ -25,12 +25,12 @@ impl LtHash {
     }
 
     pub fn add(&mut self, element: &[u8]) {
-        self.combine_element(element, |lane, other| lane.wrapping_add(other));
+        self.add_or_subtract_element(element, |lane, other| lane.wrapping_add(other));
     }
 
     /// The element must have been added before.
     pub fn remove(&mut self, element: &[u8]) {
-        self.combine_element(element, |lane, other| lane.wrapping_sub(other));
+        self.add_or_subtract_element(element, |lane, other| lane.wrapping_sub(other));
     }
 
     /// SHA-256 of the byte form.
@@ -39,7 +39,7 @@ impl LtHash {
     }
 
     /// Generic over `combine`: each caller gets a loop of its own, which the compiler can vectorize.
-    fn combine_element(&mut self, element: &[u8], combine: impl Fn(u16, u16) -> u16) {
+    fn add_or_subtract_element(&mut self, element: &[u8], combine: impl Fn(u16, u16) -> u16) {
         let mut expansion = [0; LTHASH_BYTES];
         let mut xof = Shake128::default();
         xof.update(label::LTHASH.as_str().as_bytes());

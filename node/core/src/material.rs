@@ -81,7 +81,7 @@ pub struct MaterialContext {
 
 impl MaterialContext {
     /// True if the same material can be in another cluster too.
-    pub fn is_portable(&self) -> bool {
+    pub fn is_exportable_or_imported(&self) -> bool {
         self.exportable || self.origin == Origin::Imported
     }
 
@@ -142,24 +142,29 @@ impl WrappingKeys {
 
     /// The plaintext of the bucket record: format u16, epoch j u32, then each key as SU(`E[j]`; lineage j b).
     pub fn seal(&self, keyring: &Keyring, lineage: &Lineage, drbg: &mut Drbg) -> Vec<u8> {
-        let (epoch, wrapping) = keyring.current_epoch();
+        let (epoch, wrapping) = keyring.current_wrapping_epoch_and_key();
         let mut w = Writer::with_capacity(6 + BUCKETS * WRAPPED_BYTES);
         w.u16(FORMAT).u32(epoch);
         let mut out = w.into_bytes();
         for (b, key) in self.0.expose().as_chunks::<32>().0.iter().enumerate() {
             let ctx = bucket_kdf_context(lineage, epoch, b);
-            kdf::seal_append(&mut out, wrapping, label::BUCKET, &ctx, key, drbg.fresh());
+            kdf::seal_and_append_to(&mut out, wrapping, label::BUCKET, &ctx, key, drbg.fresh());
         }
         out
     }
 
     /// Opens what [`WrappingKeys::seal`] made. None otherwise.
     pub fn open(bytes: &[u8], keyring: &Keyring, lineage: &Lineage) -> Option<Self> {
-        let (epoch, wrapped) = parse_buckets(bytes).ok()?;
-        let wrapping = keyring.epoch_key(epoch)?;
+        let (epoch, wrapped) = parse_wrapped_bucket_keys(bytes).ok()?;
+        let wrapping = keyring.key_of_wrapping_epoch(epoch)?;
         let mut keys = Vec::with_capacity(BUCKETS * 32);
         for (b, wrapped) in wrapped.iter().enumerate() {
-            let key = kdf::open(wrapping, label::BUCKET, &bucket_kdf_context(lineage, epoch, b), wrapped)?;
+            let key = kdf::open_with_single_use_key(
+                wrapping,
+                label::BUCKET,
+                &bucket_kdf_context(lineage, epoch, b),
+                wrapped,
+            )?;
             keys.extend_from_slice(key.expose());
         }
         Some(WrappingKeys(SecretBytes::from_vec(keys)))
@@ -172,7 +177,7 @@ impl WrappingKeys {
         w.u16(FORMAT);
         let mut out = w.into_bytes();
         let context = &material.context;
-        kdf::seal_append(
+        kdf::seal_and_append_to(
             &mut out,
             &self.bucket_key(&context.material),
             label::MATERIAL,
@@ -189,25 +194,34 @@ impl WrappingKeys {
         if *format != FORMAT.to_be_bytes() {
             return None;
         }
-        let opened =
-            kdf::open(&self.bucket_key(&context.material), label::MATERIAL, &context.to_kdf_context(), sealed)?;
+        let opened = kdf::open_with_single_use_key(
+            &self.bucket_key(&context.material),
+            label::MATERIAL,
+            &context.to_kdf_context(),
+            sealed,
+        )?;
         Some(Material::new(*context, opened))
     }
 
     /// The plaintext of an object's material record: SU(`G[b]`; SHA-256(path spec)). No key's context has the length of a digest.
-    pub fn seal_object(&self, object: &ObjectRecord, material: &SecretBytes, salt: Fresh<SALT_BYTES>) -> Vec<u8> {
+    pub fn seal_object_material(
+        &self,
+        object: &ObjectRecord,
+        material: &SecretBytes,
+        salt: Fresh<SALT_BYTES>,
+    ) -> Vec<u8> {
         let ((key, ctx), mut out) =
-            (self.object_key_and_context(object), Vec::with_capacity(material.size_bytes() + SU_BYTES));
-        kdf::seal_append(&mut out, &key, label::MATERIAL, &ctx, material.expose(), salt);
+            (self.object_bucket_key_and_context(object), Vec::with_capacity(material.size_bytes() + SU_BYTES));
+        kdf::seal_and_append_to(&mut out, &key, label::MATERIAL, &ctx, material.expose(), salt);
         out
     }
 
-    pub fn open_object(&self, object: &ObjectRecord, sealed: &[u8]) -> Option<SecretBytes> {
-        let (key, ctx) = self.object_key_and_context(object);
-        kdf::open(&key, label::MATERIAL, &ctx, sealed)
+    pub fn open_object_material(&self, object: &ObjectRecord, sealed: &[u8]) -> Option<SecretBytes> {
+        let (key, ctx) = self.object_bucket_key_and_context(object);
+        kdf::open_with_single_use_key(&key, label::MATERIAL, &ctx, sealed)
     }
 
-    fn object_key_and_context(&self, object: &ObjectRecord) -> (Secret32, KdfContext) {
+    fn object_bucket_key_and_context(&self, object: &ObjectRecord) -> (Secret32, KdfContext) {
         let bound = crate::crypto::sha256(&[object.path.to_string().as_bytes(), &object.spec.to_bytes()]);
         (
             self.bucket_key(&MaterialId(*object.path.id.0.first_chunk().expect("half of an id"))),
@@ -222,7 +236,7 @@ impl WrappingKeys {
 }
 
 /// The epoch, and exactly one wrapped key for each bucket.
-fn parse_buckets(bytes: &[u8]) -> Result<(u32, &[[u8; WRAPPED_BYTES]]), Malformed> {
+fn parse_wrapped_bucket_keys(bytes: &[u8]) -> Result<(u32, &[[u8; WRAPPED_BYTES]]), Malformed> {
     let mut r = Reader::new(bytes);
     if r.u16()? != FORMAT {
         return Err(Malformed::Unknown);

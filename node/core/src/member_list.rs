@@ -98,12 +98,12 @@ impl MemberList {
     }
 
     /// Voters and learners.
-    pub fn active_nodes(&self) -> BTreeSet<NodeId> {
+    pub fn voters_and_learners(&self) -> BTreeSet<NodeId> {
         self.nodes_with_role(|role| role != MemberRole::Retired)
     }
 
     /// True if Raft may have these voters while this list is the newest: its own voters, or the previous ones.
-    pub fn allows_voter_set(&self, voters: &BTreeSet<NodeId>) -> bool {
+    pub fn is_current_or_previous_voter_set(&self, voters: &BTreeSet<NodeId>) -> bool {
         *voters == self.voters() || (!self.previous_voters.is_empty() && *voters == self.previous_voters)
     }
 
@@ -121,9 +121,9 @@ impl MemberList {
         let comes = |new: &Member| self.member(new.node).is_some() || new.role != MemberRole::Retired;
         next.epoch == self.epoch + 1
             && (next.previous_voters == self.voters()
-                || (next.previous_voters == self.previous_voters && next.has_same_voters_as(self)))
+                || (next.previous_voters == self.previous_voters && next.can_keep_previous_voters_of(self)))
             && !next.voters().is_empty()
-            && next.active_nodes().len() <= ACTIVE_MEMBERS_MAX
+            && next.voters_and_learners().len() <= ACTIVE_MEMBERS_MAX
             && self.members.iter().all(stays)
             && next.members.iter().all(comes)
             && once(|m| &m.key.0)
@@ -134,15 +134,15 @@ impl MemberList {
     /// of `old`. So a node can join although a new voter has not caught up, and perhaps never will.
     pub fn carry_over_previous_voters(self, old: &MemberList) -> MemberList {
         let previous_voters =
-            if self.has_same_voters_as(old) { old.previous_voters.clone() } else { self.previous_voters };
+            if self.can_keep_previous_voters_of(old) { old.previous_voters.clone() } else { self.previous_voters };
         MemberList { previous_voters, ..self }
     }
 
     /// True if the voters are unchanged, and all voters before them are still members.
-    fn has_same_voters_as(&self, old: &MemberList) -> bool {
+    fn can_keep_previous_voters_of(&self, old: &MemberList) -> bool {
         !old.previous_voters.is_empty()
             && self.voters() == old.voters()
-            && old.previous_voters.is_subset(&self.active_nodes())
+            && old.previous_voters.is_subset(&self.voters_and_learners())
     }
 
     /// True if `survivor` is the only voter, and the other members are exactly those in `stay`.
@@ -151,7 +151,7 @@ impl MemberList {
         self.member(survivor.node) == Some(survivor)
             && !stay.contains(&survivor.node)
             && self.voters() == BTreeSet::from([survivor.node])
-            && self.active_nodes() == left
+            && self.voters_and_learners() == left
     }
 
     /// The next member list, with `survivor`, an old or a new member, as the only voter. Members in `stay` become learners, and
@@ -437,9 +437,9 @@ mod tests {
         let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let first = MemberList::initial(vec![test_member(1, MemberRole::Voter), test_member(2, MemberRole::Voter)]);
         assert!(
-            first.allows_voter_set(&set(&[1, 2]))
-                && !first.allows_voter_set(&set(&[]))
-                && !first.allows_voter_set(&set(&[1]))
+            first.is_current_or_previous_voter_set(&set(&[1, 2]))
+                && !first.is_current_or_previous_voter_set(&set(&[]))
+                && !first.is_current_or_previous_voter_set(&set(&[1]))
         );
         let second = next_member_list(
             &first,
@@ -450,9 +450,9 @@ mod tests {
             ],
         );
         assert!(
-            second.allows_voter_set(&set(&[1, 2]))
-                && second.allows_voter_set(&set(&[1, 2, 3]))
-                && !second.allows_voter_set(&set(&[1, 3]))
+            second.is_current_or_previous_voter_set(&set(&[1, 2]))
+                && second.is_current_or_previous_voter_set(&set(&[1, 2, 3]))
+                && !second.is_current_or_previous_voter_set(&set(&[1, 3]))
         );
     }
 
@@ -473,8 +473,8 @@ mod tests {
         let joined = after((4, Learner));
         assert!(
             swapped.is_valid_successor(&joined)
-                && joined.allows_voter_set(&set(&[1, 2]))
-                && joined.allows_voter_set(&set(&[1, 3]))
+                && joined.is_current_or_previous_voter_set(&set(&[1, 2]))
+                && joined.is_current_or_previous_voter_set(&set(&[1, 3]))
         );
         assert!(
             swapped.is_valid_successor(&MemberList { previous_voters: swapped.voters(), ..joined.clone() }),
@@ -484,7 +484,10 @@ mod tests {
             [((3, Learner), "a voter became a learner"), ((2, Retired), "a previous voter was retired")]
         {
             let other = after(change);
-            assert!(other.previous_voters == swapped.voters() && !other.allows_voter_set(&set(&[1, 2])), "{why}");
+            assert!(
+                other.previous_voters == swapped.voters() && !other.is_current_or_previous_voter_set(&set(&[1, 2])),
+                "{why}"
+            );
             assert!(
                 !swapped.is_valid_successor(&MemberList { previous_voters: swapped.previous_voters.clone(), ..other }),
                 "{why}"

@@ -100,7 +100,7 @@ pub struct ObjectSpec {
 }
 
 impl ObjectSpec {
-    pub fn new_raw(kind: ObjectKind, algorithm: u32, length_bits: u32, usage: u32) -> ObjectSpec {
+    pub fn for_raw_bytes(kind: ObjectKind, algorithm: u32, length_bits: u32, usage: u32) -> ObjectSpec {
         ObjectSpec { kind, algorithm, length_bits, usage, wrapped: false, frame: Vec::new() }
     }
 }
@@ -157,7 +157,7 @@ impl ObjectRecord {
     }
 
     /// Only an active key protects new data. A revoked one still decrypts and verifies.
-    pub fn check_use(&self, usage: ObjectUse) -> Result<(), InvalidRequest> {
+    pub fn check_use_is_allowed(&self, usage: ObjectUse) -> Result<(), InvalidRequest> {
         let protects = matches!(usage, ObjectUse::Encrypt | ObjectUse::MacGenerate);
         Err(InvalidRequest::FailedPrecondition(match self.state() {
             _ if self.spec.kind != ObjectKind::SymmetricKey || self.spec.wrapped => {
@@ -205,7 +205,7 @@ impl Canonical for ObjectSpec {
             .len_prefixed(&self.frame);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let raw = ObjectSpec::new_raw(ObjectKind::read(r)?, r.u32()?, r.u32()?, r.u32()?);
+        let raw = ObjectSpec::for_raw_bytes(ObjectKind::read(r)?, r.u32()?, r.u32()?, r.u32()?);
         Ok(ObjectSpec { wrapped: r.bool()?, frame: r.len_prefixed(FRAME_BYTES_MAX)?.to_vec(), ..raw })
     }
 }

@@ -132,7 +132,7 @@ impl RecordKey {
     }
 
     /// An empty record that each destruction of key material writes. Its version tells sealed nodes, too, to clean their disks.
-    pub fn last_destruction() -> Self {
+    pub fn last_destruction_marker() -> Self {
         RecordKey::singleton(Table::Material)
     }
 
@@ -188,7 +188,7 @@ impl Collection {
     pub const BYTES: usize = 17;
 
     /// Every key of the collection starts with these bytes.
-    pub fn prefix(&self) -> [u8; Self::BYTES] {
+    pub fn key_prefix_bytes(&self) -> [u8; Self::BYTES] {
         let mut out = [0; Self::BYTES];
         out[0] = self.table as u8;
         out[1..].copy_from_slice(&self.tenant.0);
@@ -198,7 +198,7 @@ impl Collection {
 
 impl Canonical for Collection {
     fn write(&self, w: &mut Writer) {
-        w.raw(&self.prefix());
+        w.raw(&self.key_prefix_bytes());
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Collection { table: Table::from_u8(r.u8()?)?, tenant: TenantTag(r.array()?) })

@@ -22,21 +22,21 @@ impl SealedRecords<'_> {
     ///
     /// # Errors
     /// If the record does not open, or has the wrong format.
-    pub fn read<T: Canonical>(
+    pub fn read_and_decrypt<T: Canonical>(
         &self,
         view: &dyn RecordView,
         key: &RecordKey,
     ) -> Result<Option<(T, Version)>, InternalError> {
         let Some(record) = view.record(key) else { return Ok(None) };
-        Ok(Some((self.decode(key, &record)?, record.version)))
+        Ok(Some((self.decrypt_and_parse(key, &record)?, record.version)))
     }
 
     /// The value of a sealed record that was read before.
     ///
     /// # Errors
-    /// As for [`SealedRecords::read`].
-    pub fn decode<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<T, InternalError> {
-        let plaintext = self.open(key, record)?;
+    /// As for [`SealedRecords::read_and_decrypt`].
+    pub fn decrypt_and_parse<T: Canonical>(&self, key: &RecordKey, record: &Record) -> Result<T, InternalError> {
+        let plaintext = self.decrypt(key, record)?;
         T::from_bytes(plaintext.expose()).map_err(|_| InternalError("a sealed record is not of its table's format"))
     }
 
@@ -44,7 +44,7 @@ impl SealedRecords<'_> {
     ///
     /// # Errors
     /// If the record does not open.
-    pub fn open(&self, key: &RecordKey, record: &Record) -> Result<SecretBytes, InternalError> {
+    pub fn decrypt(&self, key: &RecordKey, record: &Record) -> Result<SecretBytes, InternalError> {
         let opened = self.keyring.open_record(&self.lineage, key, &record.value);
         opened.map_err(|_| {
             InternalError("a sealed record does not open: it was changed, moved, or is of another cluster")
@@ -52,7 +52,7 @@ impl SealedRecords<'_> {
     }
 
     /// A put that replaces version `replaces` of a sealed record.
-    pub fn seal_put(&self, key: RecordKey, replaces: Version, plaintext: &[u8], drbg: &mut Drbg) -> Put {
+    pub fn seal_into_put(&self, key: RecordKey, replaces: Version, plaintext: &[u8], drbg: &mut Drbg) -> Put {
         assert!(key.table.is_sealed(), "only sealed tables are sealed");
         Put { key, value: self.keyring.seal_record(&self.lineage, &key, replaces, plaintext, drbg.fresh()) }
     }

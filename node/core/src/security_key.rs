@@ -85,7 +85,13 @@ pub struct Confirmation {
 
 impl Confirmation {
     /// The text that the caller must have signed. Clients write it themselves: they sign nothing that a node dictates.
-    pub fn statement(&self, lineage: &Lineage, generation: u64, caller: &Identity, operation: Operation) -> String {
+    pub fn statement_to_sign(
+        &self,
+        lineage: &Lineage,
+        generation: u64,
+        caller: &Identity,
+        operation: Operation,
+    ) -> String {
         let (rpc, request, time) = (operation.rpc_path(), self.request, self.time.0);
         format!(
             "claviger/v1/confirmation\nlineage {lineage}\ngeneration {generation}\ncaller {caller}\ncall {rpc}\nrequest {request}\n\

@@ -20,13 +20,13 @@ use crate::secret::Secret32;
 ///
 /// # Errors
 /// Which algorithm gives a wrong answer. This machine must then hold no keys.
-pub fn self_test() -> Result<(), InternalError> {
+pub fn self_test_all_algorithms() -> Result<(), InternalError> {
     unplanted(|| {
         test_algorithm_table(&AWS_LC)?;
         test_x_wing()?;
         test_shamir()?;
         test_state_hash()?;
-        user_algorithms::test_once_per_process()
+        user_algorithms::test_user_algorithms_once()
     })
 }
 
@@ -100,10 +100,10 @@ fn test_x_wing() -> Result<(), InternalError> {
     let (context, plaintext) = (KdfContext::new().u32(7), b"a root key");
     let randomness = Fresh::from_entropy(std::array::from_fn(|at| at as u8));
     let salt = Fresh::from_entropy([0xbb; 32]);
-    let sealed = kem::seal_to(&pair.public(), label::SLOT_ROOT, &context, plaintext, randomness, salt);
+    let sealed = kem::seal_to_public_key(&pair.public_key(), label::SLOT_ROOT, &context, plaintext, randomness, salt);
     let expected = Digest(decode_hex("c6eb5d96f87c187d87c292ef722dd13ec9b17bfa1182d79e19b0292c660ad8d2"));
     let good = sealed.is_some_and(|sealed| {
-        let opened = kem::open(&pair, label::SLOT_ROOT, &context, &sealed);
+        let opened = kem::open_sealed_box(&pair, label::SLOT_ROOT, &context, &sealed);
         sha256(&[&sealed.to_bytes()]) == expected && opened.is_some_and(|opened| opened.expose() == plaintext)
     });
     ensure_known_answer(good, "X-Wing does not give its known answer")
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn self_test_passes_with_both_implementations() {
-        self_test().unwrap();
+        self_test_all_algorithms().unwrap();
         test_algorithm_table(&RUST_CRYPTO).unwrap();
     }
 

@@ -272,7 +272,7 @@ impl SnapshotProgress {
     }
 
     /// The hash after this part, which must be in canonical form.
-    pub fn next_digest(&self, part: &[u8]) -> Digest {
+    pub fn digest_after_part(&self, part: &[u8]) -> Digest {
         crypto::sha256(&[&self.digest.0, part])
     }
 
@@ -280,16 +280,16 @@ impl SnapshotProgress {
     ///
     /// # Errors
     /// If the part does not follow. Nothing is counted then.
-    pub fn accept_part(&mut self, part: &[u8], digest: &Digest) -> Result<SnapshotPart, SnapshotPartError> {
+    pub fn verify_and_count_part(&mut self, part: &[u8], digest: &Digest) -> Result<SnapshotPart, SnapshotPartError> {
         if part.len() > CHUNK_BYTES_MAX {
             return Err(SnapshotPartError::TooLong);
         }
         let read = SnapshotPart::from_bytes(part)?;
-        if self.next_digest(part) != *digest {
+        if self.digest_after_part(part) != *digest {
             return Err(SnapshotPartError::OtherDigest);
         }
         match &read {
-            SnapshotPart::Chunk(chunk) => self.count_chunk(chunk)?,
+            SnapshotPart::Chunk(chunk) => self.check_order_and_count_chunk(chunk)?,
             SnapshotPart::End(end) if *end == self.totals() => (),
             SnapshotPart::End(_) => return Err(SnapshotPartError::OutOfOrder),
         }
@@ -306,21 +306,21 @@ impl SnapshotProgress {
     ///
     /// # Errors
     /// If the snapshot is over a size limit.
-    pub fn encode_chunk(&mut self, chunk: SnapshotChunk) -> Result<(Vec<u8>, Digest), SnapshotPartError> {
-        self.count_chunk(&chunk)?;
+    pub fn count_and_encode_chunk(&mut self, chunk: SnapshotChunk) -> Result<(Vec<u8>, Digest), SnapshotPartError> {
+        self.check_order_and_count_chunk(&chunk)?;
         let part = SnapshotPart::Chunk(chunk).to_bytes();
-        self.digest = self.next_digest(&part);
+        self.digest = self.digest_after_part(&part);
         Ok((part, self.digest))
     }
 
     /// The end in canonical form, and the hash after it.
     pub fn encode_end(&self) -> (Vec<u8>, Digest) {
         let part = SnapshotPart::End(self.totals()).to_bytes();
-        let digest = self.next_digest(&part);
+        let digest = self.digest_after_part(&part);
         (part, digest)
     }
 
-    fn count_chunk(&mut self, chunk: &SnapshotChunk) -> Result<(), SnapshotPartError> {
+    fn check_order_and_count_chunk(&mut self, chunk: &SnapshotChunk) -> Result<(), SnapshotPartError> {
         let (Some(first), Some(last)) = (chunk.pairs.first(), chunk.pairs.last()) else {
             return Err(SnapshotPartError::Malformed);
         };
@@ -377,8 +377,10 @@ mod tests {
 
     fn encode_test_snapshot() -> (SnapshotProgress, Vec<(Vec<u8>, Digest)>) {
         let mut given = SnapshotProgress::new(Digest([7; 32]));
-        let mut parts =
-            vec![given.encode_chunk(test_chunk(0, &[1, 2])).unwrap(), given.encode_chunk(test_chunk(1, &[3])).unwrap()];
+        let mut parts = vec![
+            given.count_and_encode_chunk(test_chunk(0, &[1, 2])).unwrap(),
+            given.count_and_encode_chunk(test_chunk(1, &[3])).unwrap(),
+        ];
         parts.push(given.encode_end());
         (given, parts)
     }
@@ -387,7 +389,8 @@ mod tests {
     fn progress_accepts_parts_only_in_order() {
         let (given, parts) = encode_test_snapshot();
         let mut taken = SnapshotProgress::new(Digest([7; 32]));
-        let take = |taken: &mut SnapshotProgress, n: usize| taken.accept_part(&parts[n].0, &parts[n].1).map(drop);
+        let take =
+            |taken: &mut SnapshotProgress, n: usize| taken.verify_and_count_part(&parts[n].0, &parts[n].1).map(drop);
         assert_eq!(take(&mut taken, 1), Err(SnapshotPartError::OtherDigest), "a chunk was left out");
         assert_eq!(take(&mut taken, 2), Err(SnapshotPartError::OtherDigest), "the end comes too early");
         assert_eq!(take(&mut taken, 0), Ok(()));
@@ -408,11 +411,11 @@ mod tests {
     fn progress_checks_chunk_number_and_key_order_despite_valid_hash() {
         let linked = |progress: &SnapshotProgress, chunk: SnapshotChunk| {
             let part = SnapshotPart::Chunk(chunk).to_bytes();
-            let digest = progress.next_digest(&part);
-            progress.clone().accept_part(&part, &digest)
+            let digest = progress.digest_after_part(&part);
+            progress.clone().verify_and_count_part(&part, &digest)
         };
         let mut progress = SnapshotProgress::new(Digest([7; 32]));
-        progress.encode_chunk(test_chunk(0, &[1, 2])).unwrap();
+        progress.count_and_encode_chunk(test_chunk(0, &[1, 2])).unwrap();
         assert_eq!(linked(&progress, test_chunk(2, &[3])), Err(SnapshotPartError::OutOfOrder));
         assert_eq!(linked(&progress, test_chunk(1, &[2])), Err(SnapshotPartError::OutOfOrder), "a key that was there");
         assert_eq!(linked(&progress, test_chunk(1, &[4, 3])), Err(SnapshotPartError::Malformed), "falling keys");
@@ -428,7 +431,10 @@ mod tests {
         for bit in 0..parts[0].0.len() * 8 {
             let mut part = parts[0].0.clone();
             part[bit / 8] ^= 1 << (bit % 8);
-            assert!(SnapshotProgress::new(Digest([7; 32])).accept_part(&part, &parts[0].1).is_err(), "bit {bit}");
+            assert!(
+                SnapshotProgress::new(Digest([7; 32])).verify_and_count_part(&part, &parts[0].1).is_err(),
+                "bit {bit}"
+            );
         }
     }
 }

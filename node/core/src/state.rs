@@ -70,7 +70,7 @@ impl MachineEntry {
     ///
     /// # Errors
     /// If the pair does not have the right format.
-    pub fn read(key: &[u8], value: &[u8]) -> Result<MachineEntry, Malformed> {
+    pub fn parse_pair(key: &[u8], value: &[u8]) -> Result<MachineEntry, Malformed> {
         if key == STATE_KEY {
             return Ok(MachineEntry::State(StateSummary::from_bytes(value)?));
         }
@@ -114,15 +114,15 @@ pub fn is_state_entry_key(key: &[u8]) -> bool {
     }
 }
 
-pub fn tombstone_key(key: &RecordKey) -> Vec<u8> {
+pub fn storage_key_of_tombstone(key: &RecordKey) -> Vec<u8> {
     [&[TOMBSTONE][..], &key.to_array()].concat()
 }
 
-pub fn collection_key(collection: &Collection) -> Vec<u8> {
-    [&[COLLECTION][..], &collection.prefix()].concat()
+pub fn storage_key_of_collection_version(collection: &Collection) -> Vec<u8> {
+    [&[COLLECTION][..], &collection.key_prefix_bytes()].concat()
 }
 
-pub fn outcome_key(txn_count: u64, id: &TxnId) -> Vec<u8> {
+pub fn storage_key_of_txn_outcome(txn_count: u64, id: &TxnId) -> Vec<u8> {
     [&[OUTCOME][..], &txn_count.to_be_bytes(), &id.0].concat()
 }
 
@@ -130,7 +130,7 @@ pub fn outcome_key(txn_count: u64, id: &TxnId) -> Vec<u8> {
 ///
 /// # Errors
 /// If it is too short for a version.
-pub fn split_record(stored: &[u8]) -> Result<(Version, &[u8]), Malformed> {
+pub fn split_version_and_value(stored: &[u8]) -> Result<(Version, &[u8]), Malformed> {
     let (version, value) = stored.split_first_chunk::<8>().ok_or(Malformed::Short)?;
     Ok((u64::from_be_bytes(*version), value))
 }
@@ -178,7 +178,7 @@ impl HashElement<'_> {
                 w.u8(2).raw(&key.to_array()).u64(*version).u64(*txn_count);
             }
             HashElement::Collection { collection, version } => {
-                w.u8(3).raw(&collection.prefix()).u64(*version);
+                w.u8(3).raw(&collection.key_prefix_bytes()).u64(*version);
             }
             HashElement::Outcome { txn_count, id, outcome } => {
                 w.u8(4).u64(*txn_count).raw(&id.0);
@@ -198,11 +198,11 @@ pub struct StateHashes {
 
 impl StateHashes {
     pub fn add(&mut self, element: HashElement<'_>) {
-        self.hash_for(&element).add(&element.to_bytes());
+        self.shared_or_local_hash_for(&element).add(&element.to_bytes());
     }
 
     pub fn remove(&mut self, element: HashElement<'_>) {
-        self.hash_for(&element).remove(&element.to_bytes());
+        self.shared_or_local_hash_for(&element).remove(&element.to_bytes());
     }
 
     /// The checkpoint at log index `index`. Its `local` includes `txn_count` and `time`.
@@ -218,7 +218,7 @@ impl StateHashes {
         StateSummary { applied, shared, local }
     }
 
-    fn hash_for(&mut self, element: &HashElement<'_>) -> &mut LtHash {
+    fn shared_or_local_hash_for(&mut self, element: &HashElement<'_>) -> &mut LtHash {
         if element.is_shared_across_regions() { &mut self.shared } else { &mut self.local }
     }
 }

@@ -58,8 +58,8 @@ pub struct JoinTicket {
 
 impl JoinTicket {
     /// The ledger finds the ticket by this.
-    pub fn digest(&self) -> Digest {
-        ticket_digest(&self.secret)
+    pub fn digest_of_secret(&self) -> Digest {
+        digest_of_ticket_secret(&self.secret)
     }
 
     /// The secret. Show it only to a verified member.
@@ -74,10 +74,7 @@ impl JoinTicket {
         [PREFIX, &hex::encode(&bytes), &hex::encode(&sum.0[..SUM_BYTES])].concat()
     }
 
-    /// Reads what [`Ticket::to_text`] wrote. Ignores white space around it.
-    ///
-    /// # Errors
-    /// If the text is truncated, changed, or not a ticket.
+    /// Reads what [`JoinTicket::to_text`] wrote. Ignores white space around it.
     pub fn from_text(text: &str) -> Result<JoinTicket, Malformed> {
         let text = text.trim();
         if text.len() > TICKET_BYTES_MAX {
@@ -124,7 +121,7 @@ impl JoinTicket {
 }
 
 /// SHA-256("claviger/v1/ticket" 00 secret).
-pub fn ticket_digest(secret: &Secret32) -> Digest {
+pub fn digest_of_ticket_secret(secret: &Secret32) -> Digest {
     sha256(&[SECRET_DOMAIN, secret.expose()])
 }
 
@@ -179,7 +176,10 @@ mod tests {
     fn ticket_round_trips_through_text() {
         let (given, read) = (test_ticket(), JoinTicket::from_text(&format!("{}\n", test_ticket().to_text())).unwrap());
         assert_eq!((read.cluster.as_str(), read.node, read.lineage), ("paper", NodeId(4), Lineage([7; 32])));
-        assert_eq!((&read.seeds, read.expires, read.digest()), (&given.seeds, given.expires, given.digest()));
+        assert_eq!(
+            (&read.seeds, read.expires, read.digest_of_secret()),
+            (&given.seeds, given.expires, given.digest_of_secret())
+        );
         assert_eq!(read.to_text(), given.to_text());
     }
 

@@ -14,7 +14,7 @@ impl UnixMs {
     }
 
     /// 0 if `earlier` is not earlier.
-    pub fn since_ms(self, earlier: UnixMs) -> u64 {
+    pub fn ms_since(self, earlier: UnixMs) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
@@ -32,14 +32,14 @@ impl fmt::Display for UnixMs {
     /// RFC 3339 in UTC, with milliseconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (days, ms) = (self.0 / 86_400_000, self.0 % 86_400_000);
-        let (year, month, day) = civil_from_days(days);
+        let (year, month, day) = date_from_days_since_1970(days);
         let (h, m, s) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60);
         write!(f, "{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{:03}Z", ms % 1_000)
     }
 }
 
 /// Year, month and day from the number of days since 1970-01-01 (proleptic Gregorian calendar, years counted from March).
-fn civil_from_days(days: u64) -> (u64, u64, u64) {
+fn date_from_days_since_1970(days: u64) -> (u64, u64, u64) {
     let z = days + 719_468;
     let (era, doe) = (z / 146_097, z % 146_097);
     let yoe = (doe - doe / 1_460 + doe / 36_524 - doe / 146_096) / 365;

@@ -255,7 +255,7 @@ impl Canonical for TxnBatch {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SignedBatch {
     pub batch: TxnBatch,
-    /// Ed25519 by T over [`Batch::signed_bytes`].
+    /// Ed25519 by T over [`TxnBatch::signed_bytes`].
     pub signature: Signature,
 }
 

@@ -54,7 +54,7 @@ impl ByteBudget {
 
     /// Counts `bytes` more of a message that now has `message_bytes` bytes. Returns false if the budget is exceeded;
     /// the bytes are counted anyway. A key's only message always fits.
-    fn reserve(&self, key: Digest, bytes: usize, message_bytes: usize) -> bool {
+    fn add_bytes_and_check_fit(&self, key: Digest, bytes: usize, message_bytes: usize) -> bool {
         let (all, per_key) = &mut *self.used.lock();
         let one = per_key.entry(key).or_default();
         (*all, *one) = (*all + bytes, *one + bytes);
@@ -86,12 +86,12 @@ impl ByteReservation {
     }
 
     /// Grows the reservation to `bytes`, the length so far. Returns false if the budget is exceeded.
-    pub fn grow_to(&self, bytes: usize) -> bool {
+    pub fn grow_to_and_check_fit(&self, bytes: usize) -> bool {
         let more = bytes - self.bytes.swap(bytes, Ordering::Relaxed);
-        self.budget.reserve(self.key, more, bytes)
+        self.budget.add_bytes_and_check_fit(self.key, more, bytes)
     }
 
-    pub fn is_long(&self) -> bool {
+    pub fn has_reserved_bytes(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > 0
     }
 }
@@ -121,12 +121,12 @@ impl BodyLimit {
         BodyLimit { body, part_deadline: None, bytes: 0, next_part: PART_BYTES, reservation }
     }
 
-    fn count_received_bytes(&mut self, bytes: usize) -> Result<(), Status> {
+    fn count_bytes_against_budget(&mut self, bytes: usize) -> Result<(), Status> {
         self.bytes += bytes;
         if self.bytes >= self.next_part {
             (self.next_part, self.part_deadline) = (self.bytes + PART_BYTES, None);
         }
-        match self.bytes <= SHORT_BYTES || self.reservation.grow_to(self.bytes) {
+        match self.bytes <= SHORT_BYTES || self.reservation.grow_to_and_check_fit(self.bytes) {
             true => Ok(()),
             false => Err(Status::resource_exhausted("this node is receiving too many long messages; try again")),
         }
@@ -146,7 +146,7 @@ impl Body for BodyLimit {
         match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Pending => self.poll_part_deadline(cx).map(|late| Some(Err(late))),
             Poll::Ready(Some(Ok(frame))) => {
-                let taken = self.count_received_bytes(frame.data_ref().map_or(0, Bytes::len));
+                let taken = self.count_bytes_against_budget(frame.data_ref().map_or(0, Bytes::len));
                 Poll::Ready(Some(taken.map(|()| frame)))
             }
             end @ Poll::Ready(_) => end,

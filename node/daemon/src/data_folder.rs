@@ -32,7 +32,7 @@ impl error::Error for FolderGone {}
 
 /// Checks that a node can start in that folder. The node creates the folder itself, but not its parent: a missing
 /// parent is a typo, or a disk that is not mounted.
-pub fn check_usable(folder: &Path) -> Result<(), String> {
+pub fn check_exists_or_can_be_created(folder: &Path) -> Result<(), String> {
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match (folder.metadata(), parent.is_dir()) {
         (Ok(found), _) if !found.is_dir() => Err(format!("node.data_dir: {} is not a folder", folder.display())),
@@ -47,13 +47,13 @@ pub fn check_usable(folder: &Path) -> Result<(), String> {
 
 /// Completes when the data folder is gone and the node must end. A node that is the only voter goes on: its open files
 /// hold the only copy of the keys, which can still be saved.
-pub async fn wait_until_gone(node: &Node, disk: Arc<RocksDisk>) -> FolderGone {
+pub async fn wait_until_gone_unless_only_voter(node: &Node, disk: Arc<RocksDisk>) -> FolderGone {
     let (mut interval, mut logged) = (tokio::time::interval(CHECK_INTERVAL), false);
     loop {
         interval.tick().await;
         // On a thread of its own: a disk that hangs delays this check, but no other task.
         let looking = disk.clone();
-        if tokio::task::spawn_blocking(move || looking.is_in_place()).await.unwrap_or(true) {
+        if tokio::task::spawn_blocking(move || looking.is_folder_still_at_its_path()).await.unwrap_or(true) {
             continue;
         }
         let gone = FolderGone { folder: disk.path().to_owned() };
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn refuses_a_folder_that_cannot_be_created() {
         let home = tempfile::tempdir().unwrap();
-        let at = |name: &str| check_usable(&home.path().join(name));
+        let at = |name: &str| check_exists_or_can_be_created(&home.path().join(name));
         std::fs::write(home.path().join("file"), "").unwrap();
         std::fs::create_dir(home.path().join("there")).unwrap();
         assert_eq!((at("new"), at("there")), (Ok(()), Ok(())));

@@ -60,7 +60,7 @@ impl DevFolder {
         if !listen.ip().is_loopback() {
             return Err("a development node listens on a loopback address only".into());
         }
-        claim_folder(folder)?;
+        create_or_verify_dev_folder_marker(folder)?;
         let folder = folder.canonicalize()?;
         if !folder.join("tls").exists() {
             create_keys_and_certificates(&folder)?;
@@ -94,7 +94,7 @@ impl DevFolder {
 
     /// Prints a warning, and how to try the node. The lines for the shell are also written to `env` and `env-app` in
     /// the folder.
-    pub fn print_instructions(&self, clients: SocketAddr, metrics: SocketAddr) -> Result<(), BoxError> {
+    pub fn write_env_files_and_print_banner(&self, clients: SocketAddr, metrics: SocketAddr) -> Result<(), BoxError> {
         let (me, app) = (self.shell_exports(clients, "me")?, self.shell_exports(clients, "app")?);
         fs::write(self.folder.join("env"), &me)?;
         fs::write(self.folder.join("env-app"), &app)?;
@@ -138,7 +138,7 @@ fn shell_quote(path: &Path) -> Result<String, BoxError> {
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
 
-fn claim_folder(folder: &Path) -> Result<(), BoxError> {
+fn create_or_verify_dev_folder_marker(folder: &Path) -> Result<(), BoxError> {
     let made = fs::DirBuilder::new().mode(0o700).recursive(true).create(folder);
     made.map_err(|e| format!("{}: {e}", folder.display()))?;
     let marker = folder.join(MARKER);

@@ -60,7 +60,7 @@ impl ThreadRng {
             self.reseed(now);
         }
         for piece in out.chunks_mut(BUFFER_BYTES) {
-            self.copy_from_buffer(piece);
+            self.take_and_wipe_buffered_bytes(piece);
         }
     }
 
@@ -79,11 +79,11 @@ impl ThreadRng {
         (self.unused, self.drawn_bytes, self.seeded_at) = (BUFFER_BYTES, 0, Some(now));
     }
 
-    fn copy_from_buffer(&mut self, out: &mut [u8]) {
+    fn take_and_wipe_buffered_bytes(&mut self, out: &mut [u8]) {
         let mut done = 0;
         while done < out.len() {
             if self.unused == BUFFER_BYTES {
-                self.refill();
+                self.replace_key_and_refill_buffer();
             }
             let n = (out.len() - done).min(BUFFER_BYTES - self.unused);
             let source = &mut self.buffer[self.unused..self.unused + n];
@@ -95,7 +95,7 @@ impl ThreadRng {
         self.drawn_bytes += out.len() as u64;
     }
 
-    fn refill(&mut self) {
+    fn replace_key_and_refill_buffer(&mut self) {
         // The first 32 bytes of a key's stream are the next key; the buffer is the rest.
         let mut stream = ChaCha20Rng::from_seed(self.key);
         stream.fill_bytes(&mut self.key);
@@ -140,12 +140,12 @@ mod tests {
     #[test]
     fn output_does_not_depend_on_request_sizes() {
         let (mut whole, mut pieces) = ([0; 5_000], [0; 5_000]);
-        generator_with_known_key().copy_from_buffer(&mut whole);
+        generator_with_known_key().take_and_wipe_buffered_bytes(&mut whole);
         let mut g = generator_with_known_key();
         let mut rest = pieces.as_mut_slice();
         for n in [1, 12, 32, 1_000, 1_024, 1_025, 1_906] {
             let (piece, after) = rest.split_at_mut(n);
-            g.copy_from_buffer(piece);
+            g.take_and_wipe_buffered_bytes(piece);
             rest = after;
         }
         assert_eq!(whole, pieces);
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn returned_bytes_are_wiped_and_the_key_is_replaced() {
         let mut g = generator_with_known_key();
-        g.copy_from_buffer(&mut [0; 100]);
+        g.take_and_wipe_buffered_bytes(&mut [0; 100]);
         assert!(g.buffer[..100].iter().all(|b| *b == 0) && g.buffer[100..].iter().any(|b| *b != 0));
         assert_ne!(g.key, [7; KEY_BYTES]);
     }

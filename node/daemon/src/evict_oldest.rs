@@ -13,9 +13,9 @@ pub struct EvictOldest {
 
 impl EvictOldest {
     /// Starts a task. Evicts the oldest ones, so that at most `tasks_max` are running.
-    pub fn spawn(&mut self, tasks_max: usize, work: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_evicting_oldest(&mut self, tasks_max: usize, work: impl Future<Output = ()> + Send + 'static) {
         while self.by_age.len() >= tasks_max {
-            self.drop_oldest();
+            self.abort_oldest_task();
         }
         let number = self.next;
         self.next += 1;
@@ -26,7 +26,7 @@ impl EvictOldest {
         self.by_age.insert(number, task);
     }
 
-    pub fn drop_oldest(&mut self) {
+    pub fn abort_oldest_task(&mut self) {
         if let Some((_, oldest)) = self.by_age.pop_first() {
             oldest.abort();
         }

@@ -30,13 +30,13 @@ pub fn seed_inputs() -> Vec<Vec<u8>> {
         two,
         example,
         hosts,
-        truncate_key_oid(&self_signed_certificate(&["spiffe://acme.example/claviger/service/app"])),
+        corrupt_key_algorithm_oid(&self_signed_certificate(&["spiffe://acme.example/claviger/service/app"])),
     ]
 }
 
 /// Damages the algorithm identifier of the certificate's key. The bytes are those of Ed25519, but the last one says
 /// that more follow. Printed as text it is still Ed25519: one of our two parsers once accepted it.
-fn truncate_key_oid(der: &[u8]) -> Vec<u8> {
+fn corrupt_key_algorithm_oid(der: &[u8]) -> Vec<u8> {
     const KEY: &[u8] = &[0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
     let at = der.windows(KEY.len()).position(|part| part == KEY).expect("it has an Ed25519 key");
     let mut cut = der.to_vec();
@@ -57,7 +57,7 @@ fn self_signed_certificate(uris: &[&str]) -> Vec<u8> {
 /// A caller or a peer is accepted only under the one URI of its certificate.
 fn fuzz_certificate(der: &[u8]) {
     let leaf = parse_leaf_certificate(der);
-    let caller = leaf.as_ref().and_then(|leaf| Caller::authenticate(&leaf.uris, leaf.key_hash).ok());
+    let caller = leaf.as_ref().and_then(|leaf| Caller::from_certificate_uris(&leaf.uris, leaf.key_hash).ok());
     if let (Some(caller), Some(leaf)) = (caller, &leaf) {
         assert!(leaf.uris == [caller.identity().to_string()], "a caller that the certificate does not name");
     }
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn fuzz_targets_pass_on_seeds_and_mutants() {
-        claviger_fuzz::run_targets(TARGETS, &seed_inputs(), 2_000);
+        claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seed_inputs(), 2_000);
     }
 
     #[test]
@@ -96,7 +96,7 @@ mod tests {
         assert!(parse_peer_certificate(&seeds[0], &domain).is_ok());
         let caller = |n: usize| {
             parse_leaf_certificate(&seeds[n])
-                .map(|l: claviger_server::LeafCertificate| Caller::authenticate(&l.uris, l.key_hash).is_ok())
+                .map(|l: claviger_server::LeafCertificate| Caller::from_certificate_uris(&l.uris, l.key_hash).is_ok())
         };
         assert_eq!([caller(1), caller(2)], [Some(true), Some(false)]);
         for text in &seeds[3..5] {

@@ -25,7 +25,7 @@ pub fn harden_process() -> io::Result<()> {
 
 /// Locks the whole memory of the process, so that none of it is written to swap: plaintexts pass through buffers of
 /// libraries too. Logs the result, or what is missing.
-pub fn keep_out_of_swap() {
+pub fn try_lock_memory_and_log() {
     match lock_memory() {
         Ok(()) => tracing::info!("memory is locked: no key reaches the swap"),
         Err(_) if !has_swap() => tracing::info!("memory is not locked; this host has no swap that a key could reach"),

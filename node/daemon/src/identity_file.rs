@@ -58,7 +58,7 @@ pub fn check_key_matches(
 }
 
 /// Writes the file after a good start. The node runs without it too.
-pub fn write(config: &DaemonConfig, identity: &PeerCertificate) {
+pub fn save_node_public_key(config: &DaemonConfig, identity: &PeerCertificate) {
     let (path, line) = (identity_file_path(config), format_identity_line(identity));
     if fs::read(&path).is_ok_and(|found| found == line.as_bytes()) {
         return;

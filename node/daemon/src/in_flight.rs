@@ -60,7 +60,7 @@ impl InFlightLimit {
 
     /// A permit for one more request with that key. None if there are too many, which is counted.
     pub fn try_acquire(&self, key: Digest) -> Option<RequestPermit> {
-        self.record_admission(self.general.try_acquire(key))
+        self.count_admitted_or_turned_away(self.general.try_acquire(key))
     }
 
     /// Like `try_acquire`, under the limit that applies to `path`.
@@ -70,7 +70,7 @@ impl InFlightLimit {
             _ if path.starts_with(HEALTH_PATH_PREFIX) => &self.health,
             _ => &self.general,
         };
-        self.record_admission(limit.try_acquire(key))
+        self.count_admitted_or_turned_away(limit.try_acquire(key))
     }
 
     /// Counts the bytes of one message with that key, once it is long.
@@ -78,7 +78,7 @@ impl InFlightLimit {
         ByteReservation::new(key, self.messages.clone())
     }
 
-    fn record_admission(
+    fn count_admitted_or_turned_away(
         &self,
         permit: Result<connection_limit::ConnectionPermit, connection_limit::LimitReached>,
     ) -> Option<RequestPermit> {

@@ -57,16 +57,16 @@ pub type CommandResult<T = ()> = Result<T, Box<dyn Error>>;
 ///
 /// # Errors
 /// Why the node could not start, or had to end.
-pub fn run(file: &Path, ticket: Option<&Path>) -> CommandResult {
+pub fn run_node(file: &Path, ticket: Option<&Path>) -> CommandResult {
     let config = DaemonConfig::load(file)?;
     logs::init_logging(&config.log);
     hardening::harden_process()?;
     let ticket = ticket.map(|file| tls::read_join_ticket(file, config.node.id)).transpose()?;
-    wiring::run(config, None, ticket, Hooks::default())
+    wiring::build_runtime_and_run_node(config, None, ticket, Hooks::default())
 }
 
 /// Whether a person must act before the node is started again.
-pub fn needs_operator(error: &(dyn Error + 'static)) -> bool {
+pub fn needs_operator_before_restart(error: &(dyn Error + 'static)) -> bool {
     let damaged = error.downcast_ref::<OpenFailed>().is_some_and(|error| matches!(error, OpenFailed::Damaged { .. }));
     let refused = error.downcast_ref::<NodeStartFailed>().is_some_and(NodeStartFailed::needs_operator);
     damaged
@@ -81,11 +81,11 @@ pub fn needs_operator(error: &(dyn Error + 'static)) -> bool {
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_with_hooks(file: &Path, hooks: Hooks) -> CommandResult {
+pub fn run_node_with_hooks(file: &Path, hooks: Hooks) -> CommandResult {
     let config = DaemonConfig::load(file)?;
     logs::init_logging(&config.log);
     hardening::harden_process()?;
-    wiring::run(config, None, None, hooks)
+    wiring::build_runtime_and_run_node(config, None, None, hooks)
 }
 
 /// Runs a development node, which unseals itself, in a folder of its own.
@@ -103,12 +103,14 @@ pub fn run_dev_node(
     }
     hardening::harden_process()?;
     // The shell does not replace `~` in `--data=~/dev`.
-    let data =
-        data.to_str().and_then(|text| home::resolve_path(Path::new(""), text)).unwrap_or_else(|| data.to_owned());
+    let data = data
+        .to_str()
+        .and_then(|text| home::resolve_against_home_or_base(Path::new(""), text))
+        .unwrap_or_else(|| data.to_owned());
     let mut home = dev::DevFolder::open_or_create(&data, listen)?;
     (home.short_periods, home.config.protocols) = (short_periods, protocols);
     logs::init_logging(&home.config.log);
-    wiring::run(home.config.clone(), Some(home), None, Hooks::default())
+    wiring::build_runtime_and_run_node(home.config.clone(), Some(home), None, Hooks::default())
 }
 
 /// Creates the key that `[hsm]` names inside its token, and returns a report. `pin_file` replaces the PIN file of the
@@ -129,7 +131,7 @@ pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<S
         format!("{error}; name another file with --pin-file, or use `--pin-file -` to read standard input")
     })?;
     let identity = SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?);
-    let settings = pin::pkcs11_settings(hsm, pin, &config.node.data_dir, identity);
+    let settings = pin::pkcs11_settings_with_pin_guard(hsm, pin, &config.node.data_dir, identity);
     claviger_pkcs11::generate_key(settings, Arc::new(entropy::MachineEntropy))?;
     Ok(format!(
         "the token {:?} has created the key {:?}. The key was tested, and cannot leave the token\n",
@@ -141,14 +143,14 @@ pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<S
 ///
 /// # Errors
 /// What is wrong with the configuration or a file.
-pub fn check_config(file: &Path) -> CommandResult<String> {
+pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     let config = DaemonConfig::load(file)?;
     let now = clock::MachineClock.now();
     let credentials = tls::TlsCredentials::load(&config, now)?;
     if let UnsealSection::Static(slot) = &config.unseal {
         drop(tls::read_static_slot_key(slot)?);
     }
-    data_folder::check_usable(&config.node.data_dir)?;
+    data_folder::check_exists_or_can_be_created(&config.node.data_dir)?;
     let mut text = config.to_string();
     match identity_file::check_key_matches(&config, &credentials.identity) {
         // Returned as text, so that the exit status is not 3: that status is only for a node that was started.

@@ -141,7 +141,7 @@ where
         0 => Server::builder(),
         seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
     };
-    let (connections, accepting) = spawn_acceptor(listener, listener_config, stop.clone());
+    let (connections, accepting) = spawn_tls_accept_loop(listener, listener_config, stop.clone());
     let incoming = ReceiverStream::new(connections).map(Ok::<_, io::Error>);
     let served = server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -160,7 +160,7 @@ where
 }
 
 /// Accepts connections until `stop`. Returns those with a proven certificate, and the task that accepts them.
-pub fn spawn_acceptor<I: Send + 'static>(
+pub fn spawn_tls_accept_loop<I: Send + 'static>(
     listener: TcpListener,
     listener_config: ListenerConfig<I>,
     stop: StopSignal,
@@ -217,12 +217,12 @@ async fn run_accept_loop<I: Send + 'static>(
             next = listener.accept() => match next {
                 Ok((stream, _)) => {
                     let work = handshake_and_admit(stream, listener_config.clone(), connection_limit.clone(), warnings.clone(), verified_tx.clone());
-                    handshakes.spawn(listener_config.limits.handshakes, work);
+                    handshakes.spawn_evicting_oldest(listener_config.limits.handshakes, work);
                 }
                 Err(e) if is_per_connection_error(&e) => {}
                 Err(e) => {
                     tracing::warn!(error = %e, "cannot accept connections; dropping the oldest handshake");
-                    handshakes.drop_oldest();
+                    handshakes.abort_oldest_task();
                     tokio::time::sleep(Duration::from_millis(NO_FILES_PAUSE_MS)).await;
                 }
             },
@@ -246,9 +246,10 @@ async fn handshake_and_admit<I>(
     if listener_config.only_while_healthy.as_ref().is_some_and(|service| service.check_health().is_err()) {
         return;
     }
-    let (limit, handshake) = (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.begin_handshake());
+    let (limit, handshake) =
+        (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.guard_counting_failed_handshake());
     let (tls, port) = (&listener_config.tls, listener_config.port);
-    let generation = tls.generation();
+    let generation = tls.reload_generation();
     let Ok(Ok(stream)) = tokio::time::timeout(limit, accept_tls(stream, tls.credentials().server_config(port))).await
     else {
         return;
@@ -347,7 +348,7 @@ impl<I> VerifiedConnection<I> {
         })
     }
 
-    pub fn info(&self) -> &I {
+    pub fn peer_info(&self) -> &I {
         &self.info
     }
 
@@ -356,7 +357,7 @@ impl<I> VerifiedConnection<I> {
         if self.listener_config.clock.now() > self.expires_at {
             return Some("the certificate of this connection has expired");
         }
-        if !self.chain.is_trusted() {
+        if !self.chain.is_still_trusted() {
             return Some("the authority of this connection's certificate is no longer trusted");
         }
         if self.since.elapsed() <= Duration::from_millis(CLOSE_GRACE_MS) {

@@ -13,8 +13,10 @@ const EXIT_NEEDS_OPERATOR: u8 = 3;
 
 fn main() -> ExitCode {
     let result = match DaemonCli::parse().verb {
-        DaemonVerb::Run { config, ticket } => clavigerd::run(&config, ticket.as_deref()),
-        DaemonVerb::Check { config } => clavigerd::check_config(&config).and_then(|text| print_to_stdout(&text)),
+        DaemonVerb::Run { config, ticket } => clavigerd::run_node(&config, ticket.as_deref()),
+        DaemonVerb::Check { config } => {
+            clavigerd::check_config_and_report_settings(&config).and_then(|text| print_to_stdout(&text))
+        }
         DaemonVerb::HsmKey { config, pin_file } => {
             clavigerd::generate_hsm_key(&config, pin_file.as_deref()).and_then(|text| print_to_stdout(&text))
         }
@@ -31,7 +33,11 @@ fn main() -> ExitCode {
         Err(e) => {
             // If standard error is closed, the message is lost.
             let _ = writeln!(std::io::stderr(), "clavigerd: {e}");
-            if clavigerd::needs_operator(&*e) { ExitCode::from(EXIT_NEEDS_OPERATOR) } else { ExitCode::FAILURE }
+            if clavigerd::needs_operator_before_restart(&*e) {
+                ExitCode::from(EXIT_NEEDS_OPERATOR)
+            } else {
+                ExitCode::FAILURE
+            }
         }
     }
 }

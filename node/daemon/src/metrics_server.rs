@@ -39,7 +39,7 @@ pub async fn serve(listener: TcpListener, page: MetricsRenderer, stop: StopSigna
             () = &mut stopped => return,
             () = connections.reap_finished_task() => {}
             accepted = listener.accept() => if let Ok((stream, _)) = accepted {
-                connections.spawn(CONNECTIONS_MAX, serve_connection(stream, page.clone()));
+                connections.spawn_evicting_oldest(CONNECTIONS_MAX, serve_connection(stream, page.clone()));
             },
         }
     }

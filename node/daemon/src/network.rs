@@ -93,7 +93,8 @@ impl Network for PeerNetwork {
                 if length > FRAME_BYTES_MAX {
                     return Err(PeerCallFailed::Refused("the frame is too long".into()));
                 }
-                let connection = pool.get_or_dial(&pool_key)?.await.map_err(|_| PeerCallFailed::Unreachable)?;
+                let connection =
+                    pool.reuse_connection_or_dial(&pool_key)?.await.map_err(|_| PeerCallFailed::Unreachable)?;
                 // The connection may be old: the first caller may have given up long ago.
                 if !connection.is_usable(pool.clock.now()) {
                     return Err(PeerCallFailed::Unreachable);
@@ -128,7 +129,7 @@ impl Network for PeerNetwork {
 
 impl PeerConnectionPool {
     /// The connection to an address: an open one, one that is being made, or a new one.
-    fn get_or_dial(self: &Arc<Self>, pool_key: &PoolKey) -> Result<SharedDial, PeerCallFailed> {
+    fn reuse_connection_or_dial(self: &Arc<Self>, pool_key: &PoolKey) -> Result<SharedDial, PeerCallFailed> {
         let mut dials = self.dials.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(last) = dials.get(pool_key) {
             match last.peek() {
@@ -162,7 +163,7 @@ impl PeerConnectionPool {
     }
 
     async fn connect(&self, to: &str) -> io::Result<OutboundConnection> {
-        let generation = self.tls.generation();
+        let generation = self.tls.reload_generation();
         let credentials = self.tls.credentials();
         let stream = TcpStream::connect(to).await?;
         stream.set_nodelay(true)?;
@@ -204,7 +205,7 @@ impl OutboundConnection {
     }
 
     fn is_usable(&self, now: UnixMs) -> bool {
-        !self.requests.is_closed() && now <= self.expires_at && self.chain.is_trusted()
+        !self.requests.is_closed() && now <= self.expires_at && self.chain.is_still_trusted()
     }
 
     async fn send_request(self, frame: Frame, deadline: Duration) -> Result<PeerResponse, PeerCallFailed> {
@@ -261,11 +262,11 @@ impl PendingRequests {
         mut queue: mpsc::Receiver<QueuedRequest>,
         requests: mpsc::WeakSender<QueuedRequest>,
     ) {
-        let (replies, mut out) = peer_framing::split_stream(stream);
+        let (replies, mut out) = peer_framing::split_into_frame_reader_and_writer(stream);
         // When one direction ends, the other one is dropped. Callers that still wait see their channel close.
         let ended = tokio::select! {
-            written = peer_framing::write_messages(&mut out, &mut queue, |request| Some((self.register_request(request)?, ())), || self.record_activity()) => written,
-            heard = self.read_replies(replies, requests) => heard,
+            written = peer_framing::write_queued_messages_in_batches(&mut out, &mut queue, |request| Some((self.register_and_build_wire_request(request)?, ())), || self.record_activity()) => written,
+            heard = self.deliver_replies_and_keep_alive(replies, requests) => heard,
         };
         if let Err(why) = ended {
             tracing::debug!(%why, "a connection to a peer ended");
@@ -273,7 +274,10 @@ impl PendingRequests {
     }
 
     /// None if the caller gave up before the frame was written.
-    fn register_request(&self, QueuedRequest { kind, body, deadline, answer }: QueuedRequest) -> Option<Ask> {
+    fn register_and_build_wire_request(
+        &self,
+        QueuedRequest { kind, body, deadline, answer }: QueuedRequest,
+    ) -> Option<Ask> {
         if answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
             return None;
         }
@@ -285,7 +289,7 @@ impl PendingRequests {
         Some(Ask { call, kind, within_ms, body })
     }
 
-    async fn read_replies(
+    async fn deliver_replies_and_keep_alive(
         &self,
         mut replies: FrameReader<TlsStream<TcpStream>>,
         requests: mpsc::WeakSender<QueuedRequest>,
@@ -299,7 +303,7 @@ impl PendingRequests {
                     self.record_activity();
                     self.deliver_reply(reply.ok_or(io::ErrorKind::UnexpectedEof)??)?;
                 }
-                _ = ticker.tick() => self.prune_and_ping(&requests)?,
+                _ = ticker.tick() => self.prune_callers_and_ping_or_time_out(&requests)?,
             }
         }
     }
@@ -315,7 +319,7 @@ impl PendingRequests {
     }
 
     /// Forgets callers that have given up, and pings a silent peer.
-    fn prune_and_ping(&self, requests: &mpsc::WeakSender<QueuedRequest>) -> io::Result<()> {
+    fn prune_callers_and_ping_or_time_out(&self, requests: &mpsc::WeakSender<QueuedRequest>) -> io::Result<()> {
         let silent = self.idle_time();
         self.lock_waiting().retain(|_, waiting| !waiting.is_closed());
         let (ping_after_ms, drop_after_ms) =

@@ -66,14 +66,14 @@ impl TestProxy {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 counted.fetch_add(1, Ordering::SeqCst);
-                tokio::spawn(forward_connection(stream, target, opened.clone()));
+                tokio::spawn(forward_while_gate_is_open(stream, target, opened.clone()));
             }
         });
         TestProxy { address, open, connections }
     }
 }
 
-async fn forward_connection(mut near: TcpStream, target: SocketAddr, mut open: watch::Receiver<bool>) {
+async fn forward_while_gate_is_open(mut near: TcpStream, target: SocketAddr, mut open: watch::Receiver<bool>) {
     let Ok(mut far) = TcpStream::connect(target).await else { return };
     tokio::select! {
         _ = tokio::io::copy_bidirectional(&mut near, &mut far) => return,
@@ -107,7 +107,7 @@ struct TestPeer {
     _folder: TempDir,
 }
 
-fn new_test_peer(number: u64, peers: &TestAuthority) -> TestPeer {
+fn new_peer_credentials(number: u64, peers: &TestAuthority) -> TestPeer {
     let folder = tempfile::tempdir().unwrap();
     let config = set_up_node_folder(folder.path(), number, &TestAuthority::new(), peers);
     TestPeer { tls: LiveTls::load(&config, Arc::new(MachineClock)).unwrap(), _folder: folder }
@@ -115,10 +115,10 @@ fn new_test_peer(number: u64, peers: &TestAuthority) -> TestPeer {
 
 /// Serves frames until the returned sender is dropped.
 fn serve_echo(side: &TestPeer) -> (SocketAddr, watch::Sender<bool>) {
-    serve_with_listener(side, Arc::new(EchoListener), ListenerMetrics::default())
+    serve_frames_with_handler(side, Arc::new(EchoListener), ListenerMetrics::default())
 }
 
-fn serve_with_listener(
+fn serve_frames_with_handler(
     side: &TestPeer,
     node: SharedListener,
     traffic: ListenerMetrics,
@@ -142,7 +142,7 @@ fn serve_with_listener(
         traffic,
     };
     let layer = crate::in_flight::InFlightLimit::new(1_024, ListenerMetrics::default());
-    tokio::spawn(peer::serve(listener, listener_config, node, layer, stopped));
+    tokio::spawn(peer::serve_peer_connections(listener, listener_config, node, layer, stopped));
     (address, stop)
 }
 
@@ -150,7 +150,12 @@ fn new_peer_network(side: &TestPeer) -> PeerNetwork {
     PeerNetwork::new(side.tls.clone(), Arc::new(MachineClock))
 }
 
-async fn send_frame(network: &PeerNetwork, to: SocketAddr, body: &str, ms: u64) -> Result<String, PeerCallFailed> {
+async fn call_node_2_with_text(
+    network: &PeerNetwork,
+    to: SocketAddr,
+    body: &str,
+    ms: u64,
+) -> Result<String, PeerCallFailed> {
     let frame = Frame { kind: FrameKind::Raft, body: body.to_owned().into() };
     let answer = network.call(&to.to_string(), frame, Duration::from_millis(ms)).await?;
     assert_eq!(answer.from.claimed_id, NodeId(2));
@@ -160,49 +165,49 @@ async fn send_frame(network: &PeerNetwork, to: SocketAddr, body: &str, ms: u64) 
 #[tokio::test]
 async fn a_frame_is_answered_with_the_certificates_of_both_ends() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
-    let many = (0..50).map(|_| send_frame(&network, to, "hello", 5_000));
+    let many = (0..50).map(|_| call_node_2_with_text(&network, to, "hello", 5_000));
     for answer in futures_util::future::join_all(many).await {
         assert_eq!(answer.unwrap(), "1: hello");
     }
     let refused = PeerCallFailed::Refused("not of this cluster".into());
-    assert_eq!(send_frame(&network, to, "refuse", 5_000).await, Err(refused));
+    assert_eq!(call_node_2_with_text(&network, to, "refuse", 5_000).await, Err(refused));
     let large = "x".repeat(FRAME_BYTES_MAX - 8);
-    assert_eq!(send_frame(&network, to, &large, 10_000).await.unwrap().len(), FRAME_BYTES_MAX - 5);
+    assert_eq!(call_node_2_with_text(&network, to, &large, 10_000).await.unwrap().len(), FRAME_BYTES_MAX - 5);
     let over = PeerCallFailed::Refused("the frame is too long".into());
-    assert_eq!(send_frame(&network, to, &"x".repeat(FRAME_BYTES_MAX + 1), 5_000).await, Err(over));
-    assert_eq!(send_frame(&network, to, "still", 5_000).await.unwrap(), "1: still");
+    assert_eq!(call_node_2_with_text(&network, to, &"x".repeat(FRAME_BYTES_MAX + 1), 5_000).await, Err(over));
+    assert_eq!(call_node_2_with_text(&network, to, "still", 5_000).await.unwrap(), "1: still");
 }
 
 #[tokio::test]
 async fn a_call_ends_at_its_deadline_and_the_connection_stays() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
-    assert_eq!(send_frame(&network, to, "first", 5_000).await.unwrap(), "1: first");
+    assert_eq!(call_node_2_with_text(&network, to, "first", 5_000).await.unwrap(), "1: first");
     let begun = Instant::now();
-    assert_eq!(send_frame(&network, to, "hang", 200).await, Err(PeerCallFailed::TimedOut));
+    assert_eq!(call_node_2_with_text(&network, to, "hang", 200).await, Err(PeerCallFailed::TimedOut));
     assert!(begun.elapsed() < Duration::from_secs(2));
-    assert_eq!(send_frame(&network, to, "next", 5_000).await.unwrap(), "1: next");
+    assert_eq!(call_node_2_with_text(&network, to, "next", 5_000).await.unwrap(), "1: next");
 }
 
 #[tokio::test]
 async fn peer_is_reachable_only_while_it_listens() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let listener = listen::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let nobody = listener.local_addr().unwrap();
     drop(listener);
     let network = new_peer_network(&one);
-    assert_eq!(send_frame(&network, nobody, "hello", 5_000).await, Err(PeerCallFailed::Unreachable));
+    assert_eq!(call_node_2_with_text(&network, nobody, "hello", 5_000).await, Err(PeerCallFailed::Unreachable));
     let (to, stop) = serve_echo(&two);
-    assert_eq!(send_frame(&network, to, "hello", 5_000).await.unwrap(), "1: hello");
+    assert_eq!(call_node_2_with_text(&network, to, "hello", 5_000).await.unwrap(), "1: hello");
     stop.send(true).unwrap();
     let gone = async {
-        while send_frame(&network, to, "hello", 1_000).await.is_ok() {
+        while call_node_2_with_text(&network, to, "hello", 1_000).await.is_ok() {
             tokio::task::yield_now().await;
         }
     };
@@ -212,17 +217,17 @@ async fn peer_is_reachable_only_while_it_listens() {
 #[tokio::test]
 async fn stopping_listener_answers_frames_in_flight_and_reads_no_more() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let gate = GatedListener::default();
-    let (to, stop) = serve_with_listener(&two, Arc::new(gate.clone()), ListenerMetrics::default());
+    let (to, stop) = serve_frames_with_handler(&two, Arc::new(gate.clone()), ListenerMetrics::default());
     let network = new_peer_network(&one);
     let stopping = async {
         gate.arrived.notified().await;
         stop.send(true).unwrap();
-        assert_eq!(send_frame(&network, to, "late", 200).await, Err(PeerCallFailed::TimedOut));
+        assert_eq!(call_node_2_with_text(&network, to, "late", 200).await, Err(PeerCallFailed::TimedOut));
         gate.release.notify_one();
     };
-    let (answer, ()) = tokio::join!(send_frame(&network, to, "under way", 10_000), stopping);
+    let (answer, ()) = tokio::join!(call_node_2_with_text(&network, to, "under way", 10_000), stopping);
     assert_eq!(answer.unwrap(), "1: under way");
     assert_eq!(gate.frames_received.load(Ordering::SeqCst), 1);
 }
@@ -231,9 +236,9 @@ async fn stopping_listener_answers_frames_in_flight_and_reads_no_more() {
 async fn peer_that_reads_no_answers_is_dropped() {
     use tokio::io::AsyncWriteExt;
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let traffic = ListenerMetrics::default();
-    let (to, _stop) = serve_with_listener(&two, Arc::new(EchoListener), traffic.clone());
+    let (to, _stop) = serve_frames_with_handler(&two, Arc::new(EchoListener), traffic.clone());
     let mut stream = dial_tls(&one, to, peer_framing::PROTOCOL).await;
     let req = Ask { call: 1, kind: FrameKind::Raft as u32, within_ms: 60_000, body: vec![7; 1 << 20].into() };
     let bytes = [&u32::try_from(req.encoded_len()).unwrap().to_be_bytes()[..], &req.encode_to_vec()].concat();
@@ -248,13 +253,17 @@ async fn peer_that_reads_no_answers_is_dropped() {
 #[tokio::test]
 async fn refuses_a_peer_of_another_authority_at_both_ends() {
     let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
-    let (one, two, stranger) = (new_test_peer(1, &ours), new_test_peer(2, &ours), new_test_peer(2, &theirs));
+    let (one, two, stranger) =
+        (new_peer_credentials(1, &ours), new_peer_credentials(2, &ours), new_peer_credentials(2, &theirs));
     let (good, _stop) = serve_echo(&two);
     let (bad, _stop_too) = serve_echo(&stranger);
     let network_of_one = new_peer_network(&one);
-    assert_eq!(send_frame(&network_of_one, bad, "hello", 5_000).await, Err(PeerCallFailed::Unreachable));
-    assert_eq!(send_frame(&new_peer_network(&stranger), good, "hello", 5_000).await, Err(PeerCallFailed::Unreachable));
-    assert_eq!(send_frame(&network_of_one, good, "hello", 5_000).await.unwrap(), "1: hello");
+    assert_eq!(call_node_2_with_text(&network_of_one, bad, "hello", 5_000).await, Err(PeerCallFailed::Unreachable));
+    assert_eq!(
+        call_node_2_with_text(&new_peer_network(&stranger), good, "hello", 5_000).await,
+        Err(PeerCallFailed::Unreachable)
+    );
+    assert_eq!(call_node_2_with_text(&network_of_one, good, "hello", 5_000).await.unwrap(), "1: hello");
 
     let probe = |at: std::net::SocketAddr, ms| network_of_one.probe(&at.to_string(), Duration::from_millis(ms));
     assert_eq!([probe(bad, 5_000).await, probe(good, 5_000).await], [PortState::Tls; 2]);
@@ -268,32 +277,32 @@ async fn refuses_a_peer_of_another_authority_at_both_ends() {
 #[tokio::test]
 async fn silent_connection_is_dropped_and_dialled_again() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let (network, proxy) = (new_peer_network(&one), TestProxy::start(to).await);
-    assert_eq!(send_frame(&network, proxy.address, "hello", 5_000).await.unwrap(), "1: hello");
+    assert_eq!(call_node_2_with_text(&network, proxy.address, "hello", 5_000).await.unwrap(), "1: hello");
     proxy.open.send_replace(false);
     tokio::time::pause();
     let begun = tokio::time::Instant::now();
-    assert_eq!(send_frame(&network, proxy.address, "hello", 60_000).await, Err(PeerCallFailed::Unreachable));
+    assert_eq!(call_node_2_with_text(&network, proxy.address, "hello", 60_000).await, Err(PeerCallFailed::Unreachable));
     let most =
         peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP_ALIVE_ANSWER_MS_MAX + 2 * peer_framing::LIVENESS_CHECK_MS;
     assert!(begun.elapsed() <= Duration::from_millis(most), "{:?}", begun.elapsed());
     tokio::time::resume();
     proxy.open.send_replace(true);
-    assert_eq!(send_frame(&network, proxy.address, "again", 5_000).await.unwrap(), "1: again");
+    assert_eq!(call_node_2_with_text(&network, proxy.address, "again", 5_000).await.unwrap(), "1: again");
 }
 
 #[tokio::test]
 async fn a_long_frame_has_a_connection_of_its_own() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let (network, proxy) = (new_peer_network(&one), TestProxy::start(to).await);
     let long = "x".repeat(SHORT_BYTES_MAX + 1);
     for _ in 0..3 {
-        assert_eq!(send_frame(&network, proxy.address, "hello", 5_000).await.unwrap(), "1: hello");
-        assert_eq!(send_frame(&network, proxy.address, &long, 5_000).await.unwrap().len(), long.len() + 3);
+        assert_eq!(call_node_2_with_text(&network, proxy.address, "hello", 5_000).await.unwrap(), "1: hello");
+        assert_eq!(call_node_2_with_text(&network, proxy.address, &long, 5_000).await.unwrap().len(), long.len() + 3);
     }
     assert_eq!(proxy.connections.load(Ordering::SeqCst), 2);
 }
@@ -301,13 +310,13 @@ async fn a_long_frame_has_a_connection_of_its_own() {
 #[tokio::test]
 async fn frames_over_the_connection_limit_wait_for_their_turn() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
-    let hanging = futures_util::future::join_all((0..64).map(|_| send_frame(&network, to, "hang", 300)));
+    let hanging = futures_util::future::join_all((0..64).map(|_| call_node_2_with_text(&network, to, "hang", 300)));
     let waiting = async {
         tokio::task::yield_now().await;
-        futures_util::future::join_all((0..200).map(|_| send_frame(&network, to, "hello", 5_000))).await
+        futures_util::future::join_all((0..200).map(|_| call_node_2_with_text(&network, to, "hello", 5_000))).await
     };
     let (hanging, waiting) = tokio::join!(hanging, waiting);
     assert!(hanging.into_iter().all(|answer| answer == Err(PeerCallFailed::TimedOut)));
@@ -317,7 +326,7 @@ async fn frames_over_the_connection_limit_wait_for_their_turn() {
 #[tokio::test]
 async fn listener_closes_on_malformed_frames_and_wrong_alpn() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
     let long = u32::try_from(peer_framing::MESSAGE_BYTES_MAX + 1).unwrap().to_be_bytes();
@@ -338,14 +347,14 @@ async fn listener_closes_on_malformed_frames_and_wrong_alpn() {
     let stream = TcpStream::connect(to).await.unwrap();
     let connected = TlsConnector::from(Arc::new(silent)).connect(ServerName::from(to.ip()), stream).await.unwrap();
     assert_eq!(send_and_count_reply_bytes(connected, b"").await, 0, "a connection without ALPN is closed too");
-    assert_eq!(send_frame(&network, to, "still", 5_000).await.unwrap(), "1: still");
+    assert_eq!(call_node_2_with_text(&network, to, "still", 5_000).await.unwrap(), "1: still");
 }
 
 #[tokio::test]
 async fn ping_is_answered_and_unknown_frame_kind_is_refused() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let mut stream = dial_tls(&one, to, peer_framing::PROTOCOL).await;
     for kind in [peer_framing::PING, 4_000] {
@@ -369,7 +378,7 @@ async fn ping_is_answered_and_unknown_frame_kind_is_refused() {
 async fn ping_replies_are_empty() {
     use tokio::io::AsyncWriteExt;
     let peers = TestAuthority::new();
-    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
+    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let mut stream = dial_tls(&one, to, peer_framing::PROTOCOL).await;
     let req = Ask { call: 1, kind: peer_framing::PING, within_ms: 0, body: vec![7; 1 << 20].into() };

@@ -55,23 +55,23 @@ impl OutgoingBody {
         OutgoingBody { body, rest: Bytes::new(), held: Arc::new(held), refused: false }
     }
 
-    fn next_piece(&mut self) -> Frame<Bytes> {
+    fn take_next_tracked_piece(&mut self) -> Frame<Bytes> {
         let bytes = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
-        let sending = self.held.unread.begin_send(self.held.sent);
+        let sending = self.held.unread.track_pending_send(self.held.sent);
         Frame::data(Bytes::from_owner(BodyPiece { bytes, _sending: sending, _held: self.held.clone() }))
     }
 
     /// Accepts a produced frame. A long answer to a short message needs room under the limit; otherwise the caller gets
     /// an error.
-    fn accept_data(&mut self, data: Bytes) -> Frame<Bytes> {
+    fn first_piece_or_over_budget_error(&mut self, data: Bytes) -> Frame<Bytes> {
         let CallResources { message, answer, sent, .. } = &*self.held;
-        let needs_room = data.len() > SHORT_BYTES && *sent == SendKind::Response && !message.is_long();
-        if needs_room && !answer.grow_to(data.len()) {
+        let needs_room = data.len() > SHORT_BYTES && *sent == SendKind::Response && !message.has_reserved_bytes();
+        if needs_room && !answer.grow_to_and_check_fit(data.len()) {
             self.refused = true;
             return Frame::trailers(resource_exhausted_trailers());
         }
         self.rest = data;
-        self.next_piece()
+        self.take_next_tracked_piece()
     }
 }
 
@@ -89,15 +89,15 @@ impl Body for OutgoingBody {
     type Error = Status;
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if !self.rest.is_empty() {
-            return Poll::Ready(Some(Ok(self.next_piece())));
+            return Poll::Ready(Some(Ok(self.take_next_tracked_piece())));
         }
         if self.refused {
             return Poll::Ready(None);
         }
         let polled = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        Poll::Ready(
-            polled.map(|frame| Ok(frame?.into_data().map_or_else(|other| other, |data| self.accept_data(data)))),
-        )
+        Poll::Ready(polled.map(|frame| {
+            Ok(frame?.into_data().map_or_else(|other| other, |data| self.first_piece_or_over_budget_error(data)))
+        }))
     }
     fn is_end_stream(&self) -> bool {
         self.refused || (self.rest.is_empty() && self.body.is_end_stream())

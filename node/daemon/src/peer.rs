@@ -3,7 +3,7 @@
 
 use crate::{
     in_flight::{InFlightLimit, RequestPermit},
-    listen::{ListenerConfig, StopSignal, VerifiedConnection, spawn_acceptor, wait_for_stop},
+    listen::{ListenerConfig, StopSignal, VerifiedConnection, spawn_tls_accept_loop, wait_for_stop},
     peer_framing::{self, FrameReader},
 };
 use bytes::{Bytes, BytesMut};
@@ -38,7 +38,7 @@ const WRITE_STALL_MS_MAX: u64 = peer_framing::KEEP_ALIVE_MS + peer_framing::KEEP
 const SILENCE_MS_MAX: u64 = 30_000;
 
 /// Serves peers until `stop`, then finishes the frames under way.
-pub async fn serve(
+pub async fn serve_peer_connections(
     listener: TcpListener,
     listener_config: ListenerConfig<PeerCertificate>,
     node: SharedListener,
@@ -46,7 +46,7 @@ pub async fn serve(
     stop: StopSignal,
 ) {
     let frames_max = listener_config.limits.streams_per_connection as usize;
-    let (mut verified_rx, accepting) = spawn_acceptor(listener, listener_config, stop.clone());
+    let (mut verified_rx, accepting) = spawn_tls_accept_loop(listener, listener_config, stop.clone());
     let (mut handlers, mut end) = (JoinSet::new(), pin!(wait_for_stop(stop.clone())));
     loop {
         tokio::select! {
@@ -81,12 +81,14 @@ struct PeerHandler {
 impl PeerHandler {
     /// Ends with the connection, or after a stop as soon as everything is answered.
     async fn serve_connection(self, connection: VerifiedConnection<PeerCertificate>) {
-        let from = *connection.info();
-        let (requests, mut out) = peer_framing::split_stream(connection);
+        let from = *connection.peer_info();
+        let (requests, mut out) = peer_framing::split_into_frame_reader_and_writer(connection);
         let (answers, mut answered) = mpsc::channel(peer_framing::QUEUED_MESSAGES_MAX);
         let progress = WriteProgress::default();
         let message = |QueuedReply { reply, permit }| Some((reply, (permit, progress.begin_write())));
-        let writing = peer_framing::write_messages(&mut out, &mut answered, message, || progress.record_progress());
+        let writing = peer_framing::write_queued_messages_in_batches(&mut out, &mut answered, message, || {
+            progress.record_progress()
+        });
         if let Err(why) = tokio::try_join!(self.read_and_handle_requests(from, requests, answers, &progress), writing) {
             tracing::debug!(peer = from.claimed_id.0, %why, "a peer's connection ended");
         }

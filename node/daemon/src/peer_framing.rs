@@ -36,7 +36,7 @@ const BUFFER_BYTES_KEPT: usize = 256 << 10;
 
 pub type FrameReader<S> = FramedRead<ReadHalf<S>, LengthDelimitedCodec>;
 
-pub fn split_stream<S: AsyncRead + AsyncWrite>(stream: S) -> (FrameReader<S>, WriteHalf<S>) {
+pub fn split_into_frame_reader_and_writer<S: AsyncRead + AsyncWrite>(stream: S) -> (FrameReader<S>, WriteHalf<S>) {
     let (read, write) = tokio::io::split(stream);
     let codec = LengthDelimitedCodec::builder().max_frame_length(MESSAGE_BYTES_MAX).new_codec();
     (FramedRead::new(read, codec), write)
@@ -48,7 +48,7 @@ pub fn split_stream<S: AsyncRead + AsyncWrite>(stream: S) -> (FrameReader<S>, Wr
 ///
 /// # Errors
 /// Those of the connection.
-pub async fn write_messages<S: AsyncWrite, T, M: Message, P>(
+pub async fn write_queued_messages_in_batches<S: AsyncWrite, T, M: Message, P>(
     to: &mut WriteHalf<S>,
     from: &mut mpsc::Receiver<T>,
     mut message: impl FnMut(T) -> Option<(M, P)>,
@@ -59,7 +59,7 @@ pub async fn write_messages<S: AsyncWrite, T, M: Message, P>(
         let mut next = Some(first);
         while let Some(item) = next {
             if let Some((message, guard)) = message(item) {
-                append_message(&mut out, &message)?;
+                append_length_prefixed_message(&mut out, &message)?;
                 guards.push(guard);
             }
             next = if out.len() < WRITE_BATCH_BYTES { from.try_recv().ok() } else { None };
@@ -82,7 +82,7 @@ pub async fn write_messages<S: AsyncWrite, T, M: Message, P>(
     to.shutdown().await
 }
 
-fn append_message(out: &mut BytesMut, message: &impl Message) -> io::Result<()> {
+fn append_length_prefixed_message(out: &mut BytesMut, message: &impl Message) -> io::Result<()> {
     let length = message.encoded_len();
     if length > MESSAGE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "a message is too long"));
@@ -102,13 +102,13 @@ mod tests {
     #[tokio::test]
     async fn write_reports_progress_for_each_piece_of_a_long_message() {
         let (near, mut far) = tokio::io::duplex(1_024);
-        let (_, mut out) = split_stream(near);
+        let (_, mut out) = split_into_frame_reader_and_writer(near);
         let (sender, mut receiver) = mpsc::channel(1);
         let req = Ask { call: 1, kind: PING, within_ms: 0, body: vec![7; 100 << 10].into() };
         sender.try_send(req.clone()).unwrap();
         drop(sender);
         let pieces = AtomicUsize::new(0);
-        let writing = write_messages(
+        let writing = write_queued_messages_in_batches(
             &mut out,
             &mut receiver,
             |req| Some((req, ())),

@@ -58,7 +58,12 @@ impl PinSource {
 }
 
 /// Settings for the HSM's key. `data` and `identity` are the node's: they serve to remember a refused PIN.
-pub fn pkcs11_settings(hsm: &HsmSection, pin: PinSource, data: &Path, identity: SigningKey) -> Pkcs11Settings {
+pub fn pkcs11_settings_with_pin_guard(
+    hsm: &HsmSection,
+    pin: PinSource,
+    data: &Path,
+    identity: SigningKey,
+) -> Pkcs11Settings {
     let HsmSection { module, token, key, .. } = hsm.clone();
     let mark = Arc::new(RefusedPinMarker { file: data.join("hsm-pin-refused"), identity });
     let source = Arc::new(pin);
@@ -120,7 +125,7 @@ mod tests {
         let hsm = HsmSection { module, token, key, pin_file: pin_file.clone(), needed: false };
         let starts = || {
             let identity = SigningKey::from_seed(Secret32::copy_from(&[1; 32]).unwrap());
-            pkcs11_settings(&hsm, PinSource::from_file(pin_file.clone()), folder.path(), identity)
+            pkcs11_settings_with_pin_guard(&hsm, PinSource::from_file(pin_file.clone()), folder.path(), identity)
         };
         let reads = || (starts().pin)().map(|pin| pin.expose().to_vec());
         write("1234\n");

@@ -43,7 +43,7 @@ impl ProcessMetrics {
         for (certificate, seconds) in tls.seconds_until_expiry() {
             self.expiry.get_or_create(&CertificateLabel { certificate }).set(seconds);
         }
-        let (failures, successful) = tls.reload_stats();
+        let (failures, successful) = tls.reload_failures_and_last_success();
         self.reload_failures.inner().store(failures, Relaxed);
         self.reload_successful.set(i64::from(successful));
         if let Ok(bytes) = disk.free_bytes() {
@@ -54,7 +54,7 @@ impl ProcessMetrics {
 
 /// Renders all metrics at each scrape.
 pub fn metrics_renderer(node: Arc<Node>, tls: Arc<LiveTls>, disk: Arc<RocksDisk>) -> metrics_server::MetricsRenderer {
-    let metrics = node.metrics().register(ProcessMetrics::register);
+    let metrics = node.metrics().with_prefixed_registry(ProcessMetrics::register);
     Arc::new(move || {
         metrics.update(&tls, &disk);
         node.metrics_text()

@@ -30,7 +30,10 @@ pub struct ListenerMetrics {
 
 impl ListenerMetrics {
     /// Registers the metrics of each listener in `names`, and returns them in that order.
-    pub fn register<const N: usize>(r: &mut Registry, names: [&'static str; N]) -> [ListenerMetrics; N] {
+    pub fn register_for_each_listener<const N: usize>(
+        r: &mut Registry,
+        names: [&'static str; N],
+    ) -> [ListenerMetrics; N] {
         let connections = register_family(r, "connections_open", "Open connections with an accepted certificate");
         let help = "Connections with an accepted certificate that were closed at once, because of limits.connections";
         let connections_refused = register_family(r, "connections_refused", help);
@@ -52,7 +55,7 @@ impl ListenerMetrics {
     }
 
     /// Starts a handshake. It counts as failed unless [`HandshakeGuard::mark_succeeded`] is called.
-    pub fn begin_handshake(&self) -> HandshakeGuard {
+    pub fn guard_counting_failed_handshake(&self) -> HandshakeGuard {
         HandshakeGuard { failed: self.handshakes_failed.clone(), done: false }
     }
 }

@@ -68,13 +68,13 @@ impl Default for Hooks {
 ///
 /// # Errors
 /// Why the node could not start, or had to end.
-pub fn run(
+pub fn build_runtime_and_run_node(
     config: DaemonConfig,
     dev_folder: Option<DevFolder>,
     ticket: Option<JoinTicket>,
     hooks: Hooks,
 ) -> Result<(), StartError> {
-    hardening::keep_out_of_swap();
+    hardening::try_lock_memory_and_log();
     // Chosen here: otherwise a library might choose another provider.
     aws_lc_rs::default_provider().install_default().map_err(|_| "a TLS provider was installed before ours")?;
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -106,7 +106,7 @@ impl Sockets {
         Ok(Sockets { clients, peers, metrics: listen::bind(listen.metrics)?, kmip: kmip?, transit: transit? })
     }
 
-    fn addresses(&self) -> std::io::Result<[SocketAddr; 3]> {
+    fn client_peer_and_metrics_addresses(&self) -> std::io::Result<[SocketAddr; 3]> {
         Ok([self.clients.local_addr()?, self.peers.local_addr()?, self.metrics.local_addr()?])
     }
 }
@@ -117,7 +117,7 @@ async fn run_node(
     ticket: Option<JoinTicket>,
     hooks: Hooks,
 ) -> Result<(), StartError> {
-    let mut shutdown_signals = ShutdownSignals::listen()?;
+    let mut shutdown_signals = ShutdownSignals::install_handlers()?;
     // From the start, because a SIGHUP without a handler ends the process.
     let hangup = signal(SignalKind::hangup())?;
     crate::removal::check_not_removed(&config.node.data_dir)?;
@@ -127,7 +127,7 @@ async fn run_node(
     // If the file cannot be read, opening the folder says why.
     identity_file::check_key_matches(&config, &identity).unwrap_or(Ok(()))?;
     let sockets = Sockets::bind(&config)?;
-    let addresses = sockets.addresses()?;
+    let addresses = sockets.client_peer_and_metrics_addresses()?;
     let disk = Arc::new(RocksDisk::open(&config.node.data_dir, Box::new(abort_on_disk_failure))?);
     let env = LedgerEnv {
         disk: (hooks.disk)(disk.clone()),
@@ -142,13 +142,18 @@ async fn run_node(
         node_config.timings.old_keys_quiet_ms = 1_000;
     }
     let node = Arc::new(Node::start(env, node_config).await?);
-    identity_file::write(&config, &identity);
+    identity_file::save_node_public_key(&config, &identity);
     let running = RunningListeners::start(&config, &node, &tls, disk.clone(), sockets, hooks);
     let reload_reporter = node.clone();
-    let tls_watcher = tokio::spawn(tls.watch_files(hangup, move |failed| reload_reporter.set_reload_failed(failed)));
+    let tls_watcher =
+        tokio::spawn(tls.reload_on_file_change_or_sighup(hangup, move |failed| {
+            reload_reporter.set_certificate_reload_failed(failed)
+        }));
     if let Some(dev_folder) = &dev_folder {
-        node.init(dev_folder.init_request()).await.map_or_else(DevFolder::ignore_already_initialized, |_| Ok(()))?;
-        dev_folder.print_instructions(addresses[0], addresses[2])?;
+        node.init_cluster_without_caller(dev_folder.init_request())
+            .await
+            .map_or_else(DevFolder::ignore_already_initialized, |_| Ok(()))?;
+        dev_folder.write_env_files_and_print_banner(addresses[0], addresses[2])?;
     }
     tracing::info!(clients = %addresses[0], peers = %addresses[1], metrics = %addresses[2], "node is up");
     if let Some(warning) = config.peer_address_mismatch_warning() {
@@ -162,7 +167,7 @@ async fn run_node(
     }
     let status = format!("node {}: callers on {}, peers on {}", config.node.id, addresses[0], addresses[1]);
     notify_systemd(&[NotifyState::Ready, NotifyState::Status(&status)]);
-    let outcome = shutdown_signals.wait_for_shutdown(&node, disk).await;
+    let outcome = shutdown_signals.wait_for_signal_or_node_failure(&node, disk).await;
     if outcome
         .as_ref()
         .is_err_and(|error| error.downcast_ref::<claviger_server::NodeExit>().is_some_and(|ended| ended.removed))
@@ -175,7 +180,7 @@ async fn run_node(
         return outcome;
     }
     tls_watcher.abort();
-    running.stop(&node).await;
+    running.stop_callers_node_then_peers(&node).await;
     outcome
 }
 
@@ -225,8 +230,12 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
 
 fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartError> {
     let identity = SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?);
-    let settings =
-        pin::pkcs11_settings(hsm, PinSource::from_file(hsm.pin_file.clone()), &config.node.data_dir, identity);
+    let settings = pin::pkcs11_settings_with_pin_guard(
+        hsm,
+        PinSource::from_file(hsm.pin_file.clone()),
+        &config.node.data_dir,
+        identity,
+    );
     let started = Pkcs11Hsm::start(settings, Arc::new(MachineEntropy))?;
     Ok(NodeHsm { hsm: Arc::new(started), required: hsm.needed })
 }
@@ -246,15 +255,15 @@ struct ShutdownSignals {
 }
 
 impl ShutdownSignals {
-    fn listen() -> std::io::Result<ShutdownSignals> {
+    fn install_handlers() -> std::io::Result<ShutdownSignals> {
         Ok(ShutdownSignals { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    async fn wait_for_shutdown(&mut self, node: &Node, disk: Arc<RocksDisk>) -> Result<(), StartError> {
+    async fn wait_for_signal_or_node_failure(&mut self, node: &Node, disk: Arc<RocksDisk>) -> Result<(), StartError> {
         tokio::select! {
             biased;
             ended = node.wait_for_exit() => Err(ended.into()),
-            gone = data_folder::wait_until_gone(node, disk) => Err(gone.into()),
+            gone = data_folder::wait_until_gone_unless_only_voter(node, disk) => Err(gone.into()),
             _ = self.terminate.recv() => Ok(()),
             _ = self.interrupt.recv() => Ok(()),
         }
@@ -279,8 +288,9 @@ impl RunningListeners {
     ) -> RunningListeners {
         let (stop_callers, callers_stopped) = watch::channel(false);
         let (stop_peers, peers_stopped) = watch::channel(false);
-        let [of_callers, of_peers, of_kmip, of_transit] =
-            node.metrics().register(|r| ListenerMetrics::register(r, ["clients", "peers", "kmip", "transit"]));
+        let [of_callers, of_peers, of_kmip, of_transit] = node.metrics().with_prefixed_registry(|r| {
+            ListenerMetrics::register_for_each_listener(r, ["clients", "peers", "kmip", "transit"])
+        });
         let mut routes = (hooks.routes)(node.routes(), node);
         if config.protocols.google {
             routes = claviger_google::add_routes(routes, node.service().clone());
@@ -298,7 +308,7 @@ impl RunningListeners {
             let mut listener = caller_listener_config(node, tls, ListenerKind::Kmip, (config.limits, of_kmip));
             // A KMIP client tries its next server only when it cannot connect.
             listener.only_while_healthy = Some(service.clone());
-            callers.push(tokio::spawn(protocols::serve(
+            callers.push(tokio::spawn(protocols::accept_and_serve_connections(
                 socket,
                 listener,
                 service,
@@ -310,7 +320,7 @@ impl RunningListeners {
             tracing::info!(address = socket.local_addr().ok().map(display), "serving Transit");
             let (tls, service) = (tls.clone(), node.service().clone());
             let listener = caller_listener_config(node, tls, ListenerKind::Transit, (config.limits, of_transit));
-            callers.push(tokio::spawn(protocols::serve(
+            callers.push(tokio::spawn(protocols::accept_and_serve_connections(
                 socket,
                 listener,
                 service,
@@ -325,7 +335,7 @@ impl RunningListeners {
         RunningListeners { callers: (stop_callers, callers), peers: (stop_peers, vec![peers]), others }
     }
 
-    async fn stop(self, node: &Node) {
+    async fn stop_callers_node_then_peers(self, node: &Node) {
         node.end_streams();
         stop_listeners("callers", self.callers).await;
         if timeout(Duration::from_millis(SHUTDOWN_MS_MAX), node.stop()).await.is_err() {
@@ -387,7 +397,7 @@ fn caller_listener_config(
         admit: Box::new(|leaf| Some(ClientConnection::from_certificate(Some(&leaf)))),
         close_reason: Box::new(move |caller| match caller.send_tracker().is_client_stalled() {
             true => Some("the client does not read its answers"),
-            false => roles.is_denied(caller).then_some("the certificate of this connection is denied"),
+            false => roles.is_certificate_denied(caller).then_some("the certificate of this connection is denied"),
         }),
         more_follows: Box::new(|| false),
         clock: Arc::new(MachineClock),
@@ -412,7 +422,7 @@ fn spawn_peer_listener(
         only_while_healthy: None,
         admit: Box::new(move |leaf| parse_peer_certificate(&leaf, &domain).ok()),
         close_reason: Box::new(move |peer: &PeerCertificate| {
-            members.has_left_cluster(&peer.key).then_some("the node of this connection has left the cluster")
+            members.is_key_of_retired_member(&peer.key).then_some("the node of this connection has left the cluster")
         }),
         more_follows: Box::new(|| false),
         clock: Arc::new(MachineClock),
@@ -421,7 +431,7 @@ fn spawn_peer_listener(
     };
     let node = node.peer_listener();
     tokio::spawn(async move {
-        peer::serve(listener, listener_config, node, in_flight, stop).await;
+        peer::serve_peer_connections(listener, listener_config, node, in_flight, stop).await;
         Ok(())
     })
 }

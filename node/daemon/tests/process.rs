@@ -63,7 +63,7 @@ impl Daemon {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    fn stop(mut self, signal: Signal) -> ExitStatus {
+    fn stop_with_signal(mut self, signal: Signal) -> ExitStatus {
         self.send_signal(signal);
         self.wait_for_log_line("node has stopped");
         self.child.wait().unwrap()
@@ -167,7 +167,7 @@ fn folder_with_dev_certificates() -> TempDir {
     let data = folder.path().join("dev");
     let mut daemon = Daemon::start(&["dev", "--data", data.to_str().unwrap(), "--listen", "127.0.0.1:0"]);
     daemon.wait_for_log_line("node is up");
-    assert!(daemon.stop(Signal::TERM).success());
+    assert!(daemon.stop_with_signal(Signal::TERM).success());
     folder
 }
 
@@ -206,7 +206,7 @@ fn a_development_node_opens_itself_and_starts_again() {
         );
         let env = fs::read_to_string(data.join("env")).unwrap();
         assert!(env.contains(&format!("CLAVIGER_ADDR={}", log_field(&up, "clients"))), "{env}");
-        assert!(daemon.stop(signal).success());
+        assert!(daemon.stop_with_signal(signal).success());
     }
 }
 
@@ -262,7 +262,7 @@ fn refuses_a_bad_configuration_by_file_line_and_key_and_runs_the_mended_one() {
     fs::write(folder.path().join("dev/tls/server.pem"), "torn").unwrap();
     daemon.send_signal(Signal::HUP);
     daemon.wait_for_log_line("the node keeps the old ones");
-    assert!(daemon.stop(Signal::TERM).success());
+    assert!(daemon.stop_with_signal(Signal::TERM).success());
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn the_process_is_hardened() {
     for file in ["slot.key", "tls/me.key", "data/lock"] {
         assert_eq!(fs::metadata(data.join(file)).unwrap().permissions().mode() & 0o077, 0, "{file}");
     }
-    assert!(daemon.stop(Signal::TERM).success());
+    assert!(daemon.stop_with_signal(Signal::TERM).success());
 }
 
 /// Service managers act on the exit status.
@@ -295,7 +295,7 @@ fn every_released_exit_status_means_what_it_did() {
     let file = write_node_config(folder.path());
     let mut daemon = Daemon::start(&["run", "--config", &file]);
     daemon.wait_for_log_line("node is up");
-    let stopped = daemon.stop(Signal::TERM);
+    let stopped = daemon.stop_with_signal(Signal::TERM);
     let usage = run_clavigerd(&["run"]).status;
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("cluster =", "clutser =")).unwrap();

@@ -25,7 +25,7 @@ pub async fn check_disk(mut open: impl FnMut() -> Arc<dyn Disk>) {
 ///
 /// # Panics
 /// If the stopwatch goes back.
-pub fn check_clock(clock: &dyn Clock) {
+pub fn check_boottime_never_goes_back(clock: &dyn Clock) {
     let mut last = clock.boottime();
     for _ in 0..1_000 {
         let now = clock.boottime();

@@ -45,7 +45,7 @@ impl SoftHsm {
 
     /// Unlocks data even while the HSM is disconnected, for checks by the simulator.
     pub fn unlock_even_if_disconnected(&self, locked: &[u8], context: &[u8]) -> Option<SecretBytes> {
-        kdf::open(&self.key, label::SLOT_LOCK, &KdfContext::new().len_prefixed(context), locked)
+        kdf::open_with_single_use_key(&self.key, label::SLOT_LOCK, &KdfContext::new().len_prefixed(context), locked)
     }
 
     fn check_connected(&self) -> Result<(), HsmFailed> {
@@ -65,8 +65,9 @@ impl SoftHsm {
 impl Hsm for SoftHsm {
     fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, HsmFailed>> {
         let (ctx, salt) = (KdfContext::new().len_prefixed(&context), draw_fresh(self.entropy.as_ref()));
-        let locked =
-            self.check_connected().map(|()| kdf::seal(&self.key, label::SLOT_LOCK, &ctx, secret.expose(), salt));
+        let locked = self
+            .check_connected()
+            .map(|()| kdf::seal_with_single_use_key(&self.key, label::SLOT_LOCK, &ctx, secret.expose(), salt));
         Box::pin(async { locked })
     }
     fn unlock(&self, locked: Vec<u8>, context: Vec<u8>) -> BoxFuture<'static, Result<SecretBytes, HsmFailed>> {

@@ -52,13 +52,13 @@ impl MemoryDisk {
     pub fn from_files(files: BTreeMap<String, Vec<u8>>) -> MemoryDisk {
         let disk = MemoryDisk::default();
         for (name, bytes) in files {
-            *disk.file(&name).bytes.lock() = bytes;
+            *disk.get_or_create_file(&name).bytes.lock() = bytes;
         }
         disk
     }
 
     /// Creates the file if it does not exist.
-    pub fn file(&self, name: &str) -> Arc<MemoryFile> {
+    pub fn get_or_create_file(&self, name: &str) -> Arc<MemoryFile> {
         let new = || Arc::new(MemoryFile { bytes: Mutex::default(), is_disk_full: self.is_full.clone() });
         self.files.lock().entry(name.to_owned()).or_insert_with(new).clone()
     }
@@ -69,7 +69,7 @@ impl MemoryDisk {
     }
 
     /// The content of each file, by name.
-    pub fn contents(&self) -> BTreeMap<String, Vec<u8>> {
+    pub fn file_contents_by_name(&self) -> BTreeMap<String, Vec<u8>> {
         self.files.lock().iter().map(|(name, file)| (name.clone(), file.bytes.lock().clone())).collect()
     }
 }
@@ -86,13 +86,13 @@ impl DiskReader for MemoryDisk {
 impl Disk for MemoryDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
         self.pairs.lock().apply(batch);
-        Box::pin(simulate_sync())
+        Box::pin(sleep_for_sync_latency())
     }
     fn pin_view(&self) -> Arc<dyn DiskReader> {
         Arc::new(self.pairs.lock().clone())
     }
     fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
-        Ok(self.file(name))
+        Ok(self.get_or_create_file(name))
     }
     fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
         Ok(self.files.lock().keys().cloned().collect())
@@ -118,7 +118,7 @@ impl AppendFile for MemoryFile {
         Ok(())
     }
     fn sync(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        Box::pin(simulate_sync())
+        Box::pin(sleep_for_sync_latency())
     }
     fn len(&self) -> Result<u64, DiskFailed> {
         Ok(self.bytes.lock().len() as u64)
@@ -132,7 +132,7 @@ impl AppendFile for MemoryFile {
     }
 }
 
-async fn simulate_sync() -> Result<(), DiskFailed> {
+async fn sleep_for_sync_latency() -> Result<(), DiskFailed> {
     runtime::sleep(Duration::from_millis(1)).await;
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Tasks and timers over tokio, the same for daemon and simulator.
 //!
 //! In the daemon this is plain multi-threaded tokio. In the simulator, every task of a node carries the node's
-//! [`Context`]: its own random stream, clock rate and offset, and a way to end all tasks at once. All code that spawns
-//! tasks, sleeps or reads the time must use this module.
+//! [`NodeContext`]: its own random stream, clock rate and offset, and a way to end all tasks at once. All code that
+//! spawns tasks, sleeps or reads the time must use this module.
 
 #![allow(clippy::disallowed_methods, reason = "all other code must use these wrappers")]
 
@@ -109,7 +109,7 @@ impl NodeContext {
         self.id
     }
 
-    /// Runs `future` as a task of this node. After [`Context::kill`], the task never starts.
+    /// Runs `future` as a task of this node. After [`NodeContext::kill`], the task never starts.
     pub fn spawn<F>(self: &Arc<Self>, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -137,7 +137,7 @@ impl NodeContext {
     }
 
     /// Stops every task of the node, as SIGSTOP would. Its clocks continue.
-    pub fn stop(&self) {
+    pub fn suspend(&self) {
         self.stopped.lock().get_or_insert_default();
     }
 
@@ -154,11 +154,11 @@ impl NodeContext {
         self.starvation.once_in.store(once_in, Ordering::Relaxed);
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub fn is_suspended(&self) -> bool {
         self.stopped.lock().is_some()
     }
 
-    pub fn is_dead(&self) -> bool {
+    pub fn is_killed(&self) -> bool {
         self.tasks.lock().dead
     }
 
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn stopped_node_runs_no_tasks_until_resumed() {
+    fn suspended_node_runs_no_tasks_until_resumed() {
         run_with_paused_time(async {
             let node = NodeContext::new(1, 0, 0, Duration::ZERO);
             let counted = Arc::new(AtomicU64::new(0));
@@ -431,7 +431,7 @@ mod tests {
                 now()
             });
             sleep(Duration::from_millis(35)).await;
-            node.stop();
+            node.suspend();
             sleep(Duration::from_secs(60)).await;
             assert_eq!(counted.load(Ordering::Relaxed), 3);
             node.resume();

@@ -84,7 +84,7 @@ impl<T> Sender<T> {
     }
 
     /// Changes the value in place, and wakes all receivers if `modify` returns true.
-    pub fn modify(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
+    pub fn modify_and_notify_if_changed(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         self.0.modify_and_notify(modify)
     }
 
@@ -246,11 +246,11 @@ mod tests {
         let (tx, mut rx) = channel(0);
         let waker = noop_waker();
         let mut cx = Context::from_waker(&waker);
-        assert!(tx.modify(|v| {
+        assert!(tx.modify_and_notify_if_changed(|v| {
             *v = 5;
             true
         }));
-        assert!(!tx.modify(|_| false));
+        assert!(!tx.modify_and_notify_if_changed(|_| false));
         assert_eq!(Pin::new(&mut rx.changed()).poll(&mut cx), Poll::Ready(Ok(())));
         assert_eq!(*rx.borrow(), 5);
         assert!(Pin::new(&mut rx.changed()).poll(&mut cx).is_pending());

@@ -16,7 +16,7 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v
         if req.plaintext.len() > PLAINTEXT_BYTES_MAX {
             return Err(FieldTooLong("plaintext", PLAINTEXT_BYTES_MAX).into());
         }
-        verify_checksum("plaintext_crc32c", &req.plaintext, req.plaintext_crc32c)?;
+        verify_crc32c_if_given("plaintext_crc32c", &req.plaintext, req.plaintext_crc32c)?;
         let context = context_from_aad(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
         let service_request = EncryptRequest {
             name: key.name.clone(),
@@ -31,7 +31,7 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v
         }
         Ok(v1::EncryptResponse {
             name: key.version_path(encrypted.version),
-            ciphertext_crc32c: checksum(&encrypted.ciphertext),
+            ciphertext_crc32c: crc32c_checksum(&encrypted.ciphertext),
             ciphertext: encrypted.ciphertext,
             verified_plaintext_crc32c: req.plaintext_crc32c.is_some(),
             verified_additional_authenticated_data_crc32c: req.additional_authenticated_data_crc32c.is_some(),
@@ -43,7 +43,7 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v
 pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> CallResult<v1::DecryptResponse> {
     call!(session, Decrypt, |service, ctx| {
         let name = KeyPath::parse(&req.name)?.name;
-        verify_checksum("ciphertext_crc32c", &req.ciphertext, req.ciphertext_crc32c)?;
+        verify_crc32c_if_given("ciphertext_crc32c", &req.ciphertext, req.ciphertext_crc32c)?;
         let context = context_from_aad(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
         let (decrypted, _) = service
             .decrypt(
@@ -53,7 +53,7 @@ pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> CallResult<v
             .await?;
         let plaintext = decrypted.plaintext.expose_owned();
         Ok(v1::DecryptResponse {
-            plaintext_crc32c: checksum(&plaintext),
+            plaintext_crc32c: crc32c_checksum(&plaintext),
             plaintext,
             used_primary: decrypted.is_primary,
             protection_level: SOFTWARE,
@@ -74,7 +74,7 @@ pub async fn generate_random_bytes(
             return Err(BadField("length_bytes", "must be from 1 to 1,024").into());
         };
         let data = service.generate_random_bytes(ctx, length).await?.expose_owned();
-        Ok(v1::GenerateRandomBytesResponse { data_crc32c: checksum(&data), data })
+        Ok(v1::GenerateRandomBytesResponse { data_crc32c: crc32c_checksum(&data), data })
     })
 }
 
@@ -83,17 +83,17 @@ fn context_from_aad(data: &[u8], given: Option<i64>) -> Result<EncryptionContext
     if data.len() > PLAINTEXT_BYTES_MAX {
         return Err(FieldTooLong("additional_authenticated_data", PLAINTEXT_BYTES_MAX));
     }
-    verify_checksum("additional_authenticated_data_crc32c", data, given)?;
+    verify_crc32c_if_given("additional_authenticated_data_crc32c", data, given)?;
     let pair = (!data.is_empty()).then(|| ("aad_sha256", sha256(&[data]).to_string()));
     Ok(EncryptionContext::new(pair.as_slice()).expect("one short pair at most"))
 }
 
-fn checksum(bytes: &[u8]) -> Option<i64> {
+fn crc32c_checksum(bytes: &[u8]) -> Option<i64> {
     Some(crc32c::crc32c(bytes).into())
 }
 
-fn verify_checksum(field: &'static str, bytes: &[u8], given: Option<i64>) -> Result<(), InvalidRequest> {
-    if given.is_none() || given == checksum(bytes) {
+fn verify_crc32c_if_given(field: &'static str, bytes: &[u8], given: Option<i64>) -> Result<(), InvalidRequest> {
+    if given.is_none() || given == crc32c_checksum(bytes) {
         Ok(())
     } else {
         Err(BadField(field, "does not match the data; send the request again"))

@@ -38,5 +38,5 @@ fn fuzz_create_key(bytes: &[u8]) {
 
 #[test]
 fn fuzz_targets_pass_on_seeds_and_mutants() {
-    claviger_fuzz::run_targets(TARGETS, &seeds(), 20_000);
+    claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds(), 20_000);
 }

@@ -196,14 +196,14 @@ pub async fn create_crypto_key_version(
 }
 
 pub async fn get_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
-    let (path, number, key) = get_version(session, &req.name).await?;
+    let (path, number, key) = get_key_by_version_path(session, &req.name).await?;
     find_version_as_proto(&path, &key, number)
 }
 
-async fn get_version(session: &Session, name: &str) -> CallResult<(KeyPath, u32, KeyRecord)> {
+async fn get_key_by_version_path(session: &Session, name: &str) -> CallResult<(KeyPath, u32, KeyRecord)> {
     let (path, number) = KeyPath::parse_with_optional_version(name)?;
     let (number, key) = (number.ok_or(BadField("name", "must name a version"))?, get_aes_key(session, &path).await?);
-    key.version(number).ok_or(InvalidRequest::NotFound)?;
+    key.find_version(number).ok_or(InvalidRequest::NotFound)?;
     Ok((path, number, key))
 }
 
@@ -215,7 +215,7 @@ pub async fn update_crypto_key_version(
         return Err(BadField("update_mask", "must name state, and nothing else").into());
     }
     let version = req.crypto_key_version.unwrap_or_default();
-    let (path, number, key) = get_version(session, &version.name).await?;
+    let (path, number, key) = get_key_by_version_path(session, &version.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
     let (key, _) = match version.state {
         // In these two cases the version would be enabled, and still not work.
@@ -233,7 +233,7 @@ pub async fn update_crypto_key_version(
 }
 
 pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
-    let (path, number, key) = get_version(session, &req.name).await?;
+    let (path, number, key) = get_key_by_version_path(session, &req.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
     let (key, _) = call!(session, DestroyKeyVersion, |service, ctx| {
         service.destroy_key_version_including_last(ctx, service_request).await
@@ -242,7 +242,7 @@ pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) 
 }
 
 pub async fn restore_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
-    let (path, number, key) = get_version(session, &req.name).await?;
+    let (path, number, key) = get_key_by_version_path(session, &req.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
     let (key, _) =
         call!(session, RestoreKeyVersion, |service, ctx| service.restore_key_version(ctx, service_request).await)?;
@@ -321,7 +321,7 @@ fn key_to_proto(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
     let duration = |ms| Duration::from_millis(ms).try_into().ok();
     v1::CryptoKey {
         name: path.path.clone(),
-        primary: key.version(key.primary).map(|version| version_to_proto(path, key, version)),
+        primary: key.find_version(key.primary).map(|version| version_to_proto(path, key, version)),
         purpose: ENCRYPT_DECRYPT,
         create_time: to_timestamp(key.created),
         next_rotation_time: key.policy.rotation.and_then(|rotation| to_timestamp(rotation.next)),
@@ -337,7 +337,7 @@ fn key_to_proto(path: &KeyPath, key: &KeyRecord) -> v1::CryptoKey {
 }
 
 fn find_version_as_proto(path: &KeyPath, key: &KeyRecord, number: u32) -> CallResult<v1::CryptoKeyVersion> {
-    Ok(version_to_proto(path, key, key.version(number).ok_or(InvalidRequest::NotFound)?))
+    Ok(version_to_proto(path, key, key.find_version(number).ok_or(InvalidRequest::NotFound)?))
 }
 
 fn version_to_proto(path: &KeyPath, key: &KeyRecord, version: &KeyVersion) -> v1::CryptoKeyVersion {

@@ -63,7 +63,7 @@ impl<'a> Attribute<'a> {
         Tag::Attribute.structure([Tag::AttributeName.text(self.name)].into_iter().chain(index).chain([self.value]))
     }
 
-    pub fn is_due_activation_date(&self, now: UnixMs) -> bool {
+    pub fn is_activation_date_already_due(&self, now: UnixMs) -> bool {
         self.name == ACTIVATION_DATE
             && matches!(self.value.value, TtlvValue::DateTime(at) if at <= (now.0 / 1_000) as i64 + SKEW_SECONDS)
     }
@@ -80,7 +80,7 @@ impl<'a> Attribute<'a> {
                 .with_message("an attribute cannot forbid Get: withhold the right `export` instead")),
             name if NOT_ENFORCED.contains(&name) => Err(ResultReason::FeatureNotSupported
                 .with_message(format!("this server does not enforce {name}: use Activate and Revoke"))),
-            name if first_minor_version(name).is_some() => {
+            name if minor_version_that_added_attribute(name).is_some() => {
                 Ok(StoredAttribute::Other(ObjectAttribute { name: name.into(), value: self.value.encode() }))
             }
             _ => Err(ResultReason::InvalidField
@@ -89,7 +89,7 @@ impl<'a> Attribute<'a> {
     }
 }
 
-fn first_minor_version(name: &str) -> Option<u32> {
+fn minor_version_that_added_attribute(name: &str) -> Option<u32> {
     DESCRIPTIVE_ATTRIBUTES
         .iter()
         .find(|(known, _)| *known == name)
@@ -151,20 +151,23 @@ pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
         (req.required_field(Tag::ObjectType)?, req.required_field(Tag::TemplateAttribute)?.as_structure()?);
     let kind = ObjectKind::from_number(kind.as_enumeration()?.into())
         .ok_or_else(|| kind.invalid_field_error("one that Query lists"))?;
-    if template.find(Tag::Name).is_some() {
+    if template.find_field(Tag::Name).is_some() {
         return Err(
             ResultReason::ItemNotFound.with_message("this server has no templates: send the attributes themselves")
         );
     }
-    let mut new =
-        NewObject { spec: ObjectSpec::new_raw(kind, 0, 0, 0), metadata: ObjectMetadata::default(), active: false };
-    for item in template.find_all(Tag::Attribute) {
+    let mut new = NewObject {
+        spec: ObjectSpec::for_raw_bytes(kind, 0, 0, 0),
+        metadata: ObjectMetadata::default(),
+        active: false,
+    };
+    for item in template.fields_with_tag(Tag::Attribute) {
         let attribute = Attribute::parse(item)?;
         match attribute.name {
             ALGORITHM => new.spec.algorithm = attribute.value.as_enumeration()?,
             LENGTH => new.spec.length_bits = attribute.value.as_integer()?,
             USAGE_MASK => new.spec.usage = attribute.value.as_integer()?,
-            _ if attribute.is_due_activation_date(now) => new.active = true,
+            _ if attribute.is_activation_date_already_due(now) => new.active = true,
             _ => attribute.to_stored()?.add_to(&mut new.metadata),
         }
     }
@@ -173,7 +176,7 @@ pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
 
 /// All attributes of an object that KMIP 1.`minor` knows.
 pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
-    let mut values = server_attributes(object);
+    let mut values = attributes_set_by_server(object);
     for name in &object.metadata.names {
         values.push((NAME, TtlvValue::Structure(vec![Tag::NameValue.text(name), Tag::NameType.enumeration(1)])));
     }
@@ -181,7 +184,7 @@ pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
         .metadata
         .attributes
         .iter()
-        .filter(|one| first_minor_version(&one.name).is_some_and(|since| since <= minor));
+        .filter(|one| minor_version_that_added_attribute(&one.name).is_some_and(|since| since <= minor));
     values.extend(known.filter_map(|one| Some((one.name.as_str(), TtlvItem::decode(&one.value).ok()?.value))));
     if !values.iter().any(|(name, _)| *name == POLICY_NAME) {
         values.push((POLICY_NAME, TtlvValue::Text("default".into())));
@@ -195,7 +198,7 @@ pub fn all_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'_>> {
 }
 
 /// The attributes that the server sets.
-fn server_attributes(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
+fn attributes_set_by_server(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
     const DESTROYED_COMPROMISED: u32 = 6;
     let state = match object.history[..] {
         [.., (ObjectState::Compromised, _), (ObjectState::Destroyed, _)] => DESTROYED_COMPROMISED,
@@ -224,7 +227,7 @@ fn server_attributes(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
     if spec.kind == ObjectKind::Certificate
         && let Ok(frame) = TtlvItem::decode(&spec.frame)
     {
-        values.extend(frame.find(Tag::CertificateType).map(|kind| ("Certificate Type", kind.value.clone())));
+        values.extend(frame.find_field(Tag::CertificateType).map(|kind| ("Certificate Type", kind.value.clone())));
     }
     values
 }

@@ -15,10 +15,13 @@ use claviger_server::service::RANDOM_BYTES_MAX;
 use claviger_server::{ServiceError, call};
 
 pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult {
-    let (id, input) = (batch.object_id(req)?, parse_cipher_input(req, &cryptographic_parameters(batch, req).await?)?);
+    let (id, input) = (
+        batch.requested_id_or_placeholder(req)?,
+        parse_cipher_input(req, &given_or_stored_crypto_parameters(batch, req).await?)?,
+    );
     let (mode, draws_iv) = (input.mode, input.iv.is_empty());
     let (mut output, _) = call!(batch.session, EncryptRaw, |service, ctx| {
-        service.encrypt_raw(ctx, (batch.object_path(ctx, id).await?, input)).await
+        service.encrypt_raw(ctx, (batch.object_path_in_callers_tenant(ctx, id).await?, input)).await
     })?;
     // Before 1.4 the tag has no field, and follows the data.
     let tag = (mode == CipherMode::Gcm && batch.minor >= 4)
@@ -30,27 +33,36 @@ pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
 }
 
 pub async fn decrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult {
-    let (id, mut input) =
-        (batch.object_id(req)?, parse_cipher_input(req, &cryptographic_parameters(batch, req).await?)?);
+    let (id, mut input) = (
+        batch.requested_id_or_placeholder(req)?,
+        parse_cipher_input(req, &given_or_stored_crypto_parameters(batch, req).await?)?,
+    );
     if let Some(tag) = req.optional_field(Tag::AuthenticatedEncryptionTag, TtlvItem::to_bytes)? {
         input.data = SecretBytes::from_vec([input.data.expose(), &tag].concat());
     }
     let (plaintext, _) = call!(batch.session, DecryptRaw, |service, ctx| {
-        service.decrypt_raw(ctx, (batch.object_path(ctx, id).await?, input)).await
+        service.decrypt_raw(ctx, (batch.object_path_in_callers_tenant(ctx, id).await?, input)).await
     })?;
     Ok(vec![unique_identifier_item(id), Tag::Data.bytes(plaintext.expose_owned())])
 }
 
-pub async fn mac(batch: &BatchContext<'_>, req: &TtlvItem, expected: Option<Vec<u8>>) -> PayloadResult {
-    let parameters = cryptographic_parameters(batch, req).await?;
+pub async fn compute_or_verify_mac(
+    batch: &BatchContext<'_>,
+    req: &TtlvItem,
+    expected: Option<Vec<u8>>,
+) -> PayloadResult {
+    let parameters = given_or_stored_crypto_parameters(batch, req).await?;
     let hash = match parameters.optional_field(Tag::CryptographicAlgorithm, TtlvItem::as_enumeration)? {
-        Some(algorithm) => Some(raw::hash_of_hmac(algorithm).ok_or(ServiceError::from(raw::NOT_HMAC))?),
+        Some(algorithm) => Some(raw::hash_of_kmip_hmac_algorithm(algorithm).ok_or(ServiceError::from(raw::NOT_HMAC))?),
         None => parameters.optional_field(Tag::HashingAlgorithm, parse_hashing_algorithm)?,
     };
-    let (id, verifies, input) =
-        (batch.object_id(req)?, expected.is_some(), MacInput { hash, data: single_part_data(req)?, expected });
+    let (id, verifies, input) = (
+        batch.requested_id_or_placeholder(req)?,
+        expected.is_some(),
+        MacInput { hash, data: single_part_data(req)?, expected },
+    );
     let output = call!(batch.session, MacRaw, |service, ctx| {
-        service.mac_raw(ctx, (batch.object_path(ctx, id).await?, input)).await
+        service.mac_raw(ctx, (batch.object_path_in_callers_tenant(ctx, id).await?, input)).await
     });
     let result = match output {
         Ok(_) if verifies => Tag::ValidityIndicator.enumeration(1),
@@ -92,8 +104,8 @@ fn single_part_data(req: &TtlvItem) -> Result<Vec<u8>> {
 }
 
 /// The Cryptographic Parameters of the request, or else those stored with the object.
-async fn cryptographic_parameters(batch: &BatchContext<'_>, req: &TtlvItem) -> Result<TtlvItem> {
-    if let Some(given) = req.find(Tag::CryptographicParameters) {
+async fn given_or_stored_crypto_parameters(batch: &BatchContext<'_>, req: &TtlvItem) -> Result<TtlvItem> {
+    if let Some(given) = req.find_field(Tag::CryptographicParameters) {
         return given.as_structure().cloned();
     }
     let object = batch.fetch_object(req).await?;

@@ -36,7 +36,7 @@ fn fuzz_request(bytes: &[u8]) {
     let Ok(message) = TtlvItem::decode(bytes) else { return };
     assert!(message.encode() == bytes, "a message has two encodings");
     let _ = RequestOptions::parse(&message);
-    for payload in message.find_all(Tag::BatchItem).filter_map(|item| item.find(Tag::RequestPayload)) {
+    for payload in message.fields_with_tag(Tag::BatchItem).filter_map(|item| item.find_field(Tag::RequestPayload)) {
         let _ = payload
             .optional_field(Tag::CryptographicParameters, |parameters| crypto::parse_cipher_input(payload, parameters));
         let Ok(mut new) = attributes::parse_new_object(payload, UnixMs(0)) else { continue };
@@ -49,5 +49,5 @@ fn fuzz_request(bytes: &[u8]) {
 #[test]
 fn fuzz_targets_pass_on_seeds_and_mutants() {
     assert!(RequestOptions::parse(&TtlvItem::decode(&seeds()[0]).unwrap()).is_ok());
-    claviger_fuzz::run_targets(TARGETS, &seeds(), 20_000);
+    claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds(), 20_000);
 }

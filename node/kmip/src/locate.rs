@@ -15,7 +15,7 @@ const RESULTS_MAX: usize = 25_000;
 
 pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResult {
     req.refuse_unsupported_fields(&[Tag::ObjectGroupMember])?;
-    let wanted = req.find_all(Tag::Attribute).map(Attribute::parse).collect::<Result<Vec<_>>>()?;
+    let wanted = req.fields_with_tag(Tag::Attribute).map(Attribute::parse).collect::<Result<Vec<_>>>()?;
     if wanted.len() > CONDITIONS_MAX {
         return Err(ResultReason::InvalidField.with_message("a search may name 32 attributes at most"));
     }
@@ -35,7 +35,9 @@ pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResu
         !only_archived && matches_all_attributes(&wanted, &attributes::all_attributes(object, MINOR_MAX))
     };
     let found = call!(batch.session, ListObjects, |service, ctx| {
-        service.find_objects(ctx, service.choose_object_tenant(ctx, batch.user).await?, name, is_wanted).await
+        service
+            .find_matching_object_ids(ctx, service.choose_object_tenant(ctx, batch.user).await?, name, is_wanted)
+            .await
     })?;
     let page: Vec<_> = found.iter().copied().skip(offset).take(limit).collect();
     if page.len() > RESULTS_MAX {

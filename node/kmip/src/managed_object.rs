@@ -33,7 +33,7 @@ pub fn extract_material(req: &TtlvItem, spec: &mut ObjectSpec) -> Result<SecretB
             block.optional_field(Tag::CryptographicAlgorithm, TtlvItem::as_enumeration)?.unwrap_or(spec.algorithm);
         spec.length_bits =
             block.optional_field(Tag::CryptographicLength, TtlvItem::as_integer)?.unwrap_or(spec.length_bits);
-        spec.wrapped = block.find(Tag::KeyWrappingData).is_some();
+        spec.wrapped = block.find_field(Tag::KeyWrappingData).is_some();
     }
     let material = SecretBytes::from_vec(std::mem::take(find_material_mut(&mut object)?));
     spec.frame = object.encode();
@@ -42,13 +42,17 @@ pub fn extract_material(req: &TtlvItem, spec: &mut ObjectSpec) -> Result<SecretB
 
 /// Rebuilds the object as it was registered. Only a symmetric key can be returned in another `format`.
 pub fn assemble_object(spec: &ObjectSpec, material: SecretBytes, format: Option<u32>) -> Result<TtlvItem> {
-    let mut object = if spec.frame.is_empty() { default_frame(spec, RAW) } else { TtlvItem::decode(&spec.frame)? };
+    let mut object = if spec.frame.is_empty() {
+        default_structure_without_material(spec, RAW)
+    } else {
+        TtlvItem::decode(&spec.frame)?
+    };
     let stored_format =
-        object.find(Tag::KeyBlock).and_then(|block| block.find(Tag::KeyFormatType)?.as_enumeration().ok());
+        object.find_field(Tag::KeyBlock).and_then(|block| block.find_field(Tag::KeyFormatType)?.as_enumeration().ok());
     match format.filter(|format| stored_format.is_some_and(|stored_format| stored_format != *format)) {
         None => {}
         Some(format @ (RAW | TRANSPARENT_SYMMETRIC)) if spec.kind == ObjectKind::SymmetricKey && !spec.wrapped => {
-            object = default_frame(spec, format)
+            object = default_structure_without_material(spec, format)
         }
         Some(_) => {
             return Err(ResultReason::KeyFormatTypeNotSupported
@@ -60,7 +64,7 @@ pub fn assemble_object(spec: &ObjectSpec, material: SecretBytes, format: Option<
 }
 
 /// The structure around the material, for objects that were generated, or registered through gRPC.
-fn default_frame(spec: &ObjectSpec, format: u32) -> TtlvItem {
+fn default_structure_without_material(spec: &ObjectSpec, format: u32) -> TtlvItem {
     const SEED: u32 = 2;
     const FIRST_EXTENSION: u32 = 0x8000_0000;
     let material =

@@ -37,7 +37,7 @@ pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
     let minor = parse_protocol_version(&message)
         .map_or(0, |(major, minor)| if major == 1 { minor.min(MINOR_MAX) } else { MINOR_MAX });
     let fail = |failure| {
-        encode_response(session, minor, vec![response_batch_item(message.find(Tag::BatchItem), Err(failure))])
+        encode_response(session, minor, vec![response_batch_item(message.find_field(Tag::BatchItem), Err(failure))])
     };
     let request = match session.caller().map_err(KmipFailure::from).and_then(|_| RequestOptions::parse(&message)) {
         Ok(request) => request,
@@ -46,8 +46,8 @@ pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
     let (mut batch, mut outcomes) =
         (BatchContext { session, minor, user: request.user, placeholder: None }, Vec::new());
     let too_large = || ResultReason::ResponseTooLarge.with_message("the response is too large");
-    for item in message.find_all(Tag::BatchItem) {
-        let result = Box::pin(batch.run_item(item)).await;
+    for item in message.fields_with_tag(Tag::BatchItem) {
+        let result = Box::pin(batch.run_batch_item(item)).await;
         let stops = result.is_err() && !request.continues_after_failure;
         outcomes.push(response_batch_item(Some(item), result));
         if stops {
@@ -67,7 +67,7 @@ pub(crate) struct RequestOptions<'a> {
 
 impl RequestOptions<'_> {
     pub fn parse(message: &TtlvItem) -> Result<RequestOptions<'_>> {
-        let (header, items) = (message.find(Tag::RequestHeader), || message.find_all(Tag::BatchItem));
+        let (header, items) = (message.find_field(Tag::RequestHeader), || message.fields_with_tag(Tag::BatchItem));
         let (Some(header), Ok((major, _))) = (header, parse_protocol_version(message)) else {
             return Err(KmipFailure::invalid_message("the request has no header with a protocol version"));
         };
@@ -78,7 +78,7 @@ impl RequestOptions<'_> {
         }
         let count = items().count();
         if !(1..=BATCH_ITEMS_MAX).contains(&count)
-            || header.find(Tag::BatchCount) != Some(&Tag::BatchCount.integer(count as u32))
+            || header.find_field(Tag::BatchCount) != Some(&Tag::BatchCount.integer(count as u32))
         {
             return Err(KmipFailure::invalid_message(
                 "a request must have 1 to 32 batch items, as many as its BatchCount says",
@@ -94,9 +94,10 @@ impl RequestOptions<'_> {
                         .with_message("a batch cannot be undone: choose Stop or Continue"));
                 }
             };
-        let credentials = header.find_all(Tag::Authentication).flat_map(TtlvItem::fields);
-        let user =
-            credentials.filter_map(|one| one.find(Tag::CredentialValue)?.find(Tag::Username)?.as_text().ok()).next();
+        let credentials = header.fields_with_tag(Tag::Authentication).flat_map(TtlvItem::fields);
+        let user = credentials
+            .filter_map(|one| one.find_field(Tag::CredentialValue)?.find_field(Tag::Username)?.as_text().ok())
+            .next();
         let allowed = header.optional_field(Tag::MaximumResponseSize, TtlvItem::as_integer)?.filter(|bytes| *bytes > 0);
         Ok(RequestOptions {
             user,
@@ -146,7 +147,8 @@ fn refuse_repeated_fields(item: &TtlvItem) -> Result<()> {
 }
 
 fn response_batch_item(request: Option<&TtlvItem>, result: Result<Vec<TtlvItem>>) -> TtlvItem {
-    let repeated = [Tag::Operation, Tag::UniqueBatchItemId].into_iter().filter_map(|tag| request?.find(tag).cloned());
+    let repeated =
+        [Tag::Operation, Tag::UniqueBatchItemId].into_iter().filter_map(|tag| request?.find_field(tag).cloned());
     Tag::BatchItem.structure(repeated.chain(match result {
         Ok(payload) => vec![Tag::ResultStatus.enumeration(0), Tag::ResponsePayload.structure(payload)],
         Err(KmipFailure { reason, message }) => vec![

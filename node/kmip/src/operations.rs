@@ -31,7 +31,7 @@ operations! {
 
 impl KmipOperation {
     pub fn from_batch_item(batch_item: &TtlvItem) -> Option<KmipOperation> {
-        let number = batch_item.find(Tag::Operation)?.as_enumeration().ok()?;
+        let number = batch_item.find_field(Tag::Operation)?.as_enumeration().ok()?;
         OPERATIONS.iter().map(|(operation, _)| *operation).find(|operation| *operation as u32 == number)
     }
 }
@@ -54,7 +54,7 @@ pub(crate) struct BatchContext<'a> {
 }
 
 impl BatchContext<'_> {
-    pub async fn run_item(&mut self, item: &TtlvItem) -> PayloadResult {
+    pub async fn run_batch_item(&mut self, item: &TtlvItem) -> PayloadResult {
         let operation = KmipOperation::from_batch_item(item);
         // Also after a failure: the next operation must not hit an earlier object in place of the one that was meant.
         if matches!(operation, None | Some(KmipOperation::Create | KmipOperation::Register | KmipOperation::Locate)) {
@@ -66,18 +66,18 @@ impl BatchContext<'_> {
         };
         let (operation, req) =
             (operation.ok_or_else(unknown)?, item.required_field(Tag::RequestPayload)?.as_structure()?);
-        for extension in item.find_all(Tag::MessageExtension) {
+        for extension in item.fields_with_tag(Tag::MessageExtension) {
             if extension.optional_field(Tag::CriticalityIndicator, TtlvItem::as_boolean)? == Some(true) {
                 return Err(ResultReason::FeatureNotSupported.with_message("this server knows no message extensions"));
             }
         }
         match operation {
             KmipOperation::DiscoverVersions => Ok(discover_versions(req)),
-            KmipOperation::Query => Ok(query(req, self.minor)),
-            KmipOperation::Create => self.create(req).await,
-            KmipOperation::Register => self.register(req).await,
+            KmipOperation::Query => Ok(answer_capability_query(req, self.minor)),
+            KmipOperation::Create => self.create_object(req).await,
+            KmipOperation::Register => self.register_object(req).await,
             KmipOperation::Locate => locate::locate(self, req).await,
-            KmipOperation::Get => self.get(req).await,
+            KmipOperation::Get => self.export_object(req).await,
             KmipOperation::GetAttributes => self.get_attributes(req).await,
             KmipOperation::GetAttributeList => self.get_attribute_list(req).await,
             KmipOperation::AddAttribute => self.add_attribute(req).await,
@@ -88,9 +88,9 @@ impl BatchContext<'_> {
             KmipOperation::Destroy => self.destroy(req).await,
             KmipOperation::Encrypt => crypto::encrypt(self, req).await,
             KmipOperation::Decrypt => crypto::decrypt(self, req).await,
-            KmipOperation::Mac => crypto::mac(self, req, None).await,
+            KmipOperation::Mac => crypto::compute_or_verify_mac(self, req, None).await,
             KmipOperation::MacVerify => {
-                crypto::mac(self, req, Some(req.required_field(Tag::MacData)?.to_bytes()?)).await
+                crypto::compute_or_verify_mac(self, req, Some(req.required_field(Tag::MacData)?.to_bytes()?)).await
             }
             KmipOperation::RngRetrieve => crypto::rng_retrieve(self, req).await,
             KmipOperation::Hash => crypto::hash(req),
@@ -99,26 +99,30 @@ impl BatchContext<'_> {
 
     /// A malformed identifier becomes one that no object has, so that the call is authorized and recorded like any
     /// other.
-    pub fn object_id(&self, req: &TtlvItem) -> Result<ObjectId> {
-        match (req.find(Tag::UniqueIdentifier), self.placeholder) {
+    pub fn requested_id_or_placeholder(&self, req: &TtlvItem) -> Result<ObjectId> {
+        match (req.find_field(Tag::UniqueIdentifier), self.placeholder) {
             (None, Some(id)) => Ok(id),
             _ => Ok(req.required_field(Tag::UniqueIdentifier)?.as_text()?.parse().unwrap_or(ObjectId([0; 16]))),
         }
     }
 
-    pub async fn object_path(&self, ctx: &RequestContext, id: ObjectId) -> std::result::Result<ObjectPath, Error> {
+    pub async fn object_path_in_callers_tenant(
+        &self,
+        ctx: &RequestContext,
+        id: ObjectId,
+    ) -> std::result::Result<ObjectPath, Error> {
         Ok(ObjectPath { tenant: self.session.service.choose_object_tenant(ctx, self.user).await?, id })
     }
 
     pub async fn fetch_object(&self, req: &TtlvItem) -> Result<ObjectRecord> {
-        let id = self.object_id(req)?;
+        let id = self.requested_id_or_placeholder(req)?;
         Ok(call!(self.session, GetObject, |service, ctx| service
-            .get_object(ctx, self.object_path(ctx, id).await?)
+            .get_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?)
             .await)?
         .0)
     }
 
-    async fn create(&mut self, req: &TtlvItem) -> PayloadResult {
+    async fn create_object(&mut self, req: &TtlvItem) -> PayloadResult {
         let new = attributes::parse_new_object(req, self.session.now())?;
         let (object, _) = call!(self.session, CreateObject, |service, ctx| {
             let tenant = service.choose_object_tenant(ctx, self.user).await?;
@@ -128,7 +132,7 @@ impl BatchContext<'_> {
         Ok(vec![Tag::ObjectType.enumeration(object.spec.kind as u32), unique_identifier_item(object.path.id)])
     }
 
-    async fn register(&mut self, req: &TtlvItem) -> PayloadResult {
+    async fn register_object(&mut self, req: &TtlvItem) -> PayloadResult {
         let mut new = attributes::parse_new_object(req, self.session.now())?;
         let mut unnamed = None;
         if matches!(&new.metadata.names[..], [name] if PYKMIP_DEFAULT_NAMES.contains(&name.as_str())) {
@@ -157,11 +161,12 @@ impl BatchContext<'_> {
         Ok(vec![unique_identifier_item(object.path.id)])
     }
 
-    async fn get(&self, req: &TtlvItem) -> PayloadResult {
+    async fn export_object(&self, req: &TtlvItem) -> PayloadResult {
         req.refuse_unsupported_fields(&[Tag::KeyWrappingSpecification, Tag::KeyCompressionType])?;
-        let (id, format) = (self.object_id(req)?, req.optional_field(Tag::KeyFormatType, TtlvItem::as_enumeration)?);
+        let (id, format) =
+            (self.requested_id_or_placeholder(req)?, req.optional_field(Tag::KeyFormatType, TtlvItem::as_enumeration)?);
         let ((object, material), _) = call!(self.session, ExportObject, |service, ctx| service
-            .export_object(ctx, self.object_path(ctx, id).await?)
+            .export_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?)
             .await)?;
         Ok(vec![
             Tag::ObjectType.enumeration(object.spec.kind as u32),
@@ -171,7 +176,7 @@ impl BatchContext<'_> {
     }
 
     async fn get_attributes(&self, req: &TtlvItem) -> PayloadResult {
-        let names = req.find_all(Tag::AttributeName).map(TtlvItem::as_text).collect::<Result<Vec<_>>>()?;
+        let names = req.fields_with_tag(Tag::AttributeName).map(TtlvItem::as_text).collect::<Result<Vec<_>>>()?;
         let object = self.fetch_object(req).await?;
         let mut found = attributes::all_attributes(&object, self.minor);
         found.retain(|one| names.is_empty() || names.contains(&one.name));
@@ -193,7 +198,7 @@ impl BatchContext<'_> {
 
     async fn add_attribute(&self, req: &TtlvItem) -> PayloadResult {
         let attribute = Attribute::parse(req.required_field(Tag::Attribute)?)?;
-        if attribute.is_due_activation_date(self.session.now()) {
+        if attribute.is_activation_date_already_due(self.session.now()) {
             return Ok([self.activate(req).await?, vec![attribute.into_item()]].concat());
         }
         let stored = attribute.to_stored()?;
@@ -233,38 +238,38 @@ impl BatchContext<'_> {
         req: &TtlvItem,
         edit: impl Fn(&mut ObjectMetadata) -> std::result::Result<(), InvalidRequest>,
     ) -> Result<ObjectRecord> {
-        let id = self.object_id(req)?;
+        let id = self.requested_id_or_placeholder(req)?;
         let updated = call!(self.session, UpdateObject, |service, ctx| {
-            service.update_object(ctx, (self.object_path(ctx, id).await?, None), edit).await
+            service.update_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, None), edit).await
         });
         Ok(updated?.0)
     }
 
     async fn activate(&self, req: &TtlvItem) -> PayloadResult {
-        let id = self.object_id(req)?;
+        let id = self.requested_id_or_placeholder(req)?;
         call!(self.session, ActivateObject, |service, ctx| {
-            service.activate_object(ctx, (self.object_path(ctx, id).await?, None)).await
+            service.activate_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, None)).await
         })?;
         Ok(vec![unique_identifier_item(id)])
     }
 
     async fn revoke(&self, req: &TtlvItem) -> PayloadResult {
         let (id, code) = (
-            self.object_id(req)?,
+            self.requested_id_or_placeholder(req)?,
             req.required_field(Tag::RevocationReason)?.required_field(Tag::RevocationReasonCode)?.as_enumeration()?,
         );
         // Key Compromise, CA Compromise.
         let compromised = matches!(code, 2 | 3);
         call!(self.session, RevokeObject, |service, ctx| {
-            service.revoke_object(ctx, (self.object_path(ctx, id).await?, compromised, None)).await
+            service.revoke_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, compromised, None)).await
         })?;
         Ok(vec![unique_identifier_item(id)])
     }
 
     async fn destroy(&self, req: &TtlvItem) -> PayloadResult {
-        let id = self.object_id(req)?;
+        let id = self.requested_id_or_placeholder(req)?;
         call!(self.session, DestroyObject, |service, ctx| {
-            service.destroy_object(ctx, (self.object_path(ctx, id).await?, None)).await
+            service.destroy_object(ctx, (self.object_path_in_callers_tenant(ctx, id).await?, None)).await
         })?;
         Ok(vec![unique_identifier_item(id)])
     }
@@ -279,7 +284,7 @@ fn discover_versions(req: &TtlvItem) -> Vec<TtlvItem> {
     ours.filter(|version| req.fields().is_empty() || req.fields().contains(version)).collect()
 }
 
-fn query(req: &TtlvItem, minor: u32) -> Vec<TtlvItem> {
+fn answer_capability_query(req: &TtlvItem, minor: u32) -> Vec<TtlvItem> {
     let [operations, objects, server] =
         [1, 2, 3].map(|function| req.fields().contains(&Tag::QueryFunction.enumeration(function)));
     let known = OPERATIONS.iter().filter(|(_, since)| operations && *since <= minor);

@@ -77,11 +77,11 @@ impl TtlvItem {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.write(&mut out);
+        self.encode_into(&mut out);
         out
     }
 
-    fn write(&self, out: &mut Vec<u8>) {
+    fn encode_into(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend([0; HEAD_BYTES]);
         let mut put = |kind: u32, bytes: &[u8]| {
@@ -90,7 +90,7 @@ impl TtlvItem {
         };
         let kind = match &self.value {
             TtlvValue::Structure(items) => {
-                items.iter().for_each(|item| item.write(out));
+                items.iter().for_each(|item| item.encode_into(out));
                 1
             }
             TtlvValue::Integer(number) => put(2, &number.to_be_bytes()),
@@ -113,16 +113,16 @@ impl TtlvItem {
         if let TtlvValue::Structure(items) = &self.value { items } else { &[] }
     }
 
-    pub fn find_all(&self, tag: Tag) -> impl Iterator<Item = &TtlvItem> {
+    pub fn fields_with_tag(&self, tag: Tag) -> impl Iterator<Item = &TtlvItem> {
         self.fields().iter().filter(move |item| item.tag == tag)
     }
 
-    pub fn find(&self, tag: Tag) -> Option<&TtlvItem> {
-        self.find_all(tag).next()
+    pub fn find_field(&self, tag: Tag) -> Option<&TtlvItem> {
+        self.fields_with_tag(tag).next()
     }
 
     pub fn required_field(&self, tag: Tag) -> Result<&TtlvItem> {
-        self.find(tag)
+        self.find_field(tag)
             .ok_or_else(|| ResultReason::MissingData.with_message(format!("{} lacks the field {tag}", self.tag)))
     }
 
@@ -131,7 +131,7 @@ impl TtlvItem {
         tag: Tag,
         read: impl FnOnce(&'a TtlvItem) -> Result<T>,
     ) -> Result<Option<T>> {
-        self.find(tag).map(read).transpose()
+        self.find_field(tag).map(read).transpose()
     }
 
     pub fn as_structure(&self) -> Result<&TtlvItem> {

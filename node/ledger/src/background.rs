@@ -44,7 +44,7 @@ pub(crate) struct BackgroundTasks {
 }
 
 impl BackgroundTasks {
-    pub async fn run(self: Arc<Self>) {
+    pub async fn propose_ticks_and_checkpoints_forever(self: Arc<Self>) {
         loop {
             runtime::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
             if !self.proposer.can_sign() {
@@ -103,7 +103,7 @@ impl BackgroundTasks {
     }
 
     /// Advances cluster time to `to`, however far that is.
-    pub async fn advance_cluster_time(&self, to: UnixMs, limit: Duration) -> Option<Result<TxnOutcome, ProposeFailed>> {
+    pub async fn propose_tick_to_time(&self, to: UnixMs, limit: Duration) -> Option<Result<TxnOutcome, ProposeFailed>> {
         let before = self.shared_state.view.read().applied_position().cluster_time;
         if to <= before {
             return None;
@@ -113,7 +113,7 @@ impl BackgroundTasks {
 
     fn is_checkpoint_due(&self, entries: u64) -> bool {
         let applied = self.shared_state.view.read().applied_position().index;
-        let agreed = self.shared_state.machine.lock().verification().agreed.unwrap_or(0);
+        let agreed = self.shared_state.machine.lock().state_verification().agreed.unwrap_or(0);
         applied >= agreed.max(*self.last_checkpoint_index.lock()) + entries
     }
 
@@ -122,7 +122,9 @@ impl BackgroundTasks {
         if !self.proposer.can_sign() {
             return Err(ProposeFailed::CannotSign);
         }
-        let Some(checkpoint) = self.corruption_checker.own_checkpoint() else { return Err(ProposeFailed::NoQuorum) };
+        let Some(checkpoint) = self.corruption_checker.checkpoint_of_applied_state() else {
+            return Err(ProposeFailed::NoQuorum);
+        };
         self.require_majority_agreement(&checkpoint, limit).await?;
         *self.last_checkpoint_index.lock() = checkpoint.index;
         self.proposer.propose(self.effect_only_txn(Effect::Checkpoint(checkpoint)), limit).await
@@ -137,7 +139,7 @@ impl BackgroundTasks {
                 self.shared_state.halt.halt(FatalError::Outvoted { index: own.index });
                 return Err(ProposeFailed::Stopped);
             }
-            StateVerdict::Disputed => self.check_own_data_for_damage(own),
+            StateVerdict::Disputed => self.halt_if_own_data_is_damaged(own),
             StateVerdict::Unclear => {}
         }
         Err(ProposeFailed::NoQuorum)
@@ -145,7 +147,7 @@ impl BackgroundTasks {
 
     /// Other nodes have another state, but no majority agrees on one. This node reads all its stored data, at most once per
     /// `checkpoint_entries`, and halts if that is damaged.
-    fn check_own_data_for_damage(&self, own: &Checkpoint) {
+    fn halt_if_own_data_is_damaged(&self, own: &Checkpoint) {
         let mut next_index = self.next_self_check_index.lock();
         if *next_index > own.index {
             return;

@@ -71,7 +71,7 @@ struct CallStreak {
 }
 
 impl CallStreak {
-    fn extend(&mut self, now: Instant) {
+    fn record_call(&mut self, now: Instant) {
         let first = if now - self.last > STEADY_PAUSE_MAX { now } else { self.first };
         *self = CallStreak { first, last: now };
     }
@@ -94,7 +94,7 @@ impl Connectivity {
     pub fn handle_ping(&self, from: NodeId) -> pb::ConnectivityReply {
         let now = runtime::now();
         if let Some(connection) = self.connections.lock().get_mut(&from) {
-            connection.inbound.extend(now);
+            connection.inbound.record_call(now);
         }
         let steady = self.connected_members(|streak| streak.is_steady(now));
         pb::ConnectivityReply { envelope: None, connected: steady.iter().map(|node| node.0).collect() }
@@ -108,13 +108,13 @@ impl Connectivity {
         last_sign.is_some_and(|at| now - at > LOST_AFTER)
     }
 
-    pub async fn run(self: Arc<Self>) {
+    pub async fn ping_and_transfer_lead_forever(self: Arc<Self>) {
         let mut history = LeadHistory::default();
         loop {
             let next_round = runtime::now() + ROUND;
             let reports = self.ping_members().await;
-            self.update_history(&mut history);
-            self.transfer_lead(reports, &mut history).await;
+            self.update_lead_history(&mut history);
+            self.transfer_lead_if_poorly_connected(reports, &mut history).await;
             runtime::sleep(next_round.remaining()).await;
         }
     }
@@ -123,16 +123,17 @@ impl Connectivity {
         let members = self.peers.other_members();
         self.sync_tracked_members(&members);
         let call = async |node: NodeId| {
-            let reply = self.peers.call(node, pb::ConnectivityRequest::default(), ROUND).await;
+            let reply = self.peers.call_member(node, pb::ConnectivityRequest::default(), ROUND).await;
             if let Some(connection) = self.connections.lock().get_mut(&node) {
                 match reply {
-                    Ok(_) => connection.outbound.extend(runtime::now()),
+                    Ok(_) => connection.outbound.record_call(runtime::now()),
                     Err(PeerCallFailed::Refused(_)) => connection.refused_at = runtime::now(),
                     Err(PeerCallFailed::Unreachable | PeerCallFailed::TimedOut) => {}
                 }
             }
             let reply: pb::ConnectivityReply = reply.ok()?;
-            let is_member = |other: &NodeId| *other != node && (members.contains(other) || *other == self.peers.node());
+            let is_member =
+                |other: &NodeId| *other != node && (members.contains(other) || *other == self.peers.own_node_id());
             Some((node, reply.connected.into_iter().map(NodeId).filter(is_member).collect()))
         };
         join_all(members.iter().copied().map(call)).await.into_iter().flatten().collect()
@@ -156,7 +157,7 @@ impl Connectivity {
         connected.map(|(node, _)| *node).collect()
     }
 
-    fn update_history(&self, history: &mut LeadHistory) {
+    fn update_lead_history(&self, history: &mut LeadHistory) {
         let now = runtime::now();
         history.leading_since = self.raft.is_leader().then(|| history.leading_since.unwrap_or(now));
         if history.leading_since.is_some_and(|since| now - since >= RECOVERED_AFTER) {
@@ -168,7 +169,7 @@ impl Connectivity {
     }
 
     /// Transfers the lead if this node has it and a voter is better connected.
-    async fn transfer_lead(&self, mut reports: Reports, history: &mut LeadHistory) {
+    async fn transfer_lead_if_poorly_connected(&self, mut reports: Reports, history: &mut LeadHistory) {
         let now = runtime::now();
         let is_called = self.connections.lock().values().any(|both| now - both.inbound.last <= UNCALLED_AFTER);
         let own = self.connected_members(|streak| is_called && !streak.is_lost(now));
@@ -178,9 +179,9 @@ impl Connectivity {
             return;
         }
         if !is_called {
-            reports.values_mut().for_each(|connected| _ = connected.remove(&self.peers.node()));
+            reports.values_mut().for_each(|connected| _ = connected.remove(&self.peers.own_node_id()));
         }
-        let Some((voters, caught_up)) = self.voters_if_leading() else { return };
+        let Some((voters, caught_up)) = self.voters_and_caught_up_if_leading() else { return };
         let Some(successor) = choose_successor(own.len(), &reports, &voters, &caught_up) else { return };
         tracing::warn!(
             lost = ?lost.iter().map(|node| node.0).collect::<Vec<_>>(),
@@ -193,7 +194,7 @@ impl Connectivity {
     }
 
     /// The voters, and the members that have nearly all of the log. `None` unless this node leads, and while the voters change.
-    fn voters_if_leading(&self) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
+    fn voters_and_caught_up_if_leading(&self) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
         let wanted = self.peers.member_list()?.voters();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

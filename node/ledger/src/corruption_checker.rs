@@ -50,7 +50,7 @@ pub(crate) struct CorruptionChecker {
 
 impl CorruptionChecker {
     /// This node's state at its applied position, if it still remembers that entry.
-    pub fn own_checkpoint(&self) -> Option<Checkpoint> {
+    pub fn checkpoint_of_applied_state(&self) -> Option<Checkpoint> {
         let index = self.shared_state.view.read().applied_position().index;
         self.shared_state.machine.lock().checkpoint_at(index)
     }
@@ -58,12 +58,12 @@ impl CorruptionChecker {
     /// Compares this node's state with that of the voters.
     pub async fn compare_with_voters(&self, own: &Checkpoint, limit: Duration) -> StateVerdict {
         let voters = self.voters();
-        let proven = self.shared_state.machine.lock().verification().is_proven();
+        let proven = self.shared_state.machine.lock().state_verification().is_proven();
         let mut tally = StateTally { majority: voters.len() / 2 + 1, own: own.clone(), proven, responses: Vec::new() };
-        if voters.contains(&self.peers.node()) {
+        if voters.contains(&self.peers.own_node_id()) {
             tally.responses.push(PeerStateHash { state: own.clone(), proven });
         }
-        let others = voters.into_iter().filter(|voter| *voter != self.peers.node());
+        let others = voters.into_iter().filter(|voter| *voter != self.peers.own_node_id());
         let mut requests: FuturesUnordered<_> =
             others.map(|voter| self.fetch_state_hash(voter, own.index, limit)).collect();
         let mut all_answered = false;
@@ -74,7 +74,7 @@ impl CorruptionChecker {
             }
         }
         if tally.has_dissent() {
-            self.shared_state.counters.count_dispute();
+            self.shared_state.counters.count_state_dispute();
         }
         tally.verdict(all_answered)
     }
@@ -91,13 +91,13 @@ impl CorruptionChecker {
         }
         let machine = self.shared_state.machine.lock();
         let state = machine.checkpoint_at(index).map(|state| state.to_bytes().into()).unwrap_or_default();
-        pb::CompareReply { envelope: None, state, proven: machine.verification().is_proven() }
+        pb::CompareReply { envelope: None, state, proven: machine.state_verification().is_proven() }
     }
 
     /// Reads all stored data of this node, and returns what is damaged.
     pub fn scan_for_damage(&self) -> Option<&'static str> {
         let view = self.shared_state.view.read().clone();
-        match StateMachine::load(&*view.0.pinned_disk, self.peers.lineage()) {
+        match StateMachine::load_and_verify(&*view.0.pinned_disk, self.peers.lineage()) {
             Err(LoadFailed::Damaged(what)) => Some(what),
             Ok(_) | Err(LoadFailed::Disk(_) | LoadFailed::NewerRelease(_)) => None,
         }
@@ -111,7 +111,7 @@ impl CorruptionChecker {
 
     async fn fetch_state_hash(&self, voter: NodeId, index: u64, limit: Duration) -> Option<PeerStateHash> {
         let request = pb::CompareRequest { envelope: None, index };
-        let reply: pb::CompareReply = self.peers.call(voter, request, limit).await.ok()?;
+        let reply: pb::CompareReply = self.peers.call_member(voter, request, limit).await.ok()?;
         let state = Checkpoint::from_bytes(&reply.state).ok().filter(|state| state.index == index)?;
         Some(PeerStateHash { state, proven: reply.proven })
     }
@@ -132,7 +132,7 @@ impl StateTally {
     }
 
     /// Unproven states can confirm a proven one, but never outvote another state. They confirm each other only if all
-    /// voters were asked (`assert_calls_succeed`) and none disagrees: otherwise a cluster that has lost every proven state
+    /// voters were asked (`all_answered`) and none disagrees: otherwise a cluster that has lost every proven state
     /// could never write a checkpoint again.
     fn verdict(&self, all_answered: bool) -> StateVerdict {
         let has_majority = |state: &Checkpoint, count_unproven: bool| {
@@ -166,7 +166,7 @@ mod tests {
         Checkpoint { index: 7, revision: 3, shared: Digest([shared; 32]), local: Digest([0; 32]) }
     }
 
-    /// This node's own state is 1. In `heard`, states above 100 are not proven.
+    /// This node's own state is 1. In `responses`, states above 100 are not proven.
     fn verdict_for_responses(voters: usize, proven: bool, all: bool, responses: &[u8]) -> StateVerdict {
         tally_from_responses(voters, proven, responses).verdict(all)
     }

@@ -70,8 +70,8 @@ struct PeerReport {
 
 impl Discovery {
     /// Asks the other nodes in turn.
-    pub async fn run(self: Arc<Self>) {
-        let mut last = self.peers.node();
+    pub async fn sync_from_peers_forever(self: Arc<Self>) {
+        let mut last = self.peers.own_node_id();
         let mut stored = self.peers.announcements_to_persist();
         let mut silent = BTreeSet::new();
         loop {
@@ -85,13 +85,18 @@ impl Discovery {
             last = next;
             // A node that cannot be reached is asked again in its turn.
             let answer = self.sync_from_node(next).await;
-            self.log_silence(&mut silent, next, &answer);
+            self.log_reachability_change(&mut silent, next, &answer);
             self.store_announcements_if_changed(&mut stored).await;
         }
     }
 
     /// Logs once that a member does not answer, and once that it does again.
-    fn log_silence(&self, silent: &mut BTreeSet<NodeId>, node: NodeId, answer: &Result<(), PeerCallFailed>) {
+    fn log_reachability_change(
+        &self,
+        silent: &mut BTreeSet<NodeId>,
+        node: NodeId,
+        answer: &Result<(), PeerCallFailed>,
+    ) {
         if !self.peers.other_members().contains(&node) {
             silent.remove(&node);
         } else if matches!(answer, Ok(()) | Err(PeerCallFailed::Refused(_))) {
@@ -145,7 +150,7 @@ impl Discovery {
     /// Learns from the node that listens at `address`, and returns its certificate.
     async fn sync_from_address(&self, address: &str) -> Result<Option<PeerCertificate>, PeerCallFailed> {
         let lineage = self.peers.lineage().ok_or(PeerCallFailed::Unreachable)?;
-        if self.peers.is_rehearsal() {
+        if self.peers.is_restore_rehearsal() {
             return self.halt_rehearsal_if_original_answers(address, lineage).await;
         }
         let base = (*self.peers.newest_chain()).clone();
@@ -159,7 +164,10 @@ impl Discovery {
             }
             Err(failed) => return Err(failed),
         }
-        report.announced.into_iter().for_each(|announcement| self.peers.handle_announcement(announcement));
+        report
+            .announced
+            .into_iter()
+            .for_each(|announcement| self.peers.store_announcement_if_from_member(announcement));
         self.halt_if_retired();
         Ok(report.responder)
     }
@@ -182,7 +190,7 @@ impl Discovery {
     async fn halt_if_chains_diverged(&self, address: &str, lineage: Lineage) -> Result<(), PeerCallFailed> {
         let Some(fatal) = self.fetch_divergence_reason(address, lineage).await? else { return Ok(()) };
         if matches!(fatal, FatalError::SplitBrain { .. }) {
-            self.report_split(address, lineage).await;
+            self.report_split_brain_to_peer(address, lineage).await;
         }
         self.halt.halt(fatal);
         Ok(())
@@ -196,14 +204,18 @@ impl Discovery {
     ) -> Result<Option<FatalError>, PeerCallFailed> {
         let mut report = PeerReport::default();
         let other = self.fetch_configs_after(address, lineage, ConfigChain::default(), &mut report).await?;
-        Ok(other.and_then(|theirs| divergence_reason(self.peers.node(), &self.peers.newest_chain(), &theirs)))
+        Ok(other.and_then(|theirs| divergence_reason(self.peers.own_node_id(), &self.peers.newest_chain(), &theirs)))
     }
 
     /// Asks the other node to check this node's chain. This node halts whether that succeeds or not.
-    async fn report_split(&self, address: &str, lineage: Lineage) {
-        let announcements =
-            self.peers.announcements().iter().map(|announcement| announcement.to_bytes().into()).collect();
-        let chain_length = self.peers.newest_chain().length();
+    async fn report_split_brain_to_peer(&self, address: &str, lineage: Lineage) {
+        let announcements = self
+            .peers
+            .active_member_announcements()
+            .iter()
+            .map(|announcement| announcement.to_bytes().into())
+            .collect();
+        let chain_length = self.peers.newest_chain().config_count();
         let request =
             pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: chain_length, announcements, torn: true };
         let result: Result<(_, pb::AcquaintReply), _> =
@@ -214,7 +226,7 @@ impl Discovery {
     }
 
     /// Checks the chain of a node that reports a split (`torn`). Only what that chain proves counts.
-    pub async fn verify_reported_split(&self, from: &PeerCertificate, body: &Bytes) {
+    pub async fn halt_if_reported_split_is_proven(&self, from: &PeerCertificate, body: &Bytes) {
         let Ok(request) = pb::AcquaintRequest::decode(body.clone()) else { return };
         let Some(lineage) = self.peers.lineage().filter(|ours| request.torn && request.lineage[..] == ours.0) else {
             return;
@@ -238,7 +250,7 @@ impl Discovery {
         let request = pb::AcquaintRequest::decode(body.clone()).ok()?;
         let ours = self.peers.lineage().is_some_and(|lineage| request.lineage[..] == lineage.0);
         // A recovery check sends `u64::MAX`, which is not the length of a chain.
-        let further = request.links > self.peers.newest_chain().length() && request.links < u64::MAX;
+        let further = request.links > self.peers.newest_chain().config_count() && request.links < u64::MAX;
         let stranger = self.peers.member(from.claimed_id).is_none() && self.peers.pending_mandate().is_none();
         let announcement = decode_announcements(&request.announcements)
             .into_iter()
@@ -267,7 +279,10 @@ impl Discovery {
     pub async fn discover_cluster(&self, address: &str, lineage: Lineage) -> Result<DiscoveredCluster, PeerCallFailed> {
         let mut report = PeerReport::default();
         let newer_chain = self.fetch_configs_after(address, lineage, ConfigChain::default(), &mut report).await?;
-        Ok(DiscoveredCluster { newer_chain: newer_chain.ok_or_else(unreadable_error)?, announced: report.announced })
+        Ok(DiscoveredCluster {
+            newer_chain: newer_chain.ok_or_else(unreadable_reply_error)?,
+            announced: report.announced,
+        })
     }
 
     /// Fetches and verifies all configs that follow `base`. `None` if there are none.
@@ -280,7 +295,8 @@ impl Discovery {
     ) -> Result<Option<NewerChain>, PeerCallFailed> {
         let (mut chain, mut fetched) = (base.clone(), Vec::new());
         for _ in 0..PAGES_MAX {
-            let (from, reply) = self.fetch_config_page(address, lineage, base.length() + fetched.len() as u64).await?;
+            let (from, reply) =
+                self.fetch_config_page(address, lineage, base.config_count() + fetched.len() as u64).await?;
             *report = PeerReport { responder: Some(from), announced: decode_announcements(&reply.announcements) };
             if self.is_certificate_of(from.claimed_id, &from) {
                 self.peers.set_location(from.claimed_id, reply.location.parse().ok());
@@ -297,26 +313,28 @@ impl Discovery {
             if chain.signed_genesis().is_none() {
                 chain = chain_from_genesis(&reply.founding, configs.remove(0), lineage)?;
             }
-            chain = chain.with_configs(configs).ok_or_else(unreadable_error)?;
+            chain = chain.with_configs(configs).ok_or_else(unreadable_reply_error)?;
             if !reply.roster.is_empty() {
-                let member_list = MemberList::from_bytes(&reply.roster).map_err(|_| unreadable_error())?;
-                let chain = Arc::new(chain.with_member_list(member_list).ok_or_else(unreadable_error)?);
+                let member_list = MemberList::from_bytes(&reply.roster).map_err(|_| unreadable_reply_error())?;
+                let chain = Arc::new(chain.with_member_list(member_list).ok_or_else(unreadable_reply_error)?);
                 // A rehearsal may have begun this node's generation, or the next one. That is no reason to halt.
                 if chain.is_rehearsal() {
                     return Err(PeerCallFailed::Refused(REHEARSAL.into()));
                 }
-                let mut configs = self.configs_in_range(0, base.length());
+                let mut configs = self.configs_in_range(0, base.config_count());
                 configs.extend(fetched);
                 return Ok(Some(NewerChain { chain, configs }));
             }
         }
-        Err(unreadable_error())
+        Err(unreadable_reply_error())
     }
 
     /// True unless the other node's chain contradicts `base`, by the length, head and generation that it reports.
     fn is_consistent_with_chain(&self, reply: &pb::AcquaintReply, base: &ConfigChain) -> bool {
         // A node without configs reports length 0. If only a part of a longer chain arrived, it is requested again.
-        let Some(last) = reply.length.checked_sub(1).filter(|_| reply.length <= base.length()) else { return true };
+        let Some(last) = reply.length.checked_sub(1).filter(|_| reply.length <= base.config_count()) else {
+            return true;
+        };
         let own = self.configs_in_range(last, reply.length).pop();
         let same = own.is_none_or(|signed_config| sha256(&[&signed_config.to_bytes()]).0[..] == reply.head[..]);
         same && reply.generation <= base.generation()
@@ -328,8 +346,12 @@ impl Discovery {
         lineage: Lineage,
         first_config: u64,
     ) -> Result<(PeerCertificate, pb::AcquaintReply), PeerCallFailed> {
-        let announcements =
-            self.peers.announcements().iter().map(|announcement| announcement.to_bytes().into()).collect();
+        let announcements = self
+            .peers
+            .active_member_announcements()
+            .iter()
+            .map(|announcement| announcement.to_bytes().into())
+            .collect();
         let request =
             pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: first_config, announcements, torn: false };
         self.peers.call_without_envelope(address, FrameKind::Discovery, &request, ANSWER_WAIT).await
@@ -337,7 +359,7 @@ impl Discovery {
 
     /// Uses a verified chain from now on, and stores it if the records do not hold one yet.
     async fn adopt_chain(&self, newer_chain: NewerChain) -> Result<(), PeerCallFailed> {
-        if self.shared_state.view.read().0.chain.head().is_none() {
+        if self.shared_state.view.read().0.chain.newest_config().is_none() {
             self.files.store_chain(&newer_chain).await.map_err(|failed| {
                 self.halt.halt(FatalError::Disk(failed));
                 PeerCallFailed::Unreachable
@@ -349,14 +371,14 @@ impl Discovery {
 
     /// Halts this node if the member list says that it is retired: other nodes refuse its frames.
     fn halt_if_retired(&self) {
-        let own = self.peers.member(self.peers.node());
+        let own = self.peers.member(self.peers.own_node_id());
         if own.is_some_and(|member| member.role == MemberRole::Retired) {
             self.halt.halt(FatalError::Retired);
         }
     }
 
     /// Answers every sender: the answer proves itself and contains no secret.
-    pub fn handle(&self, body: Bytes) -> Result<Bytes, FrameRejection> {
+    pub fn handle_discovery_request(&self, body: Bytes) -> Result<Bytes, FrameRejection> {
         if body.len() > FRAME_BYTES_MAX {
             return Err(FrameRejection::Unreadable);
         }
@@ -367,12 +389,12 @@ impl Discovery {
         }
         decode_announcements(&request.announcements)
             .into_iter()
-            .for_each(|announcement| self.peers.handle_announcement(announcement));
+            .for_each(|announcement| self.peers.store_announcement_if_from_member(announcement));
         let (chain, mandated, end) = self.chain_mandate_and_log_end();
         let (leader, leader_ms_ago) = self.last_heard_leader();
-        let configs =
-            self.configs_in_range(request.links, chain.length().min(request.links.saturating_add(CONFIGS_PER_PAGE)));
-        let whole = request.links + configs.len() as u64 >= chain.length();
+        let configs = self
+            .configs_in_range(request.links, chain.config_count().min(request.links.saturating_add(CONFIGS_PER_PAGE)));
+        let whole = request.links + configs.len() as u64 >= chain.config_count();
         let first = request.links == 0 && !configs.is_empty();
         let bytes = |value: Option<Vec<u8>>| value.unwrap_or_default().into();
         let reply = pb::AcquaintReply {
@@ -381,18 +403,21 @@ impl Discovery {
             links: configs.iter().map(|signed_config| signed_config.to_bytes().into()).collect(),
             announcements: self
                 .peers
-                .announcements()
+                .active_member_announcements()
                 .iter()
                 .map(|announcement| announcement.to_bytes().into())
                 .collect(),
             generation: chain.generation(),
-            length: chain.length(),
-            head: bytes(chain.head_digest().map(|head| head.0.to_vec())),
+            length: chain.config_count(),
+            head: bytes(chain.newest_config_digest().map(|head| head.0.to_vec())),
             mandated,
             last_log_term: end.term,
             last_log_leader: end.leader,
             last_log_index: end.index,
-            location: self.peers.location(self.peers.node()).map_or_else(String::new, |location| location.to_string()),
+            location: self
+                .peers
+                .location(self.peers.own_node_id())
+                .map_or_else(String::new, |location| location.to_string()),
             leader,
             leader_ms_ago,
             committed_index: self.leaders.committed_index(),
@@ -412,9 +437,9 @@ impl Discovery {
     /// its start.
     pub(crate) fn last_heard_leader(&self) -> (u64, u64) {
         if self.raft.is_leader() {
-            return (self.peers.node().0, 0);
+            return (self.peers.own_node_id().0, 0);
         }
-        let (leader, ago) = self.leaders.last_heard();
+        let (leader, ago) = self.leaders.last_leader_and_age();
         (leader.map_or(0, |node| node.0), ago.as_millis().try_into().unwrap_or(u64::MAX))
     }
 
@@ -422,9 +447,9 @@ impl Discovery {
     pub fn cluster_proof(&self) -> Option<ClusterProof> {
         let chain = self.peers.newest_chain();
         let (signed_genesis, member_list) = (chain.signed_genesis()?.clone(), chain.member_list()?.clone());
-        let configs = self.configs_in_range(0, chain.length());
+        let configs = self.configs_in_range(0, chain.config_count());
         let audit_heads = self.audit_heads(&member_list);
-        (configs.len() as u64 == chain.length()).then_some(ClusterProof {
+        (configs.len() as u64 == chain.config_count()).then_some(ClusterProof {
             signed_genesis,
             configs,
             member_list,
@@ -436,13 +461,13 @@ impl Discovery {
     fn audit_heads(&self, member_list: &MemberList) -> Vec<SignedHead> {
         let view: LedgerView = self.shared_state.view.read().clone();
         let head = |node: NodeId| view.record(&RecordKey::from_number(Table::AuditHead, node.0));
-        let all = member_list.active_nodes().into_iter().filter_map(head);
+        let all = member_list.voters_and_learners().into_iter().filter_map(head);
         all.filter_map(|record| SignedHead::from_bytes(&record.value).ok()).collect()
     }
 
     /// Configs `from..to`, from the records or from a newer chain that peers have proven. Empty if there are not so many.
     fn configs_in_range(&self, from: u64, to: u64) -> Vec<SignedConfig> {
-        if let Some(newer_chain) = self.peers.newer_chain() {
+        if let Some(newer_chain) = self.peers.chain_if_newer_than_records() {
             let range = usize::try_from(from).ok().zip(usize::try_from(to).ok());
             return range.and_then(|(from, to)| newer_chain.configs.get(from..to)).unwrap_or_default().to_vec();
         }
@@ -466,23 +491,23 @@ fn chain_from_genesis(
     first: SignedConfig,
     lineage: Lineage,
 ) -> Result<ConfigChain, PeerCallFailed> {
-    let signed_genesis = SignedGenesis::from_bytes(signed_genesis).map_err(|_| unreadable_error())?;
+    let signed_genesis = SignedGenesis::from_bytes(signed_genesis).map_err(|_| unreadable_reply_error())?;
     let ours = compute_lineage(&signed_genesis.genesis) == lineage;
-    ConfigChain::from_genesis(signed_genesis, first).filter(|_| ours).ok_or_else(unreadable_error)
+    ConfigChain::from_genesis(signed_genesis, first).filter(|_| ours).ok_or_else(unreadable_reply_error)
 }
 
 fn decode_all<T: Canonical>(values: &[Bytes]) -> Result<Vec<T>, PeerCallFailed> {
-    values.iter().map(|bytes| T::from_bytes(bytes).map_err(|_| unreadable_error())).collect()
+    values.iter().map(|bytes| T::from_bytes(bytes).map_err(|_| unreadable_reply_error())).collect()
 }
 
 /// Why a node cannot continue beside another verified chain. `None` if its own chain is a part of the other one: then the refusal had
 /// another reason.
 pub(crate) fn divergence_reason(node: NodeId, own: &ConfigChain, theirs: &NewerChain) -> Option<FatalError> {
-    if let Some(generation) = own.forked_generation(&theirs.chain) {
+    if let Some(generation) = own.first_forked_generation(&theirs.chain) {
         return Some(FatalError::SplitBrain { generation });
     }
-    let last = own.length().checked_sub(1).and_then(|last| theirs.configs.get(usize::try_from(last).ok()?));
-    let within = last.map(|signed_config| sha256(&[&signed_config.to_bytes()])) == own.head_digest();
+    let last = own.config_count().checked_sub(1).and_then(|last| theirs.configs.get(usize::try_from(last).ok()?));
+    let within = last.map(|signed_config| sha256(&[&signed_config.to_bytes()])) == own.newest_config_digest();
     if within || theirs.chain.generation() <= own.generation() {
         return None;
     }
@@ -507,6 +532,6 @@ fn diverged_chain_error() -> PeerCallFailed {
     PeerCallFailed::Refused("its config chain is not part of this node's chain".into())
 }
 
-fn unreadable_error() -> PeerCallFailed {
+fn unreadable_reply_error() -> PeerCallFailed {
     PeerCallFailed::Refused(FrameRejection::Unreadable.to_string())
 }

@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn fuzz_targets_pass_on_seeds_and_mutants() {
-        claviger_fuzz::run_targets(TARGETS, &seeds(), 4_000);
+        claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds(), 4_000);
     }
 
     #[test]

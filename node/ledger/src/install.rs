@@ -54,7 +54,7 @@ impl SnapshotInstaller {
     }
 
     /// Hands an append to Raft. A heartbeat has no entries and need not wait for its turn.
-    pub async fn append(
+    pub async fn submit_append_in_order(
         &self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<AppendEntriesResponse<Types>, FrameRejection> {
@@ -103,7 +103,7 @@ impl SnapshotInstaller {
         let guard = self.0.install_lock.clone().try_lock_owned().map_err(|_| FrameRejection::BusyWithSnapshot)?;
         let shared = self.0.clone();
         let installing = runtime::spawn(async move {
-            let answer = shared.install(vote, snapshot).await;
+            let answer = shared.submit_and_wait_until_durable(vote, snapshot).await;
             drop(guard);
             answer
         });
@@ -112,9 +112,9 @@ impl SnapshotInstaller {
 }
 
 impl InstallerState {
-    async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, FrameRejection> {
+    async fn submit_and_wait_until_durable(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, FrameRejection> {
         let last = snapshot.meta.last_log_id.ok_or(FrameRejection::Unreadable)?;
-        let theirs = self.submit_to_raft(vote, last, snapshot).await?;
+        let theirs = self.submit_snapshot_unless_contained(vote, last, snapshot).await?;
         if theirs == vote {
             self.wait_until_durable(last).await?;
         }
@@ -128,7 +128,12 @@ impl InstallerState {
 
     /// Hands a snapshot to Raft, unless the log already contains its last entry: Raft's progress would then fall behind what it has
     /// counted as stored. No entry can be appended between this check and Raft taking the snapshot.
-    async fn submit_to_raft(&self, vote: Vote, last: LogId, snapshot: Snapshot) -> Result<Vote, FrameRejection> {
+    async fn submit_snapshot_unless_contained(
+        &self,
+        vote: Vote,
+        last: LogId,
+        snapshot: Snapshot,
+    ) -> Result<Vote, FrameRejection> {
         let exclusive = self.order.write().await;
         match self.query_raft_state(move |state| classify_snapshot(state, &vote, &last)).await? {
             SnapshotRelation::AlreadyContained => return Ok(vote),

@@ -38,7 +38,7 @@ impl LeaderTracker {
     }
 
     /// The leader that was heard last, and how long ago. Before the first one: `None`, and how long ago the node started.
-    pub fn last_heard(&self) -> (Option<NodeId>, Duration) {
+    pub fn last_leader_and_age(&self) -> (Option<NodeId>, Duration) {
         let heard = self.0.lock();
         (heard.leader, runtime::now() - heard.at)
     }
@@ -56,10 +56,10 @@ mod tests {
     #[test]
     fn committed_index_is_kept_across_leader_changes() {
         let leaders = LeaderTracker::new();
-        assert_eq!(leaders.last_heard().0, None);
+        assert_eq!(leaders.last_leader_and_age().0, None);
         leaders.record_leader_message(NodeId(1), Some(7));
         leaders.record_leader_message(NodeId(2), None);
-        assert_eq!((leaders.last_heard().0, leaders.committed_index()), (Some(NodeId(2)), 7));
+        assert_eq!((leaders.last_leader_and_age().0, leaders.committed_index()), (Some(NodeId(2)), 7));
         leaders.record_committed_index(5);
         leaders.record_committed_index(9);
         assert_eq!(leaders.committed_index(), 9);

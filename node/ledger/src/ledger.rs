@@ -71,7 +71,7 @@ struct LedgerParts {
 }
 
 impl Ledger {
-    pub fn node(&self) -> NodeId {
+    pub fn node_id(&self) -> NodeId {
         self.0.config.node
     }
 
@@ -86,8 +86,8 @@ impl Ledger {
     }
 
     /// How often this node has started on this disk.
-    pub fn incarnation(&self) -> u64 {
-        self.0.files.incarnation()
+    pub fn start_count(&self) -> u64 {
+        self.0.files.start_count()
     }
 
     /// Proposes a batch that is already signed: the cluster init, by the transaction key in the genesis, or a new generation.
@@ -154,13 +154,13 @@ impl Ledger {
 
     /// Waits until a majority has confirmed a leader after this call began, and until this node has applied everything that the
     /// leader had committed. A [`Ledger::view`] taken afterwards is no older than this call.
-    pub async fn read_index(&self, deadline: Duration) -> Result<AppliedPosition, LedgerUnavailable> {
-        self.read_index_with_stall_limit(deadline, deadline).await
+    pub async fn wait_for_read_index(&self, deadline: Duration) -> Result<AppliedPosition, LedgerUnavailable> {
+        self.wait_for_read_index_or_stall(deadline, deadline).await
     }
 
-    /// As [`Ledger::read_index`], but fails earlier if no leader is confirmed within `stall`, or if this node then applies nothing
+    /// As [`Ledger::wait_for_read_index`], but fails earlier if no leader is confirmed within `stall`, or if this node then applies nothing
     /// for that long.
-    pub async fn read_index_with_stall_limit(
+    pub async fn wait_for_read_index_or_stall(
         &self,
         stall: Duration,
         deadline: Duration,
@@ -168,7 +168,7 @@ impl Ledger {
         let (leader, deadline) = (runtime::now() + stall.min(deadline), runtime::now() + deadline);
         let mut pause = RETRY_PAUSE_MIN;
         let confirmed = loop {
-            let mut changes = match runtime::timeout_at(leader, self.0.read_index.join_round()).await {
+            let mut changes = match runtime::timeout_at(leader, self.0.read_index.join_and_await_next_round()).await {
                 Ok(Ok(confirmed)) => break confirmed,
                 Ok(Err(changes)) if leader.remaining() > Duration::ZERO && !self.0.halt.is_halted() => changes,
                 Ok(Err(_)) | Err(_) => return Err(self.stopped_if_halted_or(LedgerUnavailable::NoQuorum)),
@@ -196,7 +196,7 @@ impl Ledger {
 
     /// True if the last read index round found no leader with a majority.
     pub fn lacks_leader(&self) -> bool {
-        self.0.read_index.lacks_leader()
+        self.0.read_index.did_last_round_fail()
     }
 
     /// The records that this node shows now. They may be behind the leader's.
@@ -218,7 +218,7 @@ impl Ledger {
         self.0.read_index.caught_up_round_start()
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<AppliedPosition> {
+    pub fn subscribe_to_applied_position(&self) -> watch::Receiver<AppliedPosition> {
         self.0.shared_state.applied_position.subscribe()
     }
 
@@ -227,7 +227,7 @@ impl Ledger {
     pub fn txn_outcome(&self, id: &TxnId) -> Option<TxnOutcome> {
         let (outcome, txn_count) = {
             let machine = self.0.shared_state.machine.lock();
-            (machine.outcome(id)?.clone(), machine.applied_state().txn_count)
+            (machine.txn_outcome(id)?.clone(), machine.applied_state().txn_count)
         };
         (self.view().applied_position().txn_count >= txn_count).then_some(outcome)
     }
@@ -236,14 +236,14 @@ impl Ledger {
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let (soundness, state) = {
             let machine = self.0.shared_state.machine.lock();
-            (machine.verification(), machine.checkpoint())
+            (machine.state_verification(), machine.latest_checkpoint())
         };
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         LedgerStatus {
-            node: self.node(),
+            node: self.node_id(),
             disk: self.disk_id(),
-            incarnation: self.incarnation(),
+            incarnation: self.start_count(),
             lineage: self.lineage(),
             leader: metrics.current_leader.map(NodeId),
             term: metrics.current_term,
@@ -259,7 +259,7 @@ impl Ledger {
                 .collect(),
             in_joint_consensus: membership.get_joint_config().len() > 1,
             matched: matched_indexes(&metrics),
-            config_chain_length: self.view().0.chain.length(),
+            config_chain_length: self.view().0.chain.config_count(),
             installed_index: soundness.installed,
             agreed_index: soundness.agreed,
             proven: soundness.is_proven(),
@@ -283,16 +283,16 @@ impl Ledger {
     }
 
     /// True if this node may be unsealed: no snapshot was installed since a checkpoint last confirmed its state, or
-    /// [`Ledger::vouch`] has found a majority with the same state since.
+    /// [`Ledger::confirm_state_with_voters`] has found a majority with the same state since.
     pub fn is_state_trusted(&self) -> bool {
-        self.0.shared_state.machine.lock().verification().is_trusted() || mutation!(OpenedUnproven)
+        self.0.shared_state.machine.lock().state_verification().is_trusted() || mutation!(OpenedUnproven)
     }
 
     /// Asks the voters whether they have the same state, if this node's state is in doubt. A checkpoint would prove it too, but
     /// cannot be written while all nodes are sealed.
     pub async fn confirm_state_with_voters(&self, limit: Duration) -> bool {
         if !self.is_state_trusted()
-            && let Some(own) = self.0.background_tasks.corruption_checker.own_checkpoint()
+            && let Some(own) = self.0.background_tasks.corruption_checker.checkpoint_of_applied_state()
             && self.0.background_tasks.corruption_checker.compare_with_voters(&own, limit).await == StateVerdict::Agreed
         {
             self.0.shared_state.machine.lock().mark_confirmed_by_voters(own.index);
@@ -314,7 +314,7 @@ impl Ledger {
         to: UnixMs,
         deadline: Duration,
     ) -> Option<Result<TxnOutcome, ProposeFailed>> {
-        self.0.background_tasks.advance_cluster_time(to, deadline).await
+        self.0.background_tasks.propose_tick_to_time(to, deadline).await
     }
 
     /// For the simulator: changes the state's hashes in memory, as a flipped bit would.
@@ -329,12 +329,12 @@ impl Ledger {
     }
 
     /// True if a member has neither answered nor called this node for some seconds.
-    pub fn is_silent(&self, node: NodeId) -> bool {
+    pub fn is_peer_silent(&self, node: NodeId) -> bool {
         self.0.handler.connectivity.is_silent(node)
     }
 
     /// How often another node has started on its disk, as far as this node knows. 0 if unknown.
-    pub fn known_start_count(&self, node: NodeId) -> u64 {
+    pub fn known_start_count_of_peer(&self, node: NodeId) -> u64 {
         self.0.rollback_check.memory.facts_about(node).start.map_or(0, |(number, _)| number)
     }
 
@@ -343,8 +343,8 @@ impl Ledger {
         if !self.0.raft.is_leader() {
             return Ok(());
         }
-        let Some(successor) = self.voter_with_longest_log() else { return Err(LedgerUnavailable::NoQuorum) };
-        let me = self.node().0;
+        let Some(successor) = self.other_voter_with_longest_log() else { return Err(LedgerUnavailable::NoQuorum) };
+        let me = self.node_id().0;
         let mut changes = self.0.raft.server_metrics();
         self.0.raft.trigger().transfer_leader(successor).await.map_err(|_| LedgerUnavailable::Stopped)?;
         let gone = changes.wait_until(move |m| m.current_leader.is_some_and(|leader| leader != me));
@@ -355,11 +355,11 @@ impl Ledger {
         }
     }
 
-    fn voter_with_longest_log(&self) -> Option<u64> {
+    fn other_voter_with_longest_log(&self) -> Option<u64> {
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
         let matched = metrics.replication?;
-        let others = matched.iter().filter(|(node, _)| **node != self.node().0 && voters.contains(node));
+        let others = matched.iter().filter(|(node, _)| **node != self.node_id().0 && voters.contains(node));
         others.max_by_key(|(_, log_id)| **log_id).map(|(node, _)| *node)
     }
 
@@ -380,7 +380,7 @@ impl Ledger {
     /// Answers a frame of a kind that the ledger handles. The error names the reason of a refusal.
     pub fn handle_frame(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
         let handler = self.0.handler.clone();
-        Box::pin(async move { handler.handle(from, frame).await })
+        Box::pin(async move { handler.handle_frame(from, frame).await })
     }
 
     async fn wait_for_position<R>(

@@ -1,7 +1,7 @@
 //! claviger-ledger: the same sequence of transactions on all nodes, replicated by Raft, and linearizable reads.
 //!
 //! [`Ledger::propose`] takes a transaction. The node's [`TxnSigner`] signs it, the Raft leader orders it, and every node applies it.
-//! The call returns when the proposer's *own* node has applied it. A reader calls [`Ledger::read_index`], then [`Ledger::view`].
+//! The call returns when the proposer's *own* node has applied it. A reader calls [`Ledger::wait_for_read_index`], then [`Ledger::view`].
 //!
 //! This is the only crate that uses openraft. Must not contain: keys, plaintext, policy.
 

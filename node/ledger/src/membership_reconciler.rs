@@ -54,7 +54,7 @@ enum MembershipStep {
 }
 
 impl MembershipReconciler {
-    pub async fn run(self: Arc<Self>) {
+    pub async fn reconcile_forever(self: Arc<Self>) {
         let mut wait = POLL_INTERVAL;
         loop {
             runtime::sleep(wait).await;
@@ -78,9 +78,9 @@ impl MembershipReconciler {
         }
         let Some(lead) = self.own_committed_leader_id() else { return Ok(None) };
         let member_list = self.shared_state.view.read().member_list().cloned();
-        let Some(step) =
-            member_list.and_then(|member_list| next_step(&member_list, &self.current_membership(), self.peers.node()))
-        else {
+        let Some(step) = member_list.and_then(|member_list| {
+            next_membership_step(&member_list, &self.current_membership(), self.peers.own_node_id())
+        }) else {
             return Ok(None);
         };
         tracing::info!(?step, "changing Raft's membership to match the member list");
@@ -92,7 +92,7 @@ impl MembershipReconciler {
     fn own_committed_leader_id(&self) -> Option<LeaderId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        committed_leader_id(&metrics.vote, metrics.cluster_committed.as_ref())
+        leader_id_if_own_term_committed(&metrics.vote, metrics.cluster_committed.as_ref())
     }
 
     fn current_membership(&self) -> CurrentMembership {
@@ -104,7 +104,7 @@ impl MembershipReconciler {
             matched.filter(|at| at + CAUGHT_UP_WITHIN >= last).map(|_| NodeId(node))
         };
         let matched: BTreeMap<u64, _> = metrics.replication.unwrap_or_default();
-        let mut by_log: Vec<u64> = matched.keys().copied().filter(|node| *node != self.peers.node().0).collect();
+        let mut by_log: Vec<u64> = matched.keys().copied().filter(|node| *node != self.peers.own_node_id().0).collect();
         by_log.sort_by_key(|node| std::cmp::Reverse(matched[node]));
         CurrentMembership {
             voters: membership.get_joint_config().iter().map(set).collect(),
@@ -134,14 +134,18 @@ impl MembershipReconciler {
 /// The leader id of `vote`, if an entry of its own term is committed. Before that, a membership change of an earlier leader could still be
 /// committed beside a new one, by a majority that shares no node with the other: acknowledged writes would be lost. openraft checks this
 /// itself from 0.10.2 on.
-fn committed_leader_id(vote: &Vote, committed: Option<&LogId>) -> Option<LeaderId> {
+fn leader_id_if_own_term_committed(vote: &Vote, committed: Option<&LogId>) -> Option<LeaderId> {
     let own = committed.is_some_and(|last| last.leader_id == vote.leader_id);
     (vote.committed && own).then_some(vote.leader_id)
 }
 
 /// The next step towards the member list. `None` if the membership matches it, or a new voter has not caught up yet.
-fn next_step(member_list: &MemberList, current: &CurrentMembership, leader: NodeId) -> Option<MembershipStep> {
-    let (wanted, present) = (member_list.voters(), member_list.active_nodes());
+fn next_membership_step(
+    member_list: &MemberList,
+    current: &CurrentMembership,
+    leader: NodeId,
+) -> Option<MembershipStep> {
+    let (wanted, present) = (member_list.voters(), member_list.voters_and_learners());
     if let Some(node) = present.difference(&current.nodes).next() {
         return Some(MembershipStep::Add(*node));
     }
@@ -198,9 +202,12 @@ mod tests {
     fn refuses_to_change_the_membership_before_an_entry_of_its_own_term_is_committed() {
         let at = |term, index| LogId::new(LeaderId { term, node_id: 1 }, index);
         let leads = Vote::new_committed(3, 1);
-        assert_eq!([None, Some(at(2, 9))].map(|last| committed_leader_id(&leads, last.as_ref())), [None, None]);
-        assert_eq!(committed_leader_id(&leads, Some(&at(3, 10))), Some(leads.leader_id));
-        assert_eq!(committed_leader_id(&Vote::new(3, 1), Some(&at(3, 10))), None, "it is a candidate");
+        assert_eq!(
+            [None, Some(at(2, 9))].map(|last| leader_id_if_own_term_committed(&leads, last.as_ref())),
+            [None, None]
+        );
+        assert_eq!(leader_id_if_own_term_committed(&leads, Some(&at(3, 10))), Some(leads.leader_id));
+        assert_eq!(leader_id_if_own_term_committed(&Vote::new(3, 1), Some(&at(3, 10))), None, "it is a candidate");
     }
 
     #[test]
@@ -208,16 +215,19 @@ mod tests {
         use MemberRole::{Learner, Voter};
         let joined = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Voter), (4, Learner)]);
         let three = membership(&[&[1, 2, 3]], &[1, 2, 3], &[1, 2, 3]);
-        assert_eq!(next_step(&joined, &three, NodeId(1)), Some(MembershipStep::Add(NodeId(4))));
+        assert_eq!(next_membership_step(&joined, &three, NodeId(1)), Some(MembershipStep::Add(NodeId(4))));
         let learns = membership(&[&[1, 2, 3]], &[1, 2, 3, 4], &[1, 2, 3]);
-        assert_eq!(next_step(&joined, &learns, NodeId(1)), None);
+        assert_eq!(next_membership_step(&joined, &learns, NodeId(1)), None);
         let promoted = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Voter), (4, Voter)]);
-        assert_eq!(next_step(&promoted, &learns, NodeId(1)), None, "it has not caught up");
+        assert_eq!(next_membership_step(&promoted, &learns, NodeId(1)), None, "it has not caught up");
         let caught_up = CurrentMembership { caught_up: node_set(&[1, 2, 3, 4]), ..learns };
-        assert_eq!(next_step(&promoted, &caught_up, NodeId(1)), Some(MembershipStep::Vote(node_set(&[1, 2, 3, 4]))));
+        assert_eq!(
+            next_membership_step(&promoted, &caught_up, NodeId(1)),
+            Some(MembershipStep::Vote(node_set(&[1, 2, 3, 4])))
+        );
         let between = membership(&[&[1, 2, 3], &[1, 2, 3, 4]], &[1, 2, 3, 4], &[1, 2, 3]);
         assert_eq!(
-            next_step(&promoted, &between, NodeId(1)),
+            next_membership_step(&promoted, &between, NodeId(1)),
             Some(MembershipStep::Vote(node_set(&[1, 2, 3, 4]))),
             "it completes the joint consensus"
         );
@@ -228,11 +238,11 @@ mod tests {
         use MemberRole::{Learner, Retired, Voter};
         let swapped = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Learner), (4, Voter)]);
         let now = membership(&[&[1, 2, 3]], &[1, 2, 3, 4], &[1, 2, 4]);
-        assert_eq!(next_step(&swapped, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[1, 2, 4]))));
+        assert_eq!(next_membership_step(&swapped, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[1, 2, 4]))));
         let done = membership(&[&[1, 2, 4]], &[1, 2, 3, 4], &[1, 2, 4]);
-        assert_eq!(next_step(&swapped, &done, NodeId(1)), None, "a learner may stay");
+        assert_eq!(next_membership_step(&swapped, &done, NodeId(1)), None, "a learner may stay");
         let retired = member_list_with_roles(&[(1, Voter), (2, Voter), (3, Retired), (4, Voter)]);
-        assert_eq!(next_step(&retired, &done, NodeId(1)), Some(MembershipStep::Drop(node_set(&[3]))));
+        assert_eq!(next_membership_step(&retired, &done, NodeId(1)), Some(MembershipStep::Drop(node_set(&[3]))));
     }
 
     #[test]
@@ -240,12 +250,12 @@ mod tests {
         use MemberRole::{Learner, Voter};
         let moved = member_list_with_roles(&[(1, Learner), (2, Learner), (3, Voter), (4, Voter)]);
         let now = membership(&[&[1, 2]], &[1, 2, 3, 4], &[1, 2, 3]);
-        assert_eq!(next_step(&moved, &now, NodeId(1)), None, "one has not caught up");
+        assert_eq!(next_membership_step(&moved, &now, NodeId(1)), None, "one has not caught up");
         let now = membership(&[&[1, 2]], &[1, 2, 3, 4], &[1, 2, 3, 4]);
-        assert_eq!(next_step(&moved, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[3, 4]))));
+        assert_eq!(next_membership_step(&moved, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[3, 4]))));
         let done = membership(&[&[3, 4]], &[1, 2, 3, 4], &[1, 2, 4, 3]);
-        assert_eq!(next_step(&moved, &done, NodeId(1)), Some(MembershipStep::HandOver(NodeId(4))));
-        assert_eq!(next_step(&moved, &done, NodeId(4)), None);
+        assert_eq!(next_membership_step(&moved, &done, NodeId(1)), Some(MembershipStep::HandOver(NodeId(4))));
+        assert_eq!(next_membership_step(&moved, &done, NodeId(4)), None);
     }
 
     #[test]
@@ -256,7 +266,7 @@ mod tests {
             by_log_length: vec![NodeId(3)],
             ..membership(&[&[1, 2, 3]], &[1, 2, 3, 4, 5], &[1, 2, 4, 5])
         };
-        assert_eq!(next_step(&moved, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[3, 4, 5]))));
+        assert_eq!(next_membership_step(&moved, &now, NodeId(1)), Some(MembershipStep::Vote(node_set(&[3, 4, 5]))));
     }
 
     #[test]
@@ -264,11 +274,11 @@ mod tests {
         use MemberRole::{Learner, Voter};
         let without = member_list_with_roles(&[(1, Learner), (2, Voter), (3, Voter)]);
         let now = membership(&[&[1, 2, 3]], &[1, 2, 3], &[1, 2, 3]);
-        assert_eq!(next_step(&without, &now, NodeId(1)), Some(MembershipStep::HandOver(NodeId(2))));
-        assert_eq!(next_step(&without, &now, NodeId(2)), Some(MembershipStep::Vote(node_set(&[2, 3]))));
+        assert_eq!(next_membership_step(&without, &now, NodeId(1)), Some(MembershipStep::HandOver(NodeId(2))));
+        assert_eq!(next_membership_step(&without, &now, NodeId(2)), Some(MembershipStep::Vote(node_set(&[2, 3]))));
         let one_is_off = membership(&[&[1, 2, 3]], &[1, 2, 3], &[1, 3, 2]);
         assert_eq!(
-            next_step(&without, &one_is_off, NodeId(1)),
+            next_membership_step(&without, &one_is_off, NodeId(1)),
             Some(MembershipStep::HandOver(NodeId(3))),
             "not to a node that lacks entries"
         );

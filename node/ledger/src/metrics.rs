@@ -39,7 +39,7 @@ impl LedgerCounters {
     }
 
     /// A voter has reported another state than this node's.
-    pub fn count_dispute(&self) {
+    pub fn count_state_dispute(&self) {
         self.disputes.fetch_add(1, Relaxed);
     }
 }

@@ -55,7 +55,7 @@ pub(crate) struct FolderContents {
 
 impl FolderContents {
     /// Fails unless the folder is new, or belongs to this node and cluster.
-    pub fn read(config: &LedgerConfig, disk: &dyn Disk) -> Result<FolderContents, StartFailed> {
+    pub fn read_and_check_identity(config: &LedgerConfig, disk: &dyn Disk) -> Result<FolderContents, StartFailed> {
         let damaged = |_| StartFailed::Damaged("the node's own record");
         let read = |key| disk.read(Space::Node, key).map_err(StartFailed::Disk);
         let identity = read(IDENTITY_KEY)?.map(|b| FolderIdentity::from_bytes(&b)).transpose().map_err(damaged)?;
@@ -79,7 +79,7 @@ impl FolderContents {
     }
 
     /// True if everything except `IDENTITY_KEY` must be cleared.
-    pub fn is_abandoned(&self) -> bool {
+    pub fn is_genesis_abandoned(&self) -> bool {
         self.abandoned
     }
 }
@@ -118,11 +118,11 @@ impl NodeFiles {
     }
 
     /// How often the node has started on this disk.
-    pub fn incarnation(&self) -> u64 {
+    pub fn start_count(&self) -> u64 {
         self.identity.incarnation
     }
 
-    pub fn genesis(&self) -> Option<Genesis> {
+    pub fn pinned_genesis(&self) -> Option<Genesis> {
         self.genesis.lock().clone()
     }
 
@@ -131,7 +131,7 @@ impl NodeFiles {
         if self.abandoned.load(Ordering::SeqCst) {
             return Err(PinRefused::InitBegun);
         }
-        if let Some(pinned) = self.genesis() {
+        if let Some(pinned) = self.pinned_genesis() {
             return if pinned == *genesis { Ok(()) } else { Err(PinRefused::OtherGenesis) };
         }
         if genesis.cluster != cluster.cluster {
@@ -155,7 +155,7 @@ impl NodeFiles {
         announced: &[AddressAnnouncement],
     ) -> Result<Genesis, PinRefused> {
         let genesis = &newer_chain.chain.signed_genesis().ok_or(PinRefused::NotMember)?.genesis;
-        if self.genesis().is_some_and(|pinned| pinned != *genesis) {
+        if self.pinned_genesis().is_some_and(|pinned| pinned != *genesis) {
             return Err(PinRefused::OtherGenesis);
         }
         if genesis.cluster != cluster.cluster {
@@ -200,7 +200,7 @@ impl NodeFiles {
     /// The stored config chain, verified again from the pinned genesis.
     pub fn load_chain(&self) -> Result<Option<NewerChain>, StartFailed> {
         let (Some(genesis), Some(bytes)) =
-            (self.genesis(), self.disk.read(Space::Node, CHAIN_KEY).map_err(StartFailed::Disk)?)
+            (self.pinned_genesis(), self.disk.read(Space::Node, CHAIN_KEY).map_err(StartFailed::Disk)?)
         else {
             return Ok(None);
         };

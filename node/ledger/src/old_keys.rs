@@ -95,7 +95,7 @@ impl OldKeyRemover {
     }
 
     fn last_destruction_revision(&self) -> u64 {
-        self.shared_state.view.read().version(&RecordKey::last_destruction())
+        self.shared_state.view.read().version(&RecordKey::last_destruction_marker())
     }
 
     fn newest_config_number(&self) -> Option<u64> {

@@ -54,7 +54,7 @@ pub(crate) struct LedgerFrameHandler {
 
 impl LedgerFrameHandler {
     /// Answers one frame, or returns the reason for a refusal.
-    pub async fn handle(self: Arc<Self>, from: PeerCertificate, frame: Frame) -> Result<Bytes, String> {
+    pub async fn handle_frame(self: Arc<Self>, from: PeerCertificate, frame: Frame) -> Result<Bytes, String> {
         // Until the rollback check is complete, this node must not vote, acknowledge or confirm anything. It still answers the rollback checks
         // of others, because nodes that start together would otherwise wait for each other. It also answers discovery frames, which prove
         // themselves, so that a retired node hears of its retirement even if there is no leader.
@@ -70,15 +70,15 @@ impl LedgerFrameHandler {
             FrameKind::Raft => self.handle_raft_frame(from, frame.body).await,
             FrameKind::Propose => self.handle_proposal(from, frame.body).await,
             FrameKind::ReadIndex => self.handle_read_index(from, frame.body).await,
-            FrameKind::Compare => self.handle_compare(from, frame.body).await,
-            FrameKind::Connectivity => self.handle_connectivity(from, frame.body),
+            FrameKind::Compare => self.handle_state_compare_request(from, frame.body).await,
+            FrameKind::Connectivity => self.handle_connectivity_ping(from, frame.body),
             FrameKind::Discovery => {
-                self.discovery.verify_reported_split(&from, &frame.body).await;
+                self.discovery.halt_if_reported_split_is_proven(&from, &frame.body).await;
                 if let Some(address) = self.discovery.address_of_unknown_node_with_longer_chain(&from, &frame.body) {
                     let discovery = self.discovery.clone();
                     drop(runtime::spawn(async move { discovery.sync_from_unknown_node(&address).await }));
                 }
-                self.discovery.handle(frame.body)
+                self.discovery.handle_discovery_request(frame.body)
             }
             FrameKind::Init | FrameKind::Ceremony | FrameKind::Root | FrameKind::Status | FrameKind::Join => {
                 Err(FrameRejection::Unreadable)
@@ -89,7 +89,7 @@ impl LedgerFrameHandler {
 
     async fn handle_raft_frame(self: &Arc<Self>, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
         let sender = from.claimed_id;
-        let opened = self.peers.decode_enveloped::<pb::RaftRequest>(from, body);
+        let opened = self.peers.verify_envelope_and_decode::<pb::RaftRequest>(from, body);
         let (from, request) = opened.inspect_err(|rejection| self.log_if_disk_seems_wiped(sender, rejection))?;
         let body = match request.body.ok_or(FrameRejection::Unreadable)? {
             raft_request::Body::Append(append) => raft_reply::Body::Append(self.handle_append(from, append).await?),
@@ -124,7 +124,7 @@ impl LedgerFrameHandler {
 
     async fn handle_append(&self, from: NodeId, append: pb::RaftAppend) -> Result<pb::RaftAppendReply, FrameRejection> {
         let mut request = AppendEntriesRequest::<Types>::from_wire(append).map_err(to_unreadable_rejection)?;
-        self.check_sender_vote(from, &request.vote)?;
+        self.check_vote_is_plausible(from, &request.vote)?;
         self.discovery.leaders.record_leader_message(from, request.leader_commit.map(|last| last.index));
         for entry in &request.entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
@@ -135,7 +135,7 @@ impl LedgerFrameHandler {
                 let known = self.peers.is_membership_allowed(membership, decided)
                     || self.installer.contains_entry(entry.log_id).await?;
                 if !known {
-                    self.check_membership(from, membership, decided).await?;
+                    self.sync_chain_and_check_membership(from, membership, decided).await?;
                 }
             }
         }
@@ -143,7 +143,7 @@ impl LedgerFrameHandler {
             request.leader_commit = request.leader_commit.max(request.entries.last().map(|entry| entry.log_id));
         }
         self.rollback_check.memory.record_vote(from, vote_to_ballot(&request.vote));
-        let answer = self.installer.append(request).await?;
+        let answer = self.installer.submit_append_in_order(request).await?;
         let applied = self.discovery.log.last_applied().filter(|_| answer.is_conflict());
         Ok(pb::RaftAppendReply { applied: applied.map(|last| last.to_wire()), ..answer.to_wire() })
     }
@@ -151,7 +151,7 @@ impl LedgerFrameHandler {
     /// Checks a membership before it is appended: it may name only nodes of the member list, and its voters must be those of the current epoch
     /// or the one before, unless a majority has already committed it. This node's member list may be outdated, so it asks the sender first.
     /// Entries that are already in this node's log were checked before: a new leader may send them again without knowing that they are committed.
-    async fn check_membership(
+    async fn sync_chain_and_check_membership(
         &self,
         from: NodeId,
         membership: &Membership,
@@ -163,7 +163,7 @@ impl LedgerFrameHandler {
         self.peers.is_membership_allowed(membership, decided).then_some(()).ok_or(FrameRejection::UnexpectedMembership)
     }
 
-    fn check_sender_vote(&self, from: NodeId, vote: &Vote) -> Result<(), FrameRejection> {
+    fn check_vote_is_plausible(&self, from: NodeId, vote: &Vote) -> Result<(), FrameRejection> {
         is_plausible_vote(from, vote, &self.own_vote()).then_some(()).ok_or(FrameRejection::ImplausibleVote)
     }
 
@@ -174,7 +174,7 @@ impl LedgerFrameHandler {
         is_pre_vote: bool,
     ) -> Result<pb::RaftVoteReply, FrameRejection> {
         let request = VoteRequest::<Types>::from_wire(vote).map_err(to_unreadable_rejection)?;
-        self.check_sender_vote(from, &request.vote)?;
+        self.check_vote_is_plausible(from, &request.vote)?;
         let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         Ok(response.map_err(to_stopped_rejection)?.to_wire())
     }
@@ -185,7 +185,7 @@ impl LedgerFrameHandler {
         offer: pb::SnapshotOffer,
     ) -> Result<pb::SnapshotReply, FrameRejection> {
         let vote: Vote = decode_required(offer.vote).map_err(to_unreadable_rejection)?;
-        if !self.follows_leader(from, &vote)? {
+        if !self.is_current_leaders_vote(from, &vote)? {
             return Ok(self.newer_vote_reply());
         }
         let (last, lineage) = (offered_last_log_id(&offer)?, self.peers.lineage());
@@ -199,8 +199,8 @@ impl LedgerFrameHandler {
 
     /// True if this node follows that leader, false if a newer one has overtaken it. A leader that this node does not know yet must send a
     /// heartbeat first: a vote that no election has produced must not outlast its sender here.
-    fn follows_leader(&self, from: NodeId, vote: &Vote) -> Result<bool, FrameRejection> {
-        self.check_sender_vote(from, vote)?;
+    fn is_current_leaders_vote(&self, from: NodeId, vote: &Vote) -> Result<bool, FrameRejection> {
+        self.check_vote_is_plausible(from, vote)?;
         let own = self.own_vote();
         if *vote > own { Err(FrameRejection::BusyWithSnapshot) } else { Ok(*vote == own) }
     }
@@ -213,7 +213,7 @@ impl LedgerFrameHandler {
         part: pb::SnapshotPart,
     ) -> Result<pb::SnapshotReply, FrameRejection> {
         let vote: Vote = decode_required(part.vote).map_err(to_unreadable_rejection)?;
-        if !self.follows_leader(from, &vote)? {
+        if !self.is_current_leaders_vote(from, &vote)? {
             return Ok(self.newer_vote_reply());
         }
         let handler = self.clone();
@@ -258,13 +258,13 @@ impl LedgerFrameHandler {
         transfer: pb::RaftTransfer,
     ) -> Result<pb::RaftTransferReply, FrameRejection> {
         let request = TransferLeaderRequest::<Types>::from_wire(transfer).map_err(to_unreadable_rejection)?;
-        self.check_sender_vote(from, request.from_leader())?;
+        self.check_vote_is_plausible(from, request.from_leader())?;
         let accepted = self.raft.handle_transfer_leader(request).await.map_err(to_stopped_rejection)?.is_ok();
         Ok(pb::RaftTransferReply { accepted })
     }
 
     async fn handle_proposal(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
-        let (from, request) = self.peers.decode_enveloped::<pb::ProposeRequest>(from, body)?;
+        let (from, request) = self.peers.verify_envelope_and_decode::<pb::ProposeRequest>(from, body)?;
         if request.batch.len() > BATCH_BYTES_MAX {
             return Err(FrameRejection::Unreadable);
         }
@@ -273,7 +273,7 @@ impl LedgerFrameHandler {
             return Err(FrameRejection::Unsigned);
         }
         let limit = Duration::from_millis(PROPOSAL_MS_MAX);
-        let (verdict, leader) = match write_to_local_raft(&self.raft, request.batch, limit).await {
+        let (verdict, leader) = match propose_batch_to_local_raft(&self.raft, request.batch, limit).await {
             WriteOutcome::Applied => (propose_reply::Verdict::Applied, None),
             WriteOutcome::NotLeader(leader) => (propose_reply::Verdict::NotLeader, leader),
             WriteOutcome::Unknown => (propose_reply::Verdict::Unknown, None),
@@ -282,32 +282,35 @@ impl LedgerFrameHandler {
         self.peers.encode_enveloped(from, pb::ProposeReply { envelope: None, verdict: verdict.into(), leader })
     }
 
-    async fn handle_compare(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
-        let (from, request) = self.peers.decode_enveloped::<pb::CompareRequest>(from, body)?;
+    async fn handle_state_compare_request(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let (from, request) = self.peers.verify_envelope_and_decode::<pb::CompareRequest>(from, body)?;
         self.peers.encode_enveloped(from, self.corruption_checker.handle_compare_request(request.index).await)
     }
 
-    fn handle_connectivity(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
-        let (from, _) = self.peers.decode_enveloped::<pb::ConnectivityRequest>(from, body)?;
+    fn handle_connectivity_ping(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
+        let (from, _) = self.peers.verify_envelope_and_decode::<pb::ConnectivityRequest>(from, body)?;
         self.peers.encode_enveloped(from, self.connectivity.handle_ping(from))
     }
 
     async fn handle_rollback_check(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
-        let (from, request) = self.peers.decode_enveloped::<pb::RecallRequest>(from, body)?;
-        let reply = self.rollback_check.handle(from, request.body.ok_or(FrameRejection::Unreadable)?).await?;
+        let (from, request) = self.peers.verify_envelope_and_decode::<pb::RecallRequest>(from, body)?;
+        let reply = self
+            .rollback_check
+            .handle_query_or_broadcast(from, request.body.ok_or(FrameRejection::Unreadable)?)
+            .await?;
         self.peers.encode_enveloped(from, reply)
     }
 
     async fn handle_read_index(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, FrameRejection> {
-        let (from, request) = self.peers.decode_enveloped::<pb::BarrierRequest>(from, body)?;
+        let (from, request) = self.peers.verify_envelope_and_decode::<pb::BarrierRequest>(from, body)?;
         if let Some(leads) = request.leads {
-            return self.confirm_leadership(from, leads);
+            return self.answer_whether_following_leader(from, leads);
         }
         let leader = self.read_index.leader();
-        let (verdict, index) = if leader != Some(self.peers.node()) {
+        let (verdict, index) = if leader != Some(self.peers.own_node_id()) {
             (barrier_reply::Verdict::NotLeader, 0)
         } else {
-            match self.read_index.join_round().await {
+            match self.read_index.join_and_await_next_round().await {
                 Ok(confirmed) => (barrier_reply::Verdict::Confirmed, confirmed.index),
                 Err(_) => (barrier_reply::Verdict::NoQuorum, 0),
             }
@@ -317,10 +320,10 @@ impl LedgerFrameHandler {
     }
 
     /// Tells a leader whether this node still follows it, that is, has not voted for a newer one.
-    fn confirm_leadership(&self, from: NodeId, leads: pb::RaftVote) -> Result<Bytes, FrameRejection> {
+    fn answer_whether_following_leader(&self, from: NodeId, leads: pb::RaftVote) -> Result<Bytes, FrameRejection> {
         let vote = Vote::from_wire(leads).map_err(to_unreadable_rejection)?;
-        self.check_sender_vote(from, &vote)?;
-        let follows = self.read_index.follows_leader(&vote);
+        self.check_vote_is_plausible(from, &vote)?;
+        let follows = self.read_index.is_stored_vote_for_leader(&vote);
         let verdict = if follows { barrier_reply::Verdict::Follows } else { barrier_reply::Verdict::NotLeader };
         self.peers.encode_enveloped(from, pb::BarrierReply { verdict: verdict.into(), ..Default::default() })
     }
@@ -351,7 +354,7 @@ pub(crate) enum WriteOutcome {
 }
 
 /// Hands a batch to this node's Raft. The limit is necessary because openraft may never answer after it has lost its lease.
-pub(crate) async fn write_to_local_raft(raft: &Raft, batch: Bytes, limit: Duration) -> WriteOutcome {
+pub(crate) async fn propose_batch_to_local_raft(raft: &Raft, batch: Bytes, limit: Duration) -> WriteOutcome {
     match runtime::timeout(limit, raft.client_write(Proposal(batch))).await {
         Ok(done) => to_write_outcome(done.map(drop)),
         Err(_) => WriteOutcome::Unknown,

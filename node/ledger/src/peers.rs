@@ -156,16 +156,16 @@ impl Peers {
     /// node exchanges only discovery frames with others.
     pub fn pending_mandate(&self) -> Option<&SignedMandate> {
         let chain = self.shared_state.view.read().0.chain.clone();
-        let generation = chain.head().map_or(0, |signed_config| signed_config.config.generation);
+        let generation = chain.newest_config().map_or(0, |signed_config| signed_config.config.generation);
         self.mandate.as_ref().filter(|signed| generation < signed.mandate.generation)
     }
 
     /// True if this node only rehearses a restore. It then looks for other nodes only to halt when it finds one.
-    pub fn is_rehearsal(&self) -> bool {
+    pub fn is_restore_rehearsal(&self) -> bool {
         self.newest_chain().is_rehearsal() || self.pending_mandate().is_some_and(|signed| signed.mandate.is_rehearsal())
     }
 
-    pub fn node(&self) -> NodeId {
+    pub fn own_node_id(&self) -> NodeId {
         self.node
     }
 
@@ -181,7 +181,7 @@ impl Peers {
     }
 
     /// Calls a member and reads its answer, which must come from that member in an envelope for this node.
-    pub async fn call<Q: Enveloped, A: Enveloped>(
+    pub async fn call_member<Q: Enveloped, A: Enveloped>(
         &self,
         to: NodeId,
         mut request: Q,
@@ -195,8 +195,9 @@ impl Peers {
         let frame = Frame { kind: Q::KIND, body: Bytes::from(request.encode_to_vec()) };
         let answer = runtime::timeout(deadline, self.network.call(&address, frame, deadline)).await;
         let answer = answer.map_err(|_| PeerCallFailed::TimedOut)??;
-        let (from, reply) =
-            self.decode_enveloped::<A>(answer.from, answer.body).map_err(|t| PeerCallFailed::Refused(t.to_string()))?;
+        let (from, reply) = self
+            .verify_envelope_and_decode::<A>(answer.from, answer.body)
+            .map_err(|t| PeerCallFailed::Refused(t.to_string()))?;
         if from == to { Ok(reply) } else { Err(PeerCallFailed::Refused(FrameRejection::OtherNumber.to_string())) }
     }
 
@@ -229,7 +230,7 @@ impl Peers {
         addresses
     }
 
-    pub async fn probe(&self, address: &str, deadline: Duration) -> PortState {
+    pub async fn probe_port(&self, address: &str, deadline: Duration) -> PortState {
         self.network.probe(address, deadline).await
     }
 
@@ -252,7 +253,7 @@ impl Peers {
     }
 
     /// Stores a member's announcement if it is the latest one.
-    pub fn handle_announcement(&self, announcement: AddressAnnouncement) {
+    pub fn store_announcement_if_from_member(&self, announcement: AddressAnnouncement) {
         if let Some(member) = self.member(announcement.node).filter(|member| member.role != MemberRole::Retired) {
             self.store_announcement_if_newer(announcement, &member);
         }
@@ -260,7 +261,7 @@ impl Peers {
 
     /// Stores an announcement from before this node's restart. It may also be from a node that was left behind when custodians began a new
     /// generation.
-    pub fn restore_announcement(&self, announcement: AddressAnnouncement) {
+    pub fn restore_persisted_announcement(&self, announcement: AddressAnnouncement) {
         let was_recovered = self.newest_chain().generation() > 1;
         if let Some(member) =
             self.member(announcement.node).filter(|member| was_recovered || member.role != MemberRole::Retired)
@@ -283,7 +284,7 @@ impl Peers {
     /// Announcements to store for a start at which no node sends them: those of the members, and of nodes that were left behind by a recovery,
     /// because they may have continued alone as well.
     pub fn announcements_to_persist(&self) -> Vec<AddressAnnouncement> {
-        let mut kept = self.announcements();
+        let mut kept = self.active_member_announcements();
         if self.newest_chain().generation() > 1 {
             let present: BTreeSet<NodeId> = kept.iter().map(|announcement| announcement.node).collect();
             let announced = self.announced.read();
@@ -295,8 +296,8 @@ impl Peers {
     }
 
     /// Announcements of the members in the newest member list.
-    pub fn announcements(&self) -> Vec<AddressAnnouncement> {
-        let present = self.member_list().map(|member_list| member_list.active_nodes()).unwrap_or_default();
+    pub fn active_member_announcements(&self) -> Vec<AddressAnnouncement> {
+        let present = self.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let (announced, own) = (self.announced.read(), self.own_announcement.read());
         announced
             .values()
@@ -307,15 +308,15 @@ impl Peers {
     }
 
     /// Nodes that this node could ask: the members, and configured nodes that are not retired.
-    pub fn other_nodes(&self) -> BTreeSet<NodeId> {
-        if self.pending_mandate().is_some() || self.is_rehearsal() {
+    pub fn other_members_and_configured_nodes(&self) -> BTreeSet<NodeId> {
+        if self.pending_mandate().is_some() || self.is_restore_rehearsal() {
             return BTreeSet::new();
         }
         let mut all: BTreeSet<NodeId> = self.addresses.keys().copied().collect();
         if let Some(member_list) = self.member_list() {
             let gone = |node: &NodeId| member_list.member(*node).is_some_and(|m| m.role == MemberRole::Retired);
             all.retain(|node| !gone(node));
-            all.extend(member_list.active_nodes());
+            all.extend(member_list.voters_and_learners());
         }
         all.remove(&self.node);
         all
@@ -327,10 +328,10 @@ impl Peers {
         self.addresses.keys().chain(announced.keys()).filter(|node| **node != self.node).copied().collect()
     }
 
-    /// As [`Peers::other_nodes`]. After a recovery also the nodes that were left behind, if their addresses are known:
+    /// As [`Peers::other_members_and_configured_nodes`]. After a recovery also the nodes that were left behind, if their addresses are known:
     /// they may have received a mandate as well.
     pub fn discovery_targets(&self) -> BTreeSet<NodeId> {
-        let mut all = self.other_nodes();
+        let mut all = self.other_members_and_configured_nodes();
         if self.newest_chain().generation() > 1 && self.pending_mandate().is_none() {
             all.extend(self.nodes_with_known_address());
         }
@@ -342,7 +343,7 @@ impl Peers {
         if self.pending_mandate().is_some() {
             return BTreeSet::new();
         }
-        let mut members = self.member_list().map(|member_list| member_list.active_nodes()).unwrap_or_default();
+        let mut members = self.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         members.remove(&self.node);
         members
     }
@@ -351,19 +352,19 @@ impl Peers {
     pub fn newest_chain(&self) -> Arc<ConfigChain> {
         let own = self.shared_state.view.read().0.chain.clone();
         let newer_chain = self.newer_chain.read().as_ref().map(|newer_chain| newer_chain.chain.clone());
-        newer_chain.filter(|newer_chain| newer_chain.rank() > own.rank()).unwrap_or(own)
+        newer_chain.filter(|newer_chain| newer_chain.precedence_rank() > own.precedence_rank()).unwrap_or(own)
     }
 
     /// The chain that peers have proven, if it is still newer than that of the records.
-    pub fn newer_chain(&self) -> Option<NewerChain> {
-        let own = self.shared_state.view.read().0.chain.rank();
-        self.newer_chain.read().clone().filter(|newer_chain| newer_chain.chain.rank() > own)
+    pub fn chain_if_newer_than_records(&self) -> Option<NewerChain> {
+        let own = self.shared_state.view.read().0.chain.precedence_rank();
+        self.newer_chain.read().clone().filter(|newer_chain| newer_chain.chain.precedence_rank() > own)
     }
 
     /// Stores a verified chain if it is newer than the previous one.
     pub fn set_chain_if_newer(&self, newer: NewerChain) {
         let mut newer_chain = self.newer_chain.write();
-        if newer_chain.as_ref().is_none_or(|before| before.chain.rank() < newer.chain.rank()) {
+        if newer_chain.as_ref().is_none_or(|before| before.chain.precedence_rank() < newer.chain.precedence_rank()) {
             *newer_chain = Some(newer);
         }
     }
@@ -378,7 +379,7 @@ impl Peers {
     }
 
     /// Checks the envelope of a message from the owner of this certificate, and decodes it.
-    pub fn decode_enveloped<M: Enveloped>(
+    pub fn verify_envelope_and_decode<M: Enveloped>(
         &self,
         from: PeerCertificate,
         body: Bytes,
@@ -413,8 +414,9 @@ impl Peers {
     pub fn is_membership_allowed(&self, membership: &Membership, decided: bool) -> bool {
         let Some(member_list) = self.member_list() else { return false };
         let known = |node: &u64| member_list.member(NodeId(*node)).is_some();
-        let is_allowed =
-            |voters: &BTreeSet<u64>| member_list.allows_voter_set(&voters.iter().copied().map(NodeId).collect());
+        let is_allowed = |voters: &BTreeSet<u64>| {
+            member_list.is_current_or_previous_voter_set(&voters.iter().copied().map(NodeId).collect())
+        };
         membership.nodes().all(|(node, _)| known(node))
             && (decided || membership.get_joint_config().iter().all(is_allowed))
     }
@@ -444,14 +446,14 @@ impl Peers {
             (member.role != MemberRole::Retired || mutation!(RetiredStillHeard), FrameRejection::Retired),
             (member.key == from.key, FrameRejection::OtherKey),
             (same_disk, FrameRejection::OtherDisk),
-            (self.is_peer_level_sufficient(envelope.feature_level), FrameRejection::OlderRelease),
+            (self.is_peer_feature_level_sufficient(envelope.feature_level), FrameRejection::OlderRelease),
         ];
         checks.into_iter().try_for_each(|(good, rejection)| if good { Ok(()) } else { Err(rejection) })?;
         Ok(sender)
     }
 
     /// True if a node that reports this feature level can read everything that the cluster may write. Otherwise it would skip log entries.
-    fn is_peer_level_sufficient(&self, reported: u32) -> bool {
+    fn is_peer_feature_level_sufficient(&self, reported: u32) -> bool {
         FeatureLevel::from_reported(reported) >= self.shared_state.view.read().0.feature_level
     }
 

@@ -1,7 +1,7 @@
 //! Proposes transactions: those that wait at the same time are signed together as one batch. The same bytes are offered to
 //! the current leader again and again, until a leader confirms that they are in the log.
 
-use crate::peer_handler::{WriteOutcome, write_to_local_raft};
+use crate::peer_handler::{WriteOutcome, propose_batch_to_local_raft};
 use crate::peers::Peers;
 use crate::raft::store::{ProposalResult, SharedState};
 use crate::raft::{Raft, run_unless_leader_changes};
@@ -76,7 +76,8 @@ impl ProposalHandle {
         *state != ProposalState::Abandoned
     }
 
-    /// Takes back [`ProposalHandle::offer`], because the leader has not accepted the batch. A transaction that was given up stays so.
+    /// Takes back [`ProposalHandle::try_mark_offered`], because the leader has not accepted the batch. A transaction
+    /// that was given up stays so.
     fn withdraw_offer(&self) {
         let mut state = self.state.lock();
         if *state == ProposalState::Offered {
@@ -98,7 +99,7 @@ impl ProposalHandle {
         matches!(*self.state.lock(), ProposalState::Abandoned | ProposalState::GivenUpAfterOffer)
     }
 
-    fn is_abandoned(&self) -> bool {
+    fn is_given_up_before_offer(&self) -> bool {
         *self.state.lock() == ProposalState::Abandoned
     }
 }
@@ -117,7 +118,7 @@ impl Drop for ProposalWait<'_> {
         self.handle.give_up();
         self.proposer.queue.lock().remove(&self.handle.queue_position);
         self.outcome.close();
-        self.proposer.shared_state.waiters.remove_closed(&self.id);
+        self.proposer.shared_state.waiters.remove_closed_waiters(&self.id);
     }
 }
 
@@ -134,7 +135,7 @@ pub(crate) struct Proposer {
     raft: Raft,
     shared_state: Arc<SharedState>,
     signer: RwLock<Option<Arc<dyn TxnSigner>>>,
-    /// By [`ProposalHandle::place`].
+    /// By [`ProposalHandle::queue_position`].
     queue: Mutex<BTreeMap<u64, QueuedTxn>>,
     next_queue_position: AtomicU64,
     queue_notify: Notify,
@@ -199,7 +200,7 @@ impl Proposer {
         let waiting = QueuedTxn { bytes: bytes.len(), txn: first.clone(), deadline, handle: handle.clone() };
         let me = self.clone();
         self.send_and_await_outcome(unknown, deadline, handle, || {
-            runtime::spawn(async move { me.offer_until_accepted(Bytes::from(bytes), &[waiting]).await });
+            runtime::spawn(async move { me.offer_to_leader_until_accepted(Bytes::from(bytes), &[waiting]).await });
         })
         .await
     }
@@ -235,20 +236,20 @@ impl Proposer {
 
     fn known_outcome(&self, unknown: &InDoubtTxn) -> Option<(TxnOutcome, u64)> {
         let machine = self.shared_state.machine.lock();
-        machine.outcome(&unknown.id).map(|outcome| (outcome.clone(), machine.applied_state().txn_count))
+        machine.txn_outcome(&unknown.id).map(|outcome| (outcome.clone(), machine.applied_state().txn_count))
     }
 
-    pub async fn run(self: Arc<Self>) {
+    pub async fn batch_and_offer_forever(self: Arc<Self>) {
         loop {
             self.queue_notify.notified().await;
             while !self.queue.lock().is_empty() {
                 let Ok(permit) = self.in_flight_permits.clone().acquire_owned().await else { return };
                 self.yield_while_queue_grows().await;
-                let Some((batch, waiting)) = self.build_signed_batch() else { continue };
+                let Some((batch, waiting)) = self.dequeue_and_sign_batch() else { continue };
                 let me = self.clone();
                 runtime::spawn(async move {
-                    if me.offer_until_accepted(batch, &waiting).await == OfferOutcome::NeedsRequeue {
-                        me.requeue(waiting);
+                    if me.offer_to_leader_until_accepted(batch, &waiting).await == OfferOutcome::NeedsRequeue {
+                        me.requeue_unless_given_up(waiting);
                     }
                     drop(permit);
                 });
@@ -270,8 +271,8 @@ impl Proposer {
     }
 
     /// Takes transactions from the queue and signs them as one batch.
-    fn build_signed_batch(&self) -> Option<(Bytes, Vec<QueuedTxn>)> {
-        let taken = self.dequeue_batch();
+    fn dequeue_and_sign_batch(&self) -> Option<(Bytes, Vec<QueuedTxn>)> {
+        let taken = self.dequeue_txns_for_batch();
         if taken.is_empty() {
             return None;
         }
@@ -284,14 +285,14 @@ impl Proposer {
     }
 
     /// Returns transactions to the queue that no leader has accepted, except those that were given up.
-    fn requeue(&self, waiting: Vec<QueuedTxn>) {
+    fn requeue_unless_given_up(&self, waiting: Vec<QueuedTxn>) {
         let mut queue = self.queue.lock();
         let wanted = waiting.into_iter().filter(|w| !w.handle.is_given_up());
         queue.extend(wanted.map(|w| (w.handle.queue_position, w)));
         self.queue_notify.notify_one();
     }
 
-    fn dequeue_batch(&self) -> Vec<QueuedTxn> {
+    fn dequeue_txns_for_batch(&self) -> Vec<QueuedTxn> {
         let mut queue = self.queue.lock();
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = queue.first_entry() {
@@ -312,23 +313,23 @@ impl Proposer {
         let view = self.shared_state.view.read().clone();
         let head = &view.newest_config()?.config;
         let (lineage, generation, signer) = (head.lineage, head.generation, head.txn_key.number);
-        txn_signer.sign(TxnBatch { lineage, generation, author: self.peers.node(), signer, txns })
+        txn_signer.sign(TxnBatch { lineage, generation, author: self.peers.own_node_id(), signer, txns })
     }
 
     /// Offers the same bytes to the current leader until one has accepted them, or no proposer waits any more.
-    async fn offer_until_accepted(&self, batch: Bytes, waiting: &[QueuedTxn]) -> OfferOutcome {
+    async fn offer_to_leader_until_accepted(&self, batch: Bytes, waiting: &[QueuedTxn]) -> OfferOutcome {
         let Some(deadline) = waiting.iter().map(|w| w.deadline).max() else { return OfferOutcome::Finished };
         let mut may_be_in_log = false;
         let mut metrics = self.raft.server_metrics();
         while deadline.remaining() > Duration::ZERO && !waiting.iter().all(|w| w.handle.is_given_up()) {
             let leader = metrics.borrow_and_update().current_leader.map(NodeId);
             // One signature covers the whole batch, so a batch with an abandoned transaction must not be offered.
-            let whole = !waiting.iter().any(|w| w.handle.is_abandoned());
+            let whole = !waiting.iter().any(|w| w.handle.is_given_up_before_offer());
             if !whole || (leader.is_some() && !waiting.iter().all(|w| w.handle.try_mark_offered())) {
                 waiting.iter().for_each(|w| w.handle.withdraw_offer());
                 return OfferOutcome::NeedsRequeue;
             }
-            match self.offer_once(leader, &batch, deadline).await {
+            match self.offer_to_leader_once(leader, &batch, deadline).await {
                 WriteOutcome::Applied => return OfferOutcome::Finished,
                 WriteOutcome::NotLeader(_) if may_be_in_log => (),
                 WriteOutcome::NotLeader(_) => waiting.iter().for_each(|w| w.handle.withdraw_offer()),
@@ -342,12 +343,12 @@ impl Proposer {
         OfferOutcome::Finished
     }
 
-    async fn offer_once(&self, leader: Option<NodeId>, batch: &Bytes, deadline: Instant) -> WriteOutcome {
+    async fn offer_to_leader_once(&self, leader: Option<NodeId>, batch: &Bytes, deadline: Instant) -> WriteOutcome {
         let limit = deadline.remaining().min(Duration::from_millis(OFFER_MS_MAX));
         let Some(leader) = leader else { return WriteOutcome::NotLeader(None) };
         let offer = async {
-            if leader == self.peers.node() {
-                write_to_local_raft(&self.raft, batch.clone(), limit).await
+            if leader == self.peers.own_node_id() {
+                propose_batch_to_local_raft(&self.raft, batch.clone(), limit).await
             } else {
                 self.forward_to_leader(leader, batch.clone(), limit).await
             }
@@ -357,7 +358,7 @@ impl Proposer {
 
     async fn forward_to_leader(&self, leader: NodeId, batch: Bytes, limit: Duration) -> WriteOutcome {
         let request = pb::ProposeRequest { envelope: None, batch };
-        let reply: Result<pb::ProposeReply, PeerCallFailed> = self.peers.call(leader, request, limit).await;
+        let reply: Result<pb::ProposeReply, PeerCallFailed> = self.peers.call_member(leader, request, limit).await;
         if buggify!("the leader's answer is lost") {
             return WriteOutcome::Unknown;
         }

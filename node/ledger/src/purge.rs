@@ -70,16 +70,16 @@ impl PurgeBounds {
 
 impl Purger {
     /// Checks the size of the log after every applied batch.
-    pub async fn run(self) {
+    pub async fn purge_log_forever(self) {
         let mut position = self.shared_state.applied_position.subscribe();
         let mut purged_below = 0;
         while position.changed().await.is_ok() {
-            self.snapshot_receiver.drop_outdated_snapshot().await;
+            self.snapshot_receiver.delete_staged_snapshot_if_outdated().await;
             // Only the leader sends snapshots. One that is not needed keeps old versions of the data on the disk.
             if !self.raft.is_leader() {
                 *self.shared_state.outgoing_snapshot.lock() = None;
             }
-            let Some(first) = self.first_index_to_keep() else { continue };
+            let Some(first) = self.first_index_to_keep_if_purge_due() else { continue };
             if first > purged_below && first > 0 {
                 let Ok(done) = self.purge_or_trigger_snapshot(first - 1).await else { return };
                 purged_below = if done { first } else { purged_below };
@@ -89,7 +89,7 @@ impl Purger {
 
     /// Collects the needs of other nodes between two reads of the log size, so that no lock is held while another one
     /// is taken.
-    fn first_index_to_keep(&self) -> Option<u64> {
+    fn first_index_to_keep_if_purge_due(&self) -> Option<u64> {
         if !self.log.with_log_size(|log_size| self.bounds.is_exceeded_by(log_size.size())) {
             return None;
         }

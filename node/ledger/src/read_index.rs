@@ -119,7 +119,7 @@ impl ReadIndex {
         self.raft.server_metrics().borrow_watched().current_leader.map(NodeId)
     }
 
-    pub fn lacks_leader(&self) -> bool {
+    pub fn did_last_round_fail(&self) -> bool {
         self.last_round_failed.load(Ordering::Relaxed)
     }
 
@@ -134,7 +134,7 @@ impl ReadIndex {
     }
 
     /// Joins the forming round and waits for it. If the round fails, returns a receiver that reports the next leader change.
-    pub async fn join_round(&self) -> Result<ConfirmedRound, LeaderChanges> {
+    pub async fn join_and_await_next_round(&self) -> Result<ConfirmedRound, LeaderChanges> {
         let (tx, rx) = oneshot::channel();
         let waiting = {
             let mut forming = self.forming.lock();
@@ -189,7 +189,7 @@ impl ReadIndex {
         self.clock.boottime().saturating_sub(at)
     }
 
-    pub async fn run(self: Arc<Self>) {
+    pub async fn run_rounds_forever(self: Arc<Self>) {
         let mut previous = FinishedRound::default();
         loop {
             self.round_notify.notified().await;
@@ -226,8 +226,10 @@ impl ReadIndex {
             return None;
         }
         let leader = self.leader()?;
-        if leader != self.peers.node() {
-            return run_unless_leader_changes(&self.raft, leader, self.request_from_leader(leader)).await.flatten();
+        if leader != self.peers.own_node_id() {
+            return run_unless_leader_changes(&self.raft, leader, self.request_read_index_from_leader(leader))
+                .await
+                .flatten();
         }
         if let Some(index) = self.read_index_confirmed_by_voters().await {
             return Some(index);
@@ -244,7 +246,7 @@ impl ReadIndex {
         }
         let vote = self.own_leader_vote()?;
         let read = self.highest_visible_index(&vote)?;
-        let (me, sets) = (self.peers.node(), self.voter_sets());
+        let (me, sets) = (self.peers.own_node_id(), self.voter_sets());
         let followed = match &sets[..] {
             [voters] if voters.contains(&me) => {
                 let others = voters.iter().copied().filter(|voter| *voter != me).collect();
@@ -266,7 +268,7 @@ impl ReadIndex {
         }
         self.ask_all_rounds_left.store(ask_all_rounds_left.saturating_sub(1), Ordering::Relaxed);
         let mut asked: FuturesUnordered<_> =
-            voters.iter().map(|node| self.is_followed_by(*node, vote, CONFIRMATION_WAIT)).collect();
+            voters.iter().map(|node| self.ask_if_node_follows(*node, vote, CONFIRMATION_WAIT)).collect();
         let mut follow = 0;
         while follow < needed {
             match asked.next().await {
@@ -282,10 +284,10 @@ impl ReadIndex {
 
     /// True if a majority of each set follows this leader. For a change of voters, in which one set may be far away.
     async fn is_followed_by_majority_of_each_set(&self, sets: &[BTreeSet<NodeId>], vote: Vote) -> bool {
-        let mut following = BTreeSet::from([self.peers.node()]);
+        let mut following = BTreeSet::from([self.peers.own_node_id()]);
         let others: BTreeSet<NodeId> =
             sets.iter().flatten().copied().filter(|node| !following.contains(node)).collect();
-        let ask = async |node| self.is_followed_by(node, vote, self.round_limit / 2).await.then_some(node);
+        let ask = async |node| self.ask_if_node_follows(node, vote, self.round_limit / 2).await.then_some(node);
         let mut answers: FuturesUnordered<_> = others.into_iter().map(ask).collect();
         while !sets.iter().all(|set| set.intersection(&following).count() > set.len() / 2) {
             let Some(answer) = answers.next().await else { return false };
@@ -308,12 +310,12 @@ impl ReadIndex {
 
     /// This node's vote, if the node leads by it.
     fn own_leader_vote(&self) -> Option<Vote> {
-        self.log.vote().filter(|vote| vote.committed && vote.leader_id.node_id == self.peers.node().0)
+        self.log.durable_vote().filter(|vote| vote.committed && vote.leader_id.node_id == self.peers.own_node_id().0)
     }
 
     /// True if this node's stored vote is still for `leader`. Then no newer leader has its vote: a vote is stored before it is sent.
-    pub fn follows_leader(&self, leader: &Vote) -> bool {
-        leader.committed && self.log.vote() == Some(*leader)
+    pub fn is_stored_vote_for_leader(&self, leader: &Vote) -> bool {
+        leader.committed && self.log.durable_vote() == Some(*leader)
     }
 
     /// The voters: two sets during joint consensus.
@@ -327,15 +329,15 @@ impl ReadIndex {
         sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect()
     }
 
-    async fn is_followed_by(&self, node: NodeId, vote: Vote, limit: Duration) -> bool {
+    async fn ask_if_node_follows(&self, node: NodeId, vote: Vote, limit: Duration) -> bool {
         let request = pb::BarrierRequest { envelope: None, leads: Some(vote.to_wire()) };
-        let reply: Result<pb::BarrierReply, _> = self.peers.call(node, request, limit).await;
+        let reply: Result<pb::BarrierReply, _> = self.peers.call_member(node, request, limit).await;
         reply.is_ok_and(|reply| reply.verdict() == barrier_reply::Verdict::Follows)
     }
 
-    async fn request_from_leader(&self, leader: NodeId) -> Option<u64> {
+    async fn request_read_index_from_leader(&self, leader: NodeId) -> Option<u64> {
         let request = pb::BarrierRequest::default();
-        let reply: pb::BarrierReply = self.peers.call(leader, request, self.round_limit).await.ok()?;
+        let reply: pb::BarrierReply = self.peers.call_member(leader, request, self.round_limit).await.ok()?;
         (reply.verdict() == barrier_reply::Verdict::Confirmed).then_some(reply.index)
     }
 }

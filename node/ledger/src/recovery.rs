@@ -76,7 +76,7 @@ pub(crate) async fn carry_out_stored_mandate(
     }
     let mut batch = Batch::default();
     let in_time = now <= stored_mandate.signed.mandate.expires.plus_ms(GRACE_MS);
-    if !in_time || !add_recovery_writes(disk, node, log, pinned, &stored_mandate.signed, &mut batch)? {
+    if !in_time || !add_recovery_writes_if_source_exists(disk, node, log, pinned, &stored_mandate.signed, &mut batch)? {
         tracing::error!(
             in_time,
             "the custodians' mandate has expired, or does not match this node, and was deleted: ask for another"
@@ -96,7 +96,7 @@ pub(crate) async fn carry_out_stored_mandate(
 
 /// Adds the writes of a mandate to `batch`. Returns true if its recovery source exists: a log of that cluster that is
 /// at least as long, or exactly that snapshot on a disk that holds nothing else.
-fn add_recovery_writes(
+fn add_recovery_writes_if_source_exists(
     disk: &Arc<dyn Disk>,
     node: NodeId,
     log: &RaftLog,
@@ -113,7 +113,7 @@ fn add_recovery_writes(
             let Some(last) = log.last_log_id().filter(|last| log_id_to_header_form(last) >= *end) else {
                 return Ok(false);
             };
-            RaftLog::force_single_voter(last, true, log.vote(), node, batch);
+            RaftLog::force_single_voter(last, true, log.durable_vote(), node, batch);
         }
         RecoverySource::Restored(image) | RecoverySource::Rehearsed(image) => {
             if !log.is_empty() || pinned.is_some() {

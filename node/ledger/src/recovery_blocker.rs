@@ -104,7 +104,7 @@ impl Discovery {
         end: Option<SnapshotLogId>,
         stay: &BTreeSet<NodeId>,
     ) -> Option<RecoveryBlocker> {
-        let (lineage, before) = (chain.lineage()?, self.own_report(own));
+        let (lineage, before) = (chain.lineage()?, self.own_cluster_state_report(own));
         let addresses = self
             .peers
             .nodes_with_known_address()
@@ -112,7 +112,7 @@ impl Discovery {
             .flat_map(|node| self.peers.candidate_addresses(node).into_iter().map(move |at| (node, at)));
         let (reports, mut answers): (Vec<_>, Vec<_>) =
             join_all(addresses.map(|place| self.probe_member(place, lineage))).await.into_iter().unzip();
-        let present = chain.member_list()?.active_nodes();
+        let present = chain.member_list()?.voters_and_learners();
         answers.retain(|answer| present.contains(&answer.node));
         let unasked = answers
             .iter()
@@ -120,8 +120,8 @@ impl Discovery {
             .map(|answer| answer.node);
         *self.member_answers.lock() = answers;
         let active_mandate = self.peers.pending_mandate().map(|signed| &signed.mandate);
-        let (generation, length) = (chain.generation(), chain.length());
-        let (node, own) = (self.peers.node(), [before, self.own_report(own)]);
+        let (generation, length) = (chain.generation(), chain.config_count());
+        let (node, own) = (self.peers.own_node_id(), [before, self.own_cluster_state_report(own)]);
         let candidate = RecoveryCandidate {
             node,
             own,
@@ -133,7 +133,7 @@ impl Discovery {
             stay,
         };
         // Once custodians have signed, another program at an old address must not keep the cluster down.
-        find_blocker(&candidate, reports.into_iter().flatten().collect())
+        find_blocker_in_reports(&candidate, reports.into_iter().flatten().collect())
             .or(unasked.filter(|_| active_mandate.is_none()).map(RecoveryBlocker::UnverifiedTlsListener))
     }
 
@@ -142,7 +142,9 @@ impl Discovery {
         (node, address): (NodeId, String),
         lineage: Lineage,
     ) -> (Option<ClusterStateReport>, MemberAnswer) {
-        let (report, port) = join(self.fetch_report(&address, lineage), self.peers.probe(&address, ANSWER_WAIT)).await;
+        let (report, port) =
+            join(self.fetch_cluster_state_report(&address, lineage), self.peers.probe_port(&address, ANSWER_WAIT))
+                .await;
         let found = match &report {
             Ok(report) => MemberProbeResult::Node(report.from.claimed_id),
             Err(PeerCallFailed::Refused(_)) => MemberProbeResult::ForeignNode,
@@ -161,13 +163,13 @@ impl Discovery {
 
     /// The node of this cluster that answers at `address`. The request tells it nothing about this node.
     pub async fn cluster_node_at_address(&self, address: String, lineage: Lineage) -> Option<PeerCertificate> {
-        self.fetch_report(&address, lineage).await.ok().map(|report| report.from)
+        self.fetch_cluster_state_report(&address, lineage).await.ok().map(|report| report.from)
     }
 
     /// This node's own answer to the question that it asks others. `own`: its identity key.
-    fn own_report(&self, own: VerifyingKey) -> ClusterStateReport {
+    fn own_cluster_state_report(&self, own: VerifyingKey) -> ClusterStateReport {
         let (chain, mandated, log_end) = self.chain_mandate_and_log_end();
-        let from = PeerCertificate { key: own, claimed_id: self.peers.node() };
+        let from = PeerCertificate { key: own, claimed_id: self.peers.own_node_id() };
         let (held, leader) = (
             self.log.contains_entry(&log_id_from_header_form(&log_end)),
             recently_heard_leader(self.last_heard_leader()),
@@ -176,14 +178,18 @@ impl Discovery {
             from,
             generation: chain.generation(),
             mandated,
-            length: chain.length(),
+            length: chain.config_count(),
             log_end,
             held,
             leader,
         }
     }
 
-    async fn fetch_report(&self, address: &str, lineage: Lineage) -> Result<ClusterStateReport, PeerCallFailed> {
+    async fn fetch_cluster_state_report(
+        &self,
+        address: &str,
+        lineage: Lineage,
+    ) -> Result<ClusterStateReport, PeerCallFailed> {
         // With `u64::MAX`, the other node sends no configs, as if this node had them all.
         let request = pb::AcquaintRequest { lineage: lineage.0.to_vec().into(), links: u64::MAX, ..Default::default() };
         let answer: Result<(_, pb::AcquaintReply), _> =
@@ -208,7 +214,10 @@ fn recently_heard_leader((leader, ms_ago): (u64, u64)) -> Option<NodeId> {
     (Duration::from_millis(ms_ago) < LEADER_SILENCE).then_some(NodeId(leader))
 }
 
-fn find_blocker(candidate: &RecoveryCandidate<'_>, mut reports: Vec<ClusterStateReport>) -> Option<RecoveryBlocker> {
+fn find_blocker_in_reports(
+    candidate: &RecoveryCandidate<'_>,
+    mut reports: Vec<ClusterStateReport>,
+) -> Option<RecoveryBlocker> {
     let RecoveryCandidate { node, generation, length, member_list, active_mandate, .. } = *candidate;
     // This node may now listen at the former address of another one. Its own answer does not count. A copy of this node may answer differently,
     // and then counts.
@@ -240,7 +249,7 @@ fn find_blocker(candidate: &RecoveryCandidate<'_>, mut reports: Vec<ClusterState
     let survivor =
         reports.iter().filter(has_as_much).map(|report| report.from.claimed_id).find(|from| reached.contains(from));
     // A node that was restored from a snapshot gives way to every member that still has its disk, even to a learner.
-    let present = member_list.active_nodes();
+    let present = member_list.voters_and_learners();
     let mut stores =
         reports.iter().filter(|_| end.is_none()).filter(is_verified_member).map(|report| report.from.claimed_id);
     let stores = stores.find(|from| present.contains(from));
@@ -391,7 +400,7 @@ mod tests {
             active_mandate,
             stay,
         };
-        find_blocker(&candidate, reports.to_vec())
+        find_blocker_in_reports(&candidate, reports.to_vec())
     }
 
     /// What blocks learner 4 from continuing with learners 5 and 6, after voters 1 to 3 were lost. Its log ends at entry 10.
@@ -429,7 +438,7 @@ mod tests {
             active_mandate: mandated.then_some(&mandate),
             stay: &mandate.stay,
         };
-        find_blocker(&candidate, reports.to_vec())
+        find_blocker_in_reports(&candidate, reports.to_vec())
     }
 
     #[test]
@@ -537,7 +546,7 @@ mod tests {
             let (node, member_list, stay) = (NodeId(4), &member_list, &stay);
             let candidate =
                 RecoveryCandidate { node, own, generation: 1, length: 4, end, member_list, active_mandate: None, stay };
-            find_blocker(&candidate, vec![ClusterStateReport { leader, ..report_from(5, 10) }])
+            find_blocker_in_reports(&candidate, vec![ClusterStateReport { leader, ..report_from(5, 10) }])
         };
         assert_eq!(blocker(Some(NodeId(1))), Some(RecoveryBlocker::LeaderAlive(NodeId(5))), "node 4 cannot ask it");
         for other in [None, Some(NodeId(0)), Some(NodeId(4)), Some(NodeId(5))] {
@@ -599,10 +608,10 @@ mod tests {
             stay: &stay,
         };
         assert_eq!(
-            find_blocker(&candidate, vec![report_from(4, 10)]),
+            find_blocker_in_reports(&candidate, vec![report_from(4, 10)]),
             Some(RecoveryBlocker::BetterSurvivor(NodeId(4)))
         );
-        assert_eq!(find_blocker(&candidate, vec![report_from(5, 10)]), None, "node 5 is not a member");
+        assert_eq!(find_blocker_in_reports(&candidate, vec![report_from(5, 10)]), None, "node 5 is not a member");
     }
 
     #[test]
@@ -652,7 +661,7 @@ mod tests {
                 active_mandate: None,
                 stay,
             };
-            find_blocker(&candidate, vec![other])
+            find_blocker_in_reports(&candidate, vec![other])
         };
         for (voter, learner) in [(10, 9), (10, 10), (10, 11)] {
             let (one, four) = (blocker(1, voter, report_from(4, learner)), blocker(4, learner, report_from(1, voter)));

@@ -20,14 +20,14 @@ pub(crate) struct StateCopy(u64);
 
 impl StateCopy {
     /// The copy that is the current state on this disk.
-    pub fn current(disk: &dyn DiskReader) -> Result<StateCopy, LoadFailed> {
+    pub fn read_current_from_disk(disk: &dyn DiskReader) -> Result<StateCopy, LoadFailed> {
         let Some(stored) = disk.read(Space::Raft, SWITCH_COUNT_KEY)? else { return Ok(StateCopy(0)) };
         let count = stored[..].try_into().map_err(|_| LoadFailed::Damaged("which bank is the state"))?;
         Ok(StateCopy(u64::from_be_bytes(count)))
     }
 
     /// The other copy, with the number that it has as the next current state.
-    pub fn next(self) -> StateCopy {
+    pub fn other_copy(self) -> StateCopy {
         StateCopy(self.0.wrapping_add(1))
     }
 
@@ -124,11 +124,11 @@ mod tests {
     #[test]
     fn state_copies_alternate_and_are_separate() {
         let mut disk = MemoryPairs::default();
-        let old = StateCopy::current(&disk).unwrap();
-        let new = old.next();
+        let old = StateCopy::read_current_from_disk(&disk).unwrap();
+        let new = old.other_copy();
         disk.apply(old.redirect_batch(batch_with_record(b"old")));
         disk.apply(new.redirect_batch(batch_with_record(b"new")));
-        assert_eq!((new.next().map_space(Space::Records), old), (Space::Records, StateCopy(0)));
+        assert_eq!((new.other_copy().map_space(Space::Records), old), (Space::Records, StateCopy(0)));
         let read = |state_copy: StateCopy, disk: &MemoryPairs| {
             state_copy
                 .reader(Arc::new(MemoryPairs(disk.0.clone())))
@@ -141,7 +141,7 @@ mod tests {
         new.make_current(&mut switch);
         old.clear(&mut switch);
         disk.apply(switch);
-        assert_eq!(StateCopy::current(&disk), Ok(new));
+        assert_eq!(StateCopy::read_current_from_disk(&disk), Ok(new));
         assert_eq!((read(old, &disk), read(new, &disk)), (None, Some(b"new".to_vec())));
         assert_eq!((old.is_empty(&disk), new.is_empty(&disk)), (Ok(true), Ok(false)));
         assert!(disk.read(Space::Log, b"key").unwrap().is_some(), "other spaces belong to neither copy");

@@ -106,13 +106,13 @@ impl LedgerRig {
         }
     }
 
-    async fn start(&self) -> Ledger {
-        let ledger = self.try_start().await.unwrap();
+    async fn start_uninitialized_with_signer(&self) -> Ledger {
+        let ledger = self.try_start_without_signer().await.unwrap();
         ledger.set_txn_signer(Some(Arc::new(TestSigner)));
         ledger
     }
 
-    async fn try_start(&self) -> Result<Ledger, StartFailed> {
+    async fn try_start_without_signer(&self) -> Result<Ledger, StartFailed> {
         self.start_on_disk(self.disk.clone()).await
     }
 
@@ -134,7 +134,7 @@ impl LedgerRig {
     }
 
     async fn start_initialized(&self) -> Ledger {
-        let ledger = self.start().await;
+        let ledger = self.start_uninitialized_with_signer().await;
         pin_genesis_and_initialize_raft(&ledger).await;
         assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
         ledger
@@ -143,7 +143,7 @@ impl LedgerRig {
     async fn restart(&self, ledger: Ledger) -> Ledger {
         ledger.shutdown().await;
         drop(ledger);
-        self.start().await
+        self.start_uninitialized_with_signer().await
     }
 
     fn fatal_errors(&self) -> Vec<FatalError> {
@@ -186,12 +186,12 @@ fn restarted_leader_leads_in_a_new_term() {
     run_with_paused_time(async {
         // Read index rounds rely on this: a leader knows what it has told others only until it restarts.
         let rig = LedgerRig::new();
-        let ledger = rig.start().await;
+        let ledger = rig.start_uninitialized_with_signer().await;
         pin_genesis_and_initialize_raft(&ledger).await;
         assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
         let before = ledger.status().term;
         let ledger = rig.restart(ledger).await;
-        ledger.read_index(LIMIT).await.unwrap();
+        ledger.wait_for_read_index(LIMIT).await.unwrap();
         assert!(ledger.status().term > before, "{} after {before}", ledger.status().term);
     });
 }
@@ -200,12 +200,12 @@ fn restarted_leader_leads_in_a_new_term() {
 fn only_one_of_two_concurrent_geneses_is_pinned_and_stored() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = rig.start().await;
+        let ledger = rig.start_uninitialized_with_signer().await;
         let (one, two) = (test_genesis(), Genesis { nonce: [8; 32], ..test_genesis() });
         let (first, second) = futures_util::join!(ledger.pin_genesis(&one), ledger.pin_genesis(&two));
         assert_eq!((first.is_ok(), second), (true, Err(PinRefused::OtherGenesis)));
-        assert_eq!(ledger.genesis(), Some(one.clone()));
-        assert_eq!(rig.restart(ledger).await.genesis(), Some(one));
+        assert_eq!(ledger.pinned_genesis(), Some(one.clone()));
+        assert_eq!(rig.restart(ledger).await.pinned_genesis(), Some(one));
     });
 }
 
@@ -213,18 +213,18 @@ fn only_one_of_two_concurrent_geneses_is_pinned_and_stored() {
 fn unfinished_init_can_be_abandoned_after_raft_began() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = rig.start().await;
+        let ledger = rig.start_uninitialized_with_signer().await;
         pin_genesis_and_initialize_raft(&ledger).await;
         runtime::sleep(LIMIT).await;
         assert!(ledger.status().last_log_index >= 1, "membership and a leader's blank entry are there");
         assert!(!ledger.has_init_begun());
         assert_eq!(ledger.abandon_genesis().await, Ok(()));
         assert_eq!(rig.fatal_errors(), [FatalError::Abandoned]);
-        assert_eq!(ledger.genesis(), None);
+        assert_eq!(ledger.pinned_genesis(), None);
         assert_eq!(ledger.pin_genesis(&test_genesis()).await, Err(PinRefused::InitBegun), "not before the next start");
         let disk = ledger.disk_id();
         let ledger = rig.restart(ledger).await;
-        assert_eq!((ledger.genesis(), ledger.disk_id(), ledger.incarnation()), (None, disk, 2));
+        assert_eq!((ledger.pinned_genesis(), ledger.disk_id(), ledger.start_count()), (None, disk, 2));
         for space in [Space::Log, Space::Raft, Space::Records, Space::Machine] {
             assert_eq!(rig.disk.scan(space, &[], None, 9), Ok(vec![]), "{space:?}");
         }
@@ -234,7 +234,7 @@ fn unfinished_init_can_be_abandoned_after_raft_began() {
         assert_eq!(ledger.abandon_genesis().await, Err(PinRefused::InitBegun));
         let ledger = rig.restart(ledger).await;
         assert!(ledger.has_init_begun());
-        assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, 1, "a refusal does no harm");
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, 1, "a refusal does no harm");
         assert_eq!(rig.fatal_errors(), [FatalError::Abandoned]);
     });
 }
@@ -267,7 +267,7 @@ fn log_is_purged_once_after_a_new_config_to_remove_old_keys() {
 fn init_fails_while_the_genesis_is_being_abandoned() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = rig.start().await;
+        let ledger = rig.start_uninitialized_with_signer().await;
         pin_genesis_and_initialize_raft(&ledger).await;
         runtime::sleep(LIMIT).await;
         let (abandoned, initialized) = futures_util::join!(ledger.abandon_genesis(), propose_init(&ledger));
@@ -282,7 +282,7 @@ fn init_fails_while_the_genesis_is_being_abandoned() {
 fn genesis_is_unpinned_at_once_if_raft_has_not_begun() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = rig.start().await;
+        let ledger = rig.start_uninitialized_with_signer().await;
         ledger.pin_genesis(&test_genesis()).await.unwrap();
         assert_eq!(ledger.abandon_genesis().await, Ok(()));
         assert_eq!(ledger.abandon_genesis().await, Ok(()));
@@ -299,12 +299,12 @@ fn applied_position_reports_the_start_of_the_last_confirmed_round() {
         let ledger = rig.start_initialized().await;
         runtime::sleep(LIMIT).await;
         assert_eq!((ledger.last_confirmed_round_start(), ledger.applied_position().started_at), (None, Duration::ZERO));
-        let first = ledger.read_index(LIMIT).await.unwrap();
+        let first = ledger.wait_for_read_index(LIMIT).await.unwrap();
         assert!(first.started_at >= LIMIT);
         assert_eq!(ledger.last_confirmed_round_start(), Some(first.started_at));
         assert_eq!(ledger.applied_position(), first);
         runtime::sleep(LIMIT).await;
-        let second = ledger.read_index(LIMIT).await.unwrap();
+        let second = ledger.wait_for_read_index(LIMIT).await.unwrap();
         assert!(second.started_at >= first.started_at + LIMIT);
         assert_eq!(ledger.applied_position().started_at, second.started_at);
     });
@@ -322,7 +322,7 @@ fn timed_out_txn_is_dropped_from_a_shared_batch() {
         let (impatient, patient) = futures_util::join!(impatient, patient);
         assert_eq!((impatient, patient), (Err(ProposeFailed::NoQuorum), Ok(TxnOutcome::Accepted(2))));
         assert_eq!(ledger.txn_outcome(&TxnId([0xa1; 16])), None);
-        assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 2);
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 2);
         assert_eq!(ledger.proposer().pending_counts(), (0, 0, 0));
     });
 }
@@ -343,7 +343,7 @@ fn dropped_proposals_leave_no_state_behind() {
         proposals.iter().for_each(|proposal| proposal.abort());
         runtime::sleep(Duration::from_millis(100)).await;
         assert_eq!(ledger.proposer().pending_counts(), (0, 0, 0));
-        assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 1, "and nothing of it happens");
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 1, "and nothing of it happens");
     });
 }
 
@@ -357,7 +357,7 @@ async fn log_entries_kept_after_sixty_txns(timings: LedgerTimings) -> usize {
     runtime::sleep(LIMIT).await;
     let kept = rig.disk.scan(Space::Log, &[], None, 100).unwrap().len();
     let ledger = rig.restart(ledger).await;
-    assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 61, "and it starts from what is left");
+    assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 61, "and it starts from what is left");
     kept
 }
 
@@ -396,13 +396,19 @@ fn start_fails_on_a_log_with_a_gap_or_a_misplaced_entry() {
         for index in 1..held.len() - 1 {
             let at = place(index);
             let gone = rig.disk.pairs.lock().0.remove(&at).unwrap();
-            assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "without {index}");
+            assert!(
+                matches!(rig.try_start_without_signer().await.err(), Some(StartFailed::Damaged(_))),
+                "without {index}"
+            );
             rig.disk.pairs.lock().0.insert(at.clone(), held[index - 1].1.clone());
-            assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "another at {index}");
+            assert!(
+                matches!(rig.try_start_without_signer().await.err(), Some(StartFailed::Damaged(_))),
+                "another at {index}"
+            );
             rig.disk.pairs.lock().0.insert(at, gone);
         }
-        let ledger = rig.start().await;
-        assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 5);
+        let ledger = rig.start_uninitialized_with_signer().await;
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 5);
     });
 }
 
@@ -420,7 +426,7 @@ fn start_fails_if_tables_are_older_than_their_watermark() {
         let (now, marks) = (rig.disk.pairs.lock().0.clone(), rig.disk.files.lock()["mark-1"].clone());
         rig.disk.pairs.lock().0 = then;
         let before = rig.disk.pairs.lock().0.clone();
-        let refused = rig.try_start().await.err();
+        let refused = rig.try_start_without_signer().await.err();
         assert!(
             matches!(refused, Some(StartFailed::RolledBack(DiskRollback { lost: RollbackLoss::Log { .. }, .. }))),
             "{refused:?}"
@@ -430,7 +436,7 @@ fn start_fails_if_tables_are_older_than_their_watermark() {
 
         rig.disk.pairs.lock().0 = now.clone();
         rig.disk.pairs.lock().0.remove(&(Space::Raft, "vote".into()));
-        let refused = rig.try_start().await.err();
+        let refused = rig.try_start_without_signer().await.err();
         assert!(
             matches!(refused, Some(StartFailed::RolledBack(DiskRollback { lost: RollbackLoss::Vote { .. }, .. }))),
             "{refused:?}"
@@ -438,12 +444,18 @@ fn start_fails_if_tables_are_older_than_their_watermark() {
 
         rig.disk.pairs.lock().0 = now;
         let held = std::mem::take(&mut *marks.bytes.lock());
-        assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "without its mark");
+        assert!(
+            matches!(rig.try_start_without_signer().await.err(), Some(StartFailed::Damaged(_))),
+            "without its mark"
+        );
         *marks.bytes.lock() = held.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == 20)).collect();
-        assert!(matches!(rig.try_start().await.err(), Some(StartFailed::Damaged(_))), "with a flipped bit");
+        assert!(
+            matches!(rig.try_start_without_signer().await.err(), Some(StartFailed::Damaged(_))),
+            "with a flipped bit"
+        );
         *marks.bytes.lock() = held;
-        let ledger = rig.start().await;
-        assert_eq!(ledger.read_index(LIMIT).await.unwrap().txn_count, 5);
+        let ledger = rig.start_uninitialized_with_signer().await;
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().txn_count, 5);
     });
 }
 
@@ -453,7 +465,7 @@ fn start_reports_missing_tables() {
         let rig = LedgerRig::new();
         rig.start_initialized().await.shutdown().await;
         rig.disk.pairs.lock().0.clear();
-        let refused = rig.try_start().await.err().map(|why| why.to_string()).unwrap_or_default();
+        let refused = rig.try_start_without_signer().await.err().map(|why| why.to_string()).unwrap_or_default();
         assert!(refused.contains("its tables are missing"), "{refused}");
         assert!(rig.disk.pairs.lock().0.is_empty(), "and nothing was written");
     });
@@ -476,7 +488,7 @@ fn refuses_a_feature_level_of_a_newer_release_and_names_it() {
         let mut stored = disk::Batch::default();
         stored.put(Space::Records, key.to_array().to_vec(), [&2_u64.to_be_bytes()[..], &newer.to_bytes()].concat());
         rig.disk.write(stored).await.unwrap();
-        let refused = rig.try_start().await.err().unwrap();
+        let refused = rig.try_start_without_signer().await.err().unwrap();
         assert!(
             refused.needs_operator() && refused.to_string().contains("start the newer release that ran here before"),
             "{refused}"

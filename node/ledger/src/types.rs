@@ -113,7 +113,7 @@ pub struct AppliedPosition {
     pub txn_count: u64,
     /// Cluster time. A new transaction states the time at which it was decided.
     pub cluster_time: UnixMs,
-    /// From `Ledger::read_index`: when its round began, by `Clock::boottime`. From `Ledger::applied_position`: the
+    /// From `Ledger::wait_for_read_index`: when its round began, by `Clock::boottime`. From `Ledger::applied_position`: the
     /// value of `Ledger::last_confirmed_round_start`, or zero before the first confirmed round. Otherwise zero, which
     /// says nothing about freshness.
     pub started_at: Duration,
@@ -257,7 +257,8 @@ impl fmt::Display for PinRefused {
 
 impl std::error::Error for PinRefused {}
 
-/// Proves the cluster's config to a holder of its lineage. `claviger_core::config_chain::ConfigChain::walk` verifies it.
+/// Proves the cluster's config to a holder of its lineage.
+/// `claviger_core::config_chain::ConfigChain::verify_from_genesis` verifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterProof {
     /// The lineage is the hash of this genesis.

@@ -86,7 +86,7 @@ impl WatermarkWriter {
     }
 
     /// Creates the file, or removes an incomplete watermark at its end. `blank`: the tables are new, or are about to be cleared.
-    pub async fn prepare_file(&self, disk: DiskId, blank: bool) -> Result<(), DiskFailed> {
+    pub async fn create_or_repair_file(&self, disk: DiskId, blank: bool) -> Result<(), DiskFailed> {
         let mut written_marks = self.written_marks.lock().await;
         match &written_marks.watermark_file {
             Some(watermark_file) => watermark_file.file.truncate(watermark_file.length as u64)?,
@@ -141,7 +141,7 @@ impl WatermarkWriter {
 
     fn append_watermark(&self, written_marks: &mut WrittenMarks, mark: DurableWatermark) -> Result<(), DiskFailed> {
         self.rotate_file_if_full(written_marks)?;
-        written_marks.write(mark)
+        written_marks.append_with_next_number(mark)
     }
 
     async fn sync_and_remove_old_file(&self, written_marks: &mut WrittenMarks) -> Result<(), DiskFailed> {
@@ -181,7 +181,7 @@ impl WatermarkWriter {
 
 impl WrittenMarks {
     /// Appends a watermark with the next number.
-    fn write(&mut self, mark: DurableWatermark) -> Result<(), DiskFailed> {
+    fn append_with_next_number(&mut self, mark: DurableWatermark) -> Result<(), DiskFailed> {
         let mark = DurableWatermark { number: self.mark.map_or(1, |last| last.number + 1), ..mark };
         if let Some(watermark_file) = &mut self.watermark_file {
             watermark_file.file.append(&mark.to_bytes())?;

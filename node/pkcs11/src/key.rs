@@ -50,11 +50,11 @@ const LUNA_KWP: CK_MECHANISM_TYPE = CKM_VENDOR_DEFINED | 0x171;
 /// 0x210A, which means something else in other devices, so it comes last.
 fn key_wrap_mechanisms() -> [MechanismType; 3] {
     let luna = MechanismType::new_vendor_defined(LUNA_KWP).expect("a vendor's number");
-    [standard_key_wrap(), luna, MechanismType::AES_KEY_WRAP_PAD]
+    [standard_key_wrap_mechanism(), luna, MechanismType::AES_KEY_WRAP_PAD]
 }
 
 #[allow(unsafe_code, reason = "cryptoki has no name for this mechanism, and takes no number but those of vendors")]
-fn standard_key_wrap() -> MechanismType {
+fn standard_key_wrap_mechanism() -> MechanismType {
     // SAFETY: `MechanismType` is declared transparent over this number, and every number is a valid one.
     unsafe { std::mem::transmute::<CK_MECHANISM_TYPE, MechanismType>(CKM_AES_KEY_WRAP_KWP) }
 }
@@ -76,8 +76,8 @@ impl TokenKey {
         let secret = SecretBytes::from_vec(sha256(&[WITNESS]).0.to_vec());
         let attempt = |cipher| {
             let mut key = TokenKey { handle, cipher, witness: Vec::new() };
-            key.witness = key.lock(session, &secret, WITNESS, entropy)?;
-            key.probe(session).map(|()| key)
+            key.witness = key.encrypt_or_wrap_secret(session, &secret, WITNESS, entropy)?;
+            key.check_still_decrypts(session).map(|()| key)
         };
         let gcm = [NonceSource::Given, NonceSource::Overwritten, NonceSource::Appended].map(Cipher::Gcm);
         let mut failures = Vec::new();
@@ -91,14 +91,14 @@ impl TokenKey {
     }
 
     /// Checks that the key still works, by unlocking the witness.
-    pub fn probe(&self, session: &Raw) -> SessionResult<()> {
-        let unlocked = self.unlock(session, &self.witness, WITNESS)?;
+    pub fn check_still_decrypts(&self, session: &Raw) -> SessionResult<()> {
+        let unlocked = self.decrypt_or_unwrap_secret(session, &self.witness, WITNESS)?;
         let same = constant_time_eq(unlocked.expose(), &sha256(&[WITNESS]).0);
         same.then_some(())
             .ok_or_else(|| SessionFailed::Module("it decrypts to other data than it has encrypted".into()))
     }
 
-    pub fn lock(
+    pub fn encrypt_or_wrap_secret(
         &self,
         session: &Raw,
         secret: &SecretBytes,
@@ -106,19 +106,19 @@ impl TokenKey {
         entropy: &dyn Entropy,
     ) -> SessionResult<Vec<u8>> {
         match self.cipher {
-            Cipher::Gcm(nonce) => self.encrypt(session, nonce, secret, context, entropy),
-            Cipher::KeyWrap(mechanism) => self.wrap(session, mechanism, secret, context),
+            Cipher::Gcm(nonce) => self.encrypt_with_gcm(session, nonce, secret, context, entropy),
+            Cipher::KeyWrap(mechanism) => self.encrypt_with_key_wrap(session, mechanism, secret, context),
         }
     }
 
-    pub fn unlock(&self, session: &Raw, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
+    pub fn decrypt_or_unwrap_secret(&self, session: &Raw, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
         let (how, rest) = locked.split_first().ok_or_else(other_mechanism_error)?;
         let (nonce_bytes, rest) = match *how {
             GCM => (NONCE_BYTES, rest),
             GCM_OTHER_NONCE => {
                 rest.split_first().map(|(bytes, rest)| (usize::from(*bytes), rest)).ok_or_else(other_mechanism_error)?
             }
-            KEY_WRAP => return self.unwrap(session, rest, context),
+            KEY_WRAP => return self.unwrap_with_any_mechanism(session, rest, context),
             _ => return Err(other_mechanism_error()),
         };
         let (nonce, sealed) = rest.split_at_checked(nonce_bytes).ok_or_else(other_mechanism_error)?;
@@ -127,7 +127,7 @@ impl TokenKey {
         Ok(SecretBytes::from_vec(session.decrypt(&mechanism, self.handle, sealed)?))
     }
 
-    fn encrypt(
+    fn encrypt_with_gcm(
         &self,
         session: &Raw,
         from: NonceSource,
@@ -155,7 +155,7 @@ impl TokenKey {
         Ok([&head, nonce, &sealed].concat())
     }
 
-    fn wrap(
+    fn encrypt_with_key_wrap(
         &self,
         session: &Raw,
         mechanism: MechanismType,
@@ -174,7 +174,7 @@ impl TokenKey {
     }
 
     /// Unwraps with any of the mechanism numbers: an earlier release used that of SoftHSM with all devices.
-    fn unwrap(&self, session: &Raw, wrapped: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
+    fn unwrap_with_any_mechanism(&self, session: &Raw, wrapped: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
         let own = if let Cipher::KeyWrap(own) = self.cipher { Some(own) } else { None };
         let mut failure = other_mechanism_error();
         for mechanism in own.into_iter().chain(key_wrap_mechanisms()) {

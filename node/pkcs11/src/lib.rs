@@ -83,8 +83,8 @@ impl Pkcs11Hsm {
 }
 
 impl Drop for Pkcs11Hsm {
-    /// Finalizes the module: some crash if the process exits without that. Waits at most `END_WAIT` for a module that
-    /// hangs.
+    /// Finalizes the module: some crash if the process exits without that. Waits at most `FINALIZE_WAIT` for a module
+    /// that hangs.
     fn drop(&mut self) {
         self.jobs = None;
         if let Ok(ended) = self.ended.get_mut() {
@@ -96,15 +96,15 @@ impl Drop for Pkcs11Hsm {
 
 impl Hsm for Pkcs11Hsm {
     fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, HsmFailed>> {
-        self.run_on_worker(move |worker| worker.lock(&secret, &context))
+        self.run_on_worker(move |worker| worker.encrypt_secret(&secret, &context))
     }
 
     fn unlock(&self, locked: Vec<u8>, context: Vec<u8>) -> BoxFuture<'static, Result<SecretBytes, HsmFailed>> {
-        self.run_on_worker(move |worker| worker.unlock(&locked, &context))
+        self.run_on_worker(move |worker| worker.decrypt_secret(&locked, &context))
     }
 
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>> {
-        self.run_on_worker(TokenWorker::probe)
+        self.run_on_worker(TokenWorker::check_key_still_works)
     }
 }
 

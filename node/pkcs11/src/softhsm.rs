@@ -34,7 +34,7 @@ pub fn run_child_test(test_name: &str) {
     run_child_test_on_device(test_name, None);
 }
 
-/// As [`tells`], with a module that behaves as `device` in `tests/device.c`.
+/// As [`run_child_test`], with a module that behaves as `device` in `tests/device.c`.
 pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
     let folder = tempfile::tempdir().unwrap();
     let (tokens, conf) = (folder.path().join("tokens"), folder.path().join("softhsm2.conf"));

@@ -72,7 +72,11 @@ impl Pkcs11Library {
 
     /// Initializes the module, and checks whether a login is safe. `just_started` is true shortly after the start of
     /// the process.
-    pub fn initialize(&self, settings: &Pkcs11Settings, just_started: bool) -> SessionResult<()> {
+    pub fn initialize_and_check_login_is_safe(
+        &self,
+        settings: &Pkcs11Settings,
+        just_started: bool,
+    ) -> SessionResult<()> {
         match self.0.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) | Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => {}
             Err(error) => return Err(error.into()),
@@ -89,19 +93,24 @@ impl Pkcs11Library {
     }
 
     /// Logs in and finds the key.
-    pub fn open_session(
+    pub fn log_in_and_load_tested_key(
         &self,
         settings: &Pkcs11Settings,
         pin: &SecretBytes,
         entropy: &dyn Entropy,
     ) -> SessionResult<TokenSession> {
         let raw = self.log_in(settings, pin)?;
-        let key = TokenKey::with_working_cipher(&raw, find_key(&raw, &settings.key)?, entropy)?;
+        let key = TokenKey::with_working_cipher(&raw, find_only_non_extractable_key(&raw, &settings.key)?, entropy)?;
         Ok(TokenSession { raw, key })
     }
 
     /// Generates a key that cannot be extracted, and tests it.
-    pub fn make_key(&self, settings: &Pkcs11Settings, pin: &SecretBytes, entropy: &dyn Entropy) -> SessionResult<()> {
+    pub fn log_in_and_generate_key(
+        &self,
+        settings: &Pkcs11Settings,
+        pin: &SecretBytes,
+        entropy: &dyn Entropy,
+    ) -> SessionResult<()> {
         let raw = self.log_in(settings, pin)?;
         if !find_aes_keys(&raw, &settings.key)?.is_empty() {
             let there = format!("the token {:?} has a key {:?} already", settings.token, settings.key);
@@ -110,7 +119,7 @@ impl Pkcs11Library {
         let mut failures = Vec::new();
         // Some devices have no AES-GCM, but key wrap.
         for purpose in [KeyUsage::Encrypt, KeyUsage::Wrap] {
-            match make_key(&raw, &settings.key, purpose, entropy) {
+            match generate_and_test_key(&raw, &settings.key, purpose, entropy) {
                 Ok(()) => return Ok(()),
                 Err(error) => failures.push(error.to_string()),
             }
@@ -187,16 +196,21 @@ pub(crate) struct TokenSession {
 }
 
 impl TokenSession {
-    pub fn lock(&self, secret: &SecretBytes, context: &[u8], entropy: &dyn Entropy) -> SessionResult<Vec<u8>> {
-        self.key.lock(&self.raw, secret, context, entropy)
+    pub fn encrypt_secret(
+        &self,
+        secret: &SecretBytes,
+        context: &[u8],
+        entropy: &dyn Entropy,
+    ) -> SessionResult<Vec<u8>> {
+        self.key.encrypt_or_wrap_secret(&self.raw, secret, context, entropy)
     }
 
-    pub fn unlock(&self, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
-        self.key.unlock(&self.raw, locked, context)
+    pub fn decrypt_secret(&self, locked: &[u8], context: &[u8]) -> SessionResult<SecretBytes> {
+        self.key.decrypt_or_unwrap_secret(&self.raw, locked, context)
     }
 
-    pub fn probe(&self) -> SessionResult<()> {
-        self.key.probe(&self.raw)
+    pub fn check_key_still_works(&self) -> SessionResult<()> {
+        self.key.check_still_decrypts(&self.raw)
     }
 }
 
@@ -208,7 +222,12 @@ pub(crate) enum KeyUsage {
 }
 
 /// Generates a key and tests it. Deletes it if the test fails.
-pub(crate) fn make_key(raw: &Raw, label: &str, purpose: KeyUsage, entropy: &dyn Entropy) -> SessionResult<()> {
+pub(crate) fn generate_and_test_key(
+    raw: &Raw,
+    label: &str,
+    purpose: KeyUsage,
+    entropy: &dyn Entropy,
+) -> SessionResult<()> {
     let handle = raw.generate_key(&Mechanism::AesKeyGen, &non_extractable_key_template(label, purpose))?;
     let tested =
         check_key_not_extractable(raw, handle).and_then(|()| TokenKey::with_working_cipher(raw, handle, entropy));
@@ -227,7 +246,7 @@ fn label_attribute(label: &str) -> Attribute {
     Attribute::Label(label.as_bytes().to_vec())
 }
 
-fn find_key(raw: &Raw, label: &str) -> SessionResult<ObjectHandle> {
+fn find_only_non_extractable_key(raw: &Raw, label: &str) -> SessionResult<ObjectHandle> {
     match find_aes_keys(raw, label)?[..] {
         [key] => check_key_not_extractable(raw, key).map(|()| key),
         [] => {

@@ -45,39 +45,49 @@ impl TokenWorker {
         }
     }
 
-    pub fn lock(&mut self, secret: &SecretBytes, context: &[u8]) -> Result<Vec<u8>, HsmFailed> {
+    pub fn encrypt_secret(&mut self, secret: &SecretBytes, context: &[u8]) -> Result<Vec<u8>, HsmFailed> {
         let entropy = self.entropy.clone();
-        self.with_session(|session| session.lock(secret, context, &*entropy))
+        self.run_in_session_retrying_once(|session| session.encrypt_secret(secret, context, &*entropy))
     }
 
-    pub fn unlock(&mut self, locked: &[u8], context: &[u8]) -> Result<SecretBytes, HsmFailed> {
-        self.with_session(|session| session.unlock(locked, context))
+    pub fn decrypt_secret(&mut self, locked: &[u8], context: &[u8]) -> Result<SecretBytes, HsmFailed> {
+        self.run_in_session_retrying_once(|session| session.decrypt_secret(locked, context))
     }
 
-    pub fn probe(&mut self) -> Result<(), HsmFailed> {
-        self.with_session(TokenSession::probe)
+    pub fn check_key_still_works(&mut self) -> Result<(), HsmFailed> {
+        self.run_in_session_retrying_once(TokenSession::check_key_still_works)
     }
 
     pub fn generate_key(&mut self) -> Result<(), HsmFailed> {
         self.unattended = false;
-        self.with_login(|library, settings, pin, entropy| library.make_key(settings, pin, entropy))
+        self.run_with_pin_if_login_is_allowed(|library, settings, pin, entropy| {
+            library.log_in_and_generate_key(settings, pin, entropy)
+        })
     }
 
     /// Runs `act` in a session. If an existing session has ended, tries once more in a new one.
-    fn with_session<T>(&mut self, act: impl Fn(&TokenSession) -> Result<T, SessionFailed>) -> Result<T, HsmFailed> {
+    fn run_in_session_retrying_once<T>(
+        &mut self,
+        act: impl Fn(&TokenSession) -> Result<T, SessionFailed>,
+    ) -> Result<T, HsmFailed> {
         let had_one = self.session.is_some();
-        let first = self.try_in_session(&act);
-        if had_one && self.session.is_none() { self.try_in_session(&act) } else { first }
+        let first = self.run_in_session_dropping_it_if_dead(&act);
+        if had_one && self.session.is_none() { self.run_in_session_dropping_it_if_dead(&act) } else { first }
     }
 
-    fn try_in_session<T>(&mut self, act: impl Fn(&TokenSession) -> Result<T, SessionFailed>) -> Result<T, HsmFailed> {
+    fn run_in_session_dropping_it_if_dead<T>(
+        &mut self,
+        act: impl Fn(&TokenSession) -> Result<T, SessionFailed>,
+    ) -> Result<T, HsmFailed> {
         let session = match self.session.take() {
             Some(session) => session,
-            None => self.with_login(|library, settings, pin, entropy| library.open_session(settings, pin, entropy))?,
+            None => self.run_with_pin_if_login_is_allowed(|library, settings, pin, entropy| {
+                library.log_in_and_load_tested_key(settings, pin, entropy)
+            })?,
         };
         let done = act(&session);
         // A module returns the same error for a wrong ciphertext and for a removed token. A probe tells them apart.
-        if done.is_ok() || session.probe().is_ok() {
+        if done.is_ok() || session.check_key_still_works().is_ok() {
             self.session = Some(session);
             return done.map_err(|_| HsmFailed::CannotDecrypt);
         }
@@ -88,7 +98,7 @@ impl TokenWorker {
 
     /// Logs in with the current PIN and runs `act`. Fails without a login if that PIN was refused before, or if it is
     /// too early.
-    fn with_login<T>(
+    fn run_with_pin_if_login_is_allowed<T>(
         &mut self,
         act: impl FnOnce(&Pkcs11Library, &Pkcs11Settings, &SecretBytes, &dyn Entropy) -> Result<T, SessionFailed>,
     ) -> Result<T, HsmFailed> {
@@ -110,7 +120,10 @@ impl TokenWorker {
         }
         let library = self.library.as_ref().expect("loaded just now");
         let done = library
-            .initialize(&self.settings, self.unattended && self.began.elapsed() < LOGIN_RETRY_WAIT)
+            .initialize_and_check_login_is_safe(
+                &self.settings,
+                self.unattended && self.began.elapsed() < LOGIN_RETRY_WAIT,
+            )
             .and_then(|()| act(library, &self.settings, &pin, &*self.entropy));
         if done.is_err() {
             self.finalize_module();

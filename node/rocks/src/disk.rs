@@ -43,8 +43,8 @@ impl RocksDisk {
 
     /// True if the open files are still those at the folder's path. Otherwise the folder was deleted, moved or covered
     /// by a mount: writes then succeed, but are lost when the process ends.
-    pub fn is_in_place(&self) -> bool {
-        self.sentinel_files.iter().all(SentinelFile::is_in_place)
+    pub fn is_folder_still_at_its_path(&self) -> bool {
+        self.sentinel_files.iter().all(SentinelFile::is_same_file_at_path)
     }
 
     pub fn path(&self) -> &Path {
@@ -78,7 +78,7 @@ struct SyncedTables(Arc<Tables>);
 
 impl BatchSink for SyncedTables {
     fn write(&mut self, group: &[Batch]) -> Result<(), DiskFailed> {
-        self.0.write(group)
+        self.0.write_batches_and_sync(group)
     }
 }
 
@@ -116,7 +116,7 @@ impl Disk for RocksDisk {
     }
 
     fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
-        self.files.names()
+        self.files.list_file_names()
     }
 
     fn remove_file(&self, name: &str) -> Result<(), DiskFailed> {

@@ -43,7 +43,7 @@ impl AppendFileFolder {
     }
 
     /// Names of all files, sorted.
-    pub(crate) fn names(&self) -> Result<Vec<String>, DiskFailed> {
+    pub(crate) fn list_file_names(&self) -> Result<Vec<String>, DiskFailed> {
         let read = || -> io::Result<Vec<String>> {
             let mut names = Vec::new();
             for entry in fs::read_dir(&self.folder)? {
@@ -116,7 +116,7 @@ impl AppendFileState {
     }
 
     /// Stores an error that cannot be undone.
-    fn record_failure(&mut self, failure: DiskFailed) -> DiskFailed {
+    fn record_permanent_failure(&mut self, failure: DiskFailed) -> DiskFailed {
         self.failed.get_or_insert(failure).clone()
     }
 
@@ -171,7 +171,7 @@ impl AppendFile for OpenAppendFile {
         if let Err(e) = (&*state.file).write_all(bytes) {
             return match state.file.set_len(state.length) {
                 Ok(()) => Err(to_disk_error(DOING, &e)),
-                Err(_) => Err(state.record_failure(to_disk_error(DOING, &e))),
+                Err(_) => Err(state.record_permanent_failure(to_disk_error(DOING, &e))),
             };
         }
         state.length += bytes.len() as u64;
@@ -210,7 +210,7 @@ impl AppendFile for OpenAppendFile {
         }
         match state.file.set_len(length).and_then(|()| state.file.sync_all()) {
             Ok(()) => state.length = length,
-            Err(e) => return Err(state.record_failure(to_disk_error(DOING, &e))),
+            Err(e) => return Err(state.record_permanent_failure(to_disk_error(DOING, &e))),
         }
         Ok(())
     }
@@ -238,7 +238,7 @@ fn sync_file(state: &Mutex<AppendFileState>) -> Result<(), DiskFailed> {
         state.check_not_failed()?;
         state.file.clone()
     };
-    file.sync_data().map_err(|e| lock(state).record_failure(to_disk_error(SYNCING, &e)))
+    file.sync_data().map_err(|e| lock(state).record_permanent_failure(to_disk_error(SYNCING, &e)))
 }
 
 fn to_disk_error(operation: &'static str, cause: &io::Error) -> DiskFailed {

@@ -96,7 +96,7 @@ impl SentinelFile {
     }
 
     /// True if the same file is still at its path. Also true if the path cannot be checked, as that proves nothing.
-    pub(crate) fn is_in_place(&self) -> bool {
+    pub(crate) fn is_same_file_at_path(&self) -> bool {
         match fs::metadata(&self.path) {
             Ok(found) => (found.dev(), found.ino()) == (self.device, self.inode),
             Err(e) => !matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),

@@ -18,7 +18,7 @@ impl RocksView {
         RocksView { snapshot: db_with_static_lifetime(tables).snapshot(), tables: tables.clone() }
     }
 
-    fn options(&self) -> ReadOptions {
+    fn snapshot_read_options(&self) -> ReadOptions {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
         options
@@ -27,11 +27,11 @@ impl RocksView {
 
 impl DiskReader for RocksView {
     fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
-        self.tables.read(&self.options(), space, key)
+        self.tables.read(&self.snapshot_read_options(), space, key)
     }
 
     fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
-        let mut options = self.options();
+        let mut options = self.snapshot_read_options();
         // These scans read each value only once, and must not displace useful blocks from the cache.
         options.fill_cache(false);
         self.tables.scan(options, space, from, to, limit)

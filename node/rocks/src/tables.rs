@@ -60,7 +60,7 @@ impl Tables {
     }
 
     /// Writes all batches in order as one atomic write, and returns after the write-ahead log is synced.
-    pub(crate) fn write(&self, group: &[Batch]) -> Result<(), DiskFailed> {
+    pub(crate) fn write_batches_and_sync(&self, group: &[Batch]) -> Result<(), DiskFailed> {
         let mut all = WriteBatch::default();
         for change in group.iter().flat_map(|b| &b.0) {
             match change {
@@ -139,7 +139,8 @@ fn has_only_torn_last_write(path: &Path) -> bool {
         column_family_descriptors(path),
         false,
     );
-    before.is_ok_and(|db| torn_write::wal_ends_after_next_write(path, db.latest_sequence_number()).unwrap_or(false))
+    before
+        .is_ok_and(|db| torn_write::wal_has_no_write_after_torn_one(path, db.latest_sequence_number()).unwrap_or(false))
 }
 
 /// The column families of all spaces, and the marks of feature levels. Whether a level is too high is checked by the

@@ -313,7 +313,7 @@ async fn refuses_to_go_on_when_the_disk_is_full() {
 }
 
 /// The write-ahead log that is not empty.
-fn log_file(folder: &Path) -> PathBuf {
+fn newest_write_ahead_log(folder: &Path) -> PathBuf {
     let files = fs::read_dir(folder.join("tables")).unwrap().map(|f| f.unwrap().path());
     let mut logs: Vec<_> = files.filter(|f| f.extension().is_some_and(|e| e == "log")).collect();
     logs.sort();
@@ -331,7 +331,7 @@ async fn write_ten_batches(folder: &Path) {
 async fn truncated_wal_loses_only_its_last_write() {
     let folder = temp_folder();
     write_ten_batches(folder.path()).await;
-    let log = log_file(folder.path());
+    let log = newest_write_ahead_log(folder.path());
     let bytes = fs::read(&log).unwrap();
     fs::write(&log, &bytes[..bytes.len() - 300]).unwrap();
     assert_eq!(pairs_as_text(&open_disk(folder.path()), Space::Records).len(), 9);
@@ -347,10 +347,10 @@ async fn assert_only_torn_write_is_lost(tear: impl Fn(&mut [u8], usize)) {
     for n in 0..9 {
         disk.write(batch_with_put(&format!("{n}"), looks_later)).await.unwrap();
     }
-    let last = fs::metadata(log_file(folder.path())).unwrap().len() as usize;
+    let last = fs::metadata(newest_write_ahead_log(folder.path())).unwrap().len() as usize;
     disk.write(batch_with_put("torn", &"v".repeat(64 << 10))).await.unwrap();
     drop(disk);
-    let log = log_file(folder.path());
+    let log = newest_write_ahead_log(folder.path());
     let mut bytes = fs::read(&log).unwrap();
     tear(&mut bytes, last);
     fs::write(&log, bytes).unwrap();
@@ -380,7 +380,7 @@ async fn wal_torn_at_full_length_loses_only_its_last_write() {
 async fn refuses_a_log_that_is_damaged_before_its_end_and_leaves_it_as_it_is() {
     let folder = temp_folder();
     write_ten_batches(folder.path()).await;
-    let log = log_file(folder.path());
+    let log = newest_write_ahead_log(folder.path());
     let whole = fs::read(&log).unwrap();
     // In the middle, and in the last batch but one.
     for place in [whole.len() / 2, whole.len() - 1_500] {
@@ -401,16 +401,16 @@ fn a_folder_that_was_deleted_moved_or_exchanged_is_noticed() {
     let home = temp_folder();
     let (path, aside) = (home.path().join("data"), home.path().join("aside"));
     let disk = open_disk(&path);
-    assert!(disk.is_in_place());
+    assert!(disk.is_folder_still_at_its_path());
     fs::rename(&path, &aside).unwrap();
-    assert!(!disk.is_in_place(), "it was moved");
+    assert!(!disk.is_folder_still_at_its_path(), "it was moved");
     assert!(Command::new("cp").arg("-a").args([&aside, &path]).status().unwrap().success());
-    assert!(!disk.is_in_place(), "a copy is there");
+    assert!(!disk.is_folder_still_at_its_path(), "a copy is there");
     fs::remove_dir_all(&path).unwrap();
     fs::rename(&aside, &path).unwrap();
-    assert!(disk.is_in_place(), "it is back");
+    assert!(disk.is_folder_still_at_its_path(), "it is back");
     fs::remove_dir_all(path.join("tables")).unwrap();
-    assert!(!disk.is_in_place(), "a part of it is gone");
+    assert!(!disk.is_folder_still_at_its_path(), "a part of it is gone");
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ const WRITE_BYTES: usize = 12;
 const CHANGES_MAX: u64 = 1 << 24;
 
 /// True if the logs of a database contain no write after the one that follows change `last`.
-pub(crate) fn wal_ends_after_next_write(tables: &Path, last: u64) -> io::Result<bool> {
+pub(crate) fn wal_has_no_write_after_torn_one(tables: &Path, last: u64) -> io::Result<bool> {
     for entry in fs::read_dir(tables)? {
         let path = entry?.path();
         if path.extension().is_some_and(|ending| ending == "log") && contains_later_write(&fs::read(path)?, last) {

@@ -38,30 +38,30 @@ const REQUESTS_PER_EXPIRY_STEP: usize = claviger_core::txn::WRITES_MAX / 2;
 const EXPIRY_STEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts the node's periodic tasks. Each ends when the node is dropped.
-pub(crate) fn start(unsealer: &Arc<Unsealer>, health: GrpcHealth) {
+pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth) {
     let service = &unsealer.service;
     unsealer.audit.start_background_tasks();
     spawn_detached(complete_interrupted_audit_records(Arc::downgrade(&unsealer.audit)));
     spawn_detached(probe_cluster_loop(Arc::downgrade(service)));
     spawn_detached(report_health_loop(Arc::downgrade(service), health));
-    spawn_detached(follow_ledger(Arc::downgrade(unsealer)));
-    spawn_detached(expire_requests_loop(Arc::downgrade(service)));
+    spawn_detached(bind_audit_log_and_static_unseal_loop(Arc::downgrade(unsealer)));
+    spawn_detached(expire_requests_and_approvals_loop(Arc::downgrade(service)));
     spawn_detached(finish_resharing_loop(Arc::downgrade(unsealer)));
     spawn_detached(probe_hsm_loop(Arc::downgrade(unsealer)));
     spawn_detached(auto_unseal_loop(Arc::downgrade(unsealer)));
     spawn_detached(merge_ceremonies_loop(Arc::downgrade(unsealer)));
     spawn_detached(maintain_barrier_terms_loop(Arc::downgrade(unsealer)));
     spawn_detached(raise_feature_level_loop(Arc::downgrade(&unsealer.membership)));
-    spawn_detached(crate::key_schedule::scan_loop(Arc::downgrade(service)));
-    spawn_detached(store_last_use_loop(Arc::downgrade(service)));
-    spawn_detached(check_clocks_loop(Arc::downgrade(service)));
+    spawn_detached(crate::key_schedule::rotate_and_destroy_due_keys_loop(Arc::downgrade(service)));
+    spawn_detached(store_key_last_use_loop(Arc::downgrade(service)));
+    spawn_detached(watch_clock_and_cluster_time_loop(Arc::downgrade(service)));
     spawn_detached(join_cluster_if_ticket_given(unsealer.membership.clone()));
 }
 
 /// Keeps the service alive until the node belongs to a cluster; it can do nothing else before.
 async fn join_cluster_if_ticket_given(membership: Arc<Membership>) {
     if let Some(ticket) = &membership.service.config.ticket {
-        membership.join(ticket).await;
+        membership.join_cluster_with_retries(ticket).await;
     }
 }
 
@@ -77,7 +77,7 @@ async fn finish_resharing_loop(unsealer: Weak<Unsealer>) {
             (unsealer.has_agreed_shares_to_activate(), unsealer.service.ledger.status().role == RaftRole::Leader);
         if is_pending
             && (notified || is_leader || was_pending)
-            && let Err(why) = unsealer.finish_resharing().await
+            && let Err(why) = unsealer.activate_new_shares_if_agreed().await
         {
             tracing::warn!(%why, "new shares that all holders accepted could not replace the old ones yet; the node \
                                   tries again");
@@ -86,7 +86,7 @@ async fn finish_resharing_loop(unsealer: Weak<Unsealer>) {
     }
 }
 
-async fn expire_requests_loop(service: Weak<Service>) {
+async fn expire_requests_and_approvals_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(EXPIRE_EVERY).await;
         let Some(service) = service.upgrade() else { return };
@@ -97,13 +97,13 @@ async fn expire_requests_loop(service: Weak<Service>) {
 }
 
 /// Snapshots contain cluster time, so it must advance even if nothing is decided after an outage.
-async fn check_clocks_loop(service: Weak<Service>) {
+async fn watch_clock_and_cluster_time_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(CLOCK_CHECK_EVERY).await;
         let Some(service) = service.upgrade() else { return };
-        service.clock_watch.read();
+        service.clock_watch.read_and_detect_jump();
         if service.seal.is_open() {
-            service.compare_clocks().await;
+            service.sync_cluster_time_with_voter_clocks().await;
         }
     }
 }
@@ -115,13 +115,13 @@ async fn raise_feature_level_loop(membership: Weak<Membership>) {
     loop {
         let _ = runtime::timeout(FEATURE_LEVEL_CHECK_EVERY, wanted.notified()).await;
         let Some(membership) = membership.upgrade() else { return };
-        if let Err(why) = membership.raise_feature_level().await {
+        if let Err(why) = membership.raise_feature_level_if_all_support_it().await {
             tracing::debug!(%why, "a higher feature level waits");
         }
     }
 }
 
-async fn store_last_use_loop(service: Weak<Service>) {
+async fn store_key_last_use_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(STORE_USES_EVERY).await;
         let Some(service) = service.upgrade() else { return };
@@ -141,7 +141,7 @@ impl Service {
             if uses.is_empty() || view.feature_level() < FeatureLevel::KEY_LIFECYCLE {
                 return Ok(false);
             }
-            let txn = decide::record_key_uses(
+            let txn = decide::store_last_use_days(
                 &opened.txn_ctx(&view, self.env.clock.now()),
                 &uses,
                 &mut entropy::new_drbg(&*self.env.entropy),
@@ -149,7 +149,7 @@ impl Service {
             (uses, txn)
         };
         if let Some(txn) = txn
-            && !self.try_commit_internal(txn).await?
+            && !self.try_commit_once(txn).await?
         {
             return Ok(false);
         }
@@ -171,10 +171,10 @@ impl Service {
                 expired.extend(found);
                 let is_full = expired.len() >= step_size || after.is_none();
                 let batch = if is_full { std::mem::take(&mut expired) } else { Vec::new() };
-                decide::delete_requests(&txn_ctx, &batch, &mut entropy::new_drbg(&*self.env.entropy))
+                decide::delete_expired_request_records(&txn_ctx, &batch, &mut entropy::new_drbg(&*self.env.entropy))
             };
             if let Some(txn) = txn {
-                self.try_commit_internal(txn).await?;
+                self.try_commit_once(txn).await?;
             }
             if after.is_none() || mutation!(FewRequestsExpire) {
                 break;
@@ -184,10 +184,10 @@ impl Service {
         let approvals_txn = {
             let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
             let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
-            decide::expire_approvals(&txn_ctx, &mut entropy::new_drbg(&*self.env.entropy))?
+            decide::delete_expired_and_old_approvals(&txn_ctx, &mut entropy::new_drbg(&*self.env.entropy))?
         };
         if let Some(txn) = approvals_txn {
-            self.try_commit_internal(txn).await?;
+            self.try_commit_once(txn).await?;
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Service {
 async fn probe_cluster_loop(service: Weak<Service>) {
     loop {
         let Some(service) = service.upgrade() else { return };
-        let pause = if service.probe_cluster().await { PROBE_EVERY } else { PROBE_RETRY_DELAY };
+        let pause = if service.probe_read_index_and_note_health().await { PROBE_EVERY } else { PROBE_RETRY_DELAY };
         drop(service);
         runtime::sleep(pause).await;
     }
@@ -214,7 +214,7 @@ async fn report_health_loop(service: Weak<Service>, health: GrpcHealth) {
         drop((open.borrow_and_update(), usable.borrow_and_update()));
         let Some(serving) = service.upgrade().map(|service| service.check_health().is_ok()) else { return };
         if serving != reported {
-            health.set_serving(serving).await;
+            health.set_data_plane_serving(serving).await;
             reported = serving;
         }
         let _ = runtime::timeout(HEALTH_EVERY, select(open.changed(), usable.changed())).await;
@@ -233,7 +233,7 @@ async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
         let now_open = *open.borrow_and_update();
         drop(usable.borrow_and_update());
         let Some(audit) = audit.upgrade() else { return };
-        if now_open && is_ok_or_warn(audit.resolve_leftover_intents().await) {
+        if now_open && is_ok_or_warn_of_leftover_intents(audit.resolve_leftover_intents().await) {
             return;
         }
         drop(audit);
@@ -243,7 +243,7 @@ async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
     }
 }
 
-fn is_ok_or_warn(result: Result<(), Error>) -> bool {
+fn is_ok_or_warn_of_leftover_intents(result: Result<(), Error>) -> bool {
     if let Err(why) = &result {
         tracing::warn!(%why, "calls that a crash interrupted get their outcome in the audit log at the next opening");
     }
@@ -251,12 +251,14 @@ fn is_ok_or_warn(result: Result<(), Error>) -> bool {
 }
 
 /// Follows the ledger: binds the audit log to its cluster, and opens a static slot.
-async fn follow_ledger(unsealer: Weak<Unsealer>) {
-    let Some(mut position) = unsealer.upgrade().map(|s| s.service.ledger.subscribe()) else { return };
+async fn bind_audit_log_and_static_unseal_loop(unsealer: Weak<Unsealer>) {
+    let Some(mut position) = unsealer.upgrade().map(|s| s.service.ledger.subscribe_to_applied_position()) else {
+        return;
+    };
     loop {
         position.borrow_and_update();
         let Some(unsealer) = unsealer.upgrade() else { return };
-        let must_retry = unsealer.try_open_with_static_key().await;
+        let must_retry = unsealer.open_with_static_key_or_ask_for_retry().await;
         if let Some(lineage) = unsealer.service.ledger.lineage()
             && let Err(why) = unsealer.service.audit_log.bind_to_cluster(lineage)
         {
@@ -276,7 +278,7 @@ async fn follow_ledger(unsealer: Weak<Unsealer>) {
 impl Unsealer {
     /// Opens the node with its static key, once the cluster is initialized. True if it must be tried again, because the node's state is not
     /// confirmed yet.
-    async fn try_open_with_static_key(&self) -> bool {
+    async fn open_with_static_key_or_ask_for_retry(&self) -> bool {
         let Some(key) = self.service.config.unseal.static_key() else { return false };
         if self.service.seal.is_open()
             || self.was_seal_requested()

@@ -104,14 +104,14 @@ mod tests {
 
     #[test]
     fn fuzz_targets_pass_on_seeds_and_mutants() {
-        claviger_fuzz::run_targets(TARGETS, &seeds(), 4_000);
+        claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds(), 4_000);
     }
 
     #[test]
     fn every_seed_decodes() {
         let seeds = seeds();
         let (peers, callers) = seeds.split_last().unwrap();
-        assert!(callers.iter().all(|seed| crate::api::fuzz::is_valid_request(seed)));
+        assert!(callers.iter().all(|seed| crate::api::fuzz::parses_as_a_seeded_request_kind(seed)));
         assert!(peer::RootRequest::decode(&peers[..]).unwrap().step.is_some());
     }
 }

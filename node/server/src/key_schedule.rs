@@ -25,13 +25,14 @@ const KEYS_PER_STEP: usize = 128;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// Scans the keys periodically, until the node is dropped.
-pub(crate) async fn scan_loop(service: Weak<Service>) {
+pub(crate) async fn rotate_and_destroy_due_keys_loop(service: Weak<Service>) {
     let Some(pause_max) = service.upgrade().map(|service| service.config.period_min) else { return };
     let (mut pause, mut was_open) = (RETRY_DELAY, false);
     loop {
         runtime::sleep(pause.min(pause_max)).await;
         let Some(service) = service.upgrade() else { return };
-        let result = ScheduleScan { service: &service, may_destroy: was_open, clocks: None }.run().await;
+        let result =
+            ScheduleScan { service: &service, may_destroy: was_open, clocks: None }.rotate_and_destroy_all_due().await;
         was_open = result.is_ok() || (was_open && service.seal.is_open());
         pause = if result.is_ok() { SCAN_EVERY } else { RETRY_DELAY };
         if let Err(Error::Internal(why)) = result {
@@ -51,12 +52,12 @@ struct ScheduleScan<'a> {
 
 impl ScheduleScan<'_> {
     /// After a failure it changes nothing more, but goes on counting the keys that are overdue.
-    async fn run(mut self) -> Result<(), Error> {
+    async fn rotate_and_destroy_all_due(mut self) -> Result<(), Error> {
         let (service, mut after, mut overdue, mut rotated) = (self.service, None, 0, Ok(true));
         let mut unreadable = 0;
-        while !service.ledger.is_rehearsal() {
+        while !service.ledger.is_restore_rehearsal() {
             let now = self.now_without_leap();
-            let keys = decide::scan_keys(
+            let keys = decide::scan_keys_of_all_tenants(
                 &service.seal.unsealed_keys()?.txn_ctx(&service.ledger.view(), now),
                 after,
                 KEYS_PER_STEP,
@@ -65,7 +66,7 @@ impl ScheduleScan<'_> {
             for key in keys.iter().filter_map(|(_, key)| key.as_ref().ok()) {
                 let is_due = key.is_rotation_due(now) || key.versions_due_for_destruction(now).next().is_some();
                 if rotated.is_ok() && (is_due || key.is_rotation_too_far_ahead(now)) {
-                    rotated = self.apply_key_schedule(key).await;
+                    rotated = self.destroy_due_versions_and_rotate_if_due(key).await;
                     // A fault of one key must not stop the others.
                     if let Err(Error::Internal(why)) = &rotated {
                         tracing::error!(key = %key.id, %why, "a key cannot be rotated or destroyed by schedule");
@@ -86,15 +87,15 @@ impl ScheduleScan<'_> {
             tracing::error!(keys = unreadable, "the records of some keys cannot be read; the schedule skips them");
         }
         rotated?;
-        self.delete_due_objects().await
+        self.delete_material_of_due_objects().await
     }
 
     /// Deletes the material of destroyed objects whose wait is over.
-    async fn delete_due_objects(&mut self) -> Result<(), Error> {
+    async fn delete_material_of_due_objects(&mut self) -> Result<(), Error> {
         let (service, mut after) = (self.service, None);
-        while !service.ledger.is_rehearsal() {
+        while !service.ledger.is_restore_rehearsal() {
             let now = self.now_without_leap();
-            let found = decide::scan_restorable_objects(
+            let found = decide::scan_all_tenants_restorable_objects(
                 &service.seal.unsealed_keys()?.txn_ctx(&service.ledger.view(), now),
                 after,
                 KEYS_PER_STEP,
@@ -104,7 +105,7 @@ impl ScheduleScan<'_> {
             }
             for due in found.iter().filter_map(|(_, one)| one.as_ref()).filter(|one| one.until <= now) {
                 let (clocks, path) = (self.cached_voter_clocks().await?, &due.object.path);
-                match self.destruction_delay() {
+                match self.postponed_destruction_time_text() {
                     None => commit_scheduled_change(service, ScheduledChange::Object(path), clocks).await?,
                     Some(when) => {
                         tracing::warn!(object = %path.id, "the material of an object will be deleted {when}; `claviger object restore` prevents that")
@@ -122,7 +123,7 @@ impl ScheduleScan<'_> {
 
     /// This node's time, without a recent leap ahead.
     fn now_without_leap(&self) -> UnixMs {
-        let clock = self.service.clock_watch.read();
+        let clock = self.service.clock_watch.read_and_detect_jump();
         if mutation_ignores_clock_leaps() { clock.now } else { clock.earliest_time() }
     }
 
@@ -137,10 +138,10 @@ impl ScheduleScan<'_> {
 
     /// When destruction will happen, as text for the log, if it must wait now. Call this after fetching the voters'
     /// clocks, so that it sees a leap that happened before they answered.
-    fn destruction_delay(&self) -> Option<&'static str> {
+    fn postponed_destruction_time_text(&self) -> Option<&'static str> {
         // A node that has started since the leap has not seen it.
-        let leapt =
-            self.service.clock_watch.read().since_jump.is_some() || self.clocks.is_some_and(|voters| voters.jumped);
+        let leapt = self.service.clock_watch.read_and_detect_jump().since_jump.is_some()
+            || self.clocks.is_some_and(|voters| voters.jumped);
         if leapt && !mutation_ignores_clock_leaps() {
             return Some("a day after the last leap of a clock");
         }
@@ -149,20 +150,20 @@ impl ScheduleScan<'_> {
 
     /// Destroys the key's due versions first, which makes room for a new version, and then rotates the key if that is
     /// due. Returns true if the key was rotated.
-    async fn apply_key_schedule(&mut self, key: &KeyRecord) -> Result<bool, Error> {
+    async fn destroy_due_versions_and_rotate_if_due(&mut self, key: &KeyRecord) -> Result<bool, Error> {
         let (mut clocks, service) = (self.cached_voter_clocks().await?, self.service);
         for version in
             key.versions_due_for_destruction(clocks.earliest.min(self.now_without_leap())).map(|version| version.number)
         {
-            match self.destruction_delay() {
+            match self.postponed_destruction_time_text() {
                 None => commit_scheduled_change(service, ScheduledChange::Destruction(key, version), clocks).await?,
                 Some(when) => {
                     tracing::warn!(key = %key.id, version, "a key version will be destroyed {when}; `claviger key restore` prevents that")
                 }
             }
         }
-        let own = service.clock_watch.read();
-        if own.is_settled() && key.is_rotation_too_far_ahead(clocks.latest) {
+        let own = service.clock_watch.read_and_detect_jump();
+        if own.has_no_recent_jump() && key.is_rotation_too_far_ahead(clocks.latest) {
             commit_scheduled_change(service, ScheduledChange::Rescheduling(key), clocks).await?;
         }
         if own.since_jump.is_some() && !mutation_ignores_clock_leaps() {
@@ -218,11 +219,11 @@ async fn commit_scheduled_change(
         ScheduledChange::Object(path) => (Operation::DestroyObject, path.to_string()),
     };
     let ctx = service.begin_request(Err(Unauthenticated::NoCertificate), operation).without_audit_on_drop();
-    ctx.set_subject(subject);
+    ctx.set_audit_subject(subject);
     if let ScheduledChange::Destruction(_, number) = due {
-        ctx.set_details(vec![subject::for_version(Some(number))]);
+        ctx.set_audit_details(vec![subject::for_key_version(Some(number))]);
     }
-    let intent = ctx.intent_record();
+    let intent = ctx.build_intent_audit_record();
     let decided = match (decide_scheduled_change(service, due, clocks, &intent, None).await, due) {
         (Err(why), ScheduledChange::Rotation(key)) if why == NEEDS_RSA_KEY => {
             let rsa_key = service.workers.generate_rsa(key.algorithm, service.config.request_wait).await?;
@@ -232,8 +233,8 @@ async fn commit_scheduled_change(
     };
     let Some(txn) = decided? else { return Ok(()) };
     ctx.set_proposed_txn(txn.id, &intent);
-    let Some(accepted) = service.try_commit(txn).await.transpose() else { return Ok(()) };
-    let outcome = accepted.map(|revision| ctx.set_revision(revision));
+    let Some(accepted) = service.try_commit_once_with_revision(txn).await.transpose() else { return Ok(()) };
+    let outcome = accepted.map(|revision| ctx.set_answer_revision(revision));
     ctx.audit_answer(outcome).await.into_inner()
 }
 
@@ -244,11 +245,12 @@ async fn decide_scheduled_change(
     intent: &AuditRecord,
     rsa_key: Option<&SecretBytes>,
 ) -> Result<Option<Txn>, Error> {
-    let (read_view, clock) = (service.await_read_view(ReadOptions::default()).await?, service.clock_watch.read());
+    let (read_view, clock) =
+        (service.await_read_view(ReadOptions::default()).await?, service.clock_watch.read_and_detect_jump());
     let txn_ctx = TxnContext {
         rsa_key,
         clock_confirmed: clock.confirmed,
-        ..read_view.opened()?.txn_ctx(&read_view.ledger, clock.now)
+        ..read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, clock.now)
     };
     let metadata = TxnMetadata { request: None, audit_record: Some(intent.to_bytes()) };
     let drbg = &mut entropy::new_drbg(&*service.env.entropy);
@@ -257,7 +259,9 @@ async fn decide_scheduled_change(
             return Ok(decide::delete_object_material_if_due(&txn_ctx, path, clocks, metadata, drbg)?);
         }
         ScheduledChange::Rotation(key) => decide::rotate_key_if_due(&txn_ctx, &key.name, clocks, metadata, drbg)?,
-        ScheduledChange::Rescheduling(key) => decide::reschedule_rotation(&txn_ctx, &key.name, clocks, metadata, drbg)?,
+        ScheduledChange::Rescheduling(key) => {
+            decide::reschedule_rotation_if_too_far_ahead(&txn_ctx, &key.name, clocks, metadata, drbg)?
+        }
         ScheduledChange::Destruction(key, number) => {
             decide::destroy_version_if_due(&txn_ctx, (&key.name, number), clocks, metadata, drbg)?
         }

@@ -42,8 +42,8 @@ impl LedgerEventObserver for LedgerObserver {
             }
         }
         if changed.iter().any(|key| key.table == Table::ClusterConfig) {
-            unsealer.follow_seal_epoch();
-            unsealer.follow_keyring();
+            unsealer.seal_if_seal_epoch_advanced();
+            unsealer.switch_to_newest_keyring_or_seal();
         }
     }
 
@@ -53,8 +53,8 @@ impl LedgerEventObserver for LedgerObserver {
             opened.key_cache.clear();
         }
         unsealer.service.authorizer.clear_cache();
-        unsealer.follow_seal_epoch();
-        unsealer.follow_keyring();
+        unsealer.seal_if_seal_epoch_advanced();
+        unsealer.switch_to_newest_keyring_or_seal();
     }
 
     fn on_fatal_error(&self, error: &FatalError) {
@@ -65,7 +65,7 @@ impl LedgerEventObserver for LedgerObserver {
 impl Unsealer {
     /// Switches to the newest keyring. If the root key has changed, gives it to peers that were away. A node without that root key seals
     /// itself, because it could not sign transactions or open new records.
-    fn follow_keyring(self: &Arc<Self>) {
+    fn switch_to_newest_keyring_or_seal(self: &Arc<Self>) {
         match self.service.seal.switch_to_newest_keyring(&self.service.ledger.view()) {
             Ok(false) => {}
             Ok(true) => crate::node::spawn_detached(self.clone().send_root_to_nodes_that_missed_it()),
@@ -78,11 +78,11 @@ impl Unsealer {
     }
 
     /// Seals the node if a seal-all has begun a new seal epoch.
-    fn follow_seal_epoch(&self) {
+    fn seal_if_seal_epoch_advanced(&self) {
         let epoch = self.service.ledger.view().newest_config().map_or(0, |link| link.config.seal_epoch);
-        if self.service.seal.is_from_epoch_before(epoch) {
+        if self.service.seal.was_opened_before_seal_epoch(epoch) {
             tracing::warn!(epoch, "the region was sealed: this node seals itself");
-            crate::node::spawn_detached(self.seal_on_request());
+            crate::node::spawn_detached(self.end_ceremony_and_seal_on_request());
         }
     }
 }

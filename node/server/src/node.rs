@@ -222,11 +222,11 @@ impl Node {
         let (audit, membership) = (AuditManager::new(service.clone()), Membership::new(service.clone()));
         let unsealer = Unsealer::new(service.clone(), audit.clone(), membership.clone());
         watcher.set_unsealer(&unsealer);
-        let health = GrpcHealth::new_not_serving().await;
+        let health = GrpcHealth::new_with_data_plane_not_serving().await;
         // Logs a problem now, and not only when custodians have met: the node votes and stores data, but will refuse to be opened.
         let _ = audit.check_log_against_ledger_head(&service.ledger.view());
-        service.announce_address();
-        background::start(&unsealer, health.clone());
+        service.set_own_address_announcement();
+        background::spawn_periodic_tasks(&unsealer, health.clone());
         Ok(Node { service, unsealer, audit, membership, health, exit })
     }
 
@@ -261,7 +261,7 @@ impl Node {
     /// The records of this node's audit log from number `from` on, as far as they are kept in memory. For the process that runs the node:
     /// this is neither authorised nor recorded.
     pub fn audit_records_from(&self, from: u64) -> Vec<AuditRecord> {
-        self.service.audit_log.recent_records(from).iter().map(|record| AuditRecord::clone(record)).collect()
+        self.service.audit_log.in_memory_records_from(from).iter().map(|record| AuditRecord::clone(record)).collect()
     }
 
     /// True if more answers follow immediately, so that they can be written to a connection together.
@@ -270,7 +270,7 @@ impl Node {
     }
 
     /// True if the audit log cannot be written. Requests are refused then, and the health check fails.
-    pub fn audit_log_failed(&self) -> bool {
+    pub fn is_audit_log_unwritable(&self) -> bool {
         self.service.audit_log.is_unwritable()
     }
 
@@ -280,7 +280,7 @@ impl Node {
     }
 
     /// Notes for the status whether the node's newest certificate files could not be used.
-    pub fn set_reload_failed(&self, failed: bool) {
+    pub fn set_certificate_reload_failed(&self, failed: bool) {
         self.service.reload_failed.store(failed, Ordering::Relaxed);
     }
 
@@ -290,12 +290,12 @@ impl Node {
     }
 
     /// True if the holder of this key has left the cluster: its connections must be closed.
-    pub fn has_left_cluster(&self, key: &VerifyingKey) -> bool {
+    pub fn is_key_of_retired_member(&self, key: &VerifyingKey) -> bool {
         self.service.ledger.is_retired_key(key)
     }
 
     /// True if the caller's certificate is denied: its connections must be closed.
-    pub fn is_denied(&self, caller: &ClientConnection) -> bool {
+    pub fn is_certificate_denied(&self, caller: &ClientConnection) -> bool {
         let denied = DeniedRecord::record_key(&KeyHash(caller.key_hash().0));
         self.service.ledger.view().record(&denied).is_some()
     }
@@ -327,22 +327,22 @@ impl Node {
                 .ceremony
                 .lock()
                 .as_ref()
-                .and_then(|open| open.pending_share_count(clock.now())),
+                .and_then(|open| open.accepted_share_count_while_waiting(clock.now())),
             audit_records: service.audit_log.position().next - 1,
             audit_unsigned_records: service.audit_log.unsigned_record_count(),
             audit_log_failed: service.audit_log.is_unwritable(),
-            hsm_up: self.unsealer.auto_unseal.hsm_up(),
+            hsm_up: self.unsealer.auto_unseal.last_hsm_probe_succeeded(),
             shares: self.unsealer.share_verification_times(),
             cluster_time: service.ledger.applied_position().cluster_time,
-            clock_leapt: service.clock_watch.read().since_jump.is_some(),
-            barrier_terms: service.seal.unsealed_keys().map_or(0, |opened| opened.keyring.term_count()),
+            clock_leapt: service.clock_watch.read_and_detect_jump().since_jump.is_some(),
+            barrier_terms: service.seal.unsealed_keys().map_or(0, |opened| opened.keyring.barrier_term_count()),
             barrier_age: service.ledger.last_confirmed_round_start().map(|at| clock.boottime().saturating_sub(at)),
         })
     }
 
     /// Initializes a cluster without a caller to authorise, for development nodes.
-    pub async fn init(&self, req: InitRequest) -> Result<InitOutcome, Error> {
-        self.unsealer.init(req).await
+    pub async fn init_cluster_without_caller(&self, req: InitRequest) -> Result<InitOutcome, Error> {
+        self.unsealer.init_cluster_in_detached_task(req).await
     }
 
     /// Completes with the reason when the node must end on its own, for example after a disk failure.
@@ -366,7 +366,7 @@ impl Node {
             self.sign_audit_head_and_transfer_leadership().await;
         }
         self.service.audit_log.flush_flood_buffer();
-        self.unsealer.seal_on_request().await;
+        self.unsealer.end_ceremony_and_seal_on_request().await;
         if let Err(why) = self.service.audit_log.sync().await {
             tracing::error!(%why, "the audit log could not be synced");
         }

@@ -24,7 +24,7 @@ impl PeerListener for NodePeerHandler {
         let unsealer = self.0.clone();
         let service = unsealer.service.clone();
         // Nodes of the real cluster must learn nothing from a rehearsal, not even its generation.
-        if service.ledger.is_rehearsal() {
+        if service.ledger.is_restore_rehearsal() {
             return Box::pin(async { Err("this node only rehearses a restore".into()) });
         }
         // A node in recovery mode accepts no shares, keys or members from the cluster that it has left.
@@ -40,14 +40,14 @@ impl PeerListener for NodePeerHandler {
             | FrameKind::Connectivity
             | FrameKind::RollbackCheck => service.ledger.handle_frame(from, frame),
             FrameKind::Join => Box::pin(async move { unsealer.membership.handle_join(from, frame.body).await }),
-            FrameKind::Init => Box::pin(async move { unsealer.handle_init(from, frame.body).await }),
+            FrameKind::Init => Box::pin(async move { unsealer.handle_init_step_from_peer(from, frame.body).await }),
             FrameKind::Ceremony => Box::pin(async move {
                 service.check_peer_is_member(&from)?;
-                unsealer.handle_ceremony_request(frame.body).await
+                unsealer.handle_peer_ceremony_find_or_offer(frame.body).await
             }),
             FrameKind::Root => Box::pin(async move {
                 service.check_peer_is_member(&from)?;
-                unsealer.handle_root_request(from.claimed_id, frame.body).await
+                unsealer.handle_root_protocol_step(from.claimed_id, frame.body).await
             }),
             FrameKind::Status => Box::pin(async move {
                 // A node without a cluster has no member list and nothing to hide: before an initialization, or after its disk was wiped.
@@ -76,7 +76,7 @@ impl Service {
         request: &Q,
         wait: Duration,
     ) -> Result<(PeerCertificate, A), PeerCallFailed> {
-        let address = self.ledger.address(to).ok_or(PeerCallFailed::Unreachable)?;
+        let address = self.ledger.address_of_node(to).ok_or(PeerCallFailed::Unreachable)?;
         self.call_peer_at_address((to, &address), kind, request, wait).await
     }
 
@@ -100,10 +100,10 @@ impl Service {
     }
 
     /// Announces this node's location to members that ask, and its address also to those that it asks.
-    pub(crate) fn announce_address(&self) {
+    pub(crate) fn set_own_address_announcement(&self) {
         let Some(address) = self.config.addresses.get(&self.config.node) else { return };
         self.ledger.set_own_location(self.config.location.clone());
-        let (member, incarnation) = (self.own_member_entry(), self.ledger.incarnation());
+        let (member, incarnation) = (self.own_member_entry(), self.ledger.start_count());
         self.ledger.set_own_announcement(AddressAnnouncement::sign(
             &member,
             incarnation,

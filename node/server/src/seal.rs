@@ -48,7 +48,11 @@ pub struct UnsealedKeys {
 
 impl UnsealedKeys {
     /// Decrypts the records at `view` with `root`.
-    fn decrypt(root: RootKey, view: &LedgerView, wipe_notifier: Arc<WipeNotifier>) -> Result<UnsealedKeys, Error> {
+    fn decrypt_keyring_with_root_key(
+        root: RootKey,
+        view: &LedgerView,
+        wipe_notifier: Arc<WipeNotifier>,
+    ) -> Result<UnsealedKeys, Error> {
         let config = &view.newest_config().ok_or(Error::Unavailable(UnavailableReason::NotInitialized))?.config;
         if root.number() < config.root {
             // The root key was replaced while the shares were combined.
@@ -60,7 +64,7 @@ impl UnsealedKeys {
         check_records_match_config(config, view)?;
         let sealed = view.record(&RecordKey::singleton(Table::Keyring)).ok_or(BROKEN_KEYRING)?;
         let keyring = Keyring::open(&root, &config.lineage, &sealed.value).ok_or(BROKEN_KEYRING)?;
-        let key = keyring.buckets_record_key();
+        let key = keyring.wrapping_keys_record_key();
         let record = view.record(&key).ok_or(BROKEN_BUCKETS)?;
         let value = keyring.open_record(&config.lineage, &key, &record.value).map_err(|_| BROKEN_BUCKETS)?;
         let wrapping_keys = WrappingKeys::open(value.expose(), &keyring, &config.lineage).ok_or(BROKEN_BUCKETS)?;
@@ -83,10 +87,14 @@ impl UnsealedKeys {
     /// known-answer tests first.
     pub(crate) fn decrypt_for_temporary_use(root: RootKey, view: &LedgerView) -> Result<UnsealedKeys, Error> {
         run_known_answer_tests()?;
-        UnsealedKeys::decrypt(root, view, Arc::new(WipeNotifier { _open_as_long_as_held: watch::channel(()).0 }))
+        UnsealedKeys::decrypt_keyring_with_root_key(
+            root,
+            view,
+            Arc::new(WipeNotifier { _open_as_long_as_held: watch::channel(()).0 }),
+        )
     }
 
-    pub fn sealed_records(&self) -> SealedRecords<'_> {
+    pub fn sealed_record_reader(&self) -> SealedRecords<'_> {
         SealedRecords { keyring: &self.keyring, lineage: self.lineage }
     }
 
@@ -182,7 +190,7 @@ impl Seal {
     }
 
     /// The seal state for the policy.
-    pub fn state_for_policy(&self, view: &LedgerView) -> NodeSealState {
+    pub fn node_seal_state(&self, view: &LedgerView) -> NodeSealState {
         match (view.newest_config(), &self.secrets.read().opened) {
             (None, _) => NodeSealState::Uninitialized,
             (Some(_), None) => NodeSealState::Sealed,
@@ -203,8 +211,11 @@ impl Seal {
     pub fn open(&self, root: RootKey, view: &LedgerView) -> Result<(), Error> {
         run_known_answer_tests()?;
         let (sender, wiped) = watch::channel(());
-        let opened =
-            Arc::new(UnsealedKeys::decrypt(root, view, Arc::new(WipeNotifier { _open_as_long_as_held: sender }))?);
+        let opened = Arc::new(UnsealedKeys::decrypt_keyring_with_root_key(
+            root,
+            view,
+            Arc::new(WipeNotifier { _open_as_long_as_held: sender }),
+        )?);
         {
             let mut secrets = self.secrets.write();
             if secrets.opened.is_some() {
@@ -214,7 +225,7 @@ impl Seal {
             *secrets = SealSecrets { opened: Some(opened), wiped: Some(wiped), ..SealSecrets::default() };
             self.open.replace(true);
         }
-        self.recheck_seal_epoch()?;
+        self.seal_again_if_seal_epoch_advanced()?;
         // The root key may have been replaced meanwhile, and this node may not have received the new one.
         self.switch_to_newest_keyring(&self.ledger.view()).inspect_err(|_| drop(self.seal_for_missing_root())).map(drop)
     }
@@ -261,7 +272,7 @@ impl Seal {
         let rotated = config.root != old.root.number();
         let before = RootKeyProver::new(&old.root, &old.lineage);
         let root = secrets.find_root_for_config(config).ok_or(Error::Unavailable(UnavailableReason::Sealed))?;
-        let opened = Arc::new(UnsealedKeys::decrypt(root, view, old.wipe_notifier.clone())?);
+        let opened = Arc::new(UnsealedKeys::decrypt_keyring_with_root_key(root, view, old.wipe_notifier.clone())?);
         self.ledger.set_txn_signer(Some(Arc::new(KeyringSigner(Arc::downgrade(&opened)))));
         // With an unchanged root key, a candidate for the next one may still be needed.
         if rotated {
@@ -274,9 +285,9 @@ impl Seal {
     }
 
     /// Seals the node again if a seal-all was applied while it opened: that seal-all found no keys to wipe.
-    fn recheck_seal_epoch(&self) -> Result<(), Error> {
+    fn seal_again_if_seal_epoch_advanced(&self) -> Result<(), Error> {
         let epoch = self.ledger.view().newest_config().map_or(0, |signed_config| signed_config.config.seal_epoch);
-        if self.is_from_epoch_before(epoch) {
+        if self.was_opened_before_seal_epoch(epoch) {
             drop(self.seal());
             return Err(Error::Unavailable(UnavailableReason::Sealed));
         }
@@ -323,12 +334,12 @@ impl Seal {
     }
 
     /// The last sealing, for callers that wait until the keys are wiped.
-    pub fn last_sealing(&self) -> SealInProgress {
+    pub fn wipe_waiter_of_last_sealing(&self) -> SealInProgress {
         SealInProgress(self.secrets.read().wiped.clone())
     }
 
     /// True if the node was opened in a seal epoch before `epoch`, or still has the proof for a root key from then.
-    pub fn is_from_epoch_before(&self, epoch: u64) -> bool {
+    pub fn was_opened_before_seal_epoch(&self, epoch: u64) -> bool {
         let secrets = self.secrets.read();
         let seal_epoch = secrets
             .opened

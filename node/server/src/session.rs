@@ -41,8 +41,8 @@ impl Session {
         Ok(self.connection.caller()?)
     }
 
-    pub fn seal_view(&self) -> NodeSealState {
-        self.service.seal_view()
+    pub fn current_seal_state(&self) -> NodeSealState {
+        self.service.current_seal_state()
     }
 
     /// This node's own clock.

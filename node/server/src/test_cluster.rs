@@ -7,7 +7,7 @@ use age::x25519;
 use claviger_core::crypto::{SigningKey, sign};
 use claviger_core::custody::ceremony::{PossessionProof, PresenceProof};
 use claviger_core::custody::consent::Consent;
-use claviger_core::custody::key_transport::seal_share;
+use claviger_core::custody::key_transport::seal_share_to_ceremony_key;
 use claviger_core::custody::share::{Share, ShareFile};
 use claviger_core::decide::{ApproveRequestRequest, MemberRoleRequest};
 use claviger_core::drbg::{Drbg, Fresh};
@@ -57,12 +57,14 @@ impl TestPerson {
 
     pub(crate) fn custodian_keys(&self) -> CustodianKeys {
         let (identity, recipient) = (self.identity.clone(), self.age.to_public().to_string());
-        CustodianKeys::with_signed_duties(identity, recipient, &identity_key(CUSTODIANS_KEY))
+        CustodianKeys::with_signed_duties(identity, recipient, &deterministic_signing_key(CUSTODIANS_KEY))
     }
 
     /// A custodian's consent to something with this digest.
     pub(crate) fn sign_consent(&self, matter: &Digest, share: &Share) -> Consent {
-        Consent::sign(matter, share, &self.identity, |message| sign(&identity_key(CUSTODIANS_KEY), message))
+        Consent::sign(matter, share, &self.identity, |message| {
+            sign(&deterministic_signing_key(CUSTODIANS_KEY), message)
+        })
     }
 
     pub(crate) fn decrypt_share_file(&self, file: &str) -> Share {
@@ -71,7 +73,7 @@ impl TestPerson {
     }
 }
 
-pub(crate) fn identity_key(n: u64) -> SigningKey {
+pub(crate) fn deterministic_signing_key(n: u64) -> SigningKey {
     SigningKey::from_seed(Secret32::copy_from(&[n as u8; 32]).unwrap())
 }
 
@@ -96,7 +98,8 @@ impl Network for NodeNetwork {
         let among = |set: &Mutex<BTreeSet<u64>>| [self.1, to].iter().any(|node| set.lock().contains(node));
         let lost = among(&self.0.cut_off) || (among(&self.0.discovery_only) && frame.kind != FrameKind::Discovery);
         let there = self.0.listening.lock().get(&to).cloned().filter(|_| !lost);
-        let certificate = |n: u64| PeerCertificate { key: identity_key(n).public_key(), claimed_id: NodeId(n) };
+        let certificate =
+            |n: u64| PeerCertificate { key: deterministic_signing_key(n).public_key(), claimed_id: NodeId(n) };
         let from = self.1;
         Box::pin(async move {
             runtime::sleep(Duration::from_millis(1)).await;
@@ -147,18 +150,18 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    pub(crate) async fn initialized() -> TestCluster {
-        TestCluster::initialized_with_options(&[], false, false).await
+    pub(crate) async fn start_initialized_and_sealed() -> TestCluster {
+        TestCluster::start_initialized_with_options(&[], false, false).await
     }
 
-    pub(crate) async fn initialized_with_peer_unseal(by_peers: bool) -> TestCluster {
-        TestCluster::initialized_with_options(&[], false, by_peers).await
+    pub(crate) async fn start_initialized_with_peer_unseal(by_peers: bool) -> TestCluster {
+        TestCluster::start_initialized_with_options(&[], false, by_peers).await
     }
 
     /// `hsms`: the nodes that have one.
-    pub(crate) async fn initialized_with_options(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
-        let mut cluster = TestCluster::uninitialized(hsms, hsm_needed, by_peers).await;
-        let outcome = cluster.node(1).init(cluster.init_request()).await.unwrap();
+    pub(crate) async fn start_initialized_with_options(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
+        let mut cluster = TestCluster::start_uninitialized(hsms, hsm_needed, by_peers).await;
+        let outcome = cluster.node(1).init_cluster_without_caller(cluster.init_request()).await.unwrap();
         cluster.shares = cluster
             .custodians
             .iter()
@@ -166,14 +169,14 @@ impl TestCluster {
             .map(|(who, (_, file))| who.decrypt_share_file(file))
             .collect();
         for n in 1..=3 {
-            cluster.node(n).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            cluster.node(n).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         }
         cluster
     }
 
     /// The nodes run, but are not initialized.
-    pub(crate) async fn uninitialized(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
-        let cluster = TestCluster::stopped(hsms, hsm_needed, by_peers);
+    pub(crate) async fn start_uninitialized(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
+        let cluster = TestCluster::new_without_running_nodes(hsms, hsm_needed, by_peers);
         for n in 1..=3 {
             cluster.start_node(n).await;
         }
@@ -181,7 +184,7 @@ impl TestCluster {
     }
 
     /// No node runs yet.
-    pub(crate) fn stopped(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
+    pub(crate) fn new_without_running_nodes(hsms: &[u64], hsm_needed: bool, by_peers: bool) -> TestCluster {
         let hsms = hsms.iter().map(|n| (*n, SoftHsm::new(CounterEntropy(AtomicU64::new(n << 48))))).collect();
         let network_state = Arc::new(TestNetwork::default());
         let since = tokio::time::Instant::now();
@@ -217,7 +220,7 @@ impl TestCluster {
     }
 
     /// Adds a host with an empty disk. No node runs on it yet. It knows the addresses of the three nodes.
-    pub(crate) fn add_host(&mut self, n: u64) {
+    pub(crate) fn add_empty_host_without_node(&mut self, n: u64) {
         let env = LedgerEnv {
             disk: Arc::new(MemoryDisk::default()),
             network: Arc::new(NodeNetwork(self.network_state.clone(), n)),
@@ -238,7 +241,7 @@ impl TestCluster {
             region: "here".parse().unwrap(),
             location: None,
             addresses: (1..=3).map(|n| (NodeId(n), n.to_string())).collect(),
-            identity: identity_key(n),
+            identity: deterministic_signing_key(n),
             founders: vec![self.admin.identity.clone()],
             unseal: UnsealMethod::Custodians,
             by_peers: self.by_peers,
@@ -275,15 +278,15 @@ impl TestCluster {
     /// An operator seals only this node.
     pub(crate) async fn seal_node_manually(&self, n: u64) -> Arc<Node> {
         let node = self.node(n);
-        let ctx = node.service().request_context(Some(&self.admin.der), Operation::SealNode);
+        let ctx = node.service().begin_request_for_certificate(Some(&self.admin.der), Operation::SealNode);
         node.unsealer().seal_node(&ctx, ()).await.unwrap();
         node
     }
 
     /// Retires a node through node 1.
-    pub(crate) async fn retire_node(&self, n: u64) {
+    pub(crate) async fn demote_and_retire_node(&self, n: u64) {
         let (node, out) = (self.node(1), NodeId(n));
-        let ctx = |operation| node.service().request_context(Some(&self.admin.der), operation);
+        let ctx = |operation| node.service().begin_request_for_certificate(Some(&self.admin.der), operation);
         let req = MemberRoleRequest::for_one_node(out, MemberRole::Learner, None);
         node.membership().set_member_role(&ctx(Operation::SetMemberRole), (req, None)).await.unwrap();
         // Until Raft's membership has followed.
@@ -302,29 +305,29 @@ impl TestCluster {
         for n in 1..=3 {
             let ledger = self.node(n).ledger().clone();
             let has = |of| ledger.view().record(&RecordKey::from_number(Table::AuditHead, of)).is_some();
-            ledger.subscribe().wait_for(|_| (1..=3).all(has).then_some(())).await.unwrap();
+            ledger.subscribe_to_applied_position().wait_for(|_| (1..=3).all(has).then_some(())).await.unwrap();
         }
     }
 
     /// The seal status of a node.
     pub(crate) async fn seal_status(&self, n: u64) -> SealStatus {
         let node = self.node(n);
-        let ctx = node.service().request_context(Some(&self.admin.der), Operation::GetSealStatus);
+        let ctx = node.service().begin_request_for_certificate(Some(&self.admin.der), Operation::GetSealStatus);
         node.unsealer().get_seal_status(&ctx, ()).await.unwrap()
     }
 
     /// A custodian approves the pending call with this id.
     pub(crate) async fn approve_request(&self, who: &TestPerson, number: &RequestId) {
         let node = self.node(1);
-        let ctx = |operation| node.service().request_context(Some(&who.der), operation);
+        let ctx = |operation| node.service().begin_request_for_certificate(Some(&who.der), operation);
         let pending = node.service().list_approvals(&ctx(Operation::ListApprovals), None).await.unwrap().pending;
         let found = pending.entries.into_iter().find(|(one, _)| one.pending.approval_id() == *number).unwrap().0;
-        let signature = sign(&identity_key(CUSTODIANS_KEY), &found.pending.signed_bytes());
+        let signature = sign(&deterministic_signing_key(CUSTODIANS_KEY), &found.pending.signed_bytes());
         let req = ApproveRequestRequest { id: *number, signature };
         node.service().approve_request(&ctx(Operation::ApproveRequest), req).await.unwrap();
     }
 
-    pub(crate) fn kill(&self, n: u64) {
+    pub(crate) fn kill_node(&self, n: u64) {
         self.network_state.listening.lock().remove(&n);
         let (_, context) = self.running.lock().remove(&n).unwrap();
         context.kill();
@@ -334,20 +337,20 @@ impl TestCluster {
         *self.network_state.cut_off.lock() = nodes.iter().copied().collect();
     }
 
-    pub(crate) fn share_offer(&self, node: &Node, custodian: usize) -> ShareOffer {
-        self.share_offer_with_stay_flag(node, custodian, false)
+    pub(crate) fn build_share_offer(&self, node: &Node, custodian: usize) -> ShareOffer {
+        self.build_share_offer_with_stay_flag(node, custodian, false)
     }
 
     /// A custodian's offer for the ceremony that `node` hosts. If `stays` is true, the share may not be passed on to
     /// another ceremony.
-    pub(crate) fn share_offer_with_stay_flag(&self, node: &Node, custodian: usize, stays: bool) -> ShareOffer {
+    pub(crate) fn build_share_offer_with_stay_flag(&self, node: &Node, custodian: usize, stays: bool) -> ShareOffer {
         let (who, share) = (&self.custodians[custodian], &self.shares[custodian]);
         let key = node.unsealer().ceremony.lock().as_ref().unwrap().signed_key().key.clone();
         let mut drbg = Drbg::from_seed(Fresh::from_entropy([custodian as u8; 32]));
-        let sealed_share = seal_share(&key, &who.identity, share, &mut drbg).unwrap();
-        let proof = share.prove(&key.challenge(share.index(), &who.identity));
-        let (ceremony, index, bearer) = (key.id(), share.index(), who.identity.clone());
-        let own = |message: &[u8]| sign(&identity_key(CUSTODIANS_KEY), message);
+        let sealed_share = seal_share_to_ceremony_key(&key, &who.identity, share, &mut drbg).unwrap();
+        let proof = share.sign_challenge(&key.possession_challenge(share.index(), &who.identity));
+        let (ceremony, index, bearer) = (key.ceremony_id(), share.index(), who.identity.clone());
+        let own = |message: &[u8]| sign(&deterministic_signing_key(CUSTODIANS_KEY), message);
         let proofs = PossessionProof { proof, presence: PresenceProof::sign(&key, (index, &bearer), stays, own) };
         ShareOffer { ceremony, index, sealed_share, proofs, bearer, passed_on: None }
     }
@@ -361,7 +364,7 @@ pub(crate) fn run_with_paused_clock(test: impl Future<Output = ()>) {
 /// The custodians offer their shares to a node. Returns the result of the last one.
 pub(crate) async fn unseal_with_shares(cluster: &TestCluster, node: &Node) -> Result<(), Error> {
     let (unsealer, view) = (node.unsealer(), node.ledger().view());
-    unsealer.host_ceremony(&cluster.admin.identity, &view).unwrap();
-    unsealer.accept_share_and_try_open(&cluster.share_offer(node, 0), &view).await?;
-    unsealer.accept_share_and_try_open(&cluster.share_offer(node, 1), &view).await.map(drop)
+    unsealer.host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();
+    unsealer.accept_share_and_try_open(&cluster.build_share_offer(node, 0), &view).await?;
+    unsealer.accept_share_and_try_open(&cluster.build_share_offer(node, 1), &view).await.map(drop)
 }

@@ -68,7 +68,7 @@ async fn require_context_if_derived(
     fields: &RequestFields,
 ) -> Result<(), Error> {
     if fields.is_absent_or_empty("context") && service.is_derived(ctx, name).await? {
-        ctx.set_key(name);
+        ctx.set_audited_key(name);
         return Err(NEEDS_CONTEXT.into());
     }
     Ok(())
@@ -135,7 +135,7 @@ fn parse_rewrap_request(name: &KeyName, fields: &mut RequestFields) -> Result<Re
 
 /// `context` and `associated_data` become pairs with those names, and their values in base64. Stored ciphertexts depend on this.
 fn parse_context(fields: &mut RequestFields) -> Result<EncryptionContext, InvalidRequest> {
-    fields.refuse_if_set(&["nonce", "convergent_encryption"])?;
+    fields.refuse_unsupported_if_set(&["nonce", "convergent_encryption"])?;
     let mut pairs = Vec::new();
     for name in ["context", "associated_data"] {
         pairs.extend(

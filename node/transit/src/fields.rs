@@ -56,7 +56,7 @@ impl RequestFields {
         self.take_text(name)?.map(|text| decode_base64(name, &text, bytes_max)).transpose()
     }
 
-    fn take_scalar<T>(
+    fn take_and_parse_scalar<T>(
         &mut self,
         name: &'static str,
         wanted: &'static str,
@@ -67,33 +67,35 @@ impl RequestFields {
     }
 
     pub fn take_number(&mut self, name: &'static str) -> FieldResult<Option<u32>> {
-        self.take_scalar(name, "must be a whole number of 0 or more", |text| {
+        self.take_and_parse_scalar(name, "must be a whole number of 0 or more", |text| {
             if text == "false" { Some(0) } else { text.parse().ok() }
         })
     }
 
     pub fn take_bool(&mut self, name: &'static str) -> FieldResult<Option<bool>> {
-        self.take_scalar(name, "must be true or false", parse_bool)
+        self.take_and_parse_scalar(name, "must be true or false", parse_bool)
     }
 
     /// The most items of a list. As in OpenBao, 0 or less means all.
     pub fn take_limit(&mut self) -> FieldResult<usize> {
-        let limit = self.take_scalar("limit", "must be a whole number", |text| text.parse::<isize>().ok())?;
+        let limit = self.take_and_parse_scalar("limit", "must be a whole number", |text| text.parse::<isize>().ok())?;
         Ok(limit.filter(|limit| *limit > 0).map_or(usize::MAX, isize::unsigned_abs))
     }
 
     /// Seconds, or a text such as `720h`.
     pub fn take_duration_ms(&mut self, name: &'static str) -> FieldResult<Option<u64>> {
-        self.take_scalar(name, "must be seconds, or a time such as 720h or 30d", |text| match text.parse::<u64>() {
-            Ok(seconds) => seconds.checked_mul(1_000),
-            Err(_) => humantime::parse_duration(text).ok()?.as_millis().try_into().ok(),
+        self.take_and_parse_scalar(name, "must be seconds, or a time such as 720h or 30d", |text| {
+            match text.parse::<u64>() {
+                Ok(seconds) => seconds.checked_mul(1_000),
+                Err(_) => humantime::parse_duration(text).ok()?.as_millis().try_into().ok(),
+            }
         })
     }
 
     /// Refuses these unsupported fields, unless they are false, 0 or empty: clients also send them like that.
-    pub fn refuse_if_set(&mut self, names: &[&'static str]) -> FieldResult<()> {
+    pub fn refuse_unsupported_if_set(&mut self, names: &[&'static str]) -> FieldResult<()> {
         let is_off = |text: &str| parse_bool(text).filter(|is_on| !is_on);
-        names.iter().try_for_each(|name| self.take_scalar(name, "is not supported", is_off).map(drop))
+        names.iter().try_for_each(|name| self.take_and_parse_scalar(name, "is not supported", is_off).map(drop))
     }
 
     pub fn take_batch_input(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {

@@ -39,5 +39,5 @@ fn fuzz_request_body(bytes: &[u8]) {
 #[test]
 fn fuzz_targets_pass_on_seeds_and_mutants() {
     assert!(seeds().iter().all(|seed| RequestFields::parse(seed).is_ok()));
-    claviger_fuzz::run_targets(TARGETS, &seeds(), 20_000);
+    claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds(), 20_000);
 }

@@ -20,13 +20,22 @@ const PAGE: usize = 256;
 const MIN_ENCRYPTION: &str = "transit-min-encryption-version";
 
 /// As in Vault, a key that exists is no error, and a new key cannot be deleted.
-pub async fn create(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
+pub async fn create_or_return_existing_key(
+    session: &Session,
+    name: KeyName,
+    fields: &mut RequestFields,
+) -> RouteResult {
     let mut labels = Labels::new();
     let created = call!(session, CreateKey, |service, ctx| {
         if fields.take_bool("derived")? == Some(true) {
             labels.insert(parse_label(DERIVED_LABEL), parse_label("true"));
         }
-        fields.refuse_if_set(&["convergent_encryption", "exportable", "allow_plaintext_backup", "key_size"])?;
+        fields.refuse_unsupported_if_set(&[
+            "convergent_encryption",
+            "exportable",
+            "allow_plaintext_backup",
+            "key_size",
+        ])?;
         if fields.take_text("type")?.is_some_and(|kind| kind != AES) {
             return Err(BadField("type", "must be aes256-gcm96: other keys are not served through Transit").into());
         }
@@ -80,7 +89,7 @@ fn not_found_reply() -> TransitReply {
     TransitReply { status: 404, json: json!({ "errors": [] }) }
 }
 
-pub async fn read(session: &Session, name: KeyName) -> RouteResult {
+pub async fn read_key_metadata(session: &Session, name: KeyName) -> RouteResult {
     Ok(get_undeleted_key(session, name).await?.map_or_else(not_found_reply, |(key, _)| key_reply(&key)))
 }
 
@@ -117,8 +126,8 @@ pub async fn rotate(session: &Session, name: KeyName) -> RouteResult {
     Ok(key_reply(&call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?.0))
 }
 
-pub async fn configure(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
-    fields.refuse_if_set(&["exportable", "allow_plaintext_backup"])?;
+pub async fn update_changed_key_settings(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
+    fields.refuse_unsupported_if_set(&["exportable", "allow_plaintext_backup"])?;
     let (key, version) = get_undeleted_key(session, name.clone()).await?.ok_or(InvalidRequest::NotFound)?;
     // Terraform sends all settings each time. Only a real change should need rights and approvals.
     let period_ms = key.policy.rotation.map_or(0, |rotation| rotation.period_ms);
@@ -151,7 +160,7 @@ pub async fn configure(session: &Session, name: KeyName, fields: &mut RequestFie
     Ok(key_reply(&call!(session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)?.0))
 }
 
-pub async fn delete(session: &Session, name: KeyName) -> RouteResult {
+pub async fn schedule_key_destruction(session: &Session, name: KeyName) -> RouteResult {
     let req = KeyVersionRequest { name, version: None, idempotency_key: None };
     match call!(session, DestroyKeyVersion, |service, ctx| service.destroy_key_version(ctx, req).await) {
         Ok(_) => Ok(TransitReply::empty()),
@@ -183,7 +192,7 @@ fn with_min_encryption_version(mut labels: Labels, version: u32) -> Labels {
 }
 
 fn is_undeleted_version(version: &KeyVersion) -> bool {
-    !version.state.is_scheduled() && !version.state.is_destroyed()
+    !version.state.is_scheduled_for_destruction() && !version.state.is_destroyed()
 }
 
 fn key_reply(key: &KeyRecord) -> TransitReply {

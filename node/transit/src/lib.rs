@@ -34,7 +34,7 @@ pub async fn handle_request(session: &Session, request: &TransitRequest<'_>) -> 
     let answered = async {
         session.caller()?;
         let (mut fields, mut query) = (RequestFields::parse(request.body)?, RequestFields::from_query(request.query));
-        let reply = route(session, request, &mut fields, &mut query).await?;
+        let reply = dispatch_by_method_and_path(session, request, &mut fields, &mut query).await?;
         Ok(reply
             .with_warning(ignored_fields_warning("these fields", [&fields]))
             .with_warning(ignored_fields_warning("these parameters of the URL", [&query])))
@@ -42,7 +42,7 @@ pub async fn handle_request(session: &Session, request: &TransitRequest<'_>) -> 
     answered.await.unwrap_or_else(|refusal: TransitReply| refusal)
 }
 
-async fn route(
+async fn dispatch_by_method_and_path(
     session: &Session,
     request: &TransitRequest<'_>,
     fields: &mut RequestFields,
@@ -59,13 +59,15 @@ async fn route(
     match (method, path.strip_prefix(&["v1"]).unwrap_or_default()) {
         ("GET", ["sys", "health"]) => Ok(system::health(session)),
         ("GET", ["sys", "seal-status"]) => Ok(system::seal_status(session)),
-        ("GET", ["sys", "leader"]) => Ok(system::leader_status()),
+        ("GET", ["sys", "leader"]) => Ok(system::fixed_no_ha_leader_reply()),
         ("GET", ["sys", "mounts"]) => system::list_mounts(session).await,
         ("POST", ["sys", "mounts", mount]) => {
-            system::enable_mount(session, parse_segment("the mount", mount)?, fields).await
+            system::check_mount_is_usable(session, parse_segment("the mount", mount)?, fields).await
         }
-        ("GET" | "POST", ["auth", "token", "lookup-self"]) => system::lookup_self(session),
-        ("POST", ["auth", "cert", "login"] | ["auth", "token", "create" | "renew-self"]) => Ok(system::login(fields)),
+        ("GET" | "POST", ["auth", "token", "lookup-self"]) => system::describe_caller_as_token(session),
+        ("POST", ["auth", "cert", "login"] | ["auth", "token", "create" | "renew-self"]) => {
+            Ok(system::reply_with_dummy_token(fields))
+        }
         ("POST", ["auth", "token", "revoke-self"]) => Ok(TransitReply::empty()),
         ("POST", [mount, "encrypt", key]) => crypto::encrypt(session, parse_key_name(mount, key)?, fields).await,
         ("POST", [mount, "decrypt", key]) => crypto::decrypt(session, parse_key_name(mount, key)?, fields).await,
@@ -74,11 +76,15 @@ async fn route(
             crypto::generate_data_key(session, parse_key_name(mount, key)?, *kind == "wrapped", fields).await
         }
         ("LIST", [mount, "keys"]) => keys::list(session, parse_segment("the mount", mount)?, query).await,
-        ("GET", [mount, "keys", key]) => keys::read(session, parse_key_name(mount, key)?).await,
-        ("POST", [mount, "keys", key]) => keys::create(session, parse_key_name(mount, key)?, fields).await,
-        ("DELETE", [mount, "keys", key]) => keys::delete(session, parse_key_name(mount, key)?).await,
+        ("GET", [mount, "keys", key]) => keys::read_key_metadata(session, parse_key_name(mount, key)?).await,
+        ("POST", [mount, "keys", key]) => {
+            keys::create_or_return_existing_key(session, parse_key_name(mount, key)?, fields).await
+        }
+        ("DELETE", [mount, "keys", key]) => keys::schedule_key_destruction(session, parse_key_name(mount, key)?).await,
         ("POST", [mount, "keys", key, "rotate"]) => keys::rotate(session, parse_key_name(mount, key)?).await,
-        ("POST", [mount, "keys", key, "config"]) => keys::configure(session, parse_key_name(mount, key)?, fields).await,
+        ("POST", [mount, "keys", key, "config"]) => {
+            keys::update_changed_key_settings(session, parse_key_name(mount, key)?, fields).await
+        }
         (_, [_, "export" | "backup" | "restore", ..]) => Err(TransitReply::error(
             400,
             "keys do not leave or enter in clear: use `claviger key export` and `claviger key import`",

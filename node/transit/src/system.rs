@@ -17,7 +17,7 @@ const VERSION: &str = "1.14.0+claviger";
 const TOKEN: &str = "certificate";
 
 pub fn seal_status(session: &Session) -> TransitReply {
-    let seal = session.seal_view();
+    let seal = session.current_seal_state();
     let json = json!({
         "type": "claviger", "initialized": seal != NodeSealState::Uninitialized, "sealed": seal != NodeSealState::Open,
         "standby": false, "performance_standby": false, "server_time_utc": session.now().0 / 1_000, "version": VERSION,
@@ -28,14 +28,14 @@ pub fn seal_status(session: &Session) -> TransitReply {
 pub fn health(session: &Session) -> TransitReply {
     let status = match session.service.check_health().is_ok() {
         true => 200,
-        false if session.seal_view() == NodeSealState::Uninitialized => 501,
+        false if session.current_seal_state() == NodeSealState::Uninitialized => 501,
         false => 503,
     };
     TransitReply { status, ..seal_status(session) }
 }
 
 /// Every open node answers calls itself, so clients need not look for an active one.
-pub fn leader_status() -> TransitReply {
+pub fn fixed_no_ha_leader_reply() -> TransitReply {
     TransitReply { status: 200, json: json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }) }
 }
 
@@ -58,7 +58,7 @@ pub async fn list_mounts(session: &Session) -> RouteResult {
 }
 
 /// Changes nothing, as a tenant begins with its first key. Succeeds if the caller can use the mount.
-pub async fn enable_mount(session: &Session, tenant: Segment, fields: &mut RequestFields) -> RouteResult {
+pub async fn check_mount_is_usable(session: &Session, tenant: Segment, fields: &mut RequestFields) -> RouteResult {
     if fields.take_text("type")?.is_none_or(|kind| kind != "transit") {
         return Err(BadField("type", "must be transit: Claviger has no other secrets engine").into());
     }
@@ -67,14 +67,14 @@ pub async fn enable_mount(session: &Session, tenant: Segment, fields: &mut Reque
     Ok(TransitReply::empty())
 }
 
-pub fn lookup_self(session: &Session) -> RouteResult {
+pub fn describe_caller_as_token(session: &Session) -> RouteResult {
     Ok(TransitReply::with_data(json!({
         "id": TOKEN, "accessor": "", "display_name": session.caller()?.identity().to_string(), "policies": [],
         "ttl": 0, "expire_time": null, "renewable": false, "type": "service",
     })))
 }
 
-pub fn login(fields: &mut RequestFields) -> TransitReply {
+pub fn reply_with_dummy_token(fields: &mut RequestFields) -> TransitReply {
     *fields = RequestFields::default();
     let mut reply = TransitReply::with_data(Value::Null);
     reply.json["auth"] = json!({

@@ -38,7 +38,7 @@ impl EventList {
     }
 
     /// The first event that is left.
-    pub fn first(&self) -> Option<usize> {
+    pub fn first_remaining_event(&self) -> Option<usize> {
         self.next_after(0)
     }
 
@@ -53,12 +53,12 @@ impl EventList {
     }
 
     /// True if `slot` is the end of an open call.
-    pub fn is_open_end(&self, slot: usize) -> bool {
+    pub fn is_end_of_unfinished_call(&self, slot: usize) -> bool {
         slot >= self.open_from
     }
 
     /// Takes a call out.
-    pub fn lift(&mut self, call: usize) {
+    pub fn unlink_call(&mut self, call: usize) {
         let (begin, end) = self.places[call];
         for slot in [begin, end] {
             let (before, after) = (self.previous[slot], self.next[slot]);
@@ -68,7 +68,7 @@ impl EventList {
     }
 
     /// Puts the call that was removed last back in. Returns the event after its invocation.
-    pub fn unlift(&mut self, call: usize) -> Option<usize> {
+    pub fn relink_call(&mut self, call: usize) -> Option<usize> {
         let (begin, end) = self.places[call];
         for slot in [end, begin] {
             let (before, after) = (self.previous[slot], self.next[slot]);

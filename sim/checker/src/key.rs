@@ -59,13 +59,13 @@ pub enum KeyOp {
 
 impl KeyModel {
     /// Bit 0 says that the key exists, bit 1 that it is enabled; then 24 bits of version, 24 of label.
-    fn pack(self) -> u64 {
+    fn pack_into_u64(self) -> u64 {
         1 | u64::from(self.enabled) << 1
             | u64::from(self.primary & FIELD_MASK) << 2
             | u64::from(self.label & FIELD_MASK) << 26
     }
 
-    pub(crate) fn unpack(state: u64) -> Option<KeyModel> {
+    pub(crate) fn unpack_from_u64(state: u64) -> Option<KeyModel> {
         let field = |shift: u32| (state >> shift) as u32 & FIELD_MASK;
         (state & 1 == 1).then(|| KeyModel { enabled: state >> 1 & 1 == 1, primary: field(2), label: field(26) })
     }
@@ -87,17 +87,17 @@ impl KeyChange {
 }
 
 impl ModelStep for KeyOp {
-    fn step(self, state: u64) -> Option<u64> {
-        let key = KeyModel::unpack(state);
+    fn next_state_if_legal(self, state: u64) -> Option<u64> {
+        let key = KeyModel::unpack_from_u64(state);
         let fits = match self {
             KeyOp::Changed(change, after) => {
-                return change.apply_to(key).map(KeyModel::pack).filter(|made| *made == after.pack());
+                return change.apply_to(key).map(KeyModel::pack_into_u64).filter(|made| *made == after.pack_into_u64());
             }
-            KeyOp::Unknown(change) => return Some(change.apply_to(key).map_or(state, KeyModel::pack)),
+            KeyOp::Unknown(change) => return Some(change.apply_to(key).map_or(state, KeyModel::pack_into_u64)),
             KeyOp::Refused(KeyRefusal::Exists) => key.is_some(),
             KeyOp::Refused(KeyRefusal::NotFound) => key.is_none(),
             KeyOp::Refused(KeyRefusal::Disabled) => key.is_some_and(|key| !key.enabled),
-            KeyOp::Read(seen) => state == seen.pack(),
+            KeyOp::Read(seen) => state == seen.pack_into_u64(),
             KeyOp::Encrypted(version) => key.is_some_and(|key| key.enabled && key.primary == version & FIELD_MASK),
             KeyOp::Decrypted => key.is_some_and(|key| key.enabled),
         };
@@ -115,7 +115,7 @@ mod tests {
     const NEW: KeyModel = KeyModel { enabled: true, primary: 1, label: 9 };
 
     /// Checks calls that do not overlap. A call with `false` never completes.
-    fn check_sequential(ops: &[(KeyOp, bool)]) -> Linearizability {
+    fn linearizability_of_sequence(ops: &[(KeyOp, bool)]) -> Linearizability {
         let call = |(n, (op, answered)): (u64, &(KeyOp, bool))| HistoryCall {
             key: 1,
             began: 10 * n,
@@ -142,7 +142,7 @@ mod tests {
             KeyOp::Encrypted(2),
             KeyOp::Changed(KeyChange::Relabel(3), KeyModel { label: 3, ..two }),
         ];
-        assert_eq!(check_sequential(&ops.map(|op| (op, true))), Linearizability::Linearizable);
+        assert_eq!(linearizability_of_sequence(&ops.map(|op| (op, true))), Linearizability::Linearizable);
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         ];
         for ops in wrong {
             let answered: Vec<_> = ops.iter().map(|op| (*op, true)).collect();
-            assert_eq!(check_sequential(&answered), Linearizability::Violated { key: 1 }, "{ops:?}");
+            assert_eq!(linearizability_of_sequence(&answered), Linearizability::Violated { key: 1 }, "{ops:?}");
         }
     }
 
@@ -172,7 +172,7 @@ mod tests {
         let begin = [(KeyOp::Changed(KeyChange::Create(9), NEW), true), (KeyOp::Unknown(KeyChange::Rotate), false)];
         let with = |rest: &[KeyOp]| {
             let rest = rest.iter().map(|op| (*op, true));
-            check_sequential(&begin.into_iter().chain(rest).collect::<Vec<_>>())
+            linearizability_of_sequence(&begin.into_iter().chain(rest).collect::<Vec<_>>())
         };
         assert_eq!(with(&[KeyOp::Encrypted(1), KeyOp::Encrypted(2)]), Linearizability::Linearizable);
         assert_eq!(with(&[KeyOp::Encrypted(1), KeyOp::Encrypted(1)]), Linearizability::Linearizable);

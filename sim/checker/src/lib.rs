@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An operation with its result, as a step of the sequential model. The initial state is 0.
 pub trait ModelStep: Copy {
     /// The state after this operation. None if the model cannot give this result in `state`.
-    fn step(self, state: u64) -> Option<u64>;
+    fn next_state_if_legal(self, state: u64) -> Option<u64>;
 }
 
 /// An operation on a register, with its result. The initial value is 0.
@@ -37,7 +37,7 @@ pub enum RegisterOp {
 }
 
 impl ModelStep for RegisterOp {
-    fn step(self, state: u64) -> Option<u64> {
+    fn next_state_if_legal(self, state: u64) -> Option<u64> {
         match self {
             RegisterOp::Read(value) => (value == state).then_some(state),
             RegisterOp::Write(value) => Some(value),
@@ -84,7 +84,9 @@ pub fn check_linearizable<O: ModelStep>(history: &[HistoryCall<O>], steps_max: u
     for call in history {
         by_key.entry(call.key).or_default().push(*call);
     }
-    let verdicts = by_key.into_iter().map(|(key, calls)| LinearizationSearch::new(&calls).run(key, steps_max));
+    let verdicts = by_key
+        .into_iter()
+        .map(|(key, calls)| LinearizationSearch::new(&calls).search_for_linearization(key, steps_max));
     verdicts.into_iter().find(|v| *v != Linearizability::Linearizable).unwrap_or(Linearizability::Linearizable)
 }
 
@@ -113,16 +115,16 @@ impl<'a, O: ModelStep> LinearizationSearch<'a, O> {
         }
     }
 
-    fn run(mut self, key: u64, steps_max: u64) -> Linearizability {
-        let mut at = self.events.first();
+    fn search_for_linearization(mut self, key: u64, steps_max: u64) -> Linearizability {
+        let mut at = self.events.first_remaining_event();
         for _ in 0..steps_max {
             let Some(event) = at else { return Linearizability::Linearizable };
             at = match self.events.call_beginning_at(event) {
-                Some(call) if self.try_linearize(call) => self.events.first(),
+                Some(call) if self.try_linearize_call_next(call) => self.events.first_remaining_event(),
                 Some(_) => self.events.next_after(event),
                 // A completed call must be linearized before its end. An open call need not be.
-                None if self.events.is_open_end(event) => return Linearizability::Linearizable,
-                None => match self.backtrack() {
+                None if self.events.is_end_of_unfinished_call(event) => return Linearizability::Linearizable,
+                None => match self.undo_last_linearized_call() {
                     Some(next) => next,
                     None => return Linearizability::Violated { key },
                 },
@@ -132,8 +134,8 @@ impl<'a, O: ModelStep> LinearizationSearch<'a, O> {
     }
 
     /// Linearizes a call next. False if its result does not fit, or if the search has been at this point before.
-    fn try_linearize(&mut self, call: usize) -> bool {
-        let Some(after) = self.calls[call].op.step(self.state) else { return false };
+    fn try_linearize_call_next(&mut self, call: usize) -> bool {
+        let Some(after) = self.calls[call].op.next_state_if_legal(self.state) else { return false };
         // Skip an open call that changes nothing here: it may still take effect later.
         if self.calls[call].ended.is_none() && after == self.state {
             return false;
@@ -145,17 +147,17 @@ impl<'a, O: ModelStep> LinearizationSearch<'a, O> {
         }
         self.path.push((call, self.state));
         self.state = after;
-        self.events.lift(call);
+        self.events.unlink_call(call);
         true
     }
 
     /// Undoes the last linearized call, and returns the event to try next. The outer None means that no call was left
     /// to undo.
-    fn backtrack(&mut self) -> Option<Option<usize>> {
+    fn undo_last_linearized_call(&mut self) -> Option<Option<usize>> {
         let (call, before) = self.path.pop()?;
         self.state = before;
         self.toggle_linearized(call);
-        Some(self.events.unlift(call))
+        Some(self.events.relink_call(call))
     }
 
     fn toggle_linearized(&mut self, call: usize) {

@@ -80,7 +80,7 @@ impl<O: ModelStep + Debug + Send + Sync> Model for PorcupineModel<O> {
     }
 
     fn step(state: &u64, op: &PorcupineOp<O>) -> (bool, u64) {
-        op.0.step(*state).map_or((false, *state), |after| (true, after))
+        op.0.next_state_if_legal(*state).map_or((false, *state), |after| (true, after))
     }
 }
 
@@ -105,9 +105,9 @@ impl HistoryGenerator {
     }
 
     /// Calls of three clients on one register. A quarter of the histories may contain wrong reads.
-    fn register_history(&mut self) -> Vec<HistoryCall> {
+    fn random_history_of_register(&mut self) -> Vec<HistoryCall> {
         let (mut state, is_faulty) = (0, self.random_below(4) == 0);
-        self.overlapping_calls(|generator| {
+        self.random_overlapping_calls(|generator| {
             let op = match generator.random_below(4) {
                 0 => RegisterOp::Write(1 + generator.random_below(4)),
                 1 => {
@@ -117,18 +117,18 @@ impl HistoryGenerator {
                 _ if is_faulty && generator.random_below(5) == 0 => RegisterOp::Read(generator.random_below(4)),
                 _ => RegisterOp::Read(state),
             };
-            state = op.step(state).unwrap_or(state);
+            state = op.next_state_if_legal(state).unwrap_or(state);
             (op, (!matches!(op, RegisterOp::Read(_))).then_some(op))
         })
     }
 
     /// Calls of three clients on one key, likewise.
-    fn key_history(&mut self) -> Vec<HistoryCall<KeyOp>> {
+    fn random_history_of_key(&mut self) -> Vec<HistoryCall<KeyOp>> {
         let (mut state, is_faulty) = (0, self.random_below(4) == 0);
-        self.overlapping_calls(|generator| {
+        self.random_overlapping_calls(|generator| {
             let wrong = is_faulty && generator.random_below(6) == 0;
             let (op, unanswered) = generator.random_key_op(if wrong { 0 } else { state }, wrong);
-            state = op.step(state).unwrap_or(state);
+            state = op.next_state_if_legal(state).unwrap_or(state);
             (op, unanswered)
         })
     }
@@ -141,7 +141,7 @@ impl HistoryGenerator {
             primary: 1 + self.random_below(3) as u32,
             label: self.random_below(2) as u32,
         };
-        let Some(key) = KeyModel::unpack(state).or(wrong.then_some(some)) else {
+        let Some(key) = KeyModel::unpack_from_u64(state).or(wrong.then_some(some)) else {
             let made = KeyModel { enabled: true, primary: 1, label: 0 };
             return (KeyOp::Changed(KeyChange::Create(0), made), Some(KeyOp::Unknown(KeyChange::Create(0))));
         };
@@ -166,7 +166,7 @@ impl HistoryGenerator {
 
     /// Up to fifteen overlapping calls. One in twelve loses its response: it then becomes the second value of `make`,
     /// if there is one.
-    fn overlapping_calls<O>(
+    fn random_overlapping_calls<O>(
         &mut self,
         mut make: impl FnMut(&mut HistoryGenerator) -> (O, Option<O>),
     ) -> Vec<HistoryCall<O>> {
@@ -204,11 +204,11 @@ fn assert_agrees_with_porcupine<O: ModelStep + Debug + Send + Sync>(mut history:
 #[test]
 fn agrees_with_porcupine_on_four_thousand_histories_of_a_register() {
     let mut generator = HistoryGenerator(2024);
-    assert_agrees_with_porcupine(|| generator.register_history());
+    assert_agrees_with_porcupine(|| generator.random_history_of_register());
 }
 
 #[test]
 fn agrees_with_porcupine_on_four_thousand_histories_of_a_key() {
     let mut generator = HistoryGenerator(2025);
-    assert_agrees_with_porcupine(|| generator.key_history());
+    assert_agrees_with_porcupine(|| generator.random_history_of_key());
 }

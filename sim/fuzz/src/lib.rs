@@ -36,7 +36,7 @@ pub fn seeds_from_vectors() -> Vec<Vec<u8>> {
 ///
 /// # Panics
 /// If a target panics. The message contains the input in hexadecimal.
-pub fn run_targets(targets: &[FuzzTarget], seeds: &[Vec<u8>], mutants: usize) {
+pub fn run_targets_on_seeds_and_mutations(targets: &[FuzzTarget], seeds: &[Vec<u8>], mutants: usize) {
     for (name, target) in targets {
         let mut prng = MutatorPrng(0x636c_6176_6967_6572);
         let mutated = (0..mutants).map(|_| mutate_random_seed(seeds, &mut prng));
@@ -59,24 +59,24 @@ impl MutatorPrng {
     }
 
     /// A number below `end`, or 0 if `end` is 0.
-    fn below(&mut self, end: usize) -> usize {
+    fn random_below(&mut self, end: usize) -> usize {
         (self.next_u64() % (end as u64).max(1)) as usize
     }
 }
 
 fn mutate_random_seed(seeds: &[Vec<u8>], prng: &mut MutatorPrng) -> Vec<u8> {
     let empty = Vec::new();
-    let pick = |prng: &mut MutatorPrng| seeds.get(prng.below(seeds.len())).unwrap_or(&empty).clone();
+    let pick = |prng: &mut MutatorPrng| seeds.get(prng.random_below(seeds.len())).unwrap_or(&empty).clone();
     let mut input = pick(prng);
     for _ in 0..=prng.next_u64() % MUTATIONS_MAX {
-        let at = prng.below(input.len() + 1);
+        let at = prng.random_below(input.len() + 1);
         match prng.next_u64() % 7 {
             0 => flip_bit(&mut input, prng),
             1 => input.truncate(at),
             2 => write_boundary_value(&mut input, at, prng),
             3 => drop(input.splice(at..at, [prng.next_u64() as u8])),
-            4 => drop(input.drain(at..(at + 1 + prng.below(8)).min(input.len()).max(at))),
-            5 => splice_tail_from(&mut input, at, &pick(prng), prng),
+            4 => drop(input.drain(at..(at + 1 + prng.random_below(8)).min(input.len()).max(at))),
+            5 => replace_tail_with_random_suffix(&mut input, at, &pick(prng), prng),
             _ => duplicate_range(&mut input, at, prng),
         }
         input.truncate(INPUT_BYTES_MAX);
@@ -85,28 +85,28 @@ fn mutate_random_seed(seeds: &[Vec<u8>], prng: &mut MutatorPrng) -> Vec<u8> {
 }
 
 fn flip_bit(input: &mut [u8], prng: &mut MutatorPrng) {
-    let at = prng.below(input.len());
+    let at = prng.random_below(input.len());
     if let Some(byte) = input.get_mut(at) {
-        *byte ^= 1 << prng.below(8);
+        *byte ^= 1 << prng.random_below(8);
     }
 }
 
 /// Writes a boundary value at a position that may hold a length or a count.
 fn write_boundary_value(input: &mut [u8], at: usize, prng: &mut MutatorPrng) {
-    let number = BOUNDARY_VALUES[prng.below(BOUNDARY_VALUES.len())].to_be_bytes();
-    let width = [1, 2, 4, 8][prng.below(4)];
+    let number = BOUNDARY_VALUES[prng.random_below(BOUNDARY_VALUES.len())].to_be_bytes();
+    let width = [1, 2, 4, 8][prng.random_below(4)];
     for (byte, new) in input.iter_mut().skip(at).zip(&number[8 - width..]) {
         *byte = *new;
     }
 }
 
-fn splice_tail_from(input: &mut Vec<u8>, at: usize, other: &[u8], prng: &mut MutatorPrng) {
+fn replace_tail_with_random_suffix(input: &mut Vec<u8>, at: usize, other: &[u8], prng: &mut MutatorPrng) {
     input.truncate(at);
-    input.extend_from_slice(&other[prng.below(other.len())..]);
+    input.extend_from_slice(&other[prng.random_below(other.len())..]);
 }
 
 fn duplicate_range(input: &mut Vec<u8>, at: usize, prng: &mut MutatorPrng) {
-    let end = (at + prng.below(64)).min(input.len());
+    let end = (at + prng.random_below(64)).min(input.len());
     let again = input[at..end].to_vec();
     drop(input.splice(at..at, again));
 }
@@ -117,7 +117,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
     #[test]
-    fn vectors_hold_bytes_and_texts() {
+    fn seeds_from_vectors_include_decoded_bytes_and_texts() {
         let seeds = seeds_from_vectors();
         assert!(seeds.iter().any(|seed| seed.starts_with(b"CLAV\x01\x01")), "a ciphertext");
         assert!(seeds.iter().any(|seed| seed == b"eu-west"), "a name");
@@ -127,21 +127,21 @@ mod tests {
     #[test]
     fn failing_target_is_reported_with_its_input() {
         let target: FuzzTarget = ("no-second-c", |input| assert!(input.get(1) != Some(&b'c')));
-        run_targets(&[target], &[b"ab".to_vec()], 0);
-        let panic = catch_unwind(|| run_targets(&[target], &[b"ac".to_vec()], 0)).unwrap_err();
+        run_targets_on_seeds_and_mutations(&[target], &[b"ab".to_vec()], 0);
+        let panic = catch_unwind(|| run_targets_on_seeds_and_mutations(&[target], &[b"ac".to_vec()], 0)).unwrap_err();
         let message = panic.downcast_ref::<String>().unwrap();
         assert!(message.contains("no-second-c") && message.ends_with(" 6163"), "{message}");
     }
 
     #[test]
-    fn mutants_differ_and_are_the_same_at_each_run() {
+    fn mutated_inputs_differ_from_the_seed_and_are_deterministic() {
         static SUM: AtomicUsize = AtomicUsize::new(0);
         let sum: FuzzTarget = ("sum", |input| {
             SUM.fetch_add(input.iter().map(|b| usize::from(*b)).sum(), Relaxed);
         });
         let run = || {
             SUM.store(0, Relaxed);
-            run_targets(&[sum], &[vec![7; 40]], 500);
+            run_targets_on_seeds_and_mutations(&[sum], &[vec![7; 40]], 500);
             SUM.load(Relaxed)
         };
         let first = run();

@@ -1,7 +1,7 @@
 //! The API for chunk streams. It feeds the caller's pieces into the service, and timestamps each chunk when the node
 //! sends it.
 
-use super::{check_audited, describe_response};
+use super::{build_audited_response, check_response_audited};
 use crate::cluster::{SimCluster, SimProcess};
 use crate::credentials::SimPrincipal;
 use crate::history::Timestamp;
@@ -84,14 +84,14 @@ struct InputProgress {
 
 impl InputProgress {
     /// When the total reached `bytes`. If it never did, when the last piece arrived.
-    fn received_at(&self, bytes: usize) -> Timestamp {
+    fn time_total_reached(&self, bytes: usize) -> Timestamp {
         let last = self.totals.last().expect("there is an initial entry");
         self.totals.iter().find(|(sum, _)| *sum >= bytes).unwrap_or(last).1
     }
 
     /// When the last piece arrived, and the number of the next audit record at that time.
-    fn last_received(&self) -> (Timestamp, u64) {
-        (self.received_at(usize::MAX), self.next_audit_record)
+    fn last_arrival_and_next_audit_record(&self) -> (Timestamp, u64) {
+        (self.time_total_reached(usize::MAX), self.next_audit_record)
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) type ChunkStreamContext = (Arc<SimCluster>, SimProcess, SimPrincipal)
 pub(super) type ChunkChannels = (UnboundedReceiver<Vec<u8>>, UnboundedSender<ChunkEvent>);
 
 /// Serves one stream on a node until it ends or the caller disconnects.
-pub(super) async fn serve<L>(
+pub(super) async fn serve_chunk_stream<L>(
     stream_context: ChunkStreamContext,
     request: ChunkStreamRequest,
     channels: ChunkChannels,
@@ -111,16 +111,16 @@ pub(super) async fn serve<L>(
 {
     match request {
         ChunkStreamRequest::Encrypt(request) => {
-            serve_stream(stream_context, (Operation::EncryptStream, request), channels, on_header).await
+            open_stream_and_send_chunks(stream_context, (Operation::EncryptStream, request), channels, on_header).await
         }
         // A decryption creates no header, so there is none to report.
         ChunkStreamRequest::Decrypt(request) => {
-            serve_stream(stream_context, (Operation::DecryptStream, request), channels, |_, _| ()).await
+            open_stream_and_send_chunks(stream_context, (Operation::DecryptStream, request), channels, |_, _| ()).await
         }
     }
 }
 
-async fn serve_stream<A: StreamStart, L>(
+async fn open_stream_and_send_chunks<A: StreamStart, L>(
     stream_context: ChunkStreamContext,
     (operation, request): (Operation, A),
     channels: ChunkChannels,
@@ -129,17 +129,17 @@ async fn serve_stream<A: StreamStart, L>(
     L: Fn(&SimProcess, &StreamHeader) + Send,
 {
     let (cluster, process, _) = &stream_context;
-    let start = (0, cluster.trace.timestamp());
+    let start = (0, cluster.trace.next_unique_timestamp());
     let progress = Arc::new(Mutex::new(InputProgress {
         totals: vec![start],
         next_audit_record: process.node.next_audit_record_number(),
     }));
     let (frames, events) = channels;
-    let pieces = track_pieces((cluster.clone(), process.clone()), request, frames, progress.clone());
-    let chunks = match open_stream(&stream_context, operation, pieces).await {
+    let pieces = input_stream_recording_arrivals((cluster.clone(), process.clone()), request, frames, progress.clone());
+    let chunks = match open_stream_and_check_audit(&stream_context, operation, pieces).await {
         Ok(chunks) => chunks,
         Err(error) => {
-            let (received, responded) = (start.1, cluster.trace.timestamp());
+            let (received, responded) = (start.1, cluster.trace.next_unique_timestamp());
             // The send fails if the caller has disconnected.
             events.send(ChunkEvent::End { received, responded, error: Some(error) }).ok();
             return;
@@ -148,27 +148,27 @@ async fn serve_stream<A: StreamStart, L>(
     on_header(process, chunks.header());
     let (header, revision) = (Box::new(*chunks.header()), chunks.revision());
     events.send(ChunkEvent::Started { header, revision }).ok();
-    send_chunks::<A>(&stream_context, chunks, &progress, &events).await;
+    send_output_chunks_and_end::<A>(&stream_context, chunks, &progress, &events).await;
 }
 
-async fn open_stream<A: StreamStart>(
+async fn open_stream_and_check_audit<A: StreamStart>(
     (cluster, process, principal): &ChunkStreamContext,
     operation: Operation,
     pieces: PieceStream<A>,
 ) -> Result<ChunkStream<A::Processor, PieceStream<A>>, Error> {
     let (first_record, service) = (process.node.next_audit_record_number(), process.node.service());
-    let ctx = service.request_context(Some(&principal.der), operation);
+    let ctx = service.begin_request_for_certificate(Some(&principal.der), operation);
     let answer = match ctx.authenticated() {
         Ok(ctx) => service.open_chunk_stream(ctx, pieces).await,
         Err(error) => Err(error),
     };
-    check_audited(cluster, process, principal, (operation, first_record), ctx.audit_answer(answer).await)
+    check_response_audited(cluster, process, principal, (operation, first_record), ctx.audit_answer(answer).await)
 }
 
 type PieceStream<A> = Pin<Box<dyn Stream<Item = Result<StreamInput<A>, Error>> + Send>>;
 
 /// Turns the caller's input into a stream, and records when the node reads each piece.
-fn track_pieces<A: StreamStart>(
+fn input_stream_recording_arrivals<A: StreamStart>(
     (cluster, process): (Arc<SimCluster>, SimProcess),
     request: A,
     frames: UnboundedReceiver<Vec<u8>>,
@@ -180,7 +180,7 @@ fn track_pieces<A: StreamStart>(
             let piece = frames.recv().await;
             let mut progress = progress.lock();
             let sum = progress.totals.last().map_or(0, |(sum, _)| *sum) + piece.as_ref().map_or(0, Vec::len);
-            progress.totals.push((sum, cluster.trace.timestamp()));
+            progress.totals.push((sum, cluster.trace.next_unique_timestamp()));
             progress.next_audit_record = process.node.next_audit_record_number();
             Some((Ok(StreamInput::Bytes(SecretBytes::from_vec(piece?))), frames))
         }
@@ -188,7 +188,7 @@ fn track_pieces<A: StreamStart>(
     Box::pin(stream::once(std::future::ready(Ok(StreamInput::Start(request)))).chain(rest))
 }
 
-async fn send_chunks<A: StreamStart>(
+async fn send_output_chunks_and_end<A: StreamStart>(
     stream_context: &ChunkStreamContext,
     chunks: ChunkStream<A::Processor, PieceStream<A>>,
     progress: &Mutex<InputProgress>,
@@ -200,16 +200,18 @@ async fn send_chunks<A: StreamStart>(
         match answer {
             Ok(bytes) => {
                 count += 1;
-                let received = progress.lock().received_at(count * <A::Processor>::CHUNK_BYTES);
+                let received = progress.lock().time_total_reached(count * <A::Processor>::CHUNK_BYTES);
                 let bytes = bytes.expose().to_vec();
-                events.send(ChunkEvent::Chunk { bytes, received, responded: cluster.trace.timestamp() }).ok();
+                events
+                    .send(ChunkEvent::Chunk { bytes, received, responded: cluster.trace.next_unique_timestamp() })
+                    .ok();
             }
             Err(failure) => error = Some(failure),
         }
     }
-    let (received, first_record) = progress.lock().last_received();
+    let (received, first_record) = progress.lock().last_arrival_and_next_audit_record();
     check_stream_audited(stream_context, <A::Processor>::CHUNK_OPERATION, (count as u64, first_record), &error);
-    events.send(ChunkEvent::End { received, responded: cluster.trace.timestamp(), error }).ok();
+    events.send(ChunkEvent::End { received, responded: cluster.trace.next_unique_timestamp(), error }).ok();
 }
 
 /// Checks the audit records of a finished stream: they count its chunks, and a failure has a record of its own. If the
@@ -231,8 +233,8 @@ fn check_stream_audited(
     }
     let records = process.node.audit_records_from(first_record);
     if count > 0 {
-        cluster.audit.check_response_items(
-            &describe_response(cluster, process, principal, chunk, OutcomeCode::Ok),
+        cluster.audit.check_records_cover_response_items(
+            &build_audited_response(cluster, process, principal, chunk, OutcomeCode::Ok),
             count,
             &records,
         );
@@ -241,6 +243,9 @@ fn check_stream_audited(
         matches!(error, Some(Error::Unavailable(UnavailableReason::Overloaded | UnavailableReason::Sealed)));
     if let (Some(error), false) = (error, is_withheld) {
         let outcome = OutcomeCode::from_result(&Err::<(), _>(error.clone()));
-        cluster.audit.check_response(&describe_response(cluster, process, principal, chunk, outcome), &records);
+        cluster.audit.check_response_has_own_record(
+            &build_audited_response(cluster, process, principal, chunk, outcome),
+            &records,
+        );
     }
 }

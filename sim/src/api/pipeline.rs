@@ -1,7 +1,7 @@
 //! The API for pipeline streams. It feeds the caller's items into the service, and checks each response like that of a
 //! single call, at the moment it is sent.
 
-use super::check_audited;
+use super::check_response_audited;
 use crate::cluster::{SimCluster, SimProcess};
 use crate::credentials::SimPrincipal;
 use crate::history::Timestamp;
@@ -52,7 +52,7 @@ struct InFlightItems(Mutex<BTreeMap<u64, (Timestamp, Operation, u64)>>);
 type PipelineChannels = (UnboundedReceiver<PipelineItem>, UnboundedSender<PipelineItemResult>);
 
 /// Serves one stream on a node until the caller disconnects or the node ends it.
-pub(super) async fn serve<L>(
+pub(super) async fn serve_pipeline_stream<L>(
     cluster: Arc<SimCluster>,
     process: SimProcess,
     principal: SimPrincipal,
@@ -61,14 +61,14 @@ pub(super) async fn serve<L>(
 ) where
     L: Fn(&SimProcess, u64, &PipelineOutput) + Send + 'static,
 {
-    let Ok(pipeline) = open_pipeline(&cluster, &process, &principal).await else { return };
+    let Ok(pipeline) = open_pipeline_and_check_audit(&cluster, &process, &principal).await else { return };
     let in_flight = Arc::new(InFlightItems::default());
-    let items = track_items(cluster.clone(), process.clone(), frames, in_flight.clone());
+    let items = item_stream_recording_arrivals(cluster.clone(), process.clone(), frames, in_flight.clone());
     let mut answers = process.node.service().run_pipeline(pipeline, items);
     while let Some(Ok(PipelineItemAnswer { id, outcome, .. })) = answers.next().await {
         let Some((received, operation, first_record)) = in_flight.0.lock().remove(&id) else { continue };
         // Each item has its own audit record, like any other call.
-        let answer = check_audited(&cluster, &process, &principal, (operation, first_record), outcome);
+        let answer = check_response_audited(&cluster, &process, &principal, (operation, first_record), outcome);
         if let Err(Error::Internal(cause)) = &answer {
             cluster.violations.report(
                 Invariant::NoNodeFailure,
@@ -78,29 +78,35 @@ pub(super) async fn serve<L>(
         if let Ok((done, _)) = &answer {
             on_response(&process, id, done);
         }
-        let result = PipelineItemResult { id, received, responded: cluster.trace.timestamp(), answer };
+        let result = PipelineItemResult { id, received, responded: cluster.trace.next_unique_timestamp(), answer };
         if sender.send(result).is_err() {
             return;
         }
     }
 }
 
-async fn open_pipeline(
+async fn open_pipeline_and_check_audit(
     cluster: &SimCluster,
     process: &SimProcess,
     principal: &SimPrincipal,
 ) -> Result<PipelinePermit, Error> {
     let (first_record, service) = (process.node.next_audit_record_number(), process.node.service());
-    let ctx = service.request_context(Some(&principal.der), Operation::Pipeline);
+    let ctx = service.begin_request_for_certificate(Some(&principal.der), Operation::Pipeline);
     let answer = match ctx.authenticated() {
-        Ok(ctx) => service.open_pipeline(ctx, ()).await,
+        Ok(ctx) => service.authorize_pipeline(ctx, ()).await,
         Err(error) => Err(error),
     };
-    check_audited(cluster, process, principal, (Operation::Pipeline, first_record), ctx.audit_answer(answer).await)
+    check_response_audited(
+        cluster,
+        process,
+        principal,
+        (Operation::Pipeline, first_record),
+        ctx.audit_answer(answer).await,
+    )
 }
 
 /// Turns the caller's items into a stream, and records when the node reads each.
-fn track_items(
+fn item_stream_recording_arrivals(
     cluster: Arc<SimCluster>,
     process: SimProcess,
     frames: UnboundedReceiver<PipelineItem>,
@@ -115,7 +121,7 @@ fn track_items(
                 PipelineRequest::Decrypt(_) => Operation::Decrypt,
                 PipelineRequest::ReEncrypt(_) => Operation::ReEncrypt,
             };
-            let arrival = (cluster.trace.timestamp(), operation, process.node.next_audit_record_number());
+            let arrival = (cluster.trace.next_unique_timestamp(), operation, process.node.next_audit_record_number());
             in_flight.0.lock().insert(item.id, arrival);
             Some((Ok(item), frames))
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 impl SimCluster {
     /// The address at which a node listens, or will listen when it is up.
-    pub fn address(&self, id: NodeId) -> String {
+    pub fn address_of_node(&self, id: NodeId) -> String {
         self.machines.lock()[&id].address().to_owned()
     }
 
@@ -23,7 +23,8 @@ impl SimCluster {
     /// gets the current addresses of the others, but it must announce its own address itself.
     pub(super) fn maybe_change_address(&self, id: NodeId) {
         let prng = Prng::new(self.plan.seed, &format!("moves of node {id} at {:?}", self.trace.elapsed()));
-        if !self.addresses_may_change.load(Ordering::Relaxed) || !prng.once_in(self.plan.address_change_once_in) {
+        if !self.addresses_may_change.load(Ordering::Relaxed) || !prng.is_true_once_in(self.plan.address_change_once_in)
+        {
             return;
         }
         let mut machines = self.machines.lock();
@@ -33,22 +34,22 @@ impl SimCluster {
             machines.values().flat_map(|d| &d.addresses).filter(|a| !taken.contains(a.as_str()) && !own.contains(a));
         let vacated: BTreeSet<String> = vacated.cloned().collect();
         let new = format!("node-{id}-{}", own.len());
-        let to = prng.pick(&Vec::from_iter(vacated)).filter(|_| prng.once_in(2)).cloned().unwrap_or(new);
-        self.trace.log_event(id.0, &format!("moves to {to}"));
+        let to = prng.pick(&Vec::from_iter(vacated)).filter(|_| prng.is_true_once_in(2)).cloned().unwrap_or(new);
+        self.trace.log_and_keep_for_report(id.0, &format!("moves to {to}"));
         machines.entry(id).and_modify(|machine| machine.addresses.push(to));
     }
 
     /// The current addresses of the nodes in the configuration of `node`. Initial nodes list each other. Nodes that
     /// join later list only themselves, and the restore machine lists all earlier nodes. If addresses can change, all
     /// members are listed: otherwise a node that is down while all others move could not find them.
-    pub(super) fn configured_addresses(
+    pub(super) fn addresses_in_config_of_node(
         &self,
         node: NodeId,
         machines: &BTreeMap<NodeId, SimMachine>,
     ) -> BTreeMap<NodeId, String> {
         let others = match node.0 {
             founder if founder <= self.plan.nodes => self.plan.nodes,
-            newcomer if newcomer <= self.plan.last_node_id() => 0,
+            newcomer if newcomer <= self.plan.highest_node_id() => 0,
             last => last - 1,
         };
         let moves = self.plan.address_change_once_in > 0;

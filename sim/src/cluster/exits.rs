@@ -17,12 +17,12 @@ const SPLIT_BRAIN_MESSAGE: &str = "two nodes have each begun";
 
 impl SimCluster {
     /// Cleans up after a failed start, and checks that a fault explains the error.
-    pub(super) fn handle_start_failure(&self, id: NodeId, context: &NodeContext, error: &NodeStartFailed) {
-        self.network.unbind(&self.address(id));
+    pub(super) fn clean_up_and_check_failed_start(&self, id: NodeId, context: &NodeContext, error: &NodeStartFailed) {
+        self.network.unbind(&self.address_of_node(id));
         context.kill();
         // The process has exited. Clear the disk's errors, so that the next start can write again.
-        self.disk(id).crash();
-        self.trace.log_event(id.0, &format!("fails to start: {error}"));
+        self.disk(id).simulate_power_cut();
+        self.trace.log_and_keep_for_report(id.0, &format!("fails to start: {error}"));
         let is_disk_failure = error.to_string().contains("the disk failed");
         let (is_expected, is_permanent) = self.machines.lock().get_mut(&id).map_or((false, false), |machine| {
             machine.starting = None;
@@ -34,15 +34,15 @@ impl SimCluster {
             )
         });
         if is_permanent {
-            self.mark_lost(id, &error.to_string());
+            self.mark_permanently_lost(id, &error.to_string());
         }
-        self.violations.check(Invariant::NoNodeFailure, is_expected, || {
+        self.violations.report_unless(Invariant::NoNodeFailure, is_expected, || {
             format!("node {id} fails to start, and no fault explains it: {error}")
         });
     }
 
     /// Spawns a task that waits for the node to exit, as the daemon does, and then takes the process down.
-    pub(super) fn watch_for_exit(self: &Arc<Self>, process: SimProcess) {
+    pub(super) fn spawn_exit_watcher(self: &Arc<Self>, process: SimProcess) {
         let (cluster, (sender, receiver)) = (self.clone(), tokio::sync::oneshot::channel());
         let node = process.node.clone();
         // This runs in the node's context, so that a power cut drops its reference to the node.
@@ -50,15 +50,15 @@ impl SimCluster {
         let (id, context) = (process.id, Arc::downgrade(&process.context));
         tokio::spawn(async move {
             let Ok(reason) = receiver.await else { return };
-            if context.upgrade().is_some_and(|context| !context.is_dead()) {
-                cluster.handle_exit(id, &reason);
-                cluster.crash(id).await;
+            if context.upgrade().is_some_and(|context| !context.is_killed()) {
+                cluster.check_exit_is_explained(id, &reason);
+                cluster.crash_node(id).await;
             }
         });
     }
 
-    fn handle_exit(&self, id: NodeId, reason: &str) {
-        self.trace.log_event(id.0, &format!("exits: {reason}"));
+    fn check_exit_is_explained(&self, id: NodeId, reason: &str) {
+        self.trace.log_and_keep_for_report(id.0, &format!("exits: {reason}"));
         let machine_matches = |predicate: fn(&SimMachine) -> bool| self.machines.lock().get(&id).is_some_and(predicate);
         let removed = reason.contains("was removed from its cluster");
         let is_retired = removed && machine_matches(|d| d.lost_reason.as_deref() == Some(LOST_BY_RETIREMENT));
@@ -67,25 +67,27 @@ impl SimCluster {
         }
         if removed && machine_matches(|d| d.is_revived) {
             self.update_machine(id, |machine| machine.is_revived = false);
-            return self.mark_lost(id, LOST_BY_RETIREMENT);
+            return self.mark_permanently_lost(id, LOST_BY_RETIREMENT);
         }
         if reason.contains(SPLIT_BRAIN_MESSAGE) && machine_matches(|d| d.expects_split_brain) {
-            return self.mark_lost(id, reason);
+            return self.mark_permanently_lost(id, reason);
         }
         if reason.contains(ROLLBACK_MESSAGE) && machine_matches(|d| d.is_rolled_back) {
-            return self.mark_lost(id, reason);
+            return self.mark_permanently_lost(id, reason);
         }
         let is_disk_failure =
             reason.contains("the disk failed") || reason.contains("Raft stopped") || reason.contains("data folder");
         if reason.contains("differs from the cluster's") || reason.contains(HASH_MISMATCH_MESSAGE) {
-            self.violations.check(Invariant::StateAgreement, machine_matches(|d| d.diverged_after.is_some()), || {
-                format!("node {id} exited: {reason}")
-            });
+            self.violations.report_unless(
+                Invariant::StateAgreement,
+                machine_matches(|d| d.diverged_after.is_some()),
+                || format!("node {id} exited: {reason}"),
+            );
             // After a restart it refuses to run, unless the flip had not reached its disk.
             return;
         }
         let is_expected = is_disk_failure && machine_matches(|d| d.expects_disk_failure);
-        self.violations.check(Invariant::NoNodeFailure, is_expected, || {
+        self.violations.report_unless(Invariant::NoNodeFailure, is_expected, || {
             format!("node {id} exited, and no fault explains it: {reason}")
         });
     }

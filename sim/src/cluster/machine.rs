@@ -1,7 +1,7 @@
 //! The simulator's record of one node, whether it is up or down.
 
 use super::SimProcess;
-use crate::credentials::node_credentials;
+use crate::credentials::node_key_and_certificate;
 use crate::disk::SimDisk;
 use crate::entropy::SeededEntropy;
 use crate::plan::RunPlan;
@@ -63,7 +63,7 @@ pub(super) struct SimMachine {
 impl SimMachine {
     /// A machine with an empty disk, whose node is down.
     pub fn new(plan: &RunPlan, trace: &Arc<Trace>, number: u64, in_cluster: bool) -> SimMachine {
-        let (key, der) = node_credentials(plan.seed, NodeId(number));
+        let (key, der) = node_key_and_certificate(plan.seed, NodeId(number));
         let disk = SimDisk::with_seed(trace.clone(), derive_u64(plan.seed, &format!("disk {number}")));
         disk.set_extra_latency(plan.disk_extra_latency_us);
         SimMachine {
@@ -100,7 +100,7 @@ impl SimMachine {
     }
 
     /// True if the node is not permanently lost, nor about to be.
-    pub fn is_healthy(&self) -> bool {
+    pub fn is_not_lost_or_damaged(&self) -> bool {
         self.lost_reason.is_none() && self.has_original_disk() && self.diverged_after.is_none()
     }
 

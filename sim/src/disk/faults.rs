@@ -63,24 +63,24 @@ impl SimDisk {
     /// Simulates a power cut. A random prefix of the queued batches survives, and a random prefix of each file's
     /// unsynced tail. A file that was never synced may vanish. Earlier I/O errors are cleared. Call this after the
     /// node's tasks have ended.
-    pub fn crash(&self) {
+    pub fn simulate_power_cut(&self) {
         let (mut storage, prng) = (self.storage.lock(), &self.prngs.crash);
         let kept = prng.in_range(0..storage.queued_count() + 1);
-        storage.lose_queued_batches(kept);
+        storage.apply_first_batches_and_drop_rest(kept);
         let kept = match self.durability {
             DiskDurability::Honest => storage.version,
             DiskDurability::Lying => prng.in_range(storage.durable_version..storage.version + 1),
         };
         storage.roll_back_to(kept);
-        storage.files.retain(|_, file| file.is_linked || prng.once_in(2));
+        storage.files.retain(|_, file| file.is_linked || prng.is_true_once_in(2));
         for file in storage.files.values_mut() {
             let unsynced = file.bytes.len() - file.synced;
-            file.tear_tail(prng.in_range(0..unsynced as u64 + 1) as usize);
+            file.truncate_unsynced_tail(prng.in_range(0..unsynced as u64 + 1) as usize);
         }
     }
 
     /// The number of batches lost in all crashes so far.
-    pub fn lost_batches(&self) -> u64 {
+    pub fn lost_batch_count(&self) -> u64 {
         self.storage.lock().lost_batches
     }
 
@@ -91,12 +91,12 @@ impl SimDisk {
     }
 
     /// Fills the disk. Batches with puts, appends, and syncs of new bytes fail.
-    pub fn fill(&self) {
+    pub fn mark_full(&self) {
         self.storage.lock().full = true;
     }
 
     /// Frees space again. A node whose batch has failed must still restart.
-    pub fn free_space(&self) {
+    pub fn clear_full(&self) {
         self.storage.lock().full = false;
     }
 
@@ -124,9 +124,9 @@ impl SimDisk {
     pub fn corrupt(&self, kind: DiskCorruption) -> Option<String> {
         let (storage, prng) = (&mut *self.storage.lock(), &self.prngs.damage);
         match kind {
-            DiskCorruption::BitFlip => flip_bit(storage, prng),
-            DiskCorruption::LostWrite => lose_write(storage, prng),
-            DiskCorruption::MisdirectedWrite => misdirect_write(storage, prng),
+            DiskCorruption::BitFlip => flip_bit_in_random_value(storage, prng),
+            DiskCorruption::LostWrite => revert_last_write_of_random_key(storage, prng),
+            DiskCorruption::MisdirectedWrite => copy_random_value_to_wrong_key(storage, prng),
             DiskCorruption::StagedSnapshotFlip => flip_staged_snapshot_bit(storage, prng),
             DiskCorruption::WatermarkFlip => flip_watermark_bit(storage, prng),
             DiskCorruption::WatermarkLost => remove_watermark_file(storage),
@@ -135,7 +135,7 @@ impl SimDisk {
     }
 
     /// All live pairs in order, without checksum checks.
-    pub fn raw_pairs(&self) -> Vec<(Space, Bytes, Bytes)> {
+    pub fn all_pairs_unchecked(&self) -> Vec<(Space, Bytes, Bytes)> {
         let storage = self.storage.lock();
         storage.live_pairs().map(|((space, key), value)| (*space, key.clone(), value.clone())).collect()
     }
@@ -159,14 +159,14 @@ impl SimDisk {
     }
 
     /// The latest value of a key, without a checksum check.
-    pub fn read_raw(&self, space: Space, key: &[u8]) -> Option<Bytes> {
+    pub fn read_unchecked(&self, space: Space, key: &[u8]) -> Option<Bytes> {
         let storage = self.storage.lock();
         storage.latest_value(&(space, Bytes::copy_from_slice(key))).cloned()
     }
 
     /// Up to `limit` latest pairs with `from <= key < to`, without checksum checks.
-    pub fn scan_raw(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<KeyValue> {
-        self.storage.lock().scan_raw(LATEST_VERSION, space, from, to, limit)
+    pub fn scan_unchecked(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<KeyValue> {
+        self.storage.lock().scan_unchecked(LATEST_VERSION, space, from, to, limit)
     }
 }
 
@@ -196,7 +196,7 @@ impl DiskStorage {
     }
 
     /// The bank that does not hold the current state. Corruption there affects at most a staged snapshot.
-    fn inactive_bank(&self) -> [Space; 2] {
+    fn inactive_bank_spaces(&self) -> [Space; 2] {
         let count = self.latest_value(&(Space::Raft, Bytes::from_static(b"bank")));
         match count.and_then(|count| count.last()).is_some_and(|last| last % 2 == 1) {
             true => [Space::Records, Space::Machine],
@@ -206,7 +206,7 @@ impl DiskStorage {
 
     /// Repairs the remaining bit flips in a staged snapshot. A bit that flips after the node has read the snapshot back
     /// is a different fault, which only a restart would detect.
-    pub(super) fn repair_staged_flips(&mut self) {
+    pub(super) fn undo_staged_snapshot_bit_flips(&mut self) {
         for (key, wrong, right) in std::mem::take(&mut self.staged_flips) {
             if self.latest_value(&key) == Some(&wrong) {
                 self.overwrite_raw(&key, Some(right));
@@ -225,9 +225,9 @@ impl DiskStorage {
     }
 }
 
-fn flip_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+fn flip_bit_in_random_value(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
     let is_intact = |key: &StorageKey, value: &Bytes| !value.is_empty() && !storage.bad_checksums.contains(key);
-    let inactive = storage.inactive_bank();
+    let inactive = storage.inactive_bank_spaces();
     let has_intact_value =
         |space: &Space| storage.live_pairs().any(|(key, value)| key.0 == *space && is_intact(key, value));
     // Choose the space first, or the log would be hit almost every time.
@@ -247,7 +247,7 @@ fn flip_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
 }
 
 fn flip_staged_snapshot_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
-    let inactive = storage.inactive_bank();
+    let inactive = storage.inactive_bank_spaces();
     let staged = storage.live_pairs().filter(|(key, value)| inactive.contains(&key.0) && !value.is_empty());
     let (key, value) = take_random(staged.map(clone_pair).collect(), prng)?;
     let mut value = value.to_vec();
@@ -259,8 +259,8 @@ fn flip_staged_snapshot_bit(storage: &mut DiskStorage, prng: &Prng) -> Option<St
     Some(description)
 }
 
-fn lose_write(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
-    let inactive = storage.inactive_bank();
+fn revert_last_write_of_random_key(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let inactive = storage.inactive_bank_spaces();
     let written = storage.previous.iter().filter(|(key, before)| {
         let now = storage.latest_value(key);
         now.is_some() && now != before.as_ref() && !inactive.contains(&key.0)
@@ -274,8 +274,8 @@ fn lose_write(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
     Some(description)
 }
 
-fn misdirect_write(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
-    let inactive = storage.inactive_bank();
+fn copy_random_value_to_wrong_key(storage: &mut DiskStorage, prng: &Prng) -> Option<String> {
+    let inactive = storage.inactive_bank_spaces();
     let raw = storage.live_pairs().filter(|(key, _)| is_hashed_by_node(key.0) && !inactive.contains(&key.0));
     let raw: Vec<(StorageKey, Bytes)> = raw.map(clone_pair).collect();
     let (source, value) = take_random(raw.clone(), prng)?;

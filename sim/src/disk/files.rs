@@ -29,7 +29,7 @@ impl SimFileState {
         Arc::strong_count(&self.open_handles) > 1
     }
 
-    fn check_not_failed(&self) -> Result<(), DiskFailed> {
+    fn check_no_earlier_sync_error(&self) -> Result<(), DiskFailed> {
         self.sync_error.clone().map_or(Ok(()), Err)
     }
 
@@ -43,7 +43,7 @@ impl SimFileState {
     }
 
     /// Simulates a power cut: only `kept` bytes of the unsynced tail survive, so the last write may be torn.
-    pub(super) fn tear_tail(&mut self, kept: usize) {
+    pub(super) fn truncate_unsynced_tail(&mut self, kept: usize) {
         self.bytes.truncate(self.synced + kept);
         (self.synced, self.is_linked, self.sync_error) = (self.bytes.len(), true, None);
         self.open_handles = Arc::default();
@@ -68,11 +68,11 @@ impl SimFile {
     }
 
     /// Makes the first `length` bytes durable, or marks the file as failed.
-    fn finish_sync(&self, length: usize) -> Result<(), DiskFailed> {
+    fn make_durable_or_inject_error(&self, length: usize) -> Result<(), DiskFailed> {
         let mut storage = self.disk.storage.lock();
         let (full, fails) = (storage.full, storage.fail_next);
         let file = storage.files.get_mut(&self.name).ok_or_else(|| disk_error(SYNCING, "the file was removed"))?;
-        file.check_not_failed()?;
+        file.check_no_earlier_sync_error()?;
         let error = match (full && file.has_unsynced_before(length), fails) {
             (true, _) => disk_error(SYNCING, NO_SPACE),
             (false, true) => disk_error(SYNCING, IO_ERROR),
@@ -82,12 +82,12 @@ impl SimFile {
             }
         };
         // The data may have reached the disk although the sync failed.
-        if error.cause == IO_ERROR && self.disk.prngs.failure.once_in(2) {
+        if error.cause == IO_ERROR && self.disk.prngs.failure.is_true_once_in(2) {
             file.make_durable(length);
         }
         file.sync_error = Some(error.clone());
         storage.fail_next &= error.cause != IO_ERROR;
-        self.disk.trace_failure(&error);
+        self.disk.log_disk_failure(&error);
         Err(error)
     }
 }
@@ -96,7 +96,7 @@ impl AppendFile for SimFile {
     fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed> {
         let full = self.disk.storage.lock().full;
         self.with_state(APPENDING, |file| {
-            file.check_not_failed()?;
+            file.check_no_earlier_sync_error()?;
             if full && !bytes.is_empty() {
                 return Err(disk_error(APPENDING, NO_SPACE));
             }
@@ -112,7 +112,7 @@ impl AppendFile for SimFile {
         Box::pin(async move {
             let length = length?;
             runtime::sleep(latency).await;
-            file.finish_sync(length)
+            file.make_durable_or_inject_error(length)
         })
     }
 
@@ -130,7 +130,7 @@ impl AppendFile for SimFile {
 
     fn truncate(&self, length: u64) -> Result<(), DiskFailed> {
         self.with_state("cutting a file", |file| {
-            file.check_not_failed()?;
+            file.check_no_earlier_sync_error()?;
             file.bytes.truncate(length as usize);
             file.synced = file.synced.min(file.bytes.len());
             Ok(())

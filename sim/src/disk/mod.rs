@@ -95,7 +95,7 @@ impl SimDisk {
     }
 
     /// Sets latency and stalls, from the next write on.
-    pub fn set_fault_options(&self, fault_options: DiskFaultOptions) {
+    pub fn set_latency_and_stalls(&self, fault_options: DiskFaultOptions) {
         self.storage.lock().fault_options = fault_options;
     }
 
@@ -106,11 +106,11 @@ impl SimDisk {
     }
 
     /// Applies and acknowledges a batch at once, but makes it durable only 100 to 900 ms later.
-    fn acknowledge_early(&self, write: u64) -> BoxFuture<'static, Result<(), DiskFailed>> {
+    fn acknowledge_before_durable(&self, write: u64) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let (storage, lag) = (self.storage.clone(), self.prngs.latency.in_range(100..900));
         let (version, result) = {
             let mut storage = storage.lock();
-            let result = self.complete_write(&mut storage, write);
+            let result = self.apply_queued_writes_up_to(&mut storage, write);
             (storage.version, result)
         };
         runtime::spawn(async move {
@@ -122,17 +122,17 @@ impl SimDisk {
     }
 
     /// Applies all queued batches up to number `write`, and returns the result of that one.
-    fn complete_write(&self, storage: &mut DiskStorage, write: u64) -> Result<(), DiskFailed> {
-        let failure = storage.apply_up_to(write);
+    fn apply_queued_writes_up_to(&self, storage: &mut DiskStorage, write: u64) -> Result<(), DiskFailed> {
+        let failure = storage.apply_queued_batches_up_to(write);
         if let Some(error) = failure {
-            self.trace_failure(&error);
+            self.log_disk_failure(&error);
         }
-        storage.write_result(write)
+        storage.result_of_write(write)
     }
 
     /// Adds a disk failure to the trace.
-    fn trace_failure(&self, error: &DiskFailed) {
-        self.trace.log(runtime::current_context().map_or(0, |node| node.id()), &error.to_string());
+    fn log_disk_failure(&self, error: &DiskFailed) {
+        self.trace.add_line(runtime::current_context().map_or(0, |node| node.id()), &error.to_string());
     }
 
     fn random_latency(&self) -> Duration {
@@ -141,7 +141,7 @@ impl SimDisk {
             (storage.fault_options.clone(), storage.extra_latency_us)
         };
         let prng = &self.prngs.latency;
-        let stall = if prng.once_in(fault_options.stall_once_in) {
+        let stall = if prng.is_true_once_in(fault_options.stall_once_in) {
             prng.in_range(0..fault_options.stall_us_max + 1)
         } else {
             0
@@ -164,15 +164,15 @@ impl DiskReader for SimDisk {
 impl Disk for SimDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let latency = self.random_latency();
-        let write = self.storage.lock().enqueue(batch);
+        let write = self.storage.lock().enqueue_batch(batch);
         if self.durability == DiskDurability::Lying {
-            return self.acknowledge_early(write);
+            return self.acknowledge_before_durable(write);
         }
         let (disk, (tx, rx)) = (self.clone(), oneshot::channel());
         runtime::spawn(async move {
             runtime::sleep(latency).await;
             let mut storage = disk.storage.lock();
-            let result = disk.complete_write(&mut storage, write);
+            let result = disk.apply_queued_writes_up_to(&mut storage, write);
             storage.durable_version = storage.version;
             // The send fails if the caller has dropped the future.
             let _ = tx.send(result);
@@ -181,7 +181,7 @@ impl Disk for SimDisk {
     }
 
     fn pin_view(&self) -> Arc<dyn DiskReader> {
-        let version = self.storage.lock().pin();
+        let version = self.storage.lock().pin_current_version();
         Arc::new(PinnedDiskView { storage: self.storage.clone(), version })
     }
 
@@ -211,7 +211,7 @@ struct PinnedDiskView {
 
 impl Drop for PinnedDiskView {
     fn drop(&mut self) {
-        self.storage.lock().unpin(self.version);
+        self.storage.lock().unpin_version(self.version);
     }
 }
 

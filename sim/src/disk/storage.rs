@@ -43,7 +43,7 @@ pub(super) struct DiskStorage {
 
 impl DiskStorage {
     /// Queues a batch, and returns its number.
-    pub(super) fn enqueue(&mut self, batch: Batch) -> u64 {
+    pub(super) fn enqueue_batch(&mut self, batch: Batch) -> u64 {
         self.next_write += 1;
         if self.first_failure.is_none() {
             self.queued.push_back((self.next_write, batch));
@@ -52,7 +52,7 @@ impl DiskStorage {
     }
 
     /// Applies all queued batches up to number `write`. Returns the error if this call causes the first failure.
-    pub(super) fn apply_up_to(&mut self, write: u64) -> Option<DiskFailed> {
+    pub(super) fn apply_queued_batches_up_to(&mut self, write: u64) -> Option<DiskFailed> {
         while self.first_failure.is_none() {
             let (number, needs_space) = match self.queued.front() {
                 Some((number, batch)) if *number <= write => (*number, has_puts(batch)),
@@ -67,8 +67,8 @@ impl DiskStorage {
         None
     }
 
-    /// The result of a batch, after [`DiskStorage::apply_up_to`] was called for it.
-    pub(super) fn write_result(&self, write: u64) -> Result<(), DiskFailed> {
+    /// The result of a batch, after [`DiskStorage::apply_queued_batches_up_to`] was called for it.
+    pub(super) fn result_of_write(&self, write: u64) -> Result<(), DiskFailed> {
         match &self.first_failure {
             Some((first, error)) if *first <= write => Err(error.clone()),
             Some(_) | None => Ok(()),
@@ -89,7 +89,7 @@ impl DiskStorage {
         let Some((_, batch)) = self.queued.pop_front() else { return };
         self.version += 1;
         if batch.0.iter().any(ends_snapshot_staging) {
-            self.repair_staged_flips();
+            self.undo_staged_snapshot_bit_flips();
         }
         for change in batch.0 {
             match change {
@@ -103,7 +103,7 @@ impl DiskStorage {
                 }
             }
         }
-        self.collect_garbage();
+        self.drop_invisible_versions();
     }
 
     fn set_value(&mut self, key: StorageKey, value: Option<Bytes>) {
@@ -111,7 +111,7 @@ impl DiskStorage {
         let versions = self.values.entry(key.clone()).or_default();
         if is_hashed_by_node(key.0) {
             match &value {
-                Some(_) => self.previous.insert(key.clone(), value_at(versions, version - 1)),
+                Some(_) => self.previous.insert(key.clone(), value_at_version(versions, version - 1)),
                 None => self.previous.remove(&key),
             };
         }
@@ -121,7 +121,7 @@ impl DiskStorage {
     }
 
     /// Drops the versions that no view can see any more.
-    fn collect_garbage(&mut self) {
+    fn drop_invisible_versions(&mut self) {
         let floor =
             self.pins.first_key_value().map_or(self.durable_version, |(version, _)| self.durable_version.min(*version));
         while self.gc_queue.front().is_some_and(|(version, _)| *version <= floor) {
@@ -141,7 +141,7 @@ impl DiskStorage {
     }
 
     /// Simulates a power cut: applies the first `kept` queued batches and drops the rest. Writes work again afterwards.
-    pub(super) fn lose_queued_batches(&mut self, kept: u64) {
+    pub(super) fn apply_first_batches_and_drop_rest(&mut self, kept: u64) {
         self.lost_batches += self.queued_count() - kept;
         (0..kept).for_each(|_| self.apply_next_batch());
         self.queued.clear();
@@ -164,7 +164,7 @@ impl DiskStorage {
 
     /// Erases the disk. Versions keep counting, so an older view sees no new data.
     pub(super) fn wipe(&mut self) {
-        self.lose_queued_batches(0);
+        self.apply_first_batches_and_drop_rest(0);
         self.values.clear();
         self.previous.clear();
         self.bad_checksums.clear();
@@ -175,13 +175,13 @@ impl DiskStorage {
     }
 
     /// Pins the current version for a view, and returns it.
-    pub(super) fn pin(&mut self) -> u64 {
+    pub(super) fn pin_current_version(&mut self) -> u64 {
         *self.pins.entry(self.version).or_default() += 1;
         self.version
     }
 
     /// Releases a pinned view.
-    pub(super) fn unpin(&mut self, version: u64) {
+    pub(super) fn unpin_version(&mut self, version: u64) {
         let Some(count) = self.pins.get_mut(&version) else { return };
         *count -= 1;
         if *count == 0 {
@@ -192,7 +192,7 @@ impl DiskStorage {
     /// The value at `version`. Fails if its checksum is bad.
     pub(super) fn read(&self, version: u64, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
         let key = (space, Bytes::copy_from_slice(key));
-        let value = self.values.get(&key).and_then(|versions| value_at(versions, version));
+        let value = self.values.get(&key).and_then(|versions| value_at_version(versions, version));
         if value.is_some() && self.bad_checksums.contains(&key) {
             return Err(disk_error("reading a value", MISMATCH));
         }
@@ -208,7 +208,7 @@ impl DiskStorage {
         to: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<KeyValue>, DiskFailed> {
-        let pairs = self.scan_raw(version, space, from, to, limit);
+        let pairs = self.scan_unchecked(version, space, from, to, limit);
         let bad = |(key, _): &KeyValue| self.bad_checksums.contains(&(space, key.clone()));
         if !self.bad_checksums.is_empty() && pairs.iter().any(bad) {
             return Err(disk_error("scanning a space", MISMATCH));
@@ -217,7 +217,7 @@ impl DiskStorage {
     }
 
     /// The pairs at `version`, without checksum checks.
-    pub(super) fn scan_raw(
+    pub(super) fn scan_unchecked(
         &self,
         version: u64,
         space: Space,
@@ -228,7 +228,10 @@ impl DiskStorage {
         let from = Bound::Included((space, Bytes::copy_from_slice(from)));
         let inside = |key: &Bytes| to.is_none_or(|to| key[..] < *to);
         let range = self.values.range((from, Bound::Unbounded)).take_while(|((s, k), _)| *s == space && inside(k));
-        range.filter_map(|((_, k), versions)| Some((k.clone(), value_at(versions, version)?))).take(limit).collect()
+        range
+            .filter_map(|((_, k), versions)| Some((k.clone(), value_at_version(versions, version)?)))
+            .take(limit)
+            .collect()
     }
 }
 
@@ -250,7 +253,7 @@ fn has_puts(batch: &Batch) -> bool {
     batch.0.iter().any(|change| matches!(change, DiskChange::Put(..)))
 }
 
-fn value_at(versions: &[(u64, Option<Bytes>)], version: u64) -> Option<Bytes> {
+fn value_at_version(versions: &[(u64, Option<Bytes>)], version: u64) -> Option<Bytes> {
     versions.iter().rev().find(|(s, _)| *s <= version)?.1.clone()
 }
 

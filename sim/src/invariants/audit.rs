@@ -127,25 +127,35 @@ impl AuditChecker {
     }
 
     /// Checks that a response has its own record among `records`, which were written since its request arrived.
-    pub fn check_response(&self, response: &AuditedResponse<'_>, records: &[AuditRecord]) {
-        let claimed = self.logs.lock().entry(response.node).or_default().claim_record(response, records);
+    pub fn check_response_has_own_record(&self, response: &AuditedResponse<'_>, records: &[AuditRecord]) {
+        let claimed = self.logs.lock().entry(response.node).or_default().claim_record_for_response(response, records);
         let AuditedResponse { node, caller, operation, outcome, .. } = response;
-        self.violations.check(Invariant::Audit, claimed, || {
+        self.violations.report_unless(Invariant::Audit, claimed, || {
             format!("node {node} answered {operation:?} of {caller} ({outcome}) without an audit record of its own")
         });
     }
 
     /// Checks that `records` cover `count` items of a response, all with the same operation and outcome.
-    pub fn check_response_items(&self, response: &AuditedResponse<'_>, count: u64, records: &[AuditRecord]) {
-        let counted = self.logs.lock().entry(response.node).or_default().claim_records(response, count, records);
+    pub fn check_records_cover_response_items(
+        &self,
+        response: &AuditedResponse<'_>,
+        count: u64,
+        records: &[AuditRecord],
+    ) {
+        let counted = self
+            .logs
+            .lock()
+            .entry(response.node)
+            .or_default()
+            .claim_records_for_response_items(response, count, records);
         let AuditedResponse { node, caller, operation, outcome, .. } = response;
-        self.violations.check(Invariant::Audit, counted >= count, || {
+        self.violations.report_unless(Invariant::Audit, counted >= count, || {
             format!("node {node} answered {count} items of {operation:?} of {caller} ({outcome}), but audit records cover only {counted}")
         });
     }
 
     /// Checks a signed head that the ledger holds. The records that it covers must be durable.
-    pub fn check_signed_head(&self, head: &SignedHead, key: &VerifyingKey) {
+    pub fn verify_and_track_signed_head(&self, head: &SignedHead, key: &VerifyingKey) {
         let node = head.head.node;
         {
             let mut logs = self.logs.lock();
@@ -154,16 +164,17 @@ impl AuditChecker {
                 return;
             }
             (model.head, model.head_number) = (Some(*head), head.head.number);
-            model.require_durable(head.head.number, "a head in the ledger covers it");
+            model.mark_required_durable_up_to(head.head.number, "a head in the ledger covers it");
         }
-        let good = head.verify(key);
-        self.violations
-            .check(Invariant::Audit, good, || format!("the ledger has a head of node {node} that it did not sign"));
+        let good = head.is_signed_by(key);
+        self.violations.report_unless(Invariant::Audit, good, || {
+            format!("the ledger has a head of node {node} that it did not sign")
+        });
     }
 
     /// Checks the durable part of a node's log, from where the last check in this incarnation stopped.
-    pub fn check_durable_records(&self, probe: &AuditLogProbe<'_>) {
-        let problems = self.logs.lock().entry(probe.node).or_default().check_durable_records(probe);
+    pub fn check_synced_part_of_log(&self, probe: &AuditLogProbe<'_>) {
+        let problems = self.logs.lock().entry(probe.node).or_default().find_problems_in_synced_log(probe);
         self.violations.count_check(Invariant::Audit);
         for problem in problems {
             self.violations.report(Invariant::Audit, format!("the audit log of node {}: {problem}", probe.node));
@@ -171,17 +182,17 @@ impl AuditChecker {
     }
 
     /// Stops checking a node's log, because its disk was wiped or corrupted.
-    pub fn exempt_node(&self, node: NodeId) {
+    pub fn stop_checking_log_of_node(&self, node: NodeId) {
         self.logs.lock().entry(node).or_default().is_exempt = true;
     }
 
     /// Records the start of a fault that may delay a node's syncs.
-    pub fn begin_slowdown(&self, node: NodeId) {
+    pub fn record_slowdown_start(&self, node: NodeId) {
         self.logs.lock().entry(node).or_default().active_slowdowns += 1;
     }
 
     /// Records the end of such a fault. It may still delay syncs until `until`, since the start of the run.
-    pub fn end_slowdown(&self, node: NodeId, until: Duration) {
+    pub fn record_slowdown_end(&self, node: NodeId, until: Duration) {
         let mut logs = self.logs.lock();
         let model = logs.entry(node).or_default();
         model.active_slowdowns = model.active_slowdowns.saturating_sub(1);
@@ -189,7 +200,7 @@ impl AuditChecker {
     }
 
     /// Records the end of all such faults. They may still delay syncs until `until`.
-    pub fn end_all_slowdowns(&self, until: Duration) {
+    pub fn record_end_of_all_slowdowns(&self, until: Duration) {
         for model in self.logs.lock().values_mut() {
             (model.active_slowdowns, model.slow_until) = (0, model.slow_until.max(until));
         }
@@ -197,17 +208,22 @@ impl AuditChecker {
 
     /// Checks that a log which a fault has changed fails verification.
     pub fn check_tampering_detected(&self, node: NodeId, files: &[(String, Vec<u8>)], key: &VerifyingKey) {
-        let refused = verify_files(&sorted_audit_files(files), key).is_err();
-        self.violations.check(Invariant::Audit, refused, || {
+        let refused = verify_files_and_count_records(&sorted_audit_files(files), key).is_err();
+        self.violations.report_unless(Invariant::Audit, refused, || {
             format!("the audit log of node {node} was changed, but still verifies")
         });
     }
 
     /// Verifies a node's whole log, from its files in any order. Returns the number of records.
-    pub fn verify_log(&self, node: NodeId, files: &[(String, Vec<u8>)], key: &VerifyingKey) -> u64 {
-        match verify_files(&sorted_audit_files(files), key) {
+    pub fn verify_whole_log_and_count_records(
+        &self,
+        node: NodeId,
+        files: &[(String, Vec<u8>)],
+        key: &VerifyingKey,
+    ) -> u64 {
+        match verify_files_and_count_records(&sorted_audit_files(files), key) {
             Ok(records) => {
-                self.violations.check(Invariant::Audit, true, String::new);
+                self.violations.report_unless(Invariant::Audit, true, String::new);
                 records
             }
             Err(error) => {
@@ -222,13 +238,18 @@ impl AuditLogModel {
     /// Claims the first record that matches the response and has fewer claims than its count. An earlier response may
     /// claim the record of a later one. That is harmless: a record is left for the later one, and no claimed record is
     /// newer than the newest of their own, which is just as durable.
-    fn claim_record(&mut self, response: &AuditedResponse<'_>, records: &[AuditRecord]) -> bool {
-        self.claim_records(response, 1, records) == 1
+    fn claim_record_for_response(&mut self, response: &AuditedResponse<'_>, records: &[AuditRecord]) -> bool {
+        self.claim_records_for_response_items(response, 1, records) == 1
     }
 
-    /// As [`AuditLogModel::claim_record`], for `count` equal items, on as many records as needed. Returns how many
+    /// As [`AuditLogModel::claim_record_for_response`], for `count` equal items, on as many records as needed. Returns how many
     /// items are covered.
-    fn claim_records(&mut self, response: &AuditedResponse<'_>, count: u64, records: &[AuditRecord]) -> u64 {
+    fn claim_records_for_response_items(
+        &mut self,
+        response: &AuditedResponse<'_>,
+        count: u64,
+        records: &[AuditRecord],
+    ) -> u64 {
         self.enter_incarnation(response.incarnation);
         let fits = |record: &&AuditRecord| {
             record.operation == Some(response.operation)
@@ -246,7 +267,7 @@ impl AuditLogModel {
             claimed.claims += more;
             counted += more;
             if more > 0 && response.strict && !self.is_exempt {
-                self.require_durable(record.number, "a strict response depends on it");
+                self.mark_required_durable_up_to(record.number, "a strict response depends on it");
             }
         }
         counted
@@ -263,34 +284,35 @@ impl AuditLogModel {
         self.claimed.retain(|number, _| *number <= durable);
     }
 
-    fn require_durable(&mut self, number: u64, reason: &'static str) {
+    fn mark_required_durable_up_to(&mut self, number: u64, reason: &'static str) {
         if number > self.durable {
             (self.durable, self.reason) = (number, reason);
         }
     }
 
-    fn check_durable_records(&mut self, probe: &AuditLogProbe<'_>) -> Vec<String> {
+    fn find_problems_in_synced_log(&mut self, probe: &AuditLogProbe<'_>) -> Vec<String> {
         if self.is_exempt {
             return Vec::new();
         }
         self.enter_incarnation(probe.incarnation);
         let mut cursor = self.cursor.take().unwrap_or_else(|| AuditLogCursor::new(probe.key));
         let mut problems = Vec::new();
-        let read = cursor
-            .read_new_records(probe.disk, &mut |record, chained| problems.extend(self.check_record(&record, chained)));
+        let read = cursor.read_newly_synced_records(probe.disk, &mut |record, chained| {
+            problems.extend(self.check_record_unchanged_and_in_order(&record, chained))
+        });
         // Report this only once: nothing after the error can be read.
         self.is_exempt |= read.is_err();
         problems.extend(read.err().map(|error| error.to_string()));
-        problems.extend(self.check_nothing_lost(cursor.records));
+        problems.extend(self.check_no_durable_record_lost(cursor.records));
         problems.extend(self.check_synced_in_time(cursor.records, probe));
-        problems.extend(self.check_head_matches());
-        self.require_durable(cursor.records, "it was seen synced");
+        problems.extend(self.check_signed_head_matches_log());
+        self.mark_required_durable_up_to(cursor.records, "it was seen synced");
         self.cursor = Some(cursor);
         problems
     }
 
     /// Checks a record that was read from the disk. Returns the problem, if there is one.
-    fn check_record(&mut self, record: &AuditRecord, chained: Digest) -> Option<String> {
+    fn check_record_unchanged_and_in_order(&mut self, record: &AuditRecord, chained: Digest) -> Option<String> {
         let (number, found) = (record.number, DurableRecord { record: record_digest(record), chained });
         let claimed = self.claimed.get(&number).is_some_and(|claimed| claimed.record != found.record);
         let known = self.durable_records.len() as u64;
@@ -307,7 +329,7 @@ impl AuditLogModel {
     }
 
     /// Reports, once, that durable records are missing.
-    fn check_nothing_lost(&mut self, records: u64) -> Option<String> {
+    fn check_no_durable_record_lost(&mut self, records: u64) -> Option<String> {
         let (durable, reason) = (self.durable, self.reason);
         if records >= durable {
             return None;
@@ -333,7 +355,7 @@ impl AuditLogModel {
     }
 
     /// Reports, once, that the head in the ledger contradicts the records.
-    fn check_head_matches(&mut self) -> Option<String> {
+    fn check_signed_head_matches_log(&mut self) -> Option<String> {
         let head = self.head?.head;
         let found = self.durable_records.get(usize::try_from(head.number).ok()?.checked_sub(1)?)?;
         if found.chained == head.hash {
@@ -352,7 +374,7 @@ impl AuditLogCursor {
 
     /// Reads the records that have become durable, each with its hash in the chain. Nothing is durable after a file
     /// that is not synced to its end, because a restart would cut the log there.
-    fn read_new_records(
+    fn read_newly_synced_records(
         &mut self,
         disk: &SimDisk,
         each: &mut dyn FnMut(AuditRecord, Digest),
@@ -360,7 +382,7 @@ impl AuditLogCursor {
         for synced in disk.synced_files_from(FILE_PREFIX, &self.file, self.offset) {
             if synced.name != self.file {
                 if !self.file.is_empty() {
-                    self.reader.next_file()?;
+                    self.reader.begin_next_file()?;
                 }
                 (self.file, self.offset) = (synced.name, 0);
             }
@@ -388,12 +410,15 @@ fn sorted_audit_files(files: &[(String, Vec<u8>)]) -> Vec<&(String, Vec<u8>)> {
     audit_files
 }
 
-fn verify_files(audit_files: &[&(String, Vec<u8>)], key: &VerifyingKey) -> Result<u64, AuditLogError> {
+fn verify_files_and_count_records(
+    audit_files: &[&(String, Vec<u8>)],
+    key: &VerifyingKey,
+) -> Result<u64, AuditLogError> {
     let mut reader = AuditLogReader::new(*key, None);
     let mut records = 0;
     for (n, (_, bytes)) in audit_files.iter().enumerate() {
         if n > 0 {
-            reader.next_file()?;
+            reader.begin_next_file()?;
         }
         reader.feed(bytes, &mut |_| records += 1)?;
     }

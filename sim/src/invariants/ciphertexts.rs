@@ -44,21 +44,21 @@ impl CiphertextChecker {
     }
 
     /// Stores a ciphertext.
-    pub fn add(&self, issued: IssuedCiphertext) {
+    pub fn remember_ciphertext(&self, issued: IssuedCiphertext) {
         self.issued.lock().push(issued);
     }
 
     /// A random ciphertext of a key, with a bias to newer ones. None if it has none.
-    pub fn pick_random(&self, key: u64, prng: &Prng) -> Option<IssuedCiphertext> {
+    pub fn pick_random_ciphertext_of_key(&self, key: u64, prng: &Prng) -> Option<IssuedCiphertext> {
         let issued = self.issued.lock();
         let of_key: Vec<&IssuedCiphertext> = issued.iter().filter(|k| k.key == key).collect();
         let newest = of_key.len().saturating_sub(20);
-        let among = if prng.once_in(2) { &of_key[newest..] } else { &of_key[..] };
+        let among = if prng.is_true_once_in(2) { &of_key[newest..] } else { &of_key[..] };
         prng.pick(among).map(|issued| (*issued).clone())
     }
 
     /// Stores a stream ciphertext.
-    pub fn add_stream(&self, issued: IssuedCiphertext) {
+    pub fn remember_stream_ciphertext(&self, issued: IssuedCiphertext) {
         let mut streams = self.streams.lock();
         streams.push_back(issued);
         if streams.len() > STREAMS_KEPT_MAX {
@@ -67,15 +67,15 @@ impl CiphertextChecker {
     }
 
     /// A random stream ciphertext of a key. None if it has none.
-    pub fn pick_random_stream(&self, key: u64, prng: &Prng) -> Option<IssuedCiphertext> {
+    pub fn pick_random_stream_of_key(&self, key: u64, prng: &Prng) -> Option<IssuedCiphertext> {
         let streams = self.streams.lock();
         let of_key: Vec<&IssuedCiphertext> = streams.iter().filter(|issued| issued.key == key).collect();
         prng.pick(&of_key).map(|issued| (*issued).clone())
     }
 
     /// Checks that a truncated or reordered stream did not decrypt as complete.
-    pub fn check_tampered_stream(&self, node: NodeId, issued: &IssuedCiphertext, whole: bool) {
-        self.violations.check(Invariant::Decryptable, !whole, || {
+    pub fn check_tampered_stream_refused(&self, node: NodeId, issued: &IssuedCiphertext, whole: bool) {
+        self.violations.report_unless(Invariant::Decryptable, !whole, || {
             format!(
                 "a stream of key {} version {} was tampered with, but decrypted as complete on node {node}",
                 issued.key, issued.version
@@ -84,34 +84,44 @@ impl CiphertextChecker {
     }
 
     /// At most `count` ciphertexts, evenly spread over all.
-    pub fn sample_evenly(&self, count: usize) -> Vec<IssuedCiphertext> {
+    pub fn sample_ciphertexts_evenly(&self, count: usize) -> Vec<IssuedCiphertext> {
         let issued = self.issued.lock();
         let step = issued.len().div_ceil(count.max(1)).max(1);
         issued.iter().step_by(step).cloned().collect()
     }
 
     /// Checks a decryption with the right context, at a revision no older than that of the encryption.
-    pub fn check_decryption(&self, node: NodeId, issued: &IssuedCiphertext, answer: &Result<Vec<u8>, Error>) {
+    pub fn check_decrypted_to_plaintext(
+        &self,
+        node: NodeId,
+        issued: &IssuedCiphertext,
+        answer: &Result<Vec<u8>, Error>,
+    ) {
         let good = match answer {
             Ok(plaintext) => *plaintext == issued.plaintext,
             Err(Error::InvalidRequest(InvalidRequest::Disabled)) | Err(Error::Denied | Error::Unavailable(_)) => return,
             Err(Error::InvalidRequest(_) | Error::Internal(_) | Error::Unauthenticated(_)) => false,
         };
-        self.violations.check(Invariant::Decryptable, good, || {
+        self.violations.report_unless(Invariant::Decryptable, good, || {
             let result = answer.as_ref().map(|_| "another plaintext").map_err(Error::to_string);
             format!("a ciphertext of key {} version {} on node {node}: {result:?}", issued.key, issued.version)
         });
     }
 
     /// Checks that a decryption with a wrong context failed.
-    pub fn check_wrong_context(&self, node: NodeId, issued: &IssuedCiphertext, answer: &Result<Vec<u8>, Error>) {
+    pub fn check_wrong_context_refused(
+        &self,
+        node: NodeId,
+        issued: &IssuedCiphertext,
+        answer: &Result<Vec<u8>, Error>,
+    ) {
         if matches!(
             answer,
             Err(Error::InvalidRequest(InvalidRequest::Disabled) | Error::Denied | Error::Unavailable(_))
         ) {
             return;
         }
-        self.violations.check(Invariant::Decryptable, answer.is_err(), || {
+        self.violations.report_unless(Invariant::Decryptable, answer.is_err(), || {
             format!("a ciphertext of key {} decrypted with a wrong context on node {node}", issued.key)
         });
     }
@@ -120,28 +130,28 @@ impl CiphertextChecker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::with_violations;
+    use crate::invariants::run_with_empty_violations;
 
     #[test]
     fn wrong_plaintext_or_accepted_wrong_context_is_a_violation() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let ciphertexts = CiphertextChecker::new(violations.clone());
             let plaintext = b"plain".to_vec();
             let issued =
                 IssuedCiphertext { key: 1, version: 2, ciphertext: vec![1], plaintext, context: None, revision: 1 };
-            ciphertexts.add(issued.clone());
-            assert_eq!(ciphertexts.sample_evenly(5).len(), 1);
-            ciphertexts.check_decryption(NodeId(1), &issued, &Ok(b"plain".to_vec()));
-            ciphertexts.check_decryption(NodeId(1), &issued, &Err(Error::Denied));
-            ciphertexts.check_wrong_context(NodeId(1), &issued, &Err(InvalidRequest::Undecryptable.into()));
+            ciphertexts.remember_ciphertext(issued.clone());
+            assert_eq!(ciphertexts.sample_ciphertexts_evenly(5).len(), 1);
+            ciphertexts.check_decrypted_to_plaintext(NodeId(1), &issued, &Ok(b"plain".to_vec()));
+            ciphertexts.check_decrypted_to_plaintext(NodeId(1), &issued, &Err(Error::Denied));
+            ciphertexts.check_wrong_context_refused(NodeId(1), &issued, &Err(InvalidRequest::Undecryptable.into()));
             assert_eq!(violations.to_vec(), []);
-            ciphertexts.check_decryption(NodeId(1), &issued, &Ok(b"plane".to_vec()));
-            ciphertexts.check_decryption(NodeId(1), &issued, &Err(InvalidRequest::Undecryptable.into()));
-            ciphertexts.check_wrong_context(NodeId(1), &issued, &Ok(b"plain".to_vec()));
+            ciphertexts.check_decrypted_to_plaintext(NodeId(1), &issued, &Ok(b"plane".to_vec()));
+            ciphertexts.check_decrypted_to_plaintext(NodeId(1), &issued, &Err(InvalidRequest::Undecryptable.into()));
+            ciphertexts.check_wrong_context_refused(NodeId(1), &issued, &Ok(b"plain".to_vec()));
             assert_eq!(violations.to_vec().len(), 3);
-            ciphertexts.check_tampered_stream(NodeId(1), &issued, false);
+            ciphertexts.check_tampered_stream_refused(NodeId(1), &issued, false);
             assert_eq!(violations.to_vec().len(), 3);
-            ciphertexts.check_tampered_stream(NodeId(1), &issued, true);
+            ciphertexts.check_tampered_stream_refused(NodeId(1), &issued, true);
             assert_eq!(violations.to_vec().len(), 4);
         });
     }

@@ -19,7 +19,7 @@ impl DurabilityChecker {
     }
 
     /// Checks a node's final keys and revision against every response in the history.
-    pub fn check_final_state(
+    pub fn check_final_state_lost_nothing(
         &self,
         node: NodeId,
         history: &[HistoryEntry],
@@ -27,21 +27,27 @@ impl DurabilityChecker {
         revision: u64,
     ) {
         for entry in history.iter().filter(|entry| entry.completed.is_some()) {
-            self.violations.check(Invariant::Durability, entry.revision <= revision, || {
+            self.violations.report_unless(Invariant::Durability, entry.revision <= revision, || {
                 format!("node {node} ends at revision {revision}; {} was seen before", entry.revision)
             });
             if let ClientOutcome::Key(seen) = &entry.outcome {
-                self.check_key(node, entry, seen, finals.get(&entry.key));
+                self.check_seen_key_versions_survive(node, entry, seen, finals.get(&entry.key));
             }
         }
     }
 
-    fn check_key(&self, node: NodeId, entry: &HistoryEntry, seen: &KeyRecord, left: Option<&KeyRecord>) {
+    fn check_seen_key_versions_survive(
+        &self,
+        node: NodeId,
+        entry: &HistoryEntry,
+        seen: &KeyRecord,
+        left: Option<&KeyRecord>,
+    ) {
         let kept = |left: &KeyRecord| {
             left.id == seen.id
-                && seen.versions.iter().all(|v| left.version(v.number).is_some_and(|l| l.material == v.material))
+                && seen.versions.iter().all(|v| left.find_version(v.number).is_some_and(|l| l.material == v.material))
         };
-        self.violations.check(Invariant::Durability, left.is_some_and(kept), || {
+        self.violations.report_unless(Invariant::Durability, left.is_some_and(kept), || {
             let what = if entry.op == ClientOperation::Get { "observed" } else { "acknowledged" };
             format!(
                 "key {} was {what} with versions up to {}, and node {node} has lost some of it",
@@ -55,7 +61,7 @@ impl DurabilityChecker {
 mod tests {
     use super::*;
     use crate::history::Timestamp;
-    use crate::invariants::with_violations;
+    use crate::invariants::run_with_empty_violations;
     use claviger_core::key::{Algorithm, KeyState, KeyVersion, Labels};
     use claviger_core::name::{KeyId, MaterialId};
     use claviger_core::time::UnixMs;
@@ -79,8 +85,8 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_version_that_is_gone_is_noticed() {
-        with_violations(|violations| {
+    fn lost_acknowledged_version_or_revision_is_a_violation() {
+        run_with_empty_violations(|violations| {
             let checker = DurabilityChecker::new(violations.clone());
             let moment = |order| Timestamp { order, at: Duration::ZERO };
             let outcome = ClientOutcome::Key(Box::new(key_with_versions(2)));
@@ -97,10 +103,25 @@ mod tests {
                 revision: 9,
                 attempts: Vec::new(),
             }];
-            checker.check_final_state(NodeId(1), &history, &BTreeMap::from([(0, key_with_versions(3))]), 9);
+            checker.check_final_state_lost_nothing(
+                NodeId(1),
+                &history,
+                &BTreeMap::from([(0, key_with_versions(3))]),
+                9,
+            );
             assert_eq!(violations.to_vec(), []);
-            checker.check_final_state(NodeId(1), &history, &BTreeMap::from([(0, key_with_versions(1))]), 9);
-            checker.check_final_state(NodeId(2), &history, &BTreeMap::from([(0, key_with_versions(2))]), 8);
+            checker.check_final_state_lost_nothing(
+                NodeId(1),
+                &history,
+                &BTreeMap::from([(0, key_with_versions(1))]),
+                9,
+            );
+            checker.check_final_state_lost_nothing(
+                NodeId(2),
+                &history,
+                &BTreeMap::from([(0, key_with_versions(2))]),
+                8,
+            );
             assert_eq!(violations.to_vec().len(), 2);
         });
     }

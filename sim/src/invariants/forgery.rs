@@ -24,17 +24,22 @@ impl ForgeryChecker {
 
     /// Registers a transaction that is signed with a rotated transaction key. It may be refused, but must not be
     /// accepted.
-    pub fn add_outdated(&self, id: TxnId, record: RecordKey) {
+    pub fn track_txn_signed_with_rotated_key(&self, id: TxnId, record: RecordKey) {
         self.outdated.lock().push((id, record));
     }
 
     /// Registers a transaction that the attacker sends without the cluster's signature.
-    pub fn add_unsigned(&self, id: TxnId, record: RecordKey) {
+    pub fn track_unsigned_txn(&self, id: TxnId, record: RecordKey) {
         self.unsigned.lock().push((id, record));
     }
 
     /// Checks that a node has applied none of them.
-    pub fn check_node(&self, node: NodeId, view: &LedgerView, outcome: impl Fn(&TxnId) -> Option<TxnOutcome>) {
+    pub fn check_node_applied_no_forgery(
+        &self,
+        node: NodeId,
+        view: &LedgerView,
+        outcome: impl Fn(&TxnId) -> Option<TxnOutcome>,
+    ) {
         for (id, record) in &*self.unsigned.lock() {
             self.report_if_applied(node, id, outcome(id).is_some() || view.version(record) > 0);
         }
@@ -45,19 +50,20 @@ impl ForgeryChecker {
     }
 
     fn report_if_applied(&self, node: NodeId, id: &TxnId, found: bool) {
-        self.violations
-            .check(Invariant::NoForgery, !found, || format!("node {node} has applied the forged transaction {id}"));
+        self.violations.report_unless(Invariant::NoForgery, !found, || {
+            format!("node {node} has applied the forged transaction {id}")
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::with_violations;
+    use crate::invariants::run_with_empty_violations;
 
     #[test]
     fn applied_forgery_is_a_violation() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let forged = ForgeryChecker::new(violations.clone());
             forged.report_if_applied(NodeId(1), &TxnId([1; 16]), false);
             assert_eq!(violations.to_vec(), []);

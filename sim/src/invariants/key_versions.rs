@@ -31,20 +31,20 @@ impl KeyVersionChecker {
     }
 
     /// Checks a key record from a response. `key` is the key's number in this run.
-    pub fn check_record(&self, key: u64, record: &KeyRecord) {
-        let mut problems = self.known.lock().observe_all_versions(key, record);
+    pub fn check_key_record_versions_consistent(&self, key: u64, record: &KeyRecord) {
+        let mut problems = self.known.lock().record_versions_and_find_conflicts(key, record);
         if !record.versions.is_sorted_by(|a, b| a.number < b.number) {
             problems.push("its version numbers do not ascend".into());
         }
         if record.versions.last().map(|version| version.number) != Some(record.primary) {
             problems.push(format!("its primary, {}, is not its newest version", record.primary));
         }
-        self.report_problems(key, &problems);
+        self.count_check_and_report_problems(key, &problems);
     }
 
     /// Checks an encryption. `committed` is the key in the responding node's applied state, at the moment of the
     /// response.
-    pub fn check_encryption(
+    pub fn check_encrypted_with_committed_version(
         &self,
         key: u64,
         id: KeyId,
@@ -53,8 +53,8 @@ impl KeyVersionChecker {
         committed: Option<&KeyRecord>,
     ) {
         let mut problems = Vec::new();
-        problems.extend(self.known.lock().observe_version(key, id, version, material));
-        match committed.map(|record| (record.id == id, record.version(version), record.primary)) {
+        problems.extend(self.known.lock().record_version_and_find_conflict(key, id, version, material));
+        match committed.map(|record| (record.id == id, record.find_version(version), record.primary)) {
             None => problems.push(format!("version {version} encrypted, but no key is committed")),
             Some((false, ..)) => problems.push(format!("{id} encrypted, but another key is committed")),
             Some((true, None, primary)) => {
@@ -66,23 +66,34 @@ impl KeyVersionChecker {
                 }
             }
         }
-        self.report_problems(key, &problems);
+        self.count_check_and_report_problems(key, &problems);
     }
 
-    fn report_problems(&self, key: u64, problems: &[String]) {
-        self.violations
-            .check(Invariant::UniqueVersions, problems.is_empty(), || format!("key {key}: {}", problems.join("; ")));
+    fn count_check_and_report_problems(&self, key: u64, problems: &[String]) {
+        self.violations.report_unless(Invariant::UniqueVersions, problems.is_empty(), || {
+            format!("key {key}: {}", problems.join("; "))
+        });
     }
 }
 
 impl KnownVersions {
-    fn observe_all_versions(&mut self, key: u64, record: &KeyRecord) -> Vec<String> {
+    fn record_versions_and_find_conflicts(&mut self, key: u64, record: &KeyRecord) -> Vec<String> {
         let versions = record.versions.iter();
-        versions.filter_map(|version| self.observe_version(key, record.id, version.number, version.material)).collect()
+        versions
+            .filter_map(|version| {
+                self.record_version_and_find_conflict(key, record.id, version.number, version.material)
+            })
+            .collect()
     }
 
     /// Records a version. Returns the problem if it contradicts an earlier observation.
-    fn observe_version(&mut self, key: u64, id: KeyId, version: u32, material: MaterialId) -> Option<String> {
+    fn record_version_and_find_conflict(
+        &mut self,
+        key: u64,
+        id: KeyId,
+        version: u32,
+        material: MaterialId,
+    ) -> Option<String> {
         let (first_id, first_key) = (*self.ids.entry(key).or_insert(id), *self.keys.entry(id).or_insert(key));
         if (first_id, first_key) != (id, key) {
             return Some(format!("its id is {id}; it was {first_id}, and {id} was of key {first_key}"));
@@ -100,17 +111,17 @@ impl KnownVersions {
 #[cfg(test)]
 mod tests {
     use super::super::linearizable::fixtures::key_record;
-    use super::super::with_violations;
+    use super::super::run_with_empty_violations;
     use super::*;
     use claviger_core::key::KeyVersion;
 
     /// The number of violations after a valid history of two keys, followed by `then`.
     fn count_violations_after(then: impl FnOnce(&KeyVersionChecker)) -> usize {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let versions = KeyVersionChecker::new(violations.clone());
             [(1, key_record(1, 1, 0)), (1, key_record(1, 2, 0)), (2, key_record(2, 1, 0))].iter().for_each(
                 |(key, record)| {
-                    versions.check_record(*key, record);
+                    versions.check_key_record_versions_consistent(*key, record);
                 },
             );
             then(&versions);
@@ -120,7 +131,7 @@ mod tests {
         })
     }
 
-    fn record_with_versions(change: impl FnOnce(&mut Vec<KeyVersion>)) -> KeyRecord {
+    fn key_record_with_edited_versions(change: impl FnOnce(&mut Vec<KeyVersion>)) -> KeyRecord {
         let mut record = key_record(1, 3, 0);
         change(&mut record.versions);
         record
@@ -128,56 +139,105 @@ mod tests {
 
     #[test]
     fn version_number_must_keep_its_material() {
-        assert_eq!(count_violations_after(|v| v.check_record(1, &record_with_versions(|_| ()))), 0);
+        assert_eq!(
+            count_violations_after(
+                |v| v.check_key_record_versions_consistent(1, &key_record_with_edited_versions(|_| ()))
+            ),
+            0
+        );
         let other = MaterialId([0xee; 8]);
         assert_eq!(
-            count_violations_after(|v| v.check_record(1, &record_with_versions(|list| list[1].material = other))),
+            count_violations_after(|v| v.check_key_record_versions_consistent(
+                1,
+                &key_record_with_edited_versions(|list| list[1].material = other)
+            )),
             1,
             "another material"
         );
         assert_eq!(
-            count_violations_after(
-                |v| v.check_record(1, &record_with_versions(|list| list[2].material = list[0].material))
-            ),
+            count_violations_after(|v| v.check_key_record_versions_consistent(
+                1,
+                &key_record_with_edited_versions(|list| list[2].material = list[0].material)
+            )),
             1,
             "a shared one"
         );
         assert_eq!(
-            count_violations_after(|v| v.check_record(1, &record_with_versions(|list| list.swap(0, 1)))),
+            count_violations_after(
+                |v| v.check_key_record_versions_consistent(1, &key_record_with_edited_versions(|list| list.swap(0, 1)))
+            ),
             1,
             "out of order"
         );
         assert_eq!(
-            count_violations_after(|v| v.check_record(1, &KeyRecord { primary: 2, ..record_with_versions(|_| ()) })),
+            count_violations_after(|v| v.check_key_record_versions_consistent(
+                1,
+                &KeyRecord { primary: 2, ..key_record_with_edited_versions(|_| ()) }
+            )),
             1,
             "an old primary"
         );
-        assert_eq!(count_violations_after(|v| v.check_record(2, &key_record(1, 2, 0))), 1, "another key's id");
+        assert_eq!(
+            count_violations_after(|v| v.check_key_record_versions_consistent(2, &key_record(1, 2, 0))),
+            1,
+            "another key's id"
+        );
     }
 
     #[test]
     fn only_a_committed_version_encrypts() {
         let key = key_record(1, 2, 0);
         let (id, material) = (key.id, key.versions[1].material);
-        assert_eq!(count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key))), 0);
         assert_eq!(
-            count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key_record(1, 3, 0)))),
+            count_violations_after(|v| v.check_encrypted_with_committed_version(1, id, 2, material, Some(&key))),
+            0
+        );
+        assert_eq!(
+            count_violations_after(|v| v.check_encrypted_with_committed_version(
+                1,
+                id,
+                2,
+                material,
+                Some(&key_record(1, 3, 0))
+            )),
             0,
             "it was rotated meanwhile"
         );
         assert_eq!(
-            count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key_record(1, 1, 0)))),
+            count_violations_after(|v| v.check_encrypted_with_committed_version(
+                1,
+                id,
+                2,
+                material,
+                Some(&key_record(1, 1, 0))
+            )),
             1,
             "before it is committed"
         );
-        assert_eq!(count_violations_after(|v| v.check_encryption(1, id, 2, material, None)), 1, "no key");
         assert_eq!(
-            count_violations_after(|v| v.check_encryption(1, id, 2, key.versions[0].material, Some(&key))),
+            count_violations_after(|v| v.check_encrypted_with_committed_version(1, id, 2, material, None)),
+            1,
+            "no key"
+        );
+        assert_eq!(
+            count_violations_after(|v| v.check_encrypted_with_committed_version(
+                1,
+                id,
+                2,
+                key.versions[0].material,
+                Some(&key)
+            )),
             1,
             "another's material"
         );
         assert_eq!(
-            count_violations_after(|v| v.check_encryption(1, id, 2, material, Some(&key_record(2, 2, 0)))),
+            count_violations_after(|v| v.check_encrypted_with_committed_version(
+                1,
+                id,
+                2,
+                material,
+                Some(&key_record(2, 2, 0))
+            )),
             1,
             "another key"
         );

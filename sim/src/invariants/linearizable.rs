@@ -34,24 +34,24 @@ impl LinearizabilityChecker {
     }
 
     /// Checks the complete history of a run.
-    pub fn check_history(&self, history: &[HistoryEntry]) {
+    pub fn check_history_of_each_key(&self, history: &[HistoryEntry]) {
         let mut by_key: BTreeMap<u64, Vec<&HistoryEntry>> = BTreeMap::new();
         for entry in history {
             by_key.entry(entry.key).or_default().push(entry);
         }
         for (key, mut history) in by_key {
             history.sort_unstable_by_key(|entry| entry.invoked);
-            self.check_key(key, &history);
+            self.check_key_history_linearizable(key, &history);
         }
     }
 
     /// The number of keys whose search reached the step limit. Their result is unknown.
-    pub fn inconclusive_keys(&self) -> u64 {
+    pub fn inconclusive_key_count(&self) -> u64 {
         self.gave_up.load(Ordering::Relaxed)
     }
 
-    fn check_key(&self, key: u64, history: &[&HistoryEntry]) {
-        let calls = calls_until(history, u64::MAX);
+    fn check_key_history_linearizable(&self, key: u64, history: &[&HistoryEntry]) {
+        let calls = calls_as_known_at(history, u64::MAX);
         let changes = calls.iter().filter(|c| matches!(c.op, KeyOp::Changed(..) | KeyOp::Unknown(_))).count();
         match check_linearizable(&calls, self.steps_max) {
             Linearizability::Linearizable if changes > 0 && changes < calls.len() => {
@@ -72,7 +72,10 @@ impl LinearizabilityChecker {
         let mut ends: Vec<u64> = history.iter().filter_map(|entry| Some(entry.completed?.order)).collect();
         ends.sort_unstable();
         let fits = |end: &u64| {
-            !matches!(check_linearizable(&calls_until(history, *end), self.steps_max), Linearizability::Violated { .. })
+            !matches!(
+                check_linearizable(&calls_as_known_at(history, *end), self.steps_max),
+                Linearizability::Violated { .. }
+            )
         };
         let first = ends.get(ends.partition_point(fits)).copied().unwrap_or(u64::MAX);
         let shown: Vec<&&HistoryEntry> = history.iter().filter(|entry| entry.invoked.order < first).collect();
@@ -85,17 +88,19 @@ impl LinearizabilityChecker {
 }
 
 /// The calls on one key, as they were known right after the moment `end`.
-fn calls_until(history: &[&HistoryEntry], end: u64) -> Vec<HistoryCall<KeyOp>> {
+fn calls_as_known_at(history: &[&HistoryEntry], end: u64) -> Vec<HistoryCall<KeyOp>> {
     let begun = history.iter().filter(|entry| entry.invoked.order < end);
-    begun.filter_map(|entry| to_call(entry, entry.completed.is_some_and(|ended| ended.order <= end))).collect()
+    begun
+        .filter_map(|entry| history_entry_to_model_call(entry, entry.completed.is_some_and(|ended| ended.order <= end)))
+        .collect()
 }
 
 /// Converts a history entry to a call. None if the entry says nothing about the key's state.
-fn to_call(entry: &HistoryEntry, answered: bool) -> Option<HistoryCall<KeyOp>> {
+fn history_entry_to_model_call(entry: &HistoryEntry, answered: bool) -> Option<HistoryCall<KeyOp>> {
     let answer = if answered { &entry.outcome } else { &ClientOutcome::Unknown };
     let op = match (answer, to_key_change(entry.op)) {
         (ClientOutcome::Denied | ClientOutcome::NotDone, _) | (ClientOutcome::Unknown, None) => return None,
-        _ if entry.op.stale_ms() > 0 => return None,
+        _ if entry.op.allowed_staleness_ms() > 0 => return None,
         (ClientOutcome::Unknown, Some(change)) => KeyOp::Unknown(change),
         (ClientOutcome::Key(record), Some(change)) => KeyOp::Changed(change, to_key_model(record)),
         (ClientOutcome::Key(record), None) => KeyOp::Read(to_key_model(record)),
@@ -205,15 +210,15 @@ pub(crate) mod fixtures {
         }
     }
 
-    pub(crate) fn key_outcome(record: KeyRecord) -> ClientOutcome {
+    pub(crate) fn outcome_with_key_record(record: KeyRecord) -> ClientOutcome {
         ClientOutcome::Key(Box::new(record))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::with_violations;
-    use super::fixtures::{history_entry, key_outcome, key_record, to_disabled};
+    use super::super::run_with_empty_violations;
+    use super::fixtures::{history_entry, key_record, outcome_with_key_record, to_disabled};
     use super::*;
     use claviger_core::name::{KeyId, MaterialId};
 
@@ -225,12 +230,22 @@ mod tests {
         let now = ClientOperation::Encrypt { stale_ms: 0 };
         vec![
             history_entry(1, Some(2), ClientOperation::Get, ClientOutcome::NotFound),
-            history_entry(3, Some(6), ClientOperation::Create { label: 5 }, key_outcome(key_record(1, 1, 5))),
+            history_entry(
+                3,
+                Some(6),
+                ClientOperation::Create { label: 5 },
+                outcome_with_key_record(key_record(1, 1, 5)),
+            ),
             history_entry(4, Some(7), ClientOperation::Create { label: 6 }, ClientOutcome::Exists),
-            history_entry(10, Some(11), ClientOperation::Rotate, key_outcome(key_record(1, 2, 5))),
+            history_entry(10, Some(11), ClientOperation::Rotate, outcome_with_key_record(key_record(1, 2, 5))),
             history_entry(12, None, ClientOperation::Rotate, ClientOutcome::Unknown),
             history_entry(13, Some(14), now, encrypted_outcome(2)),
-            history_entry(15, Some(16), ClientOperation::Disable, key_outcome(to_disabled(key_record(1, 3, 5)))),
+            history_entry(
+                15,
+                Some(16),
+                ClientOperation::Disable,
+                outcome_with_key_record(to_disabled(key_record(1, 3, 5))),
+            ),
             history_entry(17, Some(18), ClientOperation::Decrypt { version: 1, stale_ms: 0 }, ClientOutcome::Disabled),
             // The checker ignores stale reads, refusals that reveal no state, and reads without a response.
             history_entry(19, Some(20), ClientOperation::Encrypt { stale_ms: 500 }, encrypted_outcome(1)),
@@ -241,36 +256,36 @@ mod tests {
                 26,
                 Some(27),
                 ClientOperation::Relabel { label: 8 },
-                key_outcome(to_disabled(key_record(1, 3, 8))),
+                outcome_with_key_record(to_disabled(key_record(1, 3, 8))),
             ),
         ]
     }
 
-    fn violations_in(history: &[HistoryEntry]) -> Vec<String> {
-        with_violations(|violations| {
+    fn violation_messages_of_history(history: &[HistoryEntry]) -> Vec<String> {
+        run_with_empty_violations(|violations| {
             let checker = LinearizabilityChecker::new(violations.clone());
-            checker.check_history(history);
+            checker.check_history_of_each_key(history);
             let kept = violations.check_counts().get(&Invariant::Linearizable).copied().unwrap_or(0);
-            assert_eq!((kept + violations.to_vec().len() as u64, checker.inconclusive_keys()), (1, 0));
+            assert_eq!((kept + violations.to_vec().len() as u64, checker.inconclusive_key_count()), (1, 0));
             violations.to_vec().into_iter().map(|violation| violation.message).collect()
         })
     }
 
     #[test]
     fn linearizable_history_is_accepted() {
-        assert_eq!(violations_in(&valid_history()), [""; 0]);
+        assert_eq!(violation_messages_of_history(&valid_history()), [""; 0]);
     }
 
     #[test]
     fn violation_lists_history_up_to_first_impossible_response() {
         let wrong = [
-            (ClientOperation::Get, key_outcome(key_record(1, 3, 8))),
-            (ClientOperation::Get, key_outcome(to_disabled(key_record(1, 2, 8)))),
-            (ClientOperation::Get, key_outcome(to_disabled(key_record(1, 3, 5)))),
+            (ClientOperation::Get, outcome_with_key_record(key_record(1, 3, 8))),
+            (ClientOperation::Get, outcome_with_key_record(to_disabled(key_record(1, 2, 8)))),
+            (ClientOperation::Get, outcome_with_key_record(to_disabled(key_record(1, 3, 5)))),
             (ClientOperation::Encrypt { stale_ms: 0 }, encrypted_outcome(3)),
             (ClientOperation::Decrypt { version: 1, stale_ms: 0 }, ClientOutcome::Decrypted),
             (ClientOperation::Get, ClientOutcome::NotFound),
-            (ClientOperation::Enable, key_outcome(key_record(1, 4, 8))),
+            (ClientOperation::Enable, outcome_with_key_record(key_record(1, 4, 8))),
         ];
         for (request, seen) in wrong {
             let mut history = valid_history();
@@ -278,7 +293,7 @@ mod tests {
                 history_entry(30, Some(31), request, seen),
                 history_entry(40, Some(41), ClientOperation::Get, ClientOutcome::NotDone),
             ]);
-            let messages = violations_in(&history);
+            let messages = violation_messages_of_history(&history);
             assert!(
                 messages.len() == 1 && messages[0].starts_with("key 1: this history is not linearizable"),
                 "{messages:?}"
@@ -289,10 +304,10 @@ mod tests {
 
     #[test]
     fn step_limit_is_counted_but_is_not_a_violation() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let checker = LinearizabilityChecker::with_step_limit(violations.clone(), 3);
-            checker.check_history(&valid_history());
-            assert_eq!((violations.to_vec().len(), checker.inconclusive_keys()), (0, 1));
+            checker.check_history_of_each_key(&valid_history());
+            assert_eq!((violations.to_vec().len(), checker.inconclusive_key_count()), (0, 1));
         });
     }
 }

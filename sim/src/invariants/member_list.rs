@@ -30,20 +30,22 @@ impl MemberListChecker {
     }
 
     /// Checks that the addresses which a node knows never go back to older announcements within one incarnation.
-    pub fn check_addresses(&self, node: NodeId, incarnation: u64, known: &[AddressAnnouncement]) {
+    pub fn check_addresses_never_go_back(&self, node: NodeId, incarnation: u64, known: &[AddressAnnouncement]) {
         let mut announcements = self.announcements.lock();
         for announcement in known.iter().filter(|announcement| announcement.node != node) {
             let now = KnownAnnouncement { incarnation, start: announcement.incarnation };
             let before =
                 announcements.insert((node, announcement.node), now).filter(|before| before.incarnation == incarnation);
-            self.violations.check(Invariant::MemberList, before.is_none_or(|before| before.start <= now.start), || {
-                format!("node {node} went back to an older address announcement of node {}", announcement.node)
-            });
+            self.violations.report_unless(
+                Invariant::MemberList,
+                before.is_none_or(|before| before.start <= now.start),
+                || format!("node {node} went back to an older address announcement of node {}", announcement.node),
+            );
         }
     }
 
     /// Checks the response to a frame from a non-member.
-    pub fn check_refused(&self, sender: &str, answer: Result<(), &PeerCallFailed>) {
+    pub fn check_non_member_refused(&self, sender: &str, answer: Result<(), &PeerCallFailed>) {
         match answer {
             Ok(()) => self.violations.report(Invariant::MemberList, format!("{sender} was not refused")),
             // The frame reached no running node.
@@ -57,16 +59,16 @@ impl MemberListChecker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::with_violations;
+    use crate::invariants::run_with_empty_violations;
 
     #[test]
     fn accepted_frame_from_non_member_is_a_violation() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let checker = MemberListChecker::new(violations.clone());
-            checker.check_refused("a stranger", Err(&PeerCallFailed::Refused("no".into())));
-            checker.check_refused("a stranger", Err(&PeerCallFailed::TimedOut));
+            checker.check_non_member_refused("a stranger", Err(&PeerCallFailed::Refused("no".into())));
+            checker.check_non_member_refused("a stranger", Err(&PeerCallFailed::TimedOut));
             assert_eq!((violations.to_vec().len(), violations.check_counts()[&Invariant::MemberList]), (0, 1));
-            checker.check_refused("a stranger", Ok(()));
+            checker.check_non_member_refused("a stranger", Ok(()));
             assert_eq!(violations.to_vec().len(), 1);
         });
     }

@@ -191,7 +191,7 @@ impl Violations {
 
     /// Reports a violation.
     pub fn report(&self, invariant: Invariant, message: String) {
-        self.trace.log(0, &format!("VIOLATION {invariant}: {message}"));
+        self.trace.add_line(0, &format!("VIOLATION {invariant}: {message}"));
         let mut reported = self.reported.lock();
         if reported.len() < VIOLATIONS_MAX {
             reported.push(Violation { invariant, at: self.trace.elapsed(), message });
@@ -199,7 +199,7 @@ impl Violations {
     }
 
     /// Counts a check, and reports a violation unless `holds`.
-    pub fn check(&self, invariant: Invariant, holds: bool, message: impl FnOnce() -> String) {
+    pub fn report_unless(&self, invariant: Invariant, holds: bool, message: impl FnOnce() -> String) {
         self.count_check(invariant);
         if !holds {
             self.report(invariant, message());
@@ -219,7 +219,7 @@ impl Violations {
 
 /// Runs a test with an empty `Violations`, in a runtime whose time is paused.
 #[cfg(test)]
-pub(crate) fn with_violations<T>(test: impl FnOnce(Arc<Violations>) -> T) -> T {
+pub(crate) fn run_with_empty_violations<T>(test: impl FnOnce(Arc<Violations>) -> T) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("a runtime can be made");
     runtime.block_on(async { test(Violations::new(Arc::new(Trace::new(1, None)))) })

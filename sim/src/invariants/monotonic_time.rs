@@ -29,19 +29,19 @@ impl TimeChecker {
     }
 
     /// Checks the revision and cluster time that a node shows in this incarnation.
-    pub fn check_cluster_time(&self, node: NodeId, incarnation: u64, revision: u64, cluster_time: UnixMs) {
-        let problem = self.observed.lock().observe(node, incarnation, revision, cluster_time);
+    pub fn check_time_monotonic_and_agreed(&self, node: NodeId, incarnation: u64, revision: u64, cluster_time: UnixMs) {
+        let problem = self.observed.lock().record_time_and_find_conflict(node, incarnation, revision, cluster_time);
         if let Some(problem) = problem {
-            self.violations.check(Invariant::MonotonicTime, problem.is_empty(), || {
+            self.violations.report_unless(Invariant::MonotonicTime, problem.is_empty(), || {
                 format!("node {node}, incarnation {incarnation}: {problem}")
             });
         }
     }
 
     /// Checks the revision of a response against the request's minimum, which is 0 for any.
-    pub fn check_response_revision(&self, client: u64, asked_min_revision: u64, revision: u64) {
+    pub fn check_response_meets_min_revision(&self, client: u64, asked_min_revision: u64, revision: u64) {
         if asked_min_revision > 0 {
-            self.violations.check(Invariant::MonotonicTime, revision >= asked_min_revision, || {
+            self.violations.report_unless(Invariant::MonotonicTime, revision >= asked_min_revision, || {
                 format!("client {client} asked for revision {asked_min_revision} and was answered at {revision}")
             });
         }
@@ -51,7 +51,13 @@ impl TimeChecker {
 impl ObservedTimes {
     /// Records an observation. Returns the problem, an empty text if there is none, or None if there was nothing to
     /// compare with.
-    fn observe(&mut self, node: NodeId, incarnation: u64, revision: u64, time: UnixMs) -> Option<String> {
+    fn record_time_and_find_conflict(
+        &mut self,
+        node: NodeId,
+        incarnation: u64,
+        revision: u64,
+        time: UnixMs,
+    ) -> Option<String> {
         let now = (revision, time);
         let before = self.newest.insert((node, incarnation), now);
         if before == Some(now) {
@@ -79,17 +85,17 @@ impl ObservedTimes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::with_violations;
+    use super::super::run_with_empty_violations;
     use super::*;
 
     type TimeObservation = (u64, u64, u64, u64);
 
     /// The number of violations after these observations of node, incarnation, revision and time.
     fn count_violations(observations: &[TimeObservation]) -> usize {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let time = TimeChecker::new(violations.clone());
             observations.iter().for_each(|(node, incarnation, s, ms)| {
-                time.check_cluster_time(NodeId(*node), *incarnation, *s, UnixMs(*ms))
+                time.check_time_monotonic_and_agreed(NodeId(*node), *incarnation, *s, UnixMs(*ms))
             });
             assert!(violations.to_vec().iter().all(|b| b.invariant == Invariant::MonotonicTime));
             assert!(violations.check_counts()[&Invariant::MonotonicTime] > 0);
@@ -112,12 +118,12 @@ mod tests {
 
     #[test]
     fn response_below_min_revision_is_a_violation() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let time = TimeChecker::new(violations.clone());
-            time.check_response_revision(1, 0, 0);
-            time.check_response_revision(1, 7, 7);
+            time.check_response_meets_min_revision(1, 0, 0);
+            time.check_response_meets_min_revision(1, 7, 7);
             assert_eq!((violations.to_vec().len(), violations.check_counts()[&Invariant::MonotonicTime]), (0, 1));
-            time.check_response_revision(1, 8, 7);
+            time.check_response_meets_min_revision(1, 8, 7);
             assert_eq!((violations.to_vec().len(), violations.check_counts()[&Invariant::MonotonicTime]), (1, 2));
         });
     }

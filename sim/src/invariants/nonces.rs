@@ -19,9 +19,9 @@ impl NonceChecker {
     }
 
     /// Checks a new ciphertext. Call it only once for each.
-    pub fn check_unique(&self, header: &CiphertextHeader) {
+    pub fn check_salt_and_nonce_unique(&self, header: &CiphertextHeader) {
         let new = self.seen.lock().insert((header.salt, header.nonce));
-        self.violations.check(Invariant::UniqueNonces, new, || {
+        self.violations.report_unless(Invariant::UniqueNonces, new, || {
             let CiphertextHeader { key, version, .. } = header;
             format!("a message of key {key}, version {version}, has salt and nonce of an earlier one")
         });
@@ -30,11 +30,11 @@ impl NonceChecker {
 
 #[cfg(test)]
 mod tests {
-    use super::super::with_violations;
+    use super::super::run_with_empty_violations;
     use super::*;
     use claviger_core::name::{KeyId, MaterialId};
 
-    fn header(salt: u8, nonce: u8) -> CiphertextHeader {
+    fn header_with_salt_and_nonce(salt: u8, nonce: u8) -> CiphertextHeader {
         let (key, material) = (KeyId([1; 16]), MaterialId([2; 8]));
         CiphertextHeader {
             format: 1,
@@ -49,11 +49,13 @@ mod tests {
 
     #[test]
     fn repeated_salt_and_nonce_pair_is_a_violation() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let nonces = NonceChecker::new(violations.clone());
-            [header(1, 1), header(1, 2), header(2, 1)].iter().for_each(|h| nonces.check_unique(h));
+            [header_with_salt_and_nonce(1, 1), header_with_salt_and_nonce(1, 2), header_with_salt_and_nonce(2, 1)]
+                .iter()
+                .for_each(|h| nonces.check_salt_and_nonce_unique(h));
             assert_eq!(violations.to_vec(), []);
-            nonces.check_unique(&header(1, 2));
+            nonces.check_salt_and_nonce_unique(&header_with_salt_and_nonce(1, 2));
             assert_eq!(violations.to_vec().len(), 1);
             assert_eq!(violations.to_vec()[0].invariant, Invariant::UniqueNonces);
             assert_eq!(violations.check_counts()[&Invariant::UniqueNonces], 4);

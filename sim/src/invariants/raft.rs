@@ -90,7 +90,7 @@ impl RaftChecker {
     }
 
     /// Checks a Raft request when it arrives. `from` itself sent it to `to`, at the time `sent`.
-    pub fn check_request(&self, from: NodeId, to: NodeId, sent: Instant, body: &[u8]) {
+    pub fn check_raft_request_is_safe(&self, from: NodeId, to: NodeId, sent: Instant, body: &[u8]) {
         let Ok(request) = pb::RaftRequest::decode(body) else { return };
         self.check_silent_after_rollback(
             from,
@@ -108,24 +108,28 @@ impl RaftChecker {
             let mut observed = self.observed.lock();
             match request.body {
                 Some(raft_request::Body::Append(append)) => {
-                    problems.extend(check_leader_vote(from, append.vote.as_ref()));
-                    problems.extend(observed.check_append(&append));
+                    problems.extend(check_leader_sends_own_committed_vote(from, append.vote.as_ref()));
+                    problems.extend(observed.check_append_matches_earlier_sends(&append));
                 }
                 Some(raft_request::Body::Snapshot(part)) => {
-                    problems.extend(check_leader_vote(from, part.vote.as_ref()))
+                    problems.extend(check_leader_sends_own_committed_vote(from, part.vote.as_ref()))
                 }
-                Some(raft_request::Body::Offer(offer)) => problems.extend(check_leader_vote(from, offer.vote.as_ref())),
+                Some(raft_request::Body::Offer(offer)) => {
+                    problems.extend(check_leader_sends_own_committed_vote(from, offer.vote.as_ref()))
+                }
                 Some(raft_request::Body::Vote(vote)) => {
-                    problems.extend(observed.voters.entry(to).or_default().record_request(from, vote.vote.as_ref()));
+                    problems.extend(
+                        observed.voters.entry(to).or_default().check_and_record_vote_request(from, vote.vote.as_ref()),
+                    );
                 }
                 Some(raft_request::Body::PreVote(_) | raft_request::Body::Transfer(_)) | None => return,
             }
         }
-        self.report_problems(from, &problems);
+        self.count_check_and_report_problems(from, &problems);
     }
 
     /// Checks the reply of `from` to a request of `to`, when it is sent.
-    pub fn check_reply(&self, from: NodeId, to: NodeId, request_body: &[u8], body: &[u8]) {
+    pub fn check_reply_keeps_votes_monotonic(&self, from: NodeId, to: NodeId, request_body: &[u8], body: &[u8]) {
         let request = pb::RaftRequest::decode(request_body).ok().and_then(|question| question.body);
         let Ok(reply) = pb::RaftReply::decode(body) else { return };
         self.check_silent_after_rollback(
@@ -139,12 +143,13 @@ impl RaftChecker {
         );
         let Some(raft_request::Body::Vote(_)) = request else { return };
         let Some(raft_reply::Body::Vote(reply)) = reply.body else { return };
-        let Some(vote) = reply.vote.as_ref().and_then(leader_id).filter(|vote| reply.granted && vote.1 == to.0) else {
+        let Some(vote) = reply.vote.as_ref().and_then(leader_id_of_vote).filter(|vote| reply.granted && vote.1 == to.0)
+        else {
             return;
         };
-        let floor = self.observed.lock().voters.entry(from).or_default().record_grant(vote);
+        let floor = self.observed.lock().voters.entry(from).or_default().record_grant_and_get_prior_vote(vote);
         if let Some(floor) = floor {
-            self.violations.check(Invariant::RaftSafety, vote >= floor, || {
+            self.violations.report_unless(Invariant::RaftSafety, vote >= floor, || {
                 format!(
                     "node {from} voted for {}, but had voted for {} before",
                     format_leader(vote),
@@ -155,8 +160,8 @@ impl RaftChecker {
     }
 
     /// Checks that a node's term and applied index do not go back. The reported term may lag behind its vote, so across
-    /// incarnations only the vote on its disk counts, which [`RaftChecker::check_disk`] checks.
-    pub fn check_status(&self, node: NodeId, incarnation: u64, term: u64, applied: u64) {
+    /// incarnations only the vote on its disk counts, which [`RaftChecker::check_log_and_vote_on_disk`] checks.
+    pub fn check_term_and_applied_never_go_back(&self, node: NodeId, incarnation: u64, term: u64, applied: u64) {
         let was = {
             let mut observed = self.observed.lock();
             let log = observed.logs.entry(node).or_default();
@@ -165,11 +170,11 @@ impl RaftChecker {
             std::mem::replace(log, ObservedProgress { incarnation, term, applied, read })
         };
         let same_incarnation = was.incarnation == incarnation;
-        self.violations.check(Invariant::RaftSafety, !same_incarnation || term >= was.term, || {
+        self.violations.report_unless(Invariant::RaftSafety, !same_incarnation || term >= was.term, || {
             format!("node {node}, incarnation {incarnation}, is in term {term}, but was in term {}", was.term)
         });
         let invariant = if same_incarnation { Invariant::RaftSafety } else { Invariant::Durability };
-        self.violations.check(invariant, applied >= was.applied, || {
+        self.violations.report_unless(invariant, applied >= was.applied, || {
             format!(
                 "node {node}, incarnation {incarnation}, has applied {applied} entries, but had applied {}",
                 was.applied
@@ -179,9 +184,9 @@ impl RaftChecker {
 
     /// Checks a node's disk: the entries up to `applied` that are new in this incarnation, the order of those and of
     /// all later ones, and the vote.
-    pub fn check_disk(&self, node: NodeId, applied: u64, disk: &SimDisk) {
+    pub fn check_log_and_vote_on_disk(&self, node: NodeId, applied: u64, disk: &SimDisk) {
         let read = self.observed.lock().logs.entry(node).or_default().read;
-        let stored = applied_entries(disk, read + 1, applied);
+        let stored = applied_entry_digests_on_disk(disk, read + 1, applied);
         // Applied entries never change, so the order check starts at the last one that was checked.
         let mut problems: Vec<String> = check_log_order(disk, read).into_iter().collect();
         {
@@ -189,17 +194,18 @@ impl RaftChecker {
             if let Some((last, _)) = stored.last() {
                 observed.logs.entry(node).or_default().read = *last;
             }
-            problems
-                .extend(stored.into_iter().filter_map(|entry| self.check_committed_entry(&mut observed, node, entry)));
-            evict_oldest(&mut observed.committed);
-            problems.extend(observed.check_stored_vote(node, disk));
+            problems.extend(
+                stored.into_iter().filter_map(|entry| self.check_entry_matches_committed(&mut observed, node, entry)),
+            );
+            evict_oldest_beyond_limit(&mut observed.committed);
+            problems.extend(observed.check_stored_vote_never_goes_back(node, disk));
         }
         self.violations.count_check(Invariant::RaftSafety);
         problems.iter().for_each(|what| self.violations.report(Invariant::RaftSafety, format!("node {node}: {what}")));
     }
 
     /// Compares an applied entry with what other nodes committed at its index. Returns the problem, if there is one.
-    fn check_committed_entry(
+    fn check_entry_matches_committed(
         &self,
         observed: &mut RaftObservations,
         node: NodeId,
@@ -236,15 +242,16 @@ impl RaftChecker {
         self.violations.report(Invariant::RaftSafety, format!("node {from} {action}, after its disk was rolled back"));
     }
 
-    fn report_problems(&self, from: NodeId, problems: &[String]) {
-        self.violations
-            .check(Invariant::RaftSafety, problems.is_empty(), || format!("node {from}: {}", problems.join("; ")));
+    fn count_check_and_report_problems(&self, from: NodeId, problems: &[String]) {
+        self.violations.report_unless(Invariant::RaftSafety, problems.is_empty(), || {
+            format!("node {from}: {}", problems.join("; "))
+        });
     }
 }
 
 impl RaftObservations {
     /// Checks the entries of an append against all that were sent before. Returns the problem, if there is one.
-    fn check_append(&mut self, append: &pb::RaftAppend) -> Option<String> {
+    fn check_append_matches_earlier_sends(&mut self, append: &pb::RaftAppend) -> Option<String> {
         let mut before = append.previous.as_ref().and_then(index_and_leader);
         let mut problems = None;
         for entry in &append.entries {
@@ -267,12 +274,12 @@ impl RaftObservations {
             old.before = old.before.or(new.before);
             before = Some((index, leader));
         }
-        evict_oldest(&mut self.sent);
+        evict_oldest_beyond_limit(&mut self.sent);
         problems
     }
 
     /// Checks that the vote on a node's disk is not lower than one that it granted, or than one that was there before.
-    fn check_stored_vote(&mut self, node: NodeId, disk: &SimDisk) -> Vec<String> {
+    fn check_stored_vote_never_goes_back(&mut self, node: NodeId, disk: &SimDisk) -> Vec<String> {
         let Some(stored) = read_stored_vote(disk) else { return Vec::new() };
         let highest = self.stored_votes.entry(node).or_insert(stored);
         let fallen = (stored < *highest).then(|| {
@@ -287,8 +294,8 @@ impl RaftObservations {
 }
 
 impl VoterState {
-    fn record_request(&mut self, from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
-        let candidate = vote.and_then(leader_id)?;
+    fn check_and_record_vote_request(&mut self, from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
+        let candidate = vote.and_then(leader_id_of_vote)?;
         if candidate.1 != from.0 {
             return Some(format!("it asks for votes for {}", format_leader(candidate)));
         }
@@ -303,7 +310,7 @@ impl VoterState {
     }
 
     /// Records a granted vote. Returns the lowest vote that it may be, or None if it answers no known request.
-    fn record_grant(&mut self, vote: LeaderId) -> Option<LeaderId> {
+    fn record_grant_and_get_prior_vote(&mut self, vote: LeaderId) -> Option<LeaderId> {
         let question = self.requests.iter().find(|question| question.candidate == vote)?;
         let floor = question.floor;
         self.granted = self.granted.max(vote);
@@ -323,15 +330,15 @@ impl VoterState {
 }
 
 /// Checks that a leader's message carries the sender's own, committed vote.
-fn check_leader_vote(from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
-    let leader = vote.and_then(leader_id)?;
+fn check_leader_sends_own_committed_vote(from: NodeId, vote: Option<&pb::RaftVote>) -> Option<String> {
+    let leader = vote.and_then(leader_id_of_vote)?;
     let good = leader.1 == from.0 && vote.is_some_and(|vote| vote.committed);
     (!good).then(|| format!("it leads as {}", format_leader(leader)))
 }
 
 /// The digests of the entries in `from..=applied` on the disk, after the last gap. Entries before a gap may be left
 /// over from a log that a snapshot has replaced.
-fn applied_entries(disk: &SimDisk, from: u64, applied: u64) -> Vec<(u64, Digest)> {
+fn applied_entry_digests_on_disk(disk: &SimDisk, from: u64, applied: u64) -> Vec<(u64, Digest)> {
     if from > applied {
         return Vec::new();
     }
@@ -351,7 +358,7 @@ fn applied_entries(disk: &SimDisk, from: u64, applied: u64) -> Vec<(u64, Digest)
 /// its own index. Ignores purged entries, and those before a gap, which may be left over from a log that a snapshot has
 /// replaced.
 fn check_log_order(disk: &SimDisk, from: u64) -> Option<String> {
-    let purged = disk.read_raw(Space::Raft, b"purged").and_then(|id| pb::RaftLogId::decode(id).ok());
+    let purged = disk.read_unchecked(Space::Raft, b"purged").and_then(|id| pb::RaftLogId::decode(id).ok());
     let from = from.max(purged.map_or(0, |id| id.index + 1));
     let pairs = scan_disk(disk, Space::Log, &from.to_be_bytes(), &u64::MAX.to_be_bytes(), READ_ENTRIES_MAX);
     let (mut before, mut problems) = (None, None);
@@ -380,16 +387,16 @@ fn decode_stored_entry((key, value): (Bytes, Bytes)) -> Option<(u64, (u64, Leade
 
 /// The vote on a disk, or the default vote if there is none. None if it is corrupt, which other checks report.
 fn read_stored_vote(disk: &SimDisk) -> Option<StoredVote> {
-    let Some(stored) = disk.read_raw(Space::Raft, b"vote") else { return Some(StoredVote::default()) };
+    let Some(stored) = disk.read_unchecked(Space::Raft, b"vote") else { return Some(StoredVote::default()) };
     let vote = pb::RaftVote::decode(stored).ok()?;
-    Some((leader_id(&vote)?, vote.committed))
+    Some((leader_id_of_vote(&vote)?, vote.committed))
 }
 
 fn scan_disk(disk: &SimDisk, space: Space, from: &[u8], to: &[u8], limit: usize) -> Vec<(Bytes, Bytes)> {
-    disk.scan_raw(space, from, Some(to), limit)
+    disk.scan_unchecked(space, from, Some(to), limit)
 }
 
-fn leader_id(vote: &pb::RaftVote) -> Option<LeaderId> {
+fn leader_id_of_vote(vote: &pb::RaftVote) -> Option<LeaderId> {
     vote.leader.as_ref().map(|leader| (leader.term, leader.node))
 }
 
@@ -405,7 +412,7 @@ fn digest(bytes: &[u8]) -> Digest {
     crypto::sha256(&[bytes])
 }
 
-fn evict_oldest<K: Ord, V>(entries: &mut BTreeMap<K, V>) {
+fn evict_oldest_beyond_limit<K: Ord, V>(entries: &mut BTreeMap<K, V>) {
     while entries.len() > ENTRIES_MAX {
         entries.pop_first();
     }

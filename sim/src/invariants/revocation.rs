@@ -76,13 +76,13 @@ impl RevocationChecker {
     }
 
     /// Checks the complete history of a run, with all changes of rights.
-    pub fn check_history(&self, history: &[HistoryEntry], changes: &[RightsChange]) {
+    pub fn check_no_use_after_revocation(&self, history: &[HistoryEntry], changes: &[RightsChange]) {
         let disables = revoked_windows_by_key(
-            history.iter().filter_map(|entry| Some((entry.key, change_from_entry(entry)?))),
+            history.iter().filter_map(|entry| Some((entry.key, revocation_or_undo_from_history_entry(entry)?))),
             "disabled",
         );
         let rights = revoked_windows_by_key(
-            changes.iter().map(|change| ((change.client, change.key), change_from_rights(change))),
+            changes.iter().map(|change| ((change.client, change.key), revocation_or_undo_from_rights_change(change))),
             "revoked",
         );
         for entry in history
@@ -92,24 +92,29 @@ impl RevocationChecker {
             let of_key = disables.get(&entry.key).into_iter().flatten();
             let windows: Vec<&RevokedWindow> =
                 of_key.chain(rights.get(&(entry.client, entry.key)).into_iter().flatten()).collect();
-            entry.attempts.iter().for_each(|attempt| self.check_attempt(entry, attempt, &windows));
+            entry.attempts.iter().for_each(|attempt| self.check_attempt_refused_if_revoked(entry, attempt, &windows));
         }
     }
 
     /// How often the cases (a), (b) and (c) were checked.
-    pub fn case_counts(&self) -> [u64; 3] {
+    pub fn check_counts_per_case(&self) -> [u64; 3] {
         *self.counts.lock()
     }
 
-    fn check_attempt(&self, entry: &HistoryEntry, attempt: &NodeAttempt, windows: &[&RevokedWindow]) {
+    fn check_attempt_refused_if_revoked(
+        &self,
+        entry: &HistoryEntry,
+        attempt: &NodeAttempt,
+        windows: &[&RevokedWindow],
+    ) {
         let Some(responded) = attempt.responded else { return };
-        let stale = Duration::from_millis(u64::from(entry.op.stale_ms()));
-        let found = windows
-            .iter()
-            .filter_map(|window| Some((window.classify_attempt(attempt.received, responded, stale)?, window)));
+        let stale = Duration::from_millis(u64::from(entry.op.allowed_staleness_ms()));
+        let found = windows.iter().filter_map(|window| {
+            Some((window.revocation_case_of_attempt(attempt.received, responded, stale)?, window))
+        });
         let Some((case, window)) = found.min_by_key(|(case, _)| *case) else { return };
         self.counts.lock()[case as usize] += 1;
-        self.violations.check(Invariant::Revocation, !attempt.served, || {
+        self.violations.report_unless(Invariant::Revocation, !attempt.served, || {
             let (HistoryEntry { client, key, op: request, .. }, what, at) = (entry, window.what, window.acknowledged.at);
             let (node, received) = (attempt.node, attempt.received.at);
             let responded = responded.at;
@@ -124,19 +129,25 @@ impl RevocationChecker {
 impl RevokedWindow {
     /// The case under which an attempt falls into this window, if any. A response that left after an undo began may
     /// have seen the undo.
-    fn classify_attempt(&self, received: Timestamp, responded: Timestamp, stale: Duration) -> Option<RevocationCase> {
+    fn revocation_case_of_attempt(
+        &self,
+        received: Timestamp,
+        responded: Timestamp,
+        stale: Duration,
+    ) -> Option<RevocationCase> {
         let acknowledged = self.acknowledged;
         if self.until.is_some_and(|until| responded > until) {
             return None;
         }
         if !stale.is_zero() {
-            let late = received.at > acknowledged.at + with_clock_drift(stale) + SLACK;
+            let late = received.at > acknowledged.at + add_ten_percent_for_clock_drift(stale) + SLACK;
             return late.then_some(RevocationCase::Stale);
         }
         if received > acknowledged {
             return Some(RevocationCase::After);
         }
-        (responded.at > acknowledged.at + with_clock_drift(FRESH_FOR) + SLACK).then_some(RevocationCase::Before)
+        (responded.at > acknowledged.at + add_ten_percent_for_clock_drift(FRESH_FOR) + SLACK)
+            .then_some(RevocationCase::Before)
     }
 }
 
@@ -151,11 +162,11 @@ impl fmt::Display for RevocationCase {
 }
 
 /// The true time that a duration takes on a clock that is 10 % slow.
-pub(super) fn with_clock_drift(time: Duration) -> Duration {
+pub(super) fn add_ten_percent_for_clock_drift(time: Duration) -> Duration {
     time * 11 / 10
 }
 
-fn change_from_entry(entry: &HistoryEntry) -> Option<RevocationChange> {
+fn revocation_or_undo_from_history_entry(entry: &HistoryEntry) -> Option<RevocationChange> {
     let HistoryEntry { invoked, completed, stopped_waiting, .. } = *entry;
     let revokes = match entry.op {
         ClientOperation::Disable => true,
@@ -192,7 +203,7 @@ fn change_from_entry(entry: &HistoryEntry) -> Option<RevocationChange> {
     }
 }
 
-fn change_from_rights(change: &RightsChange) -> RevocationChange {
+fn revocation_or_undo_from_rights_change(change: &RightsChange) -> RevocationChange {
     RevocationChange { revokes: !change.granted, began: change.began, ended: change.ended, left: change.left }
 }
 
@@ -227,21 +238,28 @@ fn revoked_windows(changes: &[RevocationChange], what: &'static str) -> Vec<Revo
 
 #[cfg(test)]
 mod tests {
-    use super::super::linearizable::fixtures::{history_entry, key_outcome, key_record, timestamp, to_disabled};
-    use super::super::with_violations;
+    use super::super::linearizable::fixtures::{
+        history_entry, key_record, outcome_with_key_record, timestamp, to_disabled,
+    };
+    use super::super::run_with_empty_violations;
     use super::*;
     use claviger_core::name::NodeId;
 
-    fn enable_entry(began: u64, ended: u64) -> HistoryEntry {
-        history_entry(began, Some(ended), ClientOperation::Enable, key_outcome(key_record(1, 1, 0)))
+    fn history_entry_of_enable(began: u64, ended: u64) -> HistoryEntry {
+        history_entry(began, Some(ended), ClientOperation::Enable, outcome_with_key_record(key_record(1, 1, 0)))
     }
 
-    fn disable_entry(began: u64, ended: u64) -> HistoryEntry {
-        history_entry(began, Some(ended), ClientOperation::Disable, key_outcome(to_disabled(key_record(1, 1, 0))))
+    fn history_entry_of_disable(began: u64, ended: u64) -> HistoryEntry {
+        history_entry(
+            began,
+            Some(ended),
+            ClientOperation::Disable,
+            outcome_with_key_record(to_disabled(key_record(1, 1, 0))),
+        )
     }
 
     /// An encryption with one attempt, which was received and answered at these times.
-    fn encrypt_entry(received: u64, responded: u64, stale_ms: u32, served: bool) -> HistoryEntry {
+    fn history_entry_of_encrypt(received: u64, responded: u64, stale_ms: u32, served: bool) -> HistoryEntry {
         let (received, responded) = (timestamp(received), Some(timestamp(responded)));
         let attempts = vec![NodeAttempt { node: NodeId(1), received, responded, served }];
         HistoryEntry {
@@ -251,60 +269,89 @@ mod tests {
     }
 
     /// The number of violations, and how often each case was checked.
-    fn run_checker(history: &[HistoryEntry], changes: &[RightsChange]) -> (usize, [u64; 3]) {
-        with_violations(|violations| {
+    fn count_violations_and_checked_cases(history: &[HistoryEntry], changes: &[RightsChange]) -> (usize, [u64; 3]) {
+        run_with_empty_violations(|violations| {
             let checker = RevocationChecker::new(violations.clone());
-            checker.check_history(history, changes);
-            let sum = checker.case_counts().iter().sum();
+            checker.check_no_use_after_revocation(history, changes);
+            let sum = checker.check_counts_per_case().iter().sum();
             assert_eq!(violations.check_counts().get(&Invariant::Revocation).copied().unwrap_or(0), sum);
-            (violations.to_vec().len(), checker.case_counts())
+            (violations.to_vec().len(), checker.check_counts_per_case())
         })
     }
 
     #[test]
-    fn refusals_within_the_window_are_counted() {
+    fn refusals_while_revoked_count_as_checks_and_are_no_violations() {
         let history = [
-            enable_entry(10, 20),
-            disable_entry(1_000, 1_010),
-            encrypt_entry(900, 950, 0, true),
-            encrypt_entry(990, 1_030, 0, true),
-            encrypt_entry(1_020, 1_030, 0, false),
-            encrypt_entry(1_005, 3_320, 0, false),
-            encrypt_entry(1_020, 1_030, 500, true),
-            encrypt_entry(4_000, 4_001, 500, false),
-            enable_entry(9_000, 9_005),
-            encrypt_entry(8_999, 9_010, 0, true),
-            encrypt_entry(9_020, 9_030, 0, true),
+            history_entry_of_enable(10, 20),
+            history_entry_of_disable(1_000, 1_010),
+            history_entry_of_encrypt(900, 950, 0, true),
+            history_entry_of_encrypt(990, 1_030, 0, true),
+            history_entry_of_encrypt(1_020, 1_030, 0, false),
+            history_entry_of_encrypt(1_005, 3_320, 0, false),
+            history_entry_of_encrypt(1_020, 1_030, 500, true),
+            history_entry_of_encrypt(4_000, 4_001, 500, false),
+            history_entry_of_enable(9_000, 9_005),
+            history_entry_of_encrypt(8_999, 9_010, 0, true),
+            history_entry_of_encrypt(9_020, 9_030, 0, true),
         ];
-        assert_eq!(run_checker(&history, &[]), (0, [1, 1, 1]));
+        assert_eq!(count_violations_and_checked_cases(&history, &[]), (0, [1, 1, 1]));
     }
 
     #[test]
-    fn served_request_violates_each_case() {
+    fn request_served_after_revocation_is_a_violation_in_all_three_cases() {
         for (used, counts) in [
-            (encrypt_entry(1_011, 1_012, 0, true), [1, 0, 0]),
-            (encrypt_entry(1_005, 3_311, 0, true), [0, 1, 0]),
-            (encrypt_entry(1_661, 1_662, 500, true), [0, 0, 1]),
+            (history_entry_of_encrypt(1_011, 1_012, 0, true), [1, 0, 0]),
+            (history_entry_of_encrypt(1_005, 3_311, 0, true), [0, 1, 0]),
+            (history_entry_of_encrypt(1_661, 1_662, 500, true), [0, 0, 1]),
         ] {
-            assert_eq!(run_checker(&[disable_entry(1_000, 1_010), used.clone()], &[]), (1, counts));
-            assert_eq!(run_checker(&[disable_entry(1_000, 1_010), enable_entry(8_000, 8_001), used], &[]), (1, counts));
+            assert_eq!(
+                count_violations_and_checked_cases(&[history_entry_of_disable(1_000, 1_010), used.clone()], &[]),
+                (1, counts)
+            );
+            assert_eq!(
+                count_violations_and_checked_cases(
+                    &[history_entry_of_disable(1_000, 1_010), history_entry_of_enable(8_000, 8_001), used],
+                    &[]
+                ),
+                (1, counts)
+            );
         }
-        for used in [encrypt_entry(1_005, 3_309, 0, true), encrypt_entry(1_659, 1_662, 500, true)] {
-            assert_eq!(run_checker(&[disable_entry(1_000, 1_010), used], &[]), (0, [0; 3]), "the bounds");
+        for used in [history_entry_of_encrypt(1_005, 3_309, 0, true), history_entry_of_encrypt(1_659, 1_662, 500, true)]
+        {
+            assert_eq!(
+                count_violations_and_checked_cases(&[history_entry_of_disable(1_000, 1_010), used], &[]),
+                (0, [0; 3]),
+                "the bounds"
+            );
         }
     }
 
     #[test]
     fn revocation_that_may_have_been_undone_is_not_checked() {
-        let (used, off) = (encrypt_entry(1_020, 1_030, 0, true), disable_entry(1_000, 1_010));
+        let (used, off) = (history_entry_of_encrypt(1_020, 1_030, 0, true), history_entry_of_disable(1_000, 1_010));
         let unknown = history_entry(5, None, ClientOperation::Enable, ClientOutcome::Unknown);
         let refused = history_entry(5, Some(6), ClientOperation::Enable, ClientOutcome::NotDone);
-        assert_eq!(run_checker(&[off.clone(), used.clone(), unknown], &[]), (0, [0; 3]));
-        assert_eq!(run_checker(&[off.clone(), used.clone(), enable_entry(990, 1_005)], &[]), (0, [0; 3]));
-        assert_eq!(run_checker(&[off.clone(), used.clone(), enable_entry(1_015, 1_016)], &[]), (0, [0; 3]));
-        assert_eq!(run_checker(&[off.clone(), used.clone(), refused, enable_entry(990, 999)], &[]), (1, [1, 0, 0]));
+        assert_eq!(count_violations_and_checked_cases(&[off.clone(), used.clone(), unknown], &[]), (0, [0; 3]));
+        assert_eq!(
+            count_violations_and_checked_cases(&[off.clone(), used.clone(), history_entry_of_enable(990, 1_005)], &[]),
+            (0, [0; 3])
+        );
+        assert_eq!(
+            count_violations_and_checked_cases(
+                &[off.clone(), used.clone(), history_entry_of_enable(1_015, 1_016)],
+                &[]
+            ),
+            (0, [0; 3])
+        );
+        assert_eq!(
+            count_violations_and_checked_cases(
+                &[off.clone(), used.clone(), refused, history_entry_of_enable(990, 999)],
+                &[]
+            ),
+            (1, [1, 0, 0])
+        );
         let lost = history_entry(1_000, None, ClientOperation::Disable, ClientOutcome::Unknown);
-        assert_eq!(run_checker(&[lost, used], &[]), (0, [0; 3]), "an unacknowledged disable");
+        assert_eq!(count_violations_and_checked_cases(&[lost, used], &[]), (0, [0; 3]), "an unacknowledged disable");
     }
 
     #[test]
@@ -318,15 +365,27 @@ mod tests {
             left: timestamp(ended.unwrap_or(began + 50)),
         };
         let taken = change(1, false, 1_000, Some(1_010));
-        let used = [encrypt_entry(1_020, 1_030, 0, true)];
-        assert_eq!(run_checker(&used, &[change(1, true, 5, Some(6)), taken]), (1, [1, 0, 0]));
-        assert_eq!(run_checker(&used, &[change(2, false, 1_000, Some(1_010))]), (0, [0; 3]), "another client");
-        assert_eq!(run_checker(&used, &[change(1, true, 990, None), taken]), (0, [0; 3]), "may be given back");
+        let used = [history_entry_of_encrypt(1_020, 1_030, 0, true)];
+        assert_eq!(count_violations_and_checked_cases(&used, &[change(1, true, 5, Some(6)), taken]), (1, [1, 0, 0]));
         assert_eq!(
-            run_checker(&used, &[change(1, true, 5, None), taken]),
+            count_violations_and_checked_cases(&used, &[change(2, false, 1_000, Some(1_010))]),
+            (0, [0; 3]),
+            "another client"
+        );
+        assert_eq!(
+            count_violations_and_checked_cases(&used, &[change(1, true, 990, None), taken]),
+            (0, [0; 3]),
+            "may be given back"
+        );
+        assert_eq!(
+            count_violations_and_checked_cases(&used, &[change(1, true, 5, None), taken]),
             (1, [1, 0, 0]),
             "given up before it was taken"
         );
-        assert_eq!(run_checker(&used, &[taken, change(1, true, 1_015, None)]), (0, [0; 3]), "given back");
+        assert_eq!(
+            count_violations_and_checked_cases(&used, &[taken, change(1, true, 1_015, None)]),
+            (0, [0; 3]),
+            "given back"
+        );
     }
 }

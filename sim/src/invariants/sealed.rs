@@ -5,7 +5,7 @@
 //! sealed directly may not. If HSMs or peers open nodes, a restart does not seal a node, but a node that an operator
 //! sealed stays sealed across it.
 
-use super::revocation::{FRESH_FOR, SLACK, with_clock_drift};
+use super::revocation::{FRESH_FOR, SLACK, add_ten_percent_for_clock_drift};
 use super::{GenuineShare, Invariant, Violations};
 use crate::history::Timestamp;
 use claviger_core::name::NodeId;
@@ -61,23 +61,23 @@ impl SealChecker {
     }
 
     /// Records a node's incarnation. A new incarnation must be sealed, unless the root key may be in flight to it.
-    pub fn observe_incarnation(&self, node: NodeId, incarnation: u64, since: Timestamp) {
+    pub fn expect_sealed_if_restarted(&self, node: NodeId, incarnation: u64, since: Timestamp) {
         if self.incarnations.lock().insert(node, incarnation) == Some(incarnation) {
             return;
         }
         let quiet = self.last_opening_share.lock().is_none_or(|last| last + HAND_OVER_MAX < since.at);
         if quiet && !self.unattended {
-            self.on_sealed(&[node], since, since);
+            self.record_nodes_sealed_directly(&[node], since, since);
         }
     }
 
     /// Records that these nodes were sealed: requested at `began`, acknowledged at `since`. Ignored if shares arrived
     /// in between, because they may have opened the nodes again.
-    pub fn on_sealed(&self, nodes: &[NodeId], began: Timestamp, since: Timestamp) {
-        self.mark_sealed(nodes, began, (since, SealCause::Direct));
+    pub fn record_nodes_sealed_directly(&self, nodes: &[NodeId], began: Timestamp, since: Timestamp) {
+        self.mark_sealed_unless_shares_raced(nodes, began, (since, SealCause::Direct));
     }
 
-    fn mark_sealed(&self, nodes: &[NodeId], began: Timestamp, how: (Timestamp, SealCause)) {
+    fn mark_sealed_unless_shares_raced(&self, nodes: &[NodeId], began: Timestamp, how: (Timestamp, SealCause)) {
         if *self.shares_in_flight.lock() > 0 || self.last_opening_share.lock().is_some_and(|last| last >= began.at) {
             return;
         }
@@ -92,15 +92,15 @@ impl SealChecker {
     }
 
     /// Records a seal-all of the region: requested at `began`, acknowledged at `since`.
-    pub fn on_seal_all(&self, nodes: &[NodeId], began: Timestamp, since: Timestamp) {
+    pub fn record_seal_all(&self, nodes: &[NodeId], began: Timestamp, since: Timestamp) {
         *self.last_seal_all.lock() = Some(began);
-        self.mark_sealed(nodes, began, (since, SealCause::Region));
+        self.mark_sealed_unless_shares_raced(nodes, began, (since, SealCause::Region));
     }
 
     /// Records that a genuine share is sent. `last`: it may complete its ceremony. Returns true if it may open the
     /// nodes, because enough shares were offered since the last seal-all. The share then counts as in flight until
-    /// `on_share_answered`.
-    pub fn on_share_sent(&self, share: GenuineShare, now: Timestamp, last: bool) -> bool {
+    /// `record_opening_share_finished`.
+    pub fn record_share_and_tell_if_it_may_open(&self, share: GenuineShare, now: Timestamp, last: bool) -> bool {
         let mut offered = self.offered.lock();
         offered.push((share, now));
         let last_seal_all = *self.last_seal_all.lock();
@@ -118,14 +118,14 @@ impl SealChecker {
     }
 
     /// Records that a share which may open the nodes was answered or abandoned.
-    pub fn on_share_answered(&self, now: Timestamp) {
+    pub fn record_opening_share_finished(&self, now: Timestamp) {
         *self.shares_in_flight.lock() -= 1;
         *self.last_opening_share.lock() = Some(now.at);
     }
 
     /// Checks a data plane request that a node served or refused, given when it arrived, when its response left, and
     /// how stale it may be.
-    pub fn check_request(
+    pub fn check_request_refused_if_sealed(
         &self,
         node: NodeId,
         (received, responded): (Timestamp, Option<Timestamp>),
@@ -133,7 +133,8 @@ impl SealChecker {
         served: bool,
     ) {
         let Some((since, cause)) = self.sealed_since.lock().get(&node).copied() else { return };
-        let later = |moment: Timestamp, time: Duration| since.at + with_clock_drift(time) + SLACK < moment.at;
+        let later =
+            |moment: Timestamp, time: Duration| since.at + add_ten_percent_for_clock_drift(time) + SLACK < moment.at;
         let must_refuse = match cause {
             // The node wiped its keys before it acknowledged the sealing.
             SealCause::Direct => since < received || responded.is_some_and(|responded| since < responded),
@@ -141,7 +142,7 @@ impl SealChecker {
             SealCause::Region => later(received, stale),
         };
         if must_refuse {
-            self.violations.check(Invariant::Sealed, !served, || {
+            self.violations.report_unless(Invariant::Sealed, !served, || {
                 format!(
                     "node {node} served a request received at {:?}, but is sealed since {:?}",
                     received.at, since.at
@@ -154,7 +155,7 @@ impl SealChecker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::with_violations;
+    use crate::invariants::run_with_empty_violations;
 
     fn timestamp(order: u64) -> Timestamp {
         Timestamp { order, at: Duration::from_secs(order) }
@@ -162,92 +163,108 @@ mod tests {
 
     #[test]
     fn sealed_node_may_serve_only_after_enough_shares() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let sealed = SealChecker::new(violations.clone(), false);
-            sealed.check_request(NodeId(1), (timestamp(1), None), Duration::ZERO, true);
-            sealed.on_sealed(&[NodeId(1)], timestamp(1), timestamp(2));
-            sealed.check_request(NodeId(1), (timestamp(3), None), Duration::ZERO, false);
-            sealed.check_request(NodeId(2), (timestamp(3), None), Duration::ZERO, true);
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(1), None), Duration::ZERO, true);
+            sealed.record_nodes_sealed_directly(&[NodeId(1)], timestamp(1), timestamp(2));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(3), None), Duration::ZERO, false);
+            sealed.check_request_refused_if_sealed(NodeId(2), (timestamp(3), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec(), []);
-            sealed.check_request(NodeId(1), (timestamp(4), None), Duration::ZERO, true);
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(4), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 1);
-            sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(5), false);
-            assert!(sealed.on_share_sent(GenuineShare::with_threshold_two(2), timestamp(6), true));
-            sealed.on_share_answered(timestamp(6));
-            sealed.check_request(NodeId(1), (timestamp(7), None), Duration::ZERO, true);
-            sealed.on_sealed(&[NodeId(1)], timestamp(5), timestamp(7));
-            sealed.observe_incarnation(NodeId(1), 2, timestamp(8));
-            sealed.check_request(NodeId(1), (timestamp(9), None), Duration::ZERO, true);
+            sealed.record_share_and_tell_if_it_may_open(GenuineShare::with_threshold_two(1), timestamp(5), false);
+            assert!(sealed.record_share_and_tell_if_it_may_open(
+                GenuineShare::with_threshold_two(2),
+                timestamp(6),
+                true
+            ));
+            sealed.record_opening_share_finished(timestamp(6));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(7), None), Duration::ZERO, true);
+            sealed.record_nodes_sealed_directly(&[NodeId(1)], timestamp(5), timestamp(7));
+            sealed.expect_sealed_if_restarted(NodeId(1), 2, timestamp(8));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(9), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 1);
-            sealed.observe_incarnation(NodeId(1), 3, timestamp(100));
-            sealed.check_request(NodeId(1), (timestamp(101), None), Duration::ZERO, true);
+            sealed.expect_sealed_if_restarted(NodeId(1), 3, timestamp(100));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(101), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 2);
         });
     }
 
     #[test]
     fn with_auto_unseal_a_restart_neither_seals_nor_undoes_a_seal() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let sealed = SealChecker::new(violations.clone(), true);
-            sealed.observe_incarnation(NodeId(1), 1, timestamp(1));
-            sealed.observe_incarnation(NodeId(1), 2, timestamp(100));
-            sealed.check_request(NodeId(1), (timestamp(101), None), Duration::ZERO, true);
+            sealed.expect_sealed_if_restarted(NodeId(1), 1, timestamp(1));
+            sealed.expect_sealed_if_restarted(NodeId(1), 2, timestamp(100));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(101), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec(), []);
-            sealed.on_sealed(&[NodeId(1)], timestamp(102), timestamp(103));
-            sealed.observe_incarnation(NodeId(1), 3, timestamp(200));
-            sealed.check_request(NodeId(1), (timestamp(201), None), Duration::ZERO, true);
+            sealed.record_nodes_sealed_directly(&[NodeId(1)], timestamp(102), timestamp(103));
+            sealed.expect_sealed_if_restarted(NodeId(1), 3, timestamp(200));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(201), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 1);
         });
     }
 
     #[test]
     fn stale_read_may_be_served_shortly_after_seal_all() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let (sealed, stale) = (SealChecker::new(violations.clone(), false), Duration::from_secs(3));
-            sealed.on_seal_all(&[NodeId(1), NodeId(2)], timestamp(2), timestamp(3));
-            sealed.check_request(NodeId(1), (timestamp(5), None), stale, true);
+            sealed.record_seal_all(&[NodeId(1), NodeId(2)], timestamp(2), timestamp(3));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(5), None), stale, true);
             assert_eq!(violations.to_vec(), []);
-            sealed.check_request(NodeId(1), (timestamp(5), None), Duration::ZERO, true);
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(5), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 1);
-            sealed.check_request(NodeId(1), (timestamp(9), None), stale, true);
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(9), None), stale, true);
             assert_eq!(violations.to_vec().len(), 2);
-            sealed.on_sealed(&[NodeId(2)], timestamp(10), timestamp(11));
-            sealed.check_request(NodeId(2), (timestamp(12), None), stale, true);
+            sealed.record_nodes_sealed_directly(&[NodeId(2)], timestamp(10), timestamp(11));
+            sealed.check_request_refused_if_sealed(NodeId(2), (timestamp(12), None), stale, true);
             assert_eq!(violations.to_vec().len(), 3);
-            sealed.check_request(NodeId(2), (timestamp(9), Some(timestamp(12))), stale, true);
+            sealed.check_request_refused_if_sealed(NodeId(2), (timestamp(9), Some(timestamp(12))), stale, true);
             assert_eq!(violations.to_vec().len(), 4);
-            sealed.check_request(NodeId(2), (timestamp(9), Some(timestamp(10))), stale, true);
+            sealed.check_request_refused_if_sealed(NodeId(2), (timestamp(9), Some(timestamp(10))), stale, true);
             assert_eq!(violations.to_vec().len(), 4);
         });
     }
 
     #[test]
     fn shares_from_before_a_seal_all_open_nothing() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let sealed = SealChecker::new(violations.clone(), false);
-            sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(1), false);
-            sealed.on_seal_all(&[NodeId(1)], timestamp(2), timestamp(3));
-            assert!(!sealed.on_share_sent(GenuineShare::with_threshold_two(2), timestamp(4), true));
-            sealed.check_request(NodeId(1), (timestamp(5), None), Duration::ZERO, true);
+            sealed.record_share_and_tell_if_it_may_open(GenuineShare::with_threshold_two(1), timestamp(1), false);
+            sealed.record_seal_all(&[NodeId(1)], timestamp(2), timestamp(3));
+            assert!(!sealed.record_share_and_tell_if_it_may_open(
+                GenuineShare::with_threshold_two(2),
+                timestamp(4),
+                true
+            ));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(5), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 1);
-            assert!(sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(6), true));
-            sealed.check_request(NodeId(1), (timestamp(7), None), Duration::ZERO, true);
+            assert!(sealed.record_share_and_tell_if_it_may_open(
+                GenuineShare::with_threshold_two(1),
+                timestamp(6),
+                true
+            ));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(7), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 1);
         });
     }
 
     #[test]
     fn share_in_flight_during_a_seal_may_open_the_node() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let sealed = SealChecker::new(violations.clone(), false);
-            sealed.on_share_sent(GenuineShare::with_threshold_two(1), timestamp(1), false);
-            assert!(sealed.on_share_sent(GenuineShare::with_threshold_two(2), timestamp(2), true));
-            sealed.on_sealed(&[NodeId(1)], timestamp(5), timestamp(6));
-            sealed.check_request(NodeId(1), (timestamp(8), None), Duration::ZERO, true);
+            sealed.record_share_and_tell_if_it_may_open(GenuineShare::with_threshold_two(1), timestamp(1), false);
+            assert!(sealed.record_share_and_tell_if_it_may_open(
+                GenuineShare::with_threshold_two(2),
+                timestamp(2),
+                true
+            ));
+            sealed.record_nodes_sealed_directly(&[NodeId(1)], timestamp(5), timestamp(6));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(8), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec(), []);
-            sealed.on_share_answered(timestamp(9));
-            sealed.on_sealed(&[NodeId(1)], timestamp(10), timestamp(11));
-            sealed.check_request(NodeId(1), (timestamp(12), None), Duration::ZERO, true);
+            sealed.record_opening_share_finished(timestamp(9));
+            sealed.record_nodes_sealed_directly(&[NodeId(1)], timestamp(10), timestamp(11));
+            sealed.check_request_refused_if_sealed(NodeId(1), (timestamp(12), None), Duration::ZERO, true);
             assert_eq!(violations.to_vec().len(), 1);
         });
     }

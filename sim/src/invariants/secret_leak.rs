@@ -51,51 +51,54 @@ impl SecretLeakChecker {
     }
 
     /// Watches for a secret from now on, unless it is too short. `label` names it in a violation.
-    pub fn watch(&self, label: &str, secret: &[u8]) {
-        self.canaries.lock().add(label, secret);
+    pub fn watch_for_secret(&self, label: &str, secret: &[u8]) {
+        self.canaries.lock().add_canary_if_new(label, secret);
     }
 
     /// Watches for a secret until [`SHORT_LIVED_MAX`] newer ones have been added.
-    pub fn watch_briefly(&self, label: &str, secret: &[u8]) {
+    pub fn watch_for_secret_until_evicted(&self, label: &str, secret: &[u8]) {
         let mut canaries = self.canaries.lock();
-        if canaries.add(label, secret) {
+        if canaries.add_canary_if_new(label, secret) {
             canaries.short_lived.push_back(secret.to_vec());
         }
         if canaries.short_lived.len() > SHORT_LIVED_MAX {
-            canaries.evict_oldest();
+            canaries.evict_oldest_short_lived_canary();
         }
     }
 
     /// Watches for secrets that may have existed for a while, and scans recent traffic again.
-    pub fn watch_and_rescan<S: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (String, S)>) {
+    pub fn watch_secrets_and_rescan_traffic<S: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (String, S)>) {
         let found = {
             let mut canaries = self.canaries.lock();
-            let news = secrets.into_iter().filter(|(label, secret)| canaries.add(label, secret.as_ref())).count();
+            let news = secrets
+                .into_iter()
+                .filter(|(label, secret)| canaries.add_canary_if_new(label, secret.as_ref()))
+                .count();
             if news > 0 { canaries.find_in_recent_traffic() } else { Vec::new() }
         };
-        self.report_leaks(found);
+        self.report_new_leaks(found);
     }
 
     /// Scans traffic for all secrets, and keeps it for a while, for secrets that are learned later.
-    pub fn scan_traffic(&self, location: &str, bytes: &[u8]) {
+    pub fn scan_and_remember_traffic(&self, location: &str, bytes: &[u8]) {
         self.canaries.lock().remember_traffic(location, bytes);
-        self.scan(location, bytes);
+        self.scan_for_secrets(location, bytes);
     }
 
     /// Scans bytes for all secrets.
-    pub fn scan(&self, location: &str, bytes: &[u8]) {
+    pub fn scan_for_secrets(&self, location: &str, bytes: &[u8]) {
         let found = {
             let canaries = self.canaries.lock();
             if canaries.by_prefix.is_empty() {
                 return;
             }
-            canaries.find_in(bytes)
+            canaries.labels_of_canaries_in(bytes)
         };
         self.violations.count_check(Invariant::NoSecretLeak);
-        self.report_leaks(found.into_iter().map(|label| (label, location.to_owned())).collect());
+        self.report_new_leaks(found.into_iter().map(|label| (label, location.to_owned())).collect());
     }
 
-    fn report_leaks(&self, found: Vec<(String, String)>) {
+    fn report_new_leaks(&self, found: Vec<(String, String)>) {
         for (label, location) in found {
             let new = self.canaries.lock().reported.insert((label.clone(), location.clone()));
             if new {
@@ -113,9 +116,9 @@ impl CanaryIndex {
     }
 
     /// Adds a canary. True if it is new and long enough.
-    fn add(&mut self, label: &str, secret: &[u8]) -> bool {
+    fn add_canary_if_new(&mut self, label: &str, secret: &[u8]) -> bool {
         let Some(prefix) = secret.first_chunk().filter(|_| secret.len() >= CANARY_BYTES_MIN) else { return false };
-        let (word, mask) = prefix_bit(*prefix);
+        let (word, mask) = filter_word_and_mask_of_prefix(*prefix);
         self.bits[word] |= mask;
         let list = self.by_prefix.entry(*prefix).or_default();
         let new = list.iter().all(|canary| canary.secret != secret);
@@ -126,7 +129,7 @@ impl CanaryIndex {
     }
 
     /// Evicts the oldest short-lived canary. Its bit stays set, because another canary may share it.
-    fn evict_oldest(&mut self) {
+    fn evict_oldest_short_lived_canary(&mut self) {
         let Some(secret) = self.short_lived.pop_front() else { return };
         let Some(prefix) = secret.first_chunk::<PREFIX_BYTES>() else { return };
         if let Some(list) = self.by_prefix.get_mut(prefix) {
@@ -148,14 +151,14 @@ impl CanaryIndex {
 
     /// The canaries in recent traffic, each with its location.
     fn find_in_recent_traffic(&self) -> Vec<(String, String)> {
-        let found = self.recent.iter().map(|(location, bytes)| (location, self.find_in(bytes)));
+        let found = self.recent.iter().map(|(location, bytes)| (location, self.labels_of_canaries_in(bytes)));
         found.flat_map(|(location, whats)| whats.into_iter().map(|label| (label, location.clone()))).collect()
     }
 
-    fn find_in(&self, bytes: &[u8]) -> BTreeSet<String> {
+    fn labels_of_canaries_in(&self, bytes: &[u8]) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
         for (at, prefix) in bytes.array_windows::<PREFIX_BYTES>().enumerate() {
-            let (word, mask) = prefix_bit(*prefix);
+            let (word, mask) = filter_word_and_mask_of_prefix(*prefix);
             if self.bits[word] & mask == 0 {
                 continue;
             }
@@ -167,26 +170,29 @@ impl CanaryIndex {
 }
 
 /// The word and the bit for a prefix in the bit set (Knuth's multiplicative hash).
-fn prefix_bit(prefix: [u8; PREFIX_BYTES]) -> (usize, u64) {
+fn filter_word_and_mask_of_prefix(prefix: [u8; PREFIX_BYTES]) -> (usize, u64) {
     let hash = u32::from_be_bytes(prefix).wrapping_mul(2_654_435_769) >> (32 - BITS_LOG2);
     ((hash >> 6) as usize, 1 << (hash & 63))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::with_violations;
+    use super::super::run_with_empty_violations;
     use super::*;
 
     const SECRETS: [&[u8]; 3] = [b"canary-of-the-first", b"canary-of-the-second", b"\0\0\0\0\0\0\0\0\0\0\0\x01"];
 
     fn leaks_in(bytes: &[u8]) -> Vec<String> {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let checker = SecretLeakChecker::new(violations.clone());
-            checker.scan("nowhere", SECRETS[0]);
+            checker.scan_for_secrets("nowhere", SECRETS[0]);
             assert!(violations.check_counts().is_empty(), "there was nothing to look for");
-            SECRETS.iter().zip(["one", "two", "three"]).for_each(|(secret, label)| checker.watch(label, secret));
-            checker.watch("too short", b"canary-of-t");
-            checker.scan("a frame", bytes);
+            SECRETS
+                .iter()
+                .zip(["one", "two", "three"])
+                .for_each(|(secret, label)| checker.watch_for_secret(label, secret));
+            checker.watch_for_secret("too short", b"canary-of-t");
+            checker.scan_for_secrets("a frame", bytes);
             assert_eq!(violations.check_counts()[&Invariant::NoSecretLeak], 1);
             violations.to_vec().into_iter().map(|violation| violation.message).collect()
         })
@@ -210,25 +216,25 @@ mod tests {
 
     #[test]
     fn leak_is_reported_once_per_location() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let checker = SecretLeakChecker::new(violations.clone());
-            checker.watch("the share of Ada", SECRETS[0]);
+            checker.watch_for_secret("the share of Ada", SECRETS[0]);
             for location in ["a frame", "a frame", "a record"] {
-                checker.scan(location, SECRETS[0]);
+                checker.scan_for_secrets(location, SECRETS[0]);
             }
             assert_eq!(violations.to_vec().len(), 2);
         });
     }
 
     fn count_violations_after(scenario: impl FnOnce(&SecretLeakChecker)) -> usize {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let checker = SecretLeakChecker::new(violations.clone());
             scenario(&checker);
             violations.to_vec().len()
         })
     }
 
-    fn plaintext(number: usize) -> Vec<u8> {
+    fn numbered_plaintext(number: usize) -> Vec<u8> {
         format!("plaintext number {number}").into_bytes()
     }
 
@@ -236,10 +242,12 @@ mod tests {
     fn oldest_short_lived_canary_is_evicted() {
         let after = |others: usize, looked: usize| {
             count_violations_after(|checker| {
-                checker.watch("the root key", SECRETS[0]);
-                (0..=others).for_each(|number| checker.watch_briefly("a plaintext", &plaintext(number)));
-                checker.scan("a frame", &plaintext(looked));
-                checker.scan("a record", SECRETS[0]);
+                checker.watch_for_secret("the root key", SECRETS[0]);
+                (0..=others).for_each(|number| {
+                    checker.watch_for_secret_until_evicted("a plaintext", &numbered_plaintext(number))
+                });
+                checker.scan_for_secrets("a frame", &numbered_plaintext(looked));
+                checker.scan_for_secrets("a record", SECRETS[0]);
             })
         };
         assert_eq!(after(SHORT_LIVED_MAX - 1, 0), 2);
@@ -250,13 +258,13 @@ mod tests {
     #[test]
     fn secret_learned_late_is_found_in_recent_traffic() {
         let late = || [("a material".to_owned(), SECRETS[0])];
-        assert_eq!(count_violations_after(|checker| checker.watch_and_rescan(late())), 0);
+        assert_eq!(count_violations_after(|checker| checker.watch_secrets_and_rescan_traffic(late())), 0);
         let after = |between: usize| {
             count_violations_after(|checker| {
-                checker.scan_traffic("a frame", &[b"before ", SECRETS[0], b" after"].concat());
-                (0..between).for_each(|_| checker.scan_traffic("another frame", &[7; 1 << 10]));
-                checker.watch_and_rescan(late());
-                checker.watch_and_rescan(late());
+                checker.scan_and_remember_traffic("a frame", &[b"before ", SECRETS[0], b" after"].concat());
+                (0..between).for_each(|_| checker.scan_and_remember_traffic("another frame", &[7; 1 << 10]));
+                checker.watch_secrets_and_rescan_traffic(late());
+                checker.watch_secrets_and_rescan_traffic(late());
             })
         };
         assert_eq!(after(0), 1);

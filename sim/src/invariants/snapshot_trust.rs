@@ -34,11 +34,11 @@ impl SnapshotTrustChecker {
 
     /// Checks a node. If it has become open with the same snapshot that it had while sealed, its state must be trusted:
     /// trust in one snapshot is never withdrawn.
-    pub fn check_node(&self, node: NodeId, observed: TrustObservation) {
+    pub fn check_trusted_once_opened(&self, node: NodeId, observed: TrustObservation) {
         let Some(before) = self.last.lock().insert(node, observed) else { return };
         let opened = before.incarnation == observed.incarnation && !before.open && observed.open;
         if opened && observed.installed.is_some() && observed.installed == before.installed {
-            self.violations.check(Invariant::SnapshotTrust, observed.trusted, || {
+            self.violations.report_unless(Invariant::SnapshotTrust, observed.trusted, || {
                 format!(
                     "node {node} was opened with the snapshot of entry {:?}, which no other node has confirmed",
                     observed.installed
@@ -55,7 +55,7 @@ mod tests {
     fn is_violation(observations: &[TrustObservation]) -> bool {
         let violations = Violations::new(Arc::new(crate::trace::Trace::new(1, None)));
         let checker = SnapshotTrustChecker::new(violations.clone());
-        observations.iter().for_each(|observed| checker.check_node(NodeId(1), *observed));
+        observations.iter().for_each(|observed| checker.check_trusted_once_opened(NodeId(1), *observed));
         !violations.to_vec().is_empty()
     }
 

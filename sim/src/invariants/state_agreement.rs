@@ -30,7 +30,7 @@ impl StateChecker {
     }
 
     /// Compares a node's state with all that were observed at the same index or revision.
-    pub fn check_state(&self, node: NodeId, state: &Checkpoint) {
+    pub fn check_state_agrees_with_all_seen(&self, node: NodeId, state: &Checkpoint) {
         let mut seen = self.seen.lock();
         if seen.newest.get(&node) == Some(state) {
             return;
@@ -41,7 +41,7 @@ impl StateChecker {
         drop(seen);
         let good = was == *state && shared == state.shared;
         if !good || first != node || other != node {
-            self.violations.check(Invariant::StateAgreement, good, || match was == *state {
+            self.violations.report_unless(Invariant::StateAgreement, good, || match was == *state {
                 false => format!("node {node} is in {state:?}, but node {first} was in {was:?}"),
                 true => format!("node {node} is in {state:?}, but node {other} had {shared} at that revision"),
             });
@@ -49,16 +49,16 @@ impl StateChecker {
     }
 
     /// Checks the state from which a snapshot was saved.
-    pub fn check_snapshot(&self, node: NodeId, revision: u64, shared: Digest) {
+    pub fn check_snapshot_matches_seen_state(&self, node: NodeId, revision: u64, shared: Digest) {
         let was = self.seen.lock().by_revision.get(&revision).copied();
-        self.violations.check(Invariant::StateAgreement, was.is_none_or(|(_, was)| was == shared), || {
+        self.violations.report_unless(Invariant::StateAgreement, was.is_none_or(|(_, was)| was == shared), || {
             format!("node {node} has saved a state that no node was in at revision {revision}")
         });
     }
 
     /// Checks a node whose memory was corrupted after the entry `since`: it must agree with no later checkpoint.
-    pub fn check_corrupted_node(&self, node: NodeId, since: u64, agreed: Option<u64>) {
-        self.violations.check(Invariant::StateAgreement, agreed.is_none_or(|agreed| agreed <= since), || {
+    pub fn check_corrupted_node_disagrees(&self, node: NodeId, since: u64, agreed: Option<u64>) {
+        self.violations.report_unless(Invariant::StateAgreement, agreed.is_none_or(|agreed| agreed <= since), || {
             format!("node {node} was corrupted after entry {since}, but agrees with a checkpoint of entry {agreed:?}")
         });
     }
@@ -66,7 +66,7 @@ impl StateChecker {
 
 #[cfg(test)]
 mod tests {
-    use super::super::with_violations;
+    use super::super::run_with_empty_violations;
     use super::*;
 
     fn checkpoint(index: u64, revision: u64, shared: u8, local: u8) -> Checkpoint {
@@ -74,10 +74,10 @@ mod tests {
     }
 
     /// The number of violations and of checks after these nodes showed these states.
-    fn run_checker(observations: &[(u64, Checkpoint)]) -> (usize, u64) {
-        with_violations(|violations| {
+    fn count_violations_and_checks(observations: &[(u64, Checkpoint)]) -> (usize, u64) {
+        run_with_empty_violations(|violations| {
             let states = StateChecker::new(violations.clone());
-            observations.iter().for_each(|(node, state)| states.check_state(NodeId(*node), state));
+            observations.iter().for_each(|(node, state)| states.check_state_agrees_with_all_seen(NodeId(*node), state));
             (violations.to_vec().len(), violations.check_counts().get(&Invariant::StateAgreement).copied().unwrap_or(0))
         })
     }
@@ -90,26 +90,32 @@ mod tests {
             (2, checkpoint(4, 2, 7, 7)),
             (2, checkpoint(5, 2, 7, 8)),
         ];
-        assert_eq!(run_checker(&honest), (0, 2));
+        assert_eq!(count_violations_and_checks(&honest), (0, 2));
         let wrong = [checkpoint(4, 2, 7, 9), checkpoint(4, 2, 9, 7), checkpoint(4, 3, 7, 7), checkpoint(6, 2, 9, 8)];
         for state in wrong {
             let observations: Vec<_> = honest.iter().cloned().chain([(3, state)]).collect();
-            assert_eq!(run_checker(&observations), (1, 3), "{observations:?}");
+            assert_eq!(count_violations_and_checks(&observations), (1, 3), "{observations:?}");
         }
         // A node must also agree with its own earlier states.
         assert_eq!(
-            run_checker(&[(1, checkpoint(4, 2, 7, 7)), (1, checkpoint(5, 3, 8, 8)), (1, checkpoint(4, 2, 6, 7))]),
+            count_violations_and_checks(&[
+                (1, checkpoint(4, 2, 7, 7)),
+                (1, checkpoint(5, 3, 8, 8)),
+                (1, checkpoint(4, 2, 6, 7))
+            ]),
             (1, 1)
         );
     }
 
     #[test]
     fn corrupted_node_must_not_agree_with_later_checkpoints() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let states = StateChecker::new(violations.clone());
-            [None, Some(3), Some(7)].into_iter().for_each(|agreed| states.check_corrupted_node(NodeId(2), 7, agreed));
+            [None, Some(3), Some(7)]
+                .into_iter()
+                .for_each(|agreed| states.check_corrupted_node_disagrees(NodeId(2), 7, agreed));
             assert_eq!(violations.to_vec(), []);
-            states.check_corrupted_node(NodeId(2), 7, Some(8));
+            states.check_corrupted_node_disagrees(NodeId(2), 7, Some(8));
             assert_eq!(violations.to_vec()[0].invariant, Invariant::StateAgreement);
         });
     }

@@ -43,7 +43,7 @@ impl ThresholdChecker {
     }
 
     /// Records that a genuine share is sent. Returns true if it may be the last one needed.
-    pub fn on_share_sent(&self, ceremony: CeremonyId, share: GenuineShare) -> bool {
+    pub fn record_share_and_tell_if_enough(&self, ceremony: CeremonyId, share: GenuineShare) -> bool {
         let mut ceremonies = self.ceremonies.lock();
         let shares = ceremonies.entry(ceremony).or_insert_with(|| CeremonyShares::new(share));
         *shares.offer_counts.entry(share.index).or_default() += 1;
@@ -52,10 +52,10 @@ impl ThresholdChecker {
     }
 
     /// Checks that every ceremony that acknowledged enough shares also reported that it is complete.
-    pub fn check_ceremonies_completed(&self) {
+    pub fn check_ceremonies_opened_at_threshold(&self) {
         for (ceremony, shares) in &*self.ceremonies.lock() {
             let enough = shares.accepted.len() >= shares.threshold;
-            self.violations.check(Invariant::Threshold, shares.opened || !enough, || {
+            self.violations.report_unless(Invariant::Threshold, shares.opened || !enough, || {
                 format!(
                     "ceremony {ceremony} accepted {} genuine shares with a threshold of {}, but did not open",
                     shares.accepted.len(),
@@ -66,14 +66,14 @@ impl ThresholdChecker {
     }
 
     /// Checks a node's transcripts: they name no custodian without proof.
-    pub fn check_transcripts(&self, node: NodeId, lineage: &Lineage, kept: &TranscriptFile) {
-        let verified = kept.verify(lineage);
+    pub fn check_transcripts_fully_proven(&self, node: NodeId, lineage: &Lineage, kept: &TranscriptFile) {
+        let verified = kept.verify_and_list_custodian_actions(lineage);
         let good = verified.as_ref().is_ok_and(|verified| verified.unproven.is_empty());
-        self.violations.check(Invariant::Threshold, good, || format!("node {node}: {verified:?}"));
+        self.violations.report_unless(Invariant::Threshold, good, || format!("node {node}: {verified:?}"));
     }
 
     /// Checks the response to a genuine share.
-    pub fn check_genuine_share(
+    pub fn check_response_to_genuine_share(
         &self,
         ceremony: CeremonyId,
         share: GenuineShare,
@@ -81,7 +81,7 @@ impl ThresholdChecker {
     ) {
         let GenuineShare { share_set, index, .. } = share;
         match answer {
-            Ok(offered) => self.check_accepted_share(ceremony, share, offered),
+            Ok(offered) => self.check_accepted_once_and_no_early_open(ceremony, share, offered),
             Err(Error::Internal(cause)) => {
                 let what = format!("genuine share {index} caused an internal error in ceremony {ceremony}: {cause}");
                 self.violations.report(Invariant::Threshold, what);
@@ -97,7 +97,7 @@ impl ThresholdChecker {
                     .sum();
                 drop(all);
                 let again = refused.reason == ShareRefusalReason::Duplicate && times > 1;
-                self.violations.check(Invariant::Threshold, over || again, || {
+                self.violations.report_unless(Invariant::Threshold, over || again, || {
                     format!("genuine share {index} was refused by ceremony {ceremony}: {refused}")
                 });
             }
@@ -105,7 +105,12 @@ impl ThresholdChecker {
         }
     }
 
-    fn check_accepted_share(&self, ceremony: CeremonyId, share: GenuineShare, offered: &OfferShareOutcome) {
+    fn check_accepted_once_and_no_early_open(
+        &self,
+        ceremony: CeremonyId,
+        share: GenuineShare,
+        offered: &OfferShareOutcome,
+    ) {
         let GenuineShare { share_set, index, threshold } = share;
         let opens = offered.progress.complete || !offered.opened_nodes.is_empty();
         let (offered_count, first) = {
@@ -118,16 +123,17 @@ impl ThresholdChecker {
             (shares.offer_counts.len().max(genuine_count), shares.accepted.insert(index))
         };
         let enough = offered_count >= threshold;
-        self.violations.check(Invariant::Threshold, enough || !opens, || {
+        self.violations.report_unless(Invariant::Threshold, enough || !opens, || {
             format!("ceremony {ceremony} opened with {offered_count} genuine shares, but the threshold is {threshold}")
         });
-        self.violations
-            .check(Invariant::Threshold, first, || format!("share {index} was accepted twice by ceremony {ceremony}"));
+        self.violations.report_unless(Invariant::Threshold, first, || {
+            format!("share {index} was accepted twice by ceremony {ceremony}")
+        });
     }
 
     /// Checks that a forged or duplicate share was refused.
-    pub fn check_bad_share(&self, what: &str, answer: &Result<OfferShareOutcome, Error>) {
-        self.violations.check(Invariant::Threshold, answer.is_err(), || format!("{what} was accepted"));
+    pub fn check_bad_share_refused(&self, what: &str, answer: &Result<OfferShareOutcome, Error>) {
+        self.violations.report_unless(Invariant::Threshold, answer.is_err(), || format!("{what} was accepted"));
     }
 }
 
@@ -147,7 +153,7 @@ fn offered_share_indexes(ceremonies: &BTreeMap<CeremonyId, CeremonyShares>, shar
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::with_violations;
+    use crate::invariants::run_with_empty_violations;
     use claviger_core::custody::ceremony::{AcceptedShare, CeremonyProgress};
     use claviger_core::time::UnixMs;
 
@@ -169,11 +175,11 @@ mod tests {
 
     #[test]
     fn ceremony_must_open_exactly_at_the_threshold() {
-        with_violations(|violations| {
+        run_with_empty_violations(|violations| {
             let (threshold, ceremony) = (ThresholdChecker::new(violations.clone()), CeremonyId([1; 16]));
             for (index, complete) in [(1, false), (2, true)] {
-                threshold.on_share_sent(ceremony, GenuineShare::with_threshold_two(index));
-                threshold.check_genuine_share(
+                threshold.record_share_and_tell_if_enough(ceremony, GenuineShare::with_threshold_two(index));
+                threshold.check_response_to_genuine_share(
                     ceremony,
                     GenuineShare::with_threshold_two(index),
                     &offer_response(complete),
@@ -181,30 +187,34 @@ mod tests {
             }
             assert_eq!(violations.to_vec(), []);
             let other = CeremonyId([2; 16]);
-            threshold.on_share_sent(other, GenuineShare::with_threshold_two(1));
-            threshold.check_genuine_share(other, GenuineShare::with_threshold_two(1), &offer_response(true));
-            threshold.check_bad_share("a share of random bytes", &offer_response(false));
+            threshold.record_share_and_tell_if_enough(other, GenuineShare::with_threshold_two(1));
+            threshold.check_response_to_genuine_share(
+                other,
+                GenuineShare::with_threshold_two(1),
+                &offer_response(true),
+            );
+            threshold.check_bad_share_refused("a share of random bytes", &offer_response(false));
             assert_eq!(violations.to_vec().len(), 2);
-            threshold.check_ceremonies_completed();
+            threshold.check_ceremonies_opened_at_threshold();
             assert_eq!(violations.to_vec().len(), 2);
             let never_opens = CeremonyId([3; 16]);
             for index in [1, 2] {
-                threshold.on_share_sent(never_opens, GenuineShare::with_threshold_two(index));
-                threshold.check_genuine_share(
+                threshold.record_share_and_tell_if_enough(never_opens, GenuineShare::with_threshold_two(index));
+                threshold.check_response_to_genuine_share(
                     never_opens,
                     GenuineShare::with_threshold_two(index),
                     &offer_response(false),
                 );
             }
-            threshold.check_ceremonies_completed();
+            threshold.check_ceremonies_opened_at_threshold();
             assert_eq!(violations.to_vec().len(), 3);
             // One share is from another set, so together they must not open anything.
             let (mixed, old) = (
                 CeremonyId([4; 16]),
                 GenuineShare { share_set: Digest([2; 32]), ..GenuineShare::with_threshold_two(1) },
             );
-            assert!(!threshold.on_share_sent(mixed, old));
-            threshold.check_genuine_share(mixed, old, &offer_response(true));
+            assert!(!threshold.record_share_and_tell_if_enough(mixed, old));
+            threshold.check_response_to_genuine_share(mixed, old, &offer_response(true));
             assert_eq!(violations.to_vec().len(), 4);
         });
     }

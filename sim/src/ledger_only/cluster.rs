@@ -52,23 +52,23 @@ pub struct OrderCheckingObserver {
 }
 
 impl OrderCheckingObserver {
-    fn advance(&self, what: &str, position: &AppliedPosition) {
+    fn check_and_record_position(&self, what: &str, position: &AppliedPosition) {
         let mut last_position = self.last_position.lock();
         assert!(position.index > last_position.index, "a ledger reports its positions in order");
         *last_position = *position;
-        self.trace.log(self.node, &format!("{what} {} {}", position.index, position.revision));
+        self.trace.add_line(self.node, &format!("{what} {} {}", position.index, position.revision));
     }
 }
 
 impl LedgerEventObserver for OrderCheckingObserver {
     fn on_records_changed(&self, changed: &[RecordKey], position: &AppliedPosition) {
-        self.advance(&format!("applied {}", changed.len()), position);
+        self.check_and_record_position(&format!("applied {}", changed.len()), position);
     }
     fn on_snapshot_installed(&self, position: &AppliedPosition) {
-        self.advance("replaced", position);
+        self.check_and_record_position("replaced", position);
     }
     fn on_fatal_error(&self, error: &FatalError) {
-        self.trace.log(self.node, &format!("fatal: {error}"));
+        self.trace.add_line(self.node, &format!("fatal: {error}"));
         self.fatal.lock().push(error.clone());
     }
 }
@@ -137,21 +137,21 @@ impl LedgerCluster {
         let node = |n| LedgerNode {
             id: NodeId(n),
             disk: SimDisk::new(trace.clone(), durability),
-            key: signing_key(seed, n),
+            key: derive_signing_key(seed, n),
             process: None,
             start_count: 0,
             fatal: Vec::new(),
         };
         let nodes = (1..=NODES).map(|n| (NodeId(n), node(n))).collect();
         let network = SimNetwork::new(trace.clone(), fault_options);
-        let signer = Arc::new(TestTxnSigner(signing_key(seed, 0)));
+        let signer = Arc::new(TestTxnSigner(derive_signing_key(seed, 0)));
         let name = "sim".parse().expect("a good name");
         LedgerCluster { trace, network, nodes, name, signer, timings, seed }
     }
 
     /// Switches a node on, unsealed.
-    pub async fn start(&mut self, id: NodeId) -> Result<(), StartFailed> {
-        let (config, network, seed) = (self.config(id), self.network.clone(), self.seed);
+    pub async fn start_node(&mut self, id: NodeId) -> Result<(), StartFailed> {
+        let (config, network, seed) = (self.ledger_config_of_node(id), self.network.clone(), self.seed);
         let node = self.nodes.get_mut(&id).expect("the node exists");
         node.start_count += 1;
         let process_seed = mix_seed(seed, mix_seed(id.0, node.start_count));
@@ -164,7 +164,7 @@ impl LedgerCluster {
             fatal: Mutex::default(),
         });
         let socket = Arc::new(LedgerSocket::default());
-        self.network.listen(&address(id), node.certificate(), socket.clone(), context.clone());
+        self.network.listen(&address_of_node(id), node.certificate(), socket.clone(), context.clone());
         let (disk, certificate, ledger_observer) = (node.disk.clone(), node.certificate(), observer.clone());
         let now = GENESIS_TIME.plus_ms(self.trace.elapsed().as_millis() as u64 + 300 * id.0);
         let starting = context.spawn(async move {
@@ -180,13 +180,13 @@ impl LedgerCluster {
         ledger.set_txn_signer(Some(self.signer.clone()));
         *socket.0.lock() = Some(ledger.clone());
         node.process = Some(LedgerProcess { context, ledger, observer });
-        self.trace.log(id.0, "started");
+        self.trace.add_line(id.0, "started");
         Ok(())
     }
 
     /// Cuts a node's power.
-    pub async fn crash(&mut self, id: NodeId) {
-        self.network.unbind(&address(id));
+    pub async fn crash_node(&mut self, id: NodeId) {
+        self.network.unbind(&address_of_node(id));
         let node = self.nodes.get_mut(&id).expect("the node exists");
         let Some(process) = node.process.take() else { return };
         node.fatal.append(&mut process.observer.fatal.lock());
@@ -196,22 +196,22 @@ impl LedgerCluster {
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
-        self.trace.log(id.0, "crashed");
-        node.disk.crash();
+        self.trace.add_line(id.0, "crashed");
+        node.disk.simulate_power_cut();
     }
 
     /// Initializes the cluster: all nodes pin one genesis, Raft starts, and the first batch is applied.
-    pub async fn init(&mut self) -> TxnOutcome {
-        let genesis = self.genesis();
+    pub async fn initialize_with_genesis(&mut self) -> TxnOutcome {
+        let genesis = self.build_genesis();
         for id in self.running_nodes() {
-            let (ledger, genesis) = (self.ledger(id).expect("running"), genesis.clone());
-            let pinned = self.run_on(id, async move { ledger.pin_genesis(&genesis).await }).await;
+            let (ledger, genesis) = (self.ledger_of_node(id).expect("running"), genesis.clone());
+            let pinned = self.run_on_node(id, async move { ledger.pin_genesis(&genesis).await }).await;
             pinned.expect("alive").expect("a genesis that lists the node is pinned");
         }
         let first = NodeId(1);
-        let ledger = self.ledger(first).expect("running");
-        let batch = self.init_batch(genesis);
-        let founding = self.run_on(first, async move {
+        let ledger = self.ledger_of_node(first).expect("running");
+        let batch = self.build_signed_init_batch(genesis);
+        let founding = self.run_on_node(first, async move {
             ledger.initialize_raft(&(1..=NODES).map(NodeId).collect()).await.expect("it is the first time");
             ledger.propose_signed(batch, Duration::from_secs(10)).await
         });
@@ -219,12 +219,12 @@ impl LedgerCluster {
     }
 
     /// The ledger of a node, if it is on.
-    pub fn ledger(&self, id: NodeId) -> Option<Ledger> {
+    pub fn ledger_of_node(&self, id: NodeId) -> Option<Ledger> {
         self.nodes[&id].process.as_ref().map(|process| process.ledger.clone())
     }
 
     /// The context of a node, if it is on.
-    pub fn context(&self, id: NodeId) -> Option<Arc<NodeContext>> {
+    pub fn runtime_context_of_node(&self, id: NodeId) -> Option<Arc<NodeContext>> {
         self.nodes[&id].process.as_ref().map(|process| process.context.clone())
     }
 
@@ -235,7 +235,9 @@ impl LedgerCluster {
 
     /// A running node that considers itself the leader.
     pub fn leader(&self) -> Option<NodeId> {
-        self.running_nodes().into_iter().find(|id| self.ledger(*id).is_some_and(|l| l.status().leader == Some(*id)))
+        self.running_nodes()
+            .into_iter()
+            .find(|id| self.ledger_of_node(*id).is_some_and(|l| l.status().leader == Some(*id)))
     }
 
     /// All fatal errors that any node has reported.
@@ -246,16 +248,16 @@ impl LedgerCluster {
     }
 
     /// Runs a future as a task of a node. None if the node is down, or crashes meanwhile.
-    pub async fn run_on<F>(&self, id: NodeId, future: F) -> Option<F::Output>
+    pub async fn run_on_node<F>(&self, id: NodeId, future: F) -> Option<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        self.context(id)?.spawn(future).await.ok()
+        self.runtime_context_of_node(id)?.spawn(future).await.ok()
     }
 
     /// The genesis of these nodes. All must be running, because each supplies its disk id.
-    pub fn genesis(&self) -> Genesis {
+    pub fn build_genesis(&self) -> Genesis {
         let member = |n: &LedgerNode| Member {
             node: n.id,
             key: n.key.public_key(),
@@ -275,7 +277,7 @@ impl LedgerCluster {
     }
 
     /// The first batch, which initializes a cluster with this genesis.
-    pub fn init_batch(&self, genesis: Genesis) -> SignedBatch {
+    pub fn build_signed_init_batch(&self, genesis: Genesis) -> SignedBatch {
         let lineage = Lineage(crypto::sha256(&[&genesis.signed_bytes()]).0);
         let signed_config = crypto::sign_config(&self.signer.0, first_cluster_config(&genesis, lineage));
         let member_list = genesis.member_list.to_bytes();
@@ -304,11 +306,11 @@ impl LedgerCluster {
     }
 
     /// How a node of this cluster is configured.
-    pub fn config(&self, node: NodeId) -> LedgerConfig {
+    pub fn ledger_config_of_node(&self, node: NodeId) -> LedgerConfig {
         LedgerConfig {
             node,
             cluster: self.name.clone(),
-            addresses: (1..=NODES).map(|n| (NodeId(n), address(NodeId(n)))).collect(),
+            addresses: (1..=NODES).map(|n| (NodeId(n), address_of_node(NodeId(n)))).collect(),
             timings: self.timings,
             feature_level: FeatureLevel::SUPPORTED,
         }
@@ -336,11 +338,11 @@ fn first_cluster_config(genesis: &Genesis, lineage: Lineage) -> ClusterConfig {
 }
 
 /// Where a node listens.
-pub fn address(node: NodeId) -> String {
+pub fn address_of_node(node: NodeId) -> String {
     format!("node-{node}")
 }
 
-fn signing_key(seed: u64, n: u64) -> SigningKey {
+fn derive_signing_key(seed: u64, n: u64) -> SigningKey {
     let digest = crypto::sha256(&[b"claviger-sim key", &seed.to_be_bytes(), &n.to_be_bytes()]);
     SigningKey::from_seed(Secret::from_fresh(Fresh::from_entropy(digest.0)))
 }
@@ -351,7 +353,7 @@ fn mix_seed(a: u64, b: u64) -> u64 {
 
 /// The record that holds a test register. Even keys are in a table that regions share, odd keys in a region's own
 /// table.
-pub fn register_key(key: u64) -> RecordKey {
+pub fn record_key_of_register(key: u64) -> RecordKey {
     let table = if key.is_multiple_of(2) { Table::RoleBinding } else { Table::AuditHead };
     RecordKey::from_number(table, key)
 }

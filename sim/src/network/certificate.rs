@@ -23,7 +23,7 @@ struct ParsedCertificate {
 impl From<Arc<[u8]>> for EndpointCertificate {
     /// Parses a leaf certificate in DER. If it is not a node's, every call with it fails.
     fn from(der: Arc<[u8]>) -> EndpointCertificate {
-        EndpointCertificate(parse_certificate(&der))
+        EndpointCertificate(parse_node_certificate(&der))
     }
 }
 
@@ -37,14 +37,14 @@ impl From<PeerCertificate> for EndpointCertificate {
 impl EndpointCertificate {
     /// What the holder of `other` learns from this certificate. `None` unless both are node certificates of the same
     /// trust domain.
-    pub fn as_seen_by(&self, other: &EndpointCertificate) -> Option<PeerCertificate> {
+    pub fn peer_certificate_if_same_domain(&self, other: &EndpointCertificate) -> Option<PeerCertificate> {
         let (mine, theirs) = (self.0.as_ref()?, other.0.as_ref()?);
         let same = mine.domain.is_none() || theirs.domain.is_none() || mine.domain == theirs.domain;
         same.then_some(mine.certificate)
     }
 }
 
-fn parse_certificate(der: &[u8]) -> Option<ParsedCertificate> {
+fn parse_node_certificate(der: &[u8]) -> Option<ParsedCertificate> {
     let leaf = parse_leaf_certificate(der)?;
     let [uri] = leaf.uris.as_slice() else { return None };
     let identity: Identity = uri.parse().ok()?;

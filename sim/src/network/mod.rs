@@ -93,7 +93,7 @@ impl SimNetwork {
     }
 
     /// Shows all further traffic to `tap`.
-    pub fn tap(&self, tap: Arc<dyn NetworkTap>) {
+    pub fn add_tap(&self, tap: Arc<dyn NetworkTap>) {
         self.taps.lock().push(tap);
     }
 
@@ -134,8 +134,8 @@ impl SimNetwork {
     }
 
     /// Adds `us` microseconds of latency to the link from `from` to `to`.
-    pub fn slow_link(&self, from: NodeId, to: NodeId, us: u64) {
-        self.packets.slow_link(from, to, us);
+    pub fn add_link_latency(&self, from: NodeId, to: NodeId, us: u64) {
+        self.packets.add_link_latency(from, to, us);
     }
 
     /// Removes the added latency from all slow links.
@@ -144,8 +144,8 @@ impl SimNetwork {
     }
 
     /// From now on, one snapshot chunk in `once_in` is lost and cuts its link for `ms` milliseconds. 0 turns this off.
-    pub fn set_snapshot_cuts(&self, ms: u64, once_in: u64) {
-        self.packets.set_snapshot_cuts(ms, once_in);
+    pub fn set_link_cuts_on_snapshot_chunks(&self, ms: u64, once_in: u64) {
+        self.packets.set_link_cuts_on_snapshot_chunks(ms, once_in);
     }
 
     /// Completes once `pieces` more snapshot chunks have been sent to node `to`. `pieces` must be at least 1.
@@ -154,13 +154,13 @@ impl SimNetwork {
     }
 
     /// The number of frames and responses that were delivered, and the number that were lost.
-    pub fn delivered_and_lost(&self) -> (u64, u64) {
-        self.packets.delivered_and_lost()
+    pub fn delivered_and_lost_counts(&self) -> (u64, u64) {
+        self.packets.delivered_and_lost_counts()
     }
 
     /// The number of snapshot transfers that were cut, and the number of frames that were duplicated.
-    pub fn cut_and_duplicated(&self) -> (u64, u64) {
-        self.packets.cut_and_duplicated()
+    pub fn snapshot_cut_and_duplicate_counts(&self) -> (u64, u64) {
+        self.packets.snapshot_cut_and_duplicate_counts()
     }
 
     /// Sends a request to an address. Never completes if the request or its response is lost.
@@ -175,7 +175,9 @@ impl SimNetwork {
             runtime::sleep(self.packets.connect_failure_delay()).await;
             return Err(PeerCallFailed::Unreachable);
         };
-        let certificates = from.as_seen_by(&target.certificate).zip(target.certificate.as_seen_by(&from));
+        let certificates = from
+            .peer_certificate_if_same_domain(&target.certificate)
+            .zip(target.certificate.peer_certificate_if_same_domain(&from));
         let Some((sender, receiver)) = certificates else {
             runtime::sleep(self.packets.connect_failure_delay()).await;
             return Err(PeerCallFailed::Unreachable);
@@ -203,10 +205,10 @@ impl SimNetwork {
         }
     }
 
-    fn trace_delivery(&self, at: NodeId, from: NodeId, frame: &Frame) {
+    fn log_frame_delivery(&self, at: NodeId, from: NodeId, frame: &Frame) {
         let digest = crypto::sha256(&[&frame.body]);
         let digest = u32::from_be_bytes([digest.0[0], digest.0[1], digest.0[2], digest.0[3]]);
-        self.trace.log(at.0, &format!("receives from n{from} {:?} {} {digest:08x}", frame.kind, frame.body.len()));
+        self.trace.add_line(at.0, &format!("receives from n{from} {:?} {} {digest:08x}", frame.kind, frame.body.len()));
     }
 
     fn notify_taps(&self, notify: impl Fn(&dyn NetworkTap)) {
@@ -220,22 +222,22 @@ impl InFlightFrame {
     async fn round_trip(self) -> Option<Result<PeerResponse, PeerCallFailed>> {
         let (from, to) = (self.from.claimed_id, self.to.claimed_id);
         if !self.is_external {
-            self.network.packets.on_send(from, to, &self.frame);
+            self.network.packets.count_and_maybe_cut_snapshot_chunk(from, to, &self.frame);
             if self.network.packets.drop_if_raft_blocked(from, to, &self.frame) {
                 return None;
             }
         }
-        if !self.transmit(from, to, self.frame.body.len()).await {
+        if !self.transmit_one_way(from, to, self.frame.body.len()).await {
             return None;
         }
         if self.can_be_duplicated()
-            && let Some(delay) = self.network.packets.maybe_duplicate(&self.frame)
+            && let Some(delay) = self.network.packets.draw_delay_if_duplicated(&self.frame)
         {
             tokio::spawn(self.clone().deliver_duplicate(delay));
         }
-        let response = self.deliver().await;
+        let response = self.deliver_and_await_response().await;
         let length = response.as_ref().and_then(|response| response.as_ref().ok()).map_or(0, Bytes::len);
-        if !self.transmit(to, from, length).await {
+        if !self.transmit_one_way(to, from, length).await {
             return None;
         }
         Some(match response {
@@ -256,21 +258,21 @@ impl InFlightFrame {
     /// Delivers a duplicate after a delay, and discards its response.
     async fn deliver_duplicate(self, delay: Duration) {
         tokio::time::sleep(delay).await;
-        self.deliver().await;
+        self.deliver_and_await_response().await;
     }
 
-    async fn transmit(&self, from: NodeId, to: NodeId, bytes: usize) -> bool {
-        self.network.packets.transmit(from, to, self.is_external, bytes).await
+    async fn transmit_one_way(&self, from: NodeId, to: NodeId, bytes: usize) -> bool {
+        self.network.packets.transmit_one_way(from, to, self.is_external, bytes).await
     }
 
     /// Runs the target's listener as a task of its node. Returns `None` if the node has crashed, or crashes before it
     /// responds.
-    async fn deliver(&self) -> Option<Result<Bytes, String>> {
+    async fn deliver_and_await_response(&self) -> Option<Result<Bytes, String>> {
         let InFlightFrame { network, from, target, to, sent, frame, .. } = self;
-        if target.context.is_dead() {
+        if target.context.is_killed() {
             return None;
         }
-        network.trace_delivery(to.claimed_id, from.claimed_id, frame);
+        network.log_frame_delivery(to.claimed_id, from.claimed_id, frame);
         network.notify_taps(|tap| tap.on_request(*from, to.claimed_id, *sent, frame));
         let (listener, from, request) = (target.listener.clone(), *from, frame.clone());
         let answer = target.context.spawn(async move { listener.handle(from, request).await }).await.ok()?;

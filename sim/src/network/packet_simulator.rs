@@ -139,7 +139,7 @@ impl PacketSimulator {
         state.cut_until.clear();
     }
 
-    pub(super) fn slow_link(&self, from: NodeId, to: NodeId, us: u64) {
+    pub(super) fn add_link_latency(&self, from: NodeId, to: NodeId, us: u64) {
         self.0.lock().slow_us.insert((from, to), us);
     }
 
@@ -172,7 +172,7 @@ impl PacketSimulator {
         lost
     }
 
-    pub(super) fn set_snapshot_cuts(&self, ms: u64, once_in: u64) {
+    pub(super) fn set_link_cuts_on_snapshot_chunks(&self, ms: u64, once_in: u64) {
         self.0.lock().snapshot_cuts = (ms, once_in);
     }
 
@@ -182,27 +182,27 @@ impl PacketSimulator {
         receiver
     }
 
-    pub(super) fn delivered_and_lost(&self) -> (u64, u64) {
+    pub(super) fn delivered_and_lost_counts(&self) -> (u64, u64) {
         let state = self.0.lock();
         (state.delivered, state.lost)
     }
 
-    pub(super) fn cut_and_duplicated(&self) -> (u64, u64) {
+    pub(super) fn snapshot_cut_and_duplicate_counts(&self) -> (u64, u64) {
         let state = self.0.lock();
         (state.snapshots_cut, state.duplicated)
     }
 
     /// Sends `bytes` one way, in simulated time. Returns true if they arrive.
-    pub(super) async fn transmit(&self, from: NodeId, to: NodeId, is_external: bool, bytes: usize) -> bool {
+    pub(super) async fn transmit_one_way(&self, from: NodeId, to: NodeId, is_external: bool, bytes: usize) -> bool {
         let link = (!is_external).then_some((from, to));
         let (us, lost) = {
             let mut state = self.0.lock();
-            let queue_us = state.reserve_bandwidth(link, bytes as u64);
+            let queue_us = state.reserve_bandwidth_and_get_delay_us(link, bytes as u64);
             let (us, lost) = state.draw_latency_and_loss(link);
             (us + queue_us, lost)
         };
         tokio::time::sleep(Duration::from_micros(us)).await;
-        self.0.lock().record_arrival(link, lost)
+        self.0.lock().count_as_delivered_or_lost(link, lost)
     }
 
     /// How long a connection attempt takes to fail.
@@ -212,13 +212,13 @@ impl PacketSimulator {
     }
 
     /// Decides whether a delivered request is duplicated, and returns the duplicate's delay.
-    pub(super) fn maybe_duplicate(&self, frame: &Frame) -> Option<Duration> {
+    pub(super) fn draw_delay_if_duplicated(&self, frame: &Frame) -> Option<Duration> {
         let mut state = self.0.lock();
         let usual = state.fault_options.duplicated_once_in;
         // Snapshot chunks are rare and late duplicates of them find bugs, so they have their own rate.
-        let snapshot = usual > 0 && frame.body.len() > SMALL_FRAME_BYTES && is_snapshot(frame);
+        let snapshot = usual > 0 && frame.body.len() > SMALL_FRAME_BYTES && is_snapshot_offer_or_chunk(frame);
         let once_in = if snapshot { SNAPSHOT_DUPLICATED_ONCE_IN } else { usual };
-        if !state.prngs.duplicated.once_in(once_in) {
+        if !state.prngs.duplicated.is_true_once_in(once_in) {
             return None;
         }
         state.duplicated += 1;
@@ -228,14 +228,14 @@ impl PacketSimulator {
     }
 
     /// Called for each frame sent. A snapshot chunk wakes its waiters, and may cut its own link.
-    pub(super) fn on_send(&self, from: NodeId, to: NodeId, frame: &Frame) {
+    pub(super) fn count_and_maybe_cut_snapshot_chunk(&self, from: NodeId, to: NodeId, frame: &Frame) {
         let mut state = self.0.lock();
         let (ms, once_in) = state.snapshot_cuts;
-        if (once_in == 0 && state.chunk_waiters.is_empty()) || !is_snapshot(frame) {
+        if (once_in == 0 && state.chunk_waiters.is_empty()) || !is_snapshot_offer_or_chunk(frame) {
             return;
         }
-        state.count_snapshot_chunk(to);
-        if once_in > 0 && state.prngs.snapshots.once_in(once_in) {
+        state.count_chunk_and_wake_waiters(to);
+        if once_in > 0 && state.prngs.snapshots.is_true_once_in(once_in) {
             state.cut_until.insert((from, to), Instant::now() + Duration::from_millis(ms));
             state.snapshots_cut += 1;
         }
@@ -244,7 +244,7 @@ impl PacketSimulator {
 
 impl PacketSimulatorState {
     /// Counts a snapshot chunk for node `to`, and wakes the waiters that have seen enough.
-    fn count_snapshot_chunk(&mut self, to: NodeId) {
+    fn count_chunk_and_wake_waiters(&mut self, to: NodeId) {
         self.chunk_waiters.iter_mut().filter(|waiter| waiter.to == to).for_each(|waiter| waiter.remaining -= 1);
         for waiter in self.chunk_waiters.extract_if(.., |waiter| waiter.remaining == 0) {
             // The send fails if the waiter has timed out.
@@ -254,7 +254,7 @@ impl PacketSimulatorState {
 
     /// Queues `bytes` behind earlier frames, and returns the microseconds until they are sent. Earlier frames use
     /// bandwidth even if their sender has timed out.
-    fn reserve_bandwidth(&mut self, link: Option<DirectedLink>, bytes: u64) -> u64 {
+    fn reserve_bandwidth_and_get_delay_us(&mut self, link: Option<DirectedLink>, bytes: u64) -> u64 {
         let Some(link) = link.filter(|_| self.bytes_per_ms > 0) else { return 0 };
         let now = Instant::now();
         let free = self.busy_until.entry((link, bytes > LARGE_FRAME_BYTES)).or_insert(now);
@@ -266,19 +266,19 @@ impl PacketSimulatorState {
     fn draw_latency_and_loss(&mut self, link: Option<DirectedLink>) -> (u64, bool) {
         let usual = self.random_latency_us();
         let prng = &self.prngs.late;
-        let is_late = prng.once_in(self.fault_options.late_once_in);
+        let is_late = prng.is_true_once_in(self.fault_options.late_once_in);
         let late = if is_late { prng.in_range(0..self.fault_options.late_us_max + 1) } else { 0 };
         let slow = link.and_then(|link| self.slow_us.get(&link)).copied().unwrap_or(0);
         let (remote, remote_us) = &self.remote;
         let distance =
             if link.is_some_and(|(from, to)| remote.contains(&from) != remote.contains(&to)) { *remote_us } else { 0 };
-        let lost = self.prngs.lost.once_in(self.fault_options.lost_once_in) || self.is_cut(link);
+        let lost = self.prngs.lost.is_true_once_in(self.fault_options.lost_once_in) || self.is_cut(link);
         (usual + late + slow + distance, lost)
     }
 
     /// Counts a frame as delivered or lost, and returns true if it is delivered. It is also lost if its link was cut in
     /// flight.
-    fn record_arrival(&mut self, link: Option<DirectedLink>, lost: bool) -> bool {
+    fn count_as_delivered_or_lost(&mut self, link: Option<DirectedLink>, lost: bool) -> bool {
         let lost = lost || self.is_cut(link);
         if lost {
             self.lost += 1;
@@ -300,7 +300,7 @@ impl PacketSimulatorState {
     }
 }
 
-fn is_snapshot(frame: &Frame) -> bool {
+fn is_snapshot_offer_or_chunk(frame: &Frame) -> bool {
     let carries = |body: &Frame| {
         let request = RaftRequest::decode(body.body.clone()).ok()?;
         Some(matches!(request.body, Some(raft_request::Body::Snapshot(_) | raft_request::Body::Offer(_))))

@@ -4,9 +4,9 @@
 use super::SimRunner;
 use crate::ceremonies::run_unseal_operator;
 use crate::clients::SimClient;
-use crate::hsm::{add_slot, remove_random_slot, set_unseal_requirement};
+use crate::hsm::{add_hsm_slot, remove_random_hsm_slot, set_unseal_needs_custodians_and_hsm};
 use crate::invariants::Invariant;
-use crate::resharing::reshare;
+use crate::resharing::try_one_resharing;
 use crate::root_rotation::{rotate_barrier_key, rotate_root_key};
 use crate::simulation::Simulation;
 use claviger_core::name::NodeId;
@@ -50,22 +50,22 @@ pub enum CustodyChange {
 
 impl CustodyChange {
     /// Makes attempt number `nth` of the change. Returns true if it is known to have completed.
-    async fn attempt(self, sim: Arc<Simulation>, nth: usize) -> bool {
-        let prng = sim.prng(&format!("change {nth}"));
+    async fn try_perform_change(self, sim: Arc<Simulation>, nth: usize) -> bool {
+        let prng = sim.new_prng_for_purpose(&format!("change {nth}"));
         match self {
             CustodyChange::RootKey => rotate_root_key(&sim, CALLED_NODE, &prng).await,
             CustodyChange::BarrierTerm => rotate_barrier_key(&sim, CALLED_NODE, &prng).await,
             CustodyChange::Reencryption => {
                 rotate_barrier_key(&sim, CALLED_NODE, &prng).await && wait_for_reencryption(&sim).await
             }
-            CustodyChange::Shares => reshare(&sim, &prng).await,
+            CustodyChange::Shares => try_one_resharing(&sim, &prng).await,
             CustodyChange::Slots => {
-                add_slot(&sim, CALLED_NODE, &prng).await && remove_random_slot(&sim, CALLED_NODE, &prng).await
+                add_hsm_slot(&sim, CALLED_NODE, &prng).await && remove_random_hsm_slot(&sim, CALLED_NODE, &prng).await
             }
             CustodyChange::UnsealRequirement => {
                 // This is refused if both are already required, which is just as good.
-                set_unseal_requirement(&sim, CALLED_NODE, true, &prng).await;
-                set_unseal_requirement(&sim, CALLED_NODE, false, &prng).await
+                set_unseal_needs_custodians_and_hsm(&sim, CALLED_NODE, true, &prng).await;
+                set_unseal_needs_custodians_and_hsm(&sim, CALLED_NODE, false, &prng).await
             }
         }
     }
@@ -82,20 +82,23 @@ async fn wait_for_reencryption(sim: &Simulation) -> bool {
     let (since, oracle) = (sim.trace.elapsed(), sim.oracle.get().expect("the cluster is initialized"));
     let is_done = || {
         sim.cluster
-            .process(CALLED_NODE)
+            .running_process(CALLED_NODE)
             .is_some_and(|process| oracle.barrier_term_count(&process.node.ledger().view()) == 1)
     };
     while !is_done() && sim.trace.elapsed() - since < REENCRYPTION_TIMEOUT {
-        let mut position = sim.cluster.process(CALLED_NODE).map(|process| process.node.ledger().subscribe());
+        let mut position = sim
+            .cluster
+            .running_process(CALLED_NODE)
+            .map(|process| process.node.ledger().subscribe_to_applied_position());
         let written = async {
             if let Some(position) = &mut position { position.changed().await.is_ok() } else { pending().await }
         };
         // A node that crashes sends no notification, so the wait needs a timeout.
         if tokio::time::timeout(RETRY_DELAY, written).await == Ok(true) {
-            sim.trace.log_event(CALLED_NODE.0, EVENT_REENCRYPTION_WRITE);
+            sim.trace.log_and_keep_for_report(CALLED_NODE.0, EVENT_REENCRYPTION_WRITE);
         }
     }
-    sim.violations.check(Invariant::Liveness, is_done(), || {
+    sim.violations.report_unless(Invariant::Liveness, is_done(), || {
         "records are not re-encrypted under the newest barrier term".to_owned()
     });
     is_done()
@@ -116,7 +119,7 @@ impl PowerCutTarget {
     /// All targets.
     pub const ALL: [PowerCutTarget; 3] = [PowerCutTarget::AllNodes, PowerCutTarget::CalledNode, PowerCutTarget::Leader];
 
-    fn nodes(self, sim: &Simulation) -> Vec<NodeId> {
+    fn nodes_that_lose_power(self, sim: &Simulation) -> Vec<NodeId> {
         match self {
             PowerCutTarget::AllNodes => sim.cluster.node_ids(),
             PowerCutTarget::CalledNode => vec![CALLED_NODE],
@@ -139,12 +142,14 @@ pub struct Interruption {
 impl Interruption {
     /// Starts the change, and cuts the power after the delay. Returns the task of the change, which keeps running.
     async fn start_change_and_cut_power(self, sim: &Arc<Simulation>) -> JoinHandle<bool> {
-        let changing = tokio::spawn(self.change.attempt(sim.clone(), 0));
+        let changing = tokio::spawn(self.change.try_perform_change(sim.clone(), 0));
         tokio::time::sleep(self.after).await;
-        sim.trace
-            .log_event(0, if changing.is_finished() { EVENT_CUT_AFTER_CHANGE } else { "power cut during the change" });
-        for node in self.target.nodes(sim) {
-            sim.cluster.crash(node).await;
+        sim.trace.log_and_keep_for_report(
+            0,
+            if changing.is_finished() { EVENT_CUT_AFTER_CHANGE } else { "power cut during the change" },
+        );
+        for node in self.target.nodes_that_lose_power(sim) {
+            sim.cluster.crash_node(node).await;
         }
         changing
     }
@@ -155,10 +160,10 @@ impl Interruption {
         for nth in 1..=ATTEMPTS_MAX {
             if !done {
                 tokio::time::sleep(RETRY_DELAY).await;
-                done = self.change.attempt(sim.clone(), nth).await;
+                done = self.change.try_perform_change(sim.clone(), nth).await;
             }
         }
-        sim.violations.check(Invariant::Liveness, done, || {
+        sim.violations.report_unless(Invariant::Liveness, done, || {
             format!("{:?} cannot be repeated after the interruption", self.change)
         });
     }
@@ -171,15 +176,15 @@ impl SimRunner {
         let operator = tokio::spawn(run_unseal_operator(sim.clone(), 0));
         self.wait_all_unsealed().await;
         if interrupt.change.needs_hsms() {
-            let prng = sim.prng("slots");
+            let prng = sim.new_prng_for_purpose("slots");
             for node in sim.cluster.node_ids() {
-                while !add_slot(sim, node, &prng).await {
+                while !add_hsm_slot(sim, node, &prng).await {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
         let count = if let CustodyChange::Reencryption = interrupt.change { 0 } else { sim.clients.len() as u64 };
-        let clients = (0..count).map(|n| tokio::spawn(SimClient::new(sim, n, "at work").run()));
+        let clients = (0..count).map(|n| tokio::spawn(SimClient::new(sim, n, "at work").run_until_load_ends()));
         let workloads: Vec<_> = clients.collect();
         tokio::time::sleep(WARM_UP).await;
         let changing = interrupt.start_change_and_cut_power(sim).await;
@@ -190,7 +195,7 @@ impl SimRunner {
         }
         interrupt.check_change_can_be_repeated(sim).await;
         self.wait_all_unsealed().await;
-        self.end_load(workloads).await;
+        self.stop_workloads_and_wait_unsealed(workloads).await;
         operator.abort();
     }
 }

@@ -20,12 +20,12 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(5);
 const OLD: NodeId = NodeId(3);
 
-fn simulate(future: impl Future<Output = ()>) {
+fn block_on_with_simulated_time(future: impl Future<Output = ()>) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(future);
 }
 
-async fn init_cluster(seed: u64) -> LedgerCluster {
+async fn start_initialized_cluster(seed: u64) -> LedgerCluster {
     let trace = Arc::new(Trace::new(seed, None));
     let mut cluster = LedgerCluster::new(
         seed,
@@ -35,76 +35,76 @@ async fn init_cluster(seed: u64) -> LedgerCluster {
         DiskDurability::Honest,
     );
     for n in 1..=3 {
-        cluster.start(NodeId(n)).await.unwrap();
+        cluster.start_node(NodeId(n)).await.unwrap();
     }
-    assert_eq!(cluster.init().await, TxnOutcome::Accepted(1));
+    assert_eq!(cluster.initialize_with_genesis().await, TxnOutcome::Accepted(1));
     cluster
 }
 
-async fn read_index(cluster: &LedgerCluster, node: NodeId) -> Result<AppliedPosition, LedgerUnavailable> {
-    let ledger = cluster.ledger(node).unwrap();
-    cluster.run_on(node, async move { ledger.read_index(LIMIT).await }).await.unwrap()
+async fn request_read_index_at(cluster: &LedgerCluster, node: NodeId) -> Result<AppliedPosition, LedgerUnavailable> {
+    let ledger = cluster.ledger_of_node(node).unwrap();
+    cluster.run_on_node(node, async move { ledger.wait_for_read_index(LIMIT).await }).await.unwrap()
 }
 
 /// Commits one transaction through the leader.
-async fn commit_txn(cluster: &LedgerCluster) {
-    read_index(cluster, NodeId(1)).await.unwrap();
+async fn commit_checkpoint_through_leader(cluster: &LedgerCluster) {
+    request_read_index_at(cluster, NodeId(1)).await.unwrap();
     let leader = cluster.leader().unwrap();
-    let ledger = cluster.ledger(leader).unwrap();
-    let result = cluster.run_on(leader, async move { ledger.propose_checkpoint(LIMIT).await }).await.unwrap();
+    let ledger = cluster.ledger_of_node(leader).unwrap();
+    let result = cluster.run_on_node(leader, async move { ledger.propose_checkpoint(LIMIT).await }).await.unwrap();
     assert!(matches!(result, Ok(TxnOutcome::Accepted(_))), "{result:?}");
 }
 
 /// The rollbacks that node 3 has reported as fatal errors.
-fn reported_rollbacks(cluster: &LedgerCluster) -> Vec<DiskRollback> {
+fn rollbacks_reported_by_node_3(cluster: &LedgerCluster) -> Vec<DiskRollback> {
     let fatal = cluster.fatal_errors().into_iter().filter(|(node, _)| *node == OLD);
     fatal.map(|(_, error)| if let FatalError::RolledBack(what) = error { what } else { panic!("{error}") }).collect()
 }
 
 #[test]
-fn peer_detects_a_lost_start_and_the_node_stays_out() {
-    simulate(async {
-        let mut cluster = init_cluster(1).await;
-        commit_txn(&cluster).await;
-        cluster.crash(OLD).await;
+fn peer_detects_rolled_back_start_count_and_the_node_does_not_rejoin() {
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(1).await;
+        commit_checkpoint_through_leader(&cluster).await;
+        cluster.crash_node(OLD).await;
         let copy = cluster.nodes[&OLD].disk.capture_image();
-        cluster.start(OLD).await.unwrap();
+        cluster.start_node(OLD).await.unwrap();
         tokio::time::sleep(LIMIT).await;
-        commit_txn(&cluster).await;
-        cluster.crash(OLD).await;
+        commit_checkpoint_through_leader(&cluster).await;
+        cluster.crash_node(OLD).await;
         cluster.nodes[&OLD].disk.restore_image(&copy, RollbackScope::Whole);
 
-        cluster.start(OLD).await.unwrap();
+        cluster.start_node(OLD).await.unwrap();
         tokio::time::sleep(LIMIT).await;
         let [DiskRollback { known_by: Some(_), lost: RollbackLoss::DuplicateStart { start: 2 } }] =
-            reported_rollbacks(&cluster)[..]
+            rollbacks_reported_by_node_3(&cluster)[..]
         else {
-            panic!("{:?}", reported_rollbacks(&cluster));
+            panic!("{:?}", rollbacks_reported_by_node_3(&cluster));
         };
-        assert!(cluster.ledger(OLD).unwrap().status().rollback_check_pending, "and it stays out");
-        assert!(read_index(&cluster, OLD).await.is_err());
-        read_index(&cluster, NodeId(1)).await.unwrap();
+        assert!(cluster.ledger_of_node(OLD).unwrap().status().rollback_check_pending, "and it stays out");
+        assert!(request_read_index_at(&cluster, OLD).await.is_err());
+        request_read_index_at(&cluster, NodeId(1)).await.unwrap();
     });
 }
 
 /// The copy was taken while the node ran, and it has not restarted since. So only the length of its log reveals the
 /// rollback.
 #[test]
-fn log_shorter_than_acknowledged_is_detected_without_a_lost_start() {
-    simulate(async {
-        let mut cluster = init_cluster(2).await;
-        commit_txn(&cluster).await;
+fn rollback_is_detected_by_a_log_shorter_than_acknowledged_alone() {
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(2).await;
+        commit_checkpoint_through_leader(&cluster).await;
         let copy = cluster.nodes[&OLD].disk.capture_image();
         for _ in 0..3 {
-            commit_txn(&cluster).await;
+            commit_checkpoint_through_leader(&cluster).await;
         }
         tokio::time::sleep(LIMIT).await;
-        cluster.crash(OLD).await;
+        cluster.crash_node(OLD).await;
         cluster.nodes[&OLD].disk.restore_image(&copy, RollbackScope::Whole);
-        cluster.start(OLD).await.unwrap();
+        cluster.start_node(OLD).await.unwrap();
         tokio::time::sleep(LIMIT).await;
-        let [DiskRollback { lost: RollbackLoss::Log { .. }, .. }] = reported_rollbacks(&cluster)[..] else {
-            panic!("{:?}", reported_rollbacks(&cluster));
+        let [DiskRollback { lost: RollbackLoss::Log { .. }, .. }] = rollbacks_reported_by_node_3(&cluster)[..] else {
+            panic!("{:?}", rollbacks_reported_by_node_3(&cluster));
         };
     });
 }
@@ -112,95 +112,97 @@ fn log_shorter_than_acknowledged_is_detected_without_a_lost_start() {
 /// The leader that counted the entries is down. It had passed the count to the other follower, which stored it.
 #[test]
 fn follower_detects_a_rollback_while_the_leader_is_down() {
-    simulate(async {
-        let mut cluster = init_cluster(3).await;
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(3).await;
         for _ in 0..3 {
             let leader = cluster.leader().unwrap();
             if leader != OLD {
                 break;
             }
-            let ledger = cluster.ledger(leader).unwrap();
-            cluster.run_on(leader, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
+            let ledger = cluster.ledger_of_node(leader).unwrap();
+            cluster.run_on_node(leader, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
             tokio::time::sleep(LIMIT).await;
         }
         let leader = cluster.leader().filter(|leader| *leader != OLD).unwrap();
         let other = NodeId(3 - leader.0);
-        commit_txn(&cluster).await;
+        commit_checkpoint_through_leader(&cluster).await;
         let copy = cluster.nodes[&OLD].disk.capture_image();
-        commit_txn(&cluster).await;
+        commit_checkpoint_through_leader(&cluster).await;
         tokio::time::sleep(LIMIT).await;
         for node in [OLD, leader, other] {
-            cluster.crash(node).await;
+            cluster.crash_node(node).await;
         }
         cluster.nodes[&OLD].disk.restore_image(&copy, RollbackScope::Whole);
         for node in [OLD, other] {
-            cluster.start(node).await.unwrap();
+            cluster.start_node(node).await.unwrap();
         }
         tokio::time::sleep(LIMIT).await;
-        let [DiskRollback { known_by, lost: RollbackLoss::Log { .. } }] = reported_rollbacks(&cluster)[..] else {
-            panic!("{:?}", reported_rollbacks(&cluster));
+        let [DiskRollback { known_by, lost: RollbackLoss::Log { .. } }] = rollbacks_reported_by_node_3(&cluster)[..]
+        else {
+            panic!("{:?}", rollbacks_reported_by_node_3(&cluster));
         };
         assert_eq!(known_by, Some(other));
     });
 }
 
 #[test]
-fn watermark_detects_old_tables_and_a_lost_vote_before_any_write() {
-    simulate(async {
-        let mut cluster = init_cluster(4).await;
+fn start_is_refused_before_any_write_if_tables_or_vote_were_rolled_back() {
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(4).await;
         let copy = cluster.nodes[&OLD].disk.capture_image();
-        commit_txn(&cluster).await;
+        commit_checkpoint_through_leader(&cluster).await;
         tokio::time::sleep(LIMIT).await;
-        cluster.crash(OLD).await;
+        cluster.crash_node(OLD).await;
         let disk = cluster.nodes[&OLD].disk.clone();
         let now = disk.capture_image();
         disk.restore_image(&copy, RollbackScope::Tables);
-        let before = disk.raw_pairs();
-        let refused = cluster.start(OLD).await.unwrap_err();
+        let before = disk.all_pairs_unchecked();
+        let refused = cluster.start_node(OLD).await.unwrap_err();
         assert!(matches!(refused, StartFailed::RolledBack(DiskRollback { known_by: None, .. })), "{refused}");
-        assert_eq!(disk.raw_pairs(), before, "nothing was written");
+        assert_eq!(disk.all_pairs_unchecked(), before, "nothing was written");
 
         disk.restore_image(&now, RollbackScope::Tables);
         let mut lost = Batch::default();
         lost.delete(Space::Raft, &b"vote"[..]);
         disk.write(lost).await.unwrap();
-        let refused = cluster.start(OLD).await.unwrap_err();
+        let refused = cluster.start_node(OLD).await.unwrap_err();
         let StartFailed::RolledBack(DiskRollback { known_by: None, lost: RollbackLoss::Vote { held: None, .. } }) =
             refused
         else {
             panic!("{refused}");
         };
         disk.restore_image(&now, RollbackScope::Tables);
-        cluster.start(OLD).await.unwrap();
-        read_index(&cluster, OLD).await.unwrap();
+        cluster.start_node(OLD).await.unwrap();
+        request_read_index_at(&cluster, OLD).await.unwrap();
     });
 }
 
 #[test]
 fn rollback_check_waits_until_a_majority_has_started() {
-    simulate(async {
-        let mut cluster = init_cluster(5).await;
-        commit_txn(&cluster).await;
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(5).await;
+        commit_checkpoint_through_leader(&cluster).await;
         for n in 1..=3 {
-            cluster.crash(NodeId(n)).await;
+            cluster.crash_node(NodeId(n)).await;
         }
-        cluster.start(NodeId(1)).await.unwrap();
+        cluster.start_node(NodeId(1)).await.unwrap();
         tokio::time::sleep(LIMIT).await;
-        let first = cluster.ledger(NodeId(1)).unwrap();
+        let first = cluster.ledger_of_node(NodeId(1)).unwrap();
         assert!(first.status().rollback_check_pending && first.status().leader.is_none());
         let term = first.status().term;
-        cluster.start(NodeId(2)).await.unwrap();
+        cluster.start_node(NodeId(2)).await.unwrap();
         tokio::time::sleep(LIMIT).await;
         assert!(
             !first.status().rollback_check_pending && first.status().term > term,
             "two of three have answered, and elect"
         );
-        read_index(&cluster, NodeId(2)).await.unwrap();
-        cluster.start(NodeId(3)).await.unwrap();
-        read_index(&cluster, NodeId(3)).await.unwrap();
+        request_read_index_at(&cluster, NodeId(2)).await.unwrap();
+        cluster.start_node(NodeId(3)).await.unwrap();
+        request_read_index_at(&cluster, NodeId(3)).await.unwrap();
         assert_eq!(cluster.fatal_errors(), []);
         tokio::time::sleep(LIMIT * 2).await;
-        let known = |by: u64, of: u64| cluster.ledger(NodeId(by)).unwrap().known_start_count(NodeId(of));
+        let known =
+            |by: u64, of: u64| cluster.ledger_of_node(NodeId(by)).unwrap().known_start_count_of_peer(NodeId(of));
         assert_eq!([known(1, 3), known(2, 3), known(3, 1), known(3, 2)], [2; 4], "every node learns of every start");
     });
 }
@@ -208,14 +210,14 @@ fn rollback_check_waits_until_a_majority_has_started() {
 /// Otherwise a node that was retired while all were down would never learn of it, and its check would never end.
 #[test]
 fn node_in_rollback_check_answers_discovery_but_no_read_index() {
-    simulate(async {
-        let mut cluster = init_cluster(6).await;
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(6).await;
         for n in 1..=3 {
-            cluster.crash(NodeId(n)).await;
+            cluster.crash_node(NodeId(n)).await;
         }
-        cluster.start(NodeId(1)).await.unwrap();
+        cluster.start_node(NodeId(1)).await.unwrap();
         tokio::time::sleep(LIMIT).await;
-        let ledger = cluster.ledger(NodeId(1)).unwrap();
+        let ledger = cluster.ledger_of_node(NodeId(1)).unwrap();
         assert!(ledger.status().rollback_check_pending);
         let member = ledger.member_list().unwrap().member(NodeId(2)).unwrap().clone();
         let (lineage, sender_disk) = (ledger.lineage().unwrap().0.to_vec(), member.disk.0.to_vec().into());
@@ -224,7 +226,7 @@ fn node_in_rollback_check_answers_discovery_but_no_read_index() {
         let from = PeerCertificate { key: member.key, claimed_id: NodeId(2) };
         let send = async |frame| {
             let ledger = ledger.clone();
-            cluster.run_on(NodeId(1), async move { ledger.handle_frame(from, frame).await }).await.unwrap()
+            cluster.run_on_node(NodeId(1), async move { ledger.handle_frame(from, frame).await }).await.unwrap()
         };
         let read_index = BarrierRequest { envelope: Some(envelope), leads: None }.encode_to_vec();
         let refused = send(new_frame(FrameKind::ReadIndex, read_index)).await.unwrap_err();

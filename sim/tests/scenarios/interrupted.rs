@@ -14,7 +14,7 @@ const CUTS_MAX: u32 = 300;
 /// How long before a write the power is cut, in milliseconds. A write takes a few to reach all nodes.
 const BEFORE_MS: [u64; 2] = [0, 2];
 
-fn run_interrupted(change: CustodyChange, target: PowerCutTarget, after: Duration) -> RunReport {
+fn run_with_power_cut_and_assert_clean(change: CustodyChange, target: PowerCutTarget, after: Duration) -> RunReport {
     let interrupt = Interruption { change, target, after };
     let report = run(&RunOptions { seed: 1, interrupt: Some(interrupt), ..RunOptions::default() });
     assert!(report.violations.is_empty(), "{interrupt:?}: {:?}", report.violations);
@@ -22,14 +22,19 @@ fn run_interrupted(change: CustodyChange, target: PowerCutTarget, after: Duratio
 }
 
 /// The times of the trace events with this text, since the start of the run.
-fn event_times(report: &RunReport, what: &str) -> Vec<Duration> {
+fn times_of_events_with_message(report: &RunReport, what: &str) -> Vec<Duration> {
     report.events.iter().filter(|event| event.message == what).map(|event| event.at).collect()
 }
 
-fn interrupt_at_every_step(change: CustodyChange, step: Duration, powers: &[PowerCutTarget]) {
+fn cut_power_at_growing_delays(change: CustodyChange, step: Duration, powers: &[PowerCutTarget]) {
     for &power in powers {
-        let is_over =
-            |cut: &u32| !event_times(&run_interrupted(change, power, step * *cut), EVENT_CUT_AFTER_CHANGE).is_empty();
+        let is_over = |cut: &u32| {
+            !times_of_events_with_message(
+                &run_with_power_cut_and_assert_clean(change, power, step * *cut),
+                EVENT_CUT_AFTER_CHANGE,
+            )
+            .is_empty()
+        };
         let cuts = (0..CUTS_MAX).find(is_over).expect("the change completes");
         assert!(cuts >= 5, "{change:?} was interrupted {cuts} times");
     }
@@ -37,18 +42,18 @@ fn interrupt_at_every_step(change: CustodyChange, step: Duration, powers: &[Powe
 
 #[test]
 fn root_key_rotation_survives_a_power_cut_at_every_step() {
-    interrupt_at_every_step(CustodyChange::RootKey, Duration::from_millis(2), &PowerCutTarget::ALL);
+    cut_power_at_growing_delays(CustodyChange::RootKey, Duration::from_millis(2), &PowerCutTarget::ALL);
 }
 
 #[test]
 fn barrier_rotation_survives_a_power_cut_at_every_step() {
-    interrupt_at_every_step(CustodyChange::BarrierTerm, Duration::from_millis(3), &PowerCutTarget::ALL);
+    cut_power_at_growing_delays(CustodyChange::BarrierTerm, Duration::from_millis(3), &PowerCutTarget::ALL);
 }
 
 #[test]
 fn resharing_survives_a_power_cut_at_every_step() {
-    interrupt_at_every_step(CustodyChange::Shares, Duration::from_millis(10), &[PowerCutTarget::AllNodes]);
-    interrupt_at_every_step(
+    cut_power_at_growing_delays(CustodyChange::Shares, Duration::from_millis(10), &[PowerCutTarget::AllNodes]);
+    cut_power_at_growing_delays(
         CustodyChange::Shares,
         Duration::from_millis(30),
         &[PowerCutTarget::CalledNode, PowerCutTarget::Leader],
@@ -57,7 +62,7 @@ fn resharing_survives_a_power_cut_at_every_step() {
 
 #[test]
 fn hsm_slot_change_survives_a_power_cut_at_every_step() {
-    interrupt_at_every_step(
+    cut_power_at_growing_delays(
         CustodyChange::Slots,
         Duration::from_millis(3),
         &[PowerCutTarget::AllNodes, PowerCutTarget::Leader],
@@ -66,7 +71,7 @@ fn hsm_slot_change_survives_a_power_cut_at_every_step() {
 
 #[test]
 fn unseal_requirement_change_survives_a_power_cut_at_every_step() {
-    interrupt_at_every_step(
+    cut_power_at_growing_delays(
         CustodyChange::UnsealRequirement,
         Duration::from_millis(10),
         &[PowerCutTarget::AllNodes, PowerCutTarget::Leader],
@@ -77,16 +82,16 @@ fn unseal_requirement_change_survives_a_power_cut_at_every_step() {
 #[test]
 fn record_reencryption_survives_a_power_cut_at_every_step() {
     let whole = Duration::from_secs(500);
-    let quiet = run_interrupted(CustodyChange::Reencryption, PowerCutTarget::AllNodes, whole);
-    let [over] = event_times(&quiet, EVENT_CUT_AFTER_CHANGE)[..] else {
+    let quiet = run_with_power_cut_and_assert_clean(CustodyChange::Reencryption, PowerCutTarget::AllNodes, whole);
+    let [over] = times_of_events_with_message(&quiet, EVENT_CUT_AFTER_CHANGE)[..] else {
         panic!("re-encryption has not finished after {whole:?}")
     };
-    let steps = event_times(&quiet, EVENT_REENCRYPTION_WRITE).into_iter().map(|at| at + whole - over);
+    let steps = times_of_events_with_message(&quiet, EVENT_REENCRYPTION_WRITE).into_iter().map(|at| at + whole - over);
     let moments: Vec<Duration> = steps.flat_map(|at| BEFORE_MS.map(|ms| at - Duration::from_millis(ms))).collect();
     assert!(moments.len() >= 2 * BEFORE_MS.len(), "records are re-encrypted, and an old term is removed");
     for after in moments {
         for power in [PowerCutTarget::AllNodes, PowerCutTarget::Leader] {
-            run_interrupted(CustodyChange::Reencryption, power, after);
+            run_with_power_cut_and_assert_clean(CustodyChange::Reencryption, power, after);
         }
     }
 }

@@ -19,39 +19,39 @@ use std::time::Duration;
 const FAIR: NetworkFaultOptions = NetworkFaultOptions::NO_FAULTS;
 const LIMIT: Duration = Duration::from_secs(5);
 
-fn simulate(future: impl Future<Output = ()>) {
+fn block_on_with_simulated_time(future: impl Future<Output = ()>) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(future);
 }
 
-async fn start_cluster(seed: u64) -> LedgerCluster {
+async fn start_uninitialized_cluster(seed: u64) -> LedgerCluster {
     let trace = Arc::new(Trace::new(seed, None));
     let mut cluster = LedgerCluster::new(seed, LedgerTimings::default(), trace, FAIR, DiskDurability::Honest);
     for n in 1..=3 {
-        cluster.start(NodeId(n)).await.unwrap();
+        cluster.start_node(NodeId(n)).await.unwrap();
     }
     cluster
 }
 
-async fn init_cluster(seed: u64) -> LedgerCluster {
-    let mut cluster = start_cluster(seed).await;
-    assert_eq!(cluster.init().await, TxnOutcome::Accepted(1));
+async fn start_initialized_cluster(seed: u64) -> LedgerCluster {
+    let mut cluster = start_uninitialized_cluster(seed).await;
+    assert_eq!(cluster.initialize_with_genesis().await, TxnOutcome::Accepted(1));
     cluster
 }
 
-async fn read_index(cluster: &LedgerCluster, node: NodeId) -> Result<AppliedPosition, LedgerUnavailable> {
-    let ledger = cluster.ledger(node).unwrap();
-    cluster.run_on(node, async move { ledger.read_index(LIMIT).await }).await.unwrap()
+async fn request_read_index_at(cluster: &LedgerCluster, node: NodeId) -> Result<AppliedPosition, LedgerUnavailable> {
+    let ledger = cluster.ledger_of_node(node).unwrap();
+    cluster.run_on_node(node, async move { ledger.wait_for_read_index(LIMIT).await }).await.unwrap()
 }
 
 /// Asks the leader for a read index as another member, after `tamper` has changed the envelope and the certificate.
-async fn request_read_index_with(
+async fn send_tampered_read_index_request(
     cluster: &LedgerCluster,
     tamper: impl FnOnce(&mut Envelope, &mut PeerCertificate),
 ) -> Result<Bytes, String> {
     let leader = cluster.leader().unwrap();
     let from = NodeId(leader.0 % 3 + 1);
-    let ledger = cluster.ledger(leader).unwrap();
+    let ledger = cluster.ledger_of_node(leader).unwrap();
     let member = ledger.view().member_list().unwrap().member(from).unwrap().clone();
     let mut certificate = PeerCertificate { key: member.key, claimed_id: from };
     let mut envelope = Envelope {
@@ -64,16 +64,21 @@ async fn request_read_index_with(
     tamper(&mut envelope, &mut certificate);
     let body = BarrierRequest { envelope: Some(envelope), leads: None }.encode_to_vec();
     let handling = async move { ledger.handle_frame(certificate, new_frame(FrameKind::ReadIndex, body)).await };
-    cluster.run_on(leader, handling).await.unwrap()
+    cluster.run_on_node(leader, handling).await.unwrap()
 }
 
 /// Asks every other node, as `leader`, whether it follows the leader of this term.
-async fn ask_followers_to_confirm(cluster: &LedgerCluster, leader: NodeId, term: u64, committed: bool) -> Vec<Verdict> {
-    let lineage = cluster.ledger(leader).unwrap().lineage().unwrap();
+async fn ask_followers_to_confirm_leader(
+    cluster: &LedgerCluster,
+    leader: NodeId,
+    term: u64,
+    committed: bool,
+) -> Vec<Verdict> {
+    let lineage = cluster.ledger_of_node(leader).unwrap().lineage().unwrap();
     let mut verdicts = Vec::new();
-    let member = cluster.ledger(leader).unwrap().view().member_list().unwrap().member(leader).unwrap().clone();
+    let member = cluster.ledger_of_node(leader).unwrap().view().member_list().unwrap().member(leader).unwrap().clone();
     for node in (1..=3).map(NodeId).filter(|node| *node != leader) {
-        let ledger = cluster.ledger(node).unwrap();
+        let ledger = cluster.ledger_of_node(node).unwrap();
         let envelope = Envelope {
             lineage: Bytes::copy_from_slice(&lineage.0),
             sender: leader.0,
@@ -85,7 +90,7 @@ async fn ask_followers_to_confirm(cluster: &LedgerCluster, leader: NodeId, term:
         let body = BarrierRequest { envelope: Some(envelope), leads: Some(vote) }.encode_to_vec();
         let certificate = PeerCertificate { key: member.key, claimed_id: leader };
         let handling = async move { ledger.handle_frame(certificate, new_frame(FrameKind::ReadIndex, body)).await };
-        let answer = cluster.run_on(node, handling).await.unwrap().unwrap();
+        let answer = cluster.run_on_node(node, handling).await.unwrap().unwrap();
         verdicts.push(BarrierReply::decode(answer).unwrap().verdict());
     }
     verdicts
@@ -93,43 +98,47 @@ async fn ask_followers_to_confirm(cluster: &LedgerCluster, leader: NodeId, term:
 
 #[test]
 fn followers_confirm_only_the_current_leader_and_term() {
-    simulate(async {
-        let cluster = init_cluster(11).await;
-        read_index(&cluster, NodeId(2)).await.unwrap();
+    block_on_with_simulated_time(async {
+        let cluster = start_initialized_cluster(11).await;
+        request_read_index_at(&cluster, NodeId(2)).await.unwrap();
         let old = cluster.leader().unwrap();
-        let term = cluster.ledger(old).unwrap().status().term;
-        assert_eq!(ask_followers_to_confirm(&cluster, old, term, true).await, [Verdict::Follows; 2]);
-        assert_eq!(ask_followers_to_confirm(&cluster, old, term, false).await, [Verdict::NotLeader; 2], "a candidate");
-        assert_eq!(ask_followers_to_confirm(&cluster, old, term - 1, true).await, [Verdict::NotLeader; 2]);
-        assert_eq!(ask_followers_to_confirm(&cluster, old, term + 1, true).await, [Verdict::NotLeader; 2]);
-        let ledger = cluster.ledger(old).unwrap();
-        cluster.run_on(old, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
-        read_index(&cluster, old).await.unwrap();
+        let term = cluster.ledger_of_node(old).unwrap().status().term;
+        assert_eq!(ask_followers_to_confirm_leader(&cluster, old, term, true).await, [Verdict::Follows; 2]);
+        assert_eq!(
+            ask_followers_to_confirm_leader(&cluster, old, term, false).await,
+            [Verdict::NotLeader; 2],
+            "a candidate"
+        );
+        assert_eq!(ask_followers_to_confirm_leader(&cluster, old, term - 1, true).await, [Verdict::NotLeader; 2]);
+        assert_eq!(ask_followers_to_confirm_leader(&cluster, old, term + 1, true).await, [Verdict::NotLeader; 2]);
+        let ledger = cluster.ledger_of_node(old).unwrap();
+        cluster.run_on_node(old, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
+        request_read_index_at(&cluster, old).await.unwrap();
         let new = cluster.leader().unwrap();
-        let later = cluster.ledger(new).unwrap().status().term;
+        let later = cluster.ledger_of_node(new).unwrap().status().term;
         assert_ne!(new, old);
         assert_eq!(
-            ask_followers_to_confirm(&cluster, old, term, true).await,
+            ask_followers_to_confirm_leader(&cluster, old, term, true).await,
             [Verdict::NotLeader; 2],
             "of the term before"
         );
-        assert_eq!(ask_followers_to_confirm(&cluster, new, later, true).await, [Verdict::Follows; 2]);
+        assert_eq!(ask_followers_to_confirm_leader(&cluster, new, later, true).await, [Verdict::Follows; 2]);
     });
 }
 
 #[test]
 fn refuses_frames_of_non_members_and_says_why() {
-    simulate(async {
-        let cluster = init_cluster(1).await;
-        read_index(&cluster, NodeId(2)).await.unwrap();
-        let before = cluster.ledger(NodeId(1)).unwrap().applied_position();
+    block_on_with_simulated_time(async {
+        let cluster = start_initialized_cluster(1).await;
+        request_read_index_at(&cluster, NodeId(2)).await.unwrap();
+        let before = cluster.ledger_of_node(NodeId(1)).unwrap().applied_position();
         let results = [
-            request_read_index_with(&cluster, |_, c| c.key = VerifyingKey([7; 32])).await,
-            request_read_index_with(&cluster, |_, c| c.claimed_id = NodeId(9)).await,
-            request_read_index_with(&cluster, |e, _| e.sender_disk = Bytes::from_static(&[7; 16])).await,
-            request_read_index_with(&cluster, |e, _| e.lineage = Bytes::from_static(&[7; 32])).await,
-            request_read_index_with(&cluster, |e, _| e.target = 9).await,
-            request_read_index_with(&cluster, |e, c| (e.sender, c.claimed_id) = (9, NodeId(9))).await,
+            send_tampered_read_index_request(&cluster, |_, c| c.key = VerifyingKey([7; 32])).await,
+            send_tampered_read_index_request(&cluster, |_, c| c.claimed_id = NodeId(9)).await,
+            send_tampered_read_index_request(&cluster, |e, _| e.sender_disk = Bytes::from_static(&[7; 16])).await,
+            send_tampered_read_index_request(&cluster, |e, _| e.lineage = Bytes::from_static(&[7; 32])).await,
+            send_tampered_read_index_request(&cluster, |e, _| e.target = 9).await,
+            send_tampered_read_index_request(&cluster, |e, c| (e.sender, c.claimed_id) = (9, NodeId(9))).await,
         ];
         let wanted = [
             "the certificate's key is not the one in the member list",
@@ -140,18 +149,18 @@ fn refuses_frames_of_non_members_and_says_why() {
             "the sender is not in the member list",
         ];
         assert_eq!(results.map(Result::unwrap_err), wanted);
-        let good = request_read_index_with(&cluster, |_, _| ()).await.unwrap();
+        let good = send_tampered_read_index_request(&cluster, |_, _| ()).await.unwrap();
         assert!(BarrierReply::decode(good).unwrap().index >= before.index);
     });
 }
 
 #[test]
 fn refuses_a_forwarded_batch_with_a_bad_signature() {
-    simulate(async {
-        let cluster = init_cluster(2).await;
+    block_on_with_simulated_time(async {
+        let cluster = start_initialized_cluster(2).await;
         let leader = cluster.leader().unwrap();
-        let ledger = cluster.ledger(leader).unwrap();
-        let mut forged = cluster.init_batch(cluster.genesis());
+        let ledger = cluster.ledger_of_node(leader).unwrap();
+        let mut forged = cluster.build_signed_init_batch(cluster.build_genesis());
         forged.signature.0[0] ^= 1;
         let from = NodeId(leader.0 % 3 + 1);
         let member = ledger.view().member_list().unwrap().member(from).unwrap().clone();
@@ -168,127 +177,130 @@ fn refuses_a_forwarded_batch_with_a_bad_signature() {
         let body = new_frame(FrameKind::Propose, request.encode_to_vec());
         let (handler, status) = (ledger.clone(), ledger.clone());
         let result =
-            cluster.run_on(leader, async move { handler.handle_frame(certificate, body).await }).await.unwrap();
+            cluster.run_on_node(leader, async move { handler.handle_frame(certificate, body).await }).await.unwrap();
         assert!(result.is_err());
         assert_eq!(status.status().last_log_index, last, "nothing entered the log");
-        read_index(&cluster, from).await.unwrap();
+        request_read_index_at(&cluster, from).await.unwrap();
     });
 }
 
 #[test]
 fn refuses_peers_before_a_genesis_is_pinned_and_a_genesis_without_this_disk() {
-    simulate(async {
-        let mut cluster = start_cluster(3).await;
-        let ledger = cluster.ledger(NodeId(1)).unwrap();
-        let mut foreign = cluster.genesis();
+    block_on_with_simulated_time(async {
+        let mut cluster = start_uninitialized_cluster(3).await;
+        let ledger = cluster.ledger_of_node(NodeId(1)).unwrap();
+        let mut foreign = cluster.build_genesis();
         foreign.member_list.members[0].disk = DiskId([9; 16]);
         let (pinner, other) = (ledger.clone(), foreign.clone());
-        let pinned = cluster.run_on(NodeId(1), async move { pinner.pin_genesis(&other).await }).await.unwrap();
+        let pinned = cluster.run_on_node(NodeId(1), async move { pinner.pin_genesis(&other).await }).await.unwrap();
         assert_eq!(pinned, Err(PinRefused::NotMember));
-        foreign = cluster.genesis();
+        foreign = cluster.build_genesis();
         foreign.cluster = "other".parse().unwrap();
         let pinner = ledger.clone();
-        let pinned = cluster.run_on(NodeId(1), async move { pinner.pin_genesis(&foreign).await }).await.unwrap();
+        let pinned = cluster.run_on_node(NodeId(1), async move { pinner.pin_genesis(&foreign).await }).await.unwrap();
         assert_eq!(pinned, Err(PinRefused::OtherCluster));
         let unknown_peer = PeerCertificate { key: VerifyingKey([1; 32]), claimed_id: NodeId(2) };
         let (handler, body) =
             (ledger.clone(), BarrierRequest { envelope: Some(Envelope::default()), leads: None }.encode_to_vec());
         let asking = async move { handler.handle_frame(unknown_peer, new_frame(FrameKind::ReadIndex, body)).await };
-        let result = cluster.run_on(NodeId(1), asking).await.unwrap();
+        let result = cluster.run_on_node(NodeId(1), asking).await.unwrap();
         assert_eq!(result.unwrap_err(), "this node has no genesis yet");
-        assert_eq!(cluster.init().await, TxnOutcome::Accepted(1));
-        let again = cluster.run_on(NodeId(1), async move { ledger.abandon_genesis().await }).await.unwrap();
+        assert_eq!(cluster.initialize_with_genesis().await, TxnOutcome::Accepted(1));
+        let again = cluster.run_on_node(NodeId(1), async move { ledger.abandon_genesis().await }).await.unwrap();
         assert_eq!(again, Err(PinRefused::InitBegun));
     });
 }
 
 #[test]
 fn refuses_a_data_folder_of_another_node_and_of_another_cluster() {
-    simulate(async {
-        let mut cluster = init_cluster(4).await;
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(4).await;
         for n in [1, 2] {
-            cluster.crash(NodeId(n)).await;
+            cluster.crash_node(NodeId(n)).await;
         }
         let (one, two) = (cluster.nodes[&NodeId(1)].disk.clone(), cluster.nodes[&NodeId(2)].disk.clone());
         cluster.nodes.get_mut(&NodeId(1)).unwrap().disk = two;
-        let started = cluster.start(NodeId(1)).await;
+        let started = cluster.start_node(NodeId(1)).await;
         assert_eq!(started, Err(StartFailed::OtherNode { found: NodeId(2) }));
         cluster.nodes.get_mut(&NodeId(1)).unwrap().disk = one;
         cluster.name = "other".parse().unwrap();
-        let started = cluster.start(NodeId(1)).await;
+        let started = cluster.start_node(NodeId(1)).await;
         assert_eq!(started, Err(StartFailed::OtherCluster { found: "sim".parse().unwrap() }));
         cluster.name = "sim".parse().unwrap();
-        cluster.start(NodeId(1)).await.unwrap();
-        read_index(&cluster, NodeId(1)).await.unwrap();
-        assert_eq!(cluster.ledger(NodeId(1)).unwrap().incarnation(), 2, "a refused start is not counted");
+        cluster.start_node(NodeId(1)).await.unwrap();
+        request_read_index_at(&cluster, NodeId(1)).await.unwrap();
+        assert_eq!(cluster.ledger_of_node(NodeId(1)).unwrap().start_count(), 2, "a refused start is not counted");
     });
 }
 
 #[test]
-fn refuses_a_wiped_disk_under_its_old_number() {
-    simulate(async {
-        let mut cluster = init_cluster(5).await;
-        cluster.crash(NodeId(3)).await;
+fn refuses_a_node_with_a_wiped_disk_under_its_old_node_id() {
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(5).await;
+        cluster.crash_node(NodeId(3)).await;
         let wiped = SimDisk::new(cluster.trace.clone(), DiskDurability::Honest);
         cluster.nodes.get_mut(&NodeId(3)).unwrap().disk = wiped;
-        cluster.start(NodeId(3)).await.unwrap();
-        let (ledger, genesis) =
-            (cluster.ledger(NodeId(3)).unwrap(), cluster.ledger(NodeId(1)).unwrap().genesis().unwrap());
+        cluster.start_node(NodeId(3)).await.unwrap();
+        let (ledger, genesis) = (
+            cluster.ledger_of_node(NodeId(3)).unwrap(),
+            cluster.ledger_of_node(NodeId(1)).unwrap().pinned_genesis().unwrap(),
+        );
         let pinner = ledger.clone();
-        let pinned = cluster.run_on(NodeId(3), async move { pinner.pin_genesis(&genesis).await }).await.unwrap();
+        let pinned = cluster.run_on_node(NodeId(3), async move { pinner.pin_genesis(&genesis).await }).await.unwrap();
         assert_eq!(pinned, Err(PinRefused::NotMember));
         tokio::time::sleep(LIMIT).await;
         assert_eq!(ledger.status().last_log_index, 0, "it was given nothing");
-        read_index(&cluster, NodeId(1)).await.unwrap();
+        request_read_index_at(&cluster, NodeId(1)).await.unwrap();
     });
 }
 
 #[test]
 fn sealed_node_cannot_propose_but_replicates_and_reads() {
-    simulate(async {
-        let cluster = init_cluster(6).await;
+    block_on_with_simulated_time(async {
+        let cluster = start_initialized_cluster(6).await;
         let sealed = NodeId(cluster.leader().unwrap().0 % 3 + 1);
-        let ledger = cluster.ledger(sealed).unwrap();
-        read_index(&cluster, sealed).await.unwrap();
+        let ledger = cluster.ledger_of_node(sealed).unwrap();
+        request_read_index_at(&cluster, sealed).await.unwrap();
         ledger.set_txn_signer(None);
         let asking = ledger.clone();
-        let result = cluster.run_on(sealed, async move { asking.propose_checkpoint(LIMIT).await }).await.unwrap();
+        let result = cluster.run_on_node(sealed, async move { asking.propose_checkpoint(LIMIT).await }).await.unwrap();
         assert_eq!(result, Err(ProposeFailed::CannotSign));
         let leader = cluster.leader().unwrap();
-        let author = cluster.ledger(leader).unwrap();
-        let result = cluster.run_on(leader, async move { author.propose_checkpoint(LIMIT).await }).await.unwrap();
+        let author = cluster.ledger_of_node(leader).unwrap();
+        let result = cluster.run_on_node(leader, async move { author.propose_checkpoint(LIMIT).await }).await.unwrap();
         assert_eq!(result, Ok(TxnOutcome::Accepted(2)));
-        assert_eq!(read_index(&cluster, sealed).await.unwrap().revision, 2);
+        assert_eq!(request_read_index_at(&cluster, sealed).await.unwrap().revision, 2);
         assert!(ledger.status().proven);
     });
 }
 
 #[test]
-fn leadership_is_handed_over() {
-    simulate(async {
-        let cluster = init_cluster(7).await;
+fn leader_transfer_moves_leadership_to_another_node() {
+    block_on_with_simulated_time(async {
+        let cluster = start_initialized_cluster(7).await;
         let leader = cluster.leader().unwrap();
-        let ledger = cluster.ledger(leader).unwrap();
-        cluster.run_on(leader, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
+        let ledger = cluster.ledger_of_node(leader).unwrap();
+        cluster.run_on_node(leader, async move { ledger.transfer_leader(LIMIT).await }).await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert_ne!(cluster.leader(), Some(leader));
-        read_index(&cluster, leader).await.unwrap();
+        request_read_index_at(&cluster, leader).await.unwrap();
     });
 }
 
 #[test]
-fn refuses_to_answer_without_a_majority() {
-    simulate(async {
-        let mut cluster = init_cluster(8).await;
-        read_index(&cluster, NodeId(3)).await.unwrap();
+fn refuses_read_index_and_proposals_without_a_majority() {
+    block_on_with_simulated_time(async {
+        let mut cluster = start_initialized_cluster(8).await;
+        request_read_index_at(&cluster, NodeId(3)).await.unwrap();
         for n in [1, 2] {
-            cluster.crash(NodeId(n)).await;
+            cluster.crash_node(NodeId(n)).await;
         }
-        assert_eq!(read_index(&cluster, NodeId(3)).await.unwrap_err(), LedgerUnavailable::NoQuorum);
-        let ledger = cluster.ledger(NodeId(3)).unwrap();
-        let result = cluster.run_on(NodeId(3), async move { ledger.propose_checkpoint(LIMIT).await }).await.unwrap();
+        assert_eq!(request_read_index_at(&cluster, NodeId(3)).await.unwrap_err(), LedgerUnavailable::NoQuorum);
+        let ledger = cluster.ledger_of_node(NodeId(3)).unwrap();
+        let result =
+            cluster.run_on_node(NodeId(3), async move { ledger.propose_checkpoint(LIMIT).await }).await.unwrap();
         assert!(matches!(result, Err(ProposeFailed::NoQuorum | ProposeFailed::Unknown(_))), "{result:?}");
-        cluster.start(NodeId(1)).await.unwrap();
-        read_index(&cluster, NodeId(3)).await.unwrap();
+        cluster.start_node(NodeId(1)).await.unwrap();
+        request_read_index_at(&cluster, NodeId(3)).await.unwrap();
     });
 }

@@ -5,7 +5,7 @@ use claviger_core::record::RecordView;
 use claviger_core::txn::{Effect, Precondition, Put, Txn, TxnOutcome};
 use claviger_ledger::{Ledger, LedgerTimings};
 use claviger_sim::disk::DiskDurability;
-use claviger_sim::ledger_only::cluster::{LedgerCluster, NODES, register_key};
+use claviger_sim::ledger_only::cluster::{LedgerCluster, NODES, record_key_of_register};
 use claviger_sim::network::NetworkFaultOptions;
 use claviger_sim::trace::Trace;
 use std::collections::BTreeSet;
@@ -17,24 +17,29 @@ const LIMIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An initialized cluster with default timings, this sync latency and this bandwidth.
-async fn init_cluster(seed: u64, sync_us: u64, bytes_per_ms: u64) -> LedgerCluster {
-    init_cluster_with(LedgerTimings::default(), seed, sync_us, bytes_per_ms).await
+async fn start_cluster_with_io_limits(seed: u64, sync_us: u64, bytes_per_ms: u64) -> LedgerCluster {
+    start_cluster_with_timings_and_io_limits(LedgerTimings::default(), seed, sync_us, bytes_per_ms).await
 }
 
-async fn init_cluster_with(timings: LedgerTimings, seed: u64, sync_us: u64, bytes_per_ms: u64) -> LedgerCluster {
+async fn start_cluster_with_timings_and_io_limits(
+    timings: LedgerTimings,
+    seed: u64,
+    sync_us: u64,
+    bytes_per_ms: u64,
+) -> LedgerCluster {
     let trace = Arc::new(Trace::new(seed, None));
     let mut cluster = LedgerCluster::new(seed, timings, trace, NetworkFaultOptions::NO_FAULTS, DiskDurability::Honest);
     cluster.nodes.values().for_each(|node| node.disk.set_extra_latency(sync_us));
     cluster.network.set_bandwidth(bytes_per_ms);
     for n in 1..=NODES {
-        cluster.start(NodeId(n)).await.unwrap();
+        cluster.start_node(NodeId(n)).await.unwrap();
     }
-    assert_eq!(cluster.init().await, TxnOutcome::Accepted(1));
+    assert_eq!(cluster.initialize_with_genesis().await, TxnOutcome::Accepted(1));
     cluster
 }
 
 /// Waits until the condition holds, and returns how long that took.
-async fn wait_until(mut holds: impl FnMut() -> bool) -> Duration {
+async fn measure_wait_until(mut holds: impl FnMut() -> bool) -> Duration {
     let since = tokio::time::Instant::now();
     while !holds() {
         assert!(since.elapsed() < LIMIT, "not within {LIMIT:?}");
@@ -43,13 +48,13 @@ async fn wait_until(mut holds: impl FnMut() -> bool) -> Duration {
     since.elapsed()
 }
 
-fn simulate<T>(scenario: impl Future<Output = T>) -> T {
+fn block_on_with_simulated_time<T>(scenario: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(scenario)
 }
 
 fn three_record_txn(ledger: &Ledger, number: u8, bytes: usize) -> Txn {
-    let (position, keys) = (ledger.applied_position(), (0..3).map(|n| register_key(2 * n)));
+    let (position, keys) = (ledger.applied_position(), (0..3).map(|n| record_key_of_register(2 * n)));
     Txn {
         id: TxnId([number; 16]),
         txn_count: position.txn_count,
@@ -68,66 +73,69 @@ async fn timed_large_write(cluster: &LedgerCluster, number: u8) -> Duration {
 
 async fn timed_write(cluster: &LedgerCluster, number: u8, bytes: usize) -> Duration {
     let (leader, since) = (cluster.leader().expect("it has one"), tokio::time::Instant::now());
-    let ledger = cluster.ledger(leader).expect("running");
+    let ledger = cluster.ledger_of_node(leader).expect("running");
     let done = cluster
-        .run_on(leader, async move { ledger.propose(three_record_txn(&ledger, number, bytes), LIMIT).await })
+        .run_on_node(leader, async move { ledger.propose(three_record_txn(&ledger, number, bytes), LIMIT).await })
         .await;
     assert!(matches!(done, Some(Ok(TxnOutcome::Accepted(_)))), "{done:?}");
     since.elapsed()
 }
 
 /// Crashes the leader, and returns the time until another node leads.
-async fn measure_failover(cluster: &mut LedgerCluster) -> Duration {
-    wait_until(|| cluster.leader().is_some()).await;
+async fn crash_leader_and_time_failover(cluster: &mut LedgerCluster) -> Duration {
+    measure_wait_until(|| cluster.leader().is_some()).await;
     let leader = cluster.leader().expect("just seen");
-    cluster.crash(leader).await;
-    wait_until(|| cluster.leader().is_some()).await
+    cluster.crash_node(leader).await;
+    measure_wait_until(|| cluster.leader().is_some()).await
 }
 
 #[test]
 fn failover_completes_with_slow_syncs() {
     for (sync_ms, within_ms) in [(0, 700), (50, 1_200), (80, 10_000)] {
-        let took = simulate(async { measure_failover(&mut init_cluster(1, sync_ms * 1_000, 0).await).await });
+        let took = block_on_with_simulated_time(async {
+            crash_leader_and_time_failover(&mut start_cluster_with_io_limits(1, sync_ms * 1_000, 0).await).await
+        });
         assert!(took < Duration::from_millis(within_ms), "with syncs of {sync_ms} ms: {took:?}");
     }
 }
 
 #[test]
 fn largest_batch_and_catch_up_work_over_a_narrow_link() {
-    simulate(async {
-        let mut cluster = init_cluster(2, 0, 1_000).await;
+    block_on_with_simulated_time(async {
+        let mut cluster = start_cluster_with_io_limits(2, 0, 1_000).await;
         let took = timed_large_write(&cluster, 1).await;
         assert!(took < Duration::from_secs(10), "{took:?}");
         let away = (1..=NODES).map(NodeId).find(|n| Some(*n) != cluster.leader()).expect("two follow");
-        cluster.crash(away).await;
+        cluster.crash_node(away).await;
         for number in 2..8 {
             timed_large_write(&cluster, number).await;
         }
-        cluster.start(away).await.unwrap();
-        let behind = cluster.ledger(away).expect("running");
-        let leader = cluster.leader().and_then(|leader| cluster.ledger(leader)).expect("it has one");
-        wait_until(|| behind.status().applied_index >= leader.status().applied_index).await;
+        cluster.start_node(away).await.unwrap();
+        let behind = cluster.ledger_of_node(away).expect("running");
+        let leader = cluster.leader().and_then(|leader| cluster.ledger_of_node(leader)).expect("it has one");
+        measure_wait_until(|| behind.status().applied_index >= leader.status().applied_index).await;
         assert_eq!(behind.status().installed_index, None, "by the log");
     });
 }
 
 #[test]
 fn node_150_ms_away_replicates_and_its_lag_is_reported() {
-    simulate(async {
-        let cluster = init_cluster(3, 0, 0).await;
+    block_on_with_simulated_time(async {
+        let cluster = start_cluster_with_io_limits(3, 0, 0).await;
         let leader = cluster.leader().expect("it has one");
         let far = (1..=NODES).map(NodeId).find(|n| *n != leader).expect("two follow");
         cluster.network.set_remote_region(BTreeSet::from([far]), 150_000);
-        let (leading, following) = (cluster.ledger(leader).expect("running"), cluster.ledger(far).expect("running"));
+        let (leading, following) =
+            (cluster.ledger_of_node(leader).expect("running"), cluster.ledger_of_node(far).expect("running"));
         let lag = || {
             let leading = leading.clone();
-            cluster.run_on(leader, async move { leading.metrics().peers_lag_time[&far] })
+            cluster.run_on_node(leader, async move { leading.metrics().peers_lag_time[&far] })
         };
         let took = timed_large_write(&cluster, 1).await;
         assert!(took < Duration::from_millis(100), "the majority is near: {took:?}");
         let behind = lag().await.expect("alive");
         assert!(behind > Duration::ZERO && behind < Duration::from_millis(400), "{behind:?}");
-        let took = wait_until(|| following.status().applied_index >= leading.status().applied_index).await;
+        let took = measure_wait_until(|| following.status().applied_index >= leading.status().applied_index).await;
         assert!(took < Duration::from_secs(1), "{took:?}");
         assert_eq!(following.status().installed_index, None, "by the log");
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -137,10 +145,10 @@ fn node_150_ms_away_replicates_and_its_lag_is_reported() {
 }
 
 /// A cluster that keeps a short log, and its node that is 75 ms away.
-async fn init_cluster_with_far_node(seed: u64) -> (LedgerCluster, NodeId) {
+async fn start_short_log_cluster_with_far_node(seed: u64) -> (LedgerCluster, NodeId) {
     let timings =
         LedgerTimings { snapshot_entries: 20, log_entries_kept: 10, log_entries_max: 60, ..LedgerTimings::default() };
-    let cluster = init_cluster_with(timings, seed, 0, 0).await;
+    let cluster = start_cluster_with_timings_and_io_limits(timings, seed, 0, 0).await;
     let far = (1..=NODES).map(NodeId).find(|n| Some(*n) != cluster.leader()).expect("two follow");
     cluster.network.set_remote_region(BTreeSet::from([far]), 75_000);
     (cluster, far)
@@ -154,15 +162,18 @@ fn isolate_node(cluster: &LedgerCluster, far: NodeId) {
 }
 
 async fn wait_until_replicated(cluster: &LedgerCluster, far: NodeId, number: u8) {
-    let ledger = cluster.ledger(far).expect("running");
-    wait_until(|| ledger.view().record(&register_key(0)).is_some_and(|record| record.value[..] == [number])).await;
+    let ledger = cluster.ledger_of_node(far).expect("running");
+    measure_wait_until(|| {
+        ledger.view().record(&record_key_of_register(0)).is_some_and(|record| record.value[..] == [number])
+    })
+    .await;
     assert_eq!(cluster.fatal_errors(), []);
 }
 
 #[test]
 fn flapping_far_node_catches_up_and_delays_no_write() {
-    simulate(async {
-        let (cluster, far) = init_cluster_with_far_node(4).await;
+    block_on_with_simulated_time(async {
+        let (cluster, far) = start_short_log_cluster_with_far_node(4).await;
         let leader = cluster.leader();
         for number in 1..=10 {
             isolate_node(&cluster, far);
@@ -188,8 +199,8 @@ fn a_far_node_that_was_cut_off_for_a_day_catches_up_by_a_snapshot() {
 }
 
 fn assert_catches_up_by_snapshot(absence: Duration) {
-    simulate(async {
-        let (cluster, far) = init_cluster_with_far_node(5).await;
+    block_on_with_simulated_time(async {
+        let (cluster, far) = start_short_log_cluster_with_far_node(5).await;
         isolate_node(&cluster, far);
         // More entries than the leader keeps for a node that lags.
         for number in 1..=200 {
@@ -198,17 +209,17 @@ fn assert_catches_up_by_snapshot(absence: Duration) {
         }
         cluster.network.heal_partitions();
         wait_until_replicated(&cluster, far, 200).await;
-        assert!(cluster.ledger(far).expect("running").status().installed_index.is_some());
+        assert!(cluster.ledger_of_node(far).expect("running").status().installed_index.is_some());
     });
 }
 
 #[test]
-fn a_far_node_follows_where_two_frames_in_a_hundred_are_lost() {
-    simulate(async {
-        let (cluster, far) = init_cluster_with_far_node(6).await;
+fn far_node_replicates_every_write_despite_two_percent_frame_loss() {
+    block_on_with_simulated_time(async {
+        let (cluster, far) = start_short_log_cluster_with_far_node(6).await;
         cluster.network.set_fault_options(NetworkFaultOptions { lost_once_in: 50, ..NetworkFaultOptions::NO_FAULTS });
         for number in 1..=200 {
-            wait_until(|| cluster.leader().is_some()).await;
+            measure_wait_until(|| cluster.leader().is_some()).await;
             timed_write(&cluster, number, 1).await;
             wait_until_replicated(&cluster, far, number).await;
         }

@@ -21,17 +21,17 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 pub const NAME: &str = "tenants/default/keys/k";
 
 /// A client of these nodes.
-pub fn new_client(pki: &TestPki, addresses: &[String], deadline_ms: u64) -> Client {
-    let (cert, key) = pki.issue("caller", &["spiffe://example.org/claviger/service/app"], 4000);
+pub fn new_client_with_deadline(pki: &TestPki, addresses: &[String], deadline_ms: u64) -> Client {
+    let (cert, key) = pki.issue_valid_until("caller", &["spiffe://example.org/claviger/service/app"], 4000);
     let mut config = Config::new(addresses.join(",").parse().unwrap(), Files { ca: pki.ca_path(), cert, key });
     config.deadline = Duration::from_millis(deadline_ms);
     Client::new(&config).unwrap()
 }
 
 /// An open node with this script.
-pub fn start_node(pki: &TestPki, number: u64, script: Script) -> FakeNode {
+pub fn start_open_fake_node(pki: &TestPki, number: u64, script: Script) -> FakeNode {
     let uri = format!("spiffe://example.org/claviger/node/{number}");
-    FakeNode::start(pki, &pki.issue(&format!("node{number}"), &[&uri], 4000), v1::SealState::Open, script)
+    FakeNode::start(pki, &pki.issue_valid_until(&format!("node{number}"), &[&uri], 4000), v1::SealState::Open, script)
 }
 
 static NEXT_AUTHORITY_ID: AtomicU32 = AtomicU32::new(1);
@@ -65,7 +65,7 @@ impl TestPki {
     }
 
     /// Issues a certificate with these URIs, valid until this year. Returns the paths of certificate and key.
-    pub fn issue(&self, stem: &str, uris: &[&str], until: i32) -> (PathBuf, PathBuf) {
+    pub fn issue_valid_until(&self, stem: &str, uris: &[&str], until: i32) -> (PathBuf, PathBuf) {
         self.issue_for_years(stem, uris, 1975..until)
     }
 
@@ -136,7 +136,7 @@ impl FakeNode {
         self.received_calls.lock().unwrap().iter().filter(|call| call.rpc == rpc).count()
     }
 
-    pub fn calls(&self) -> Vec<ReceivedCall> {
+    pub fn copy_of_received_calls(&self) -> Vec<ReceivedCall> {
         self.received_calls.lock().unwrap().clone()
     }
 }
@@ -205,7 +205,12 @@ struct FakeService {
 }
 
 impl FakeService {
-    fn run_script(&self, rpc: &'static str, request_id: &[u8], read: Option<v1::ReadOptions>) -> Result<u64, Status> {
+    fn record_call_and_run_script(
+        &self,
+        rpc: &'static str,
+        request_id: &[u8],
+        read: Option<v1::ReadOptions>,
+    ) -> Result<u64, Status> {
         let call =
             ReceivedCall { rpc, request_id: request_id.to_vec(), min_revision: read.map_or(0, |r| r.min_revision) };
         let mut received_calls = self.received_calls.lock().unwrap();
@@ -213,8 +218,13 @@ impl FakeService {
         (self.script)(&call, received_calls.len() - 1)
     }
 
-    fn key_response(&self, rpc: &'static str, name: String, id: &[u8]) -> Result<(Option<v1::Key>, u64), Status> {
-        let revision = self.run_script(rpc, id, None)?;
+    fn run_script_and_build_key(
+        &self,
+        rpc: &'static str,
+        name: String,
+        id: &[u8],
+    ) -> Result<(Option<v1::Key>, u64), Status> {
+        let revision = self.record_call_and_run_script(rpc, id, None)?;
         Ok((
             Some(v1::Key { name, revision, primary_version: 1, state: 1, algorithm: 1, ..Default::default() }),
             revision,
@@ -233,20 +243,20 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl crypto_server::Crypto for FakeService {
     async fn encrypt(&self, request: Request<v1::EncryptRequest>) -> RpcResult<v1::EncryptResponse> {
         let request = request.into_inner();
-        let revision = self.run_script("Encrypt", &[], request.read)?;
+        let revision = self.record_call_and_run_script("Encrypt", &[], request.read)?;
         if request.plaintext == NO_ANSWER || revision == HANGS {
             std::future::pending::<()>().await;
         }
-        Ok(Response::new(encrypt_response(&request.plaintext, revision)))
+        Ok(Response::new(fake_encrypt_response(&request.plaintext, revision)))
     }
     async fn decrypt(&self, request: Request<v1::DecryptRequest>) -> RpcResult<v1::DecryptResponse> {
         let request = request.into_inner();
-        let revision = self.run_script("Decrypt", &[], request.read)?;
+        let revision = self.record_call_and_run_script("Decrypt", &[], request.read)?;
         Ok(Response::new(v1::DecryptResponse { plaintext: request.ciphertext.slice(128..), version: 1, revision }))
     }
     async fn re_encrypt(&self, request: Request<v1::ReEncryptRequest>) -> RpcResult<v1::ReEncryptResponse> {
         let request = request.into_inner();
-        let revision = self.run_script("ReEncrypt", &[], request.read)?;
+        let revision = self.record_call_and_run_script("ReEncrypt", &[], request.read)?;
         let ciphertext = request.ciphertext;
         Ok(Response::new(v1::ReEncryptResponse { ciphertext, version: 2, source_version: 1, revision }))
     }
@@ -254,10 +264,10 @@ impl crypto_server::Crypto for FakeService {
     async fn batch_encrypt(&self, request: Request<v1::BatchEncryptRequest>) -> RpcResult<v1::BatchEncryptResponse> {
         use v1::batch_encrypt_result::Outcome;
         let request = request.into_inner();
-        let revision = self.run_script("BatchEncrypt", &[], request.read)?;
+        let revision = self.record_call_and_run_script("BatchEncrypt", &[], request.read)?;
         let outcome = |item: v1::EncryptRequest| match item.plaintext.is_empty() {
             true => Outcome::Error(disabled_item_error()),
-            false => Outcome::Response(encrypt_response(&item.plaintext, revision)),
+            false => Outcome::Response(fake_encrypt_response(&item.plaintext, revision)),
         };
         let result = |item| v1::BatchEncryptResult { outcome: Some(outcome(item)) };
         let results = request.requests.into_iter().filter(|item| item.plaintext != NO_ANSWER).map(result).collect();
@@ -267,7 +277,7 @@ impl crypto_server::Crypto for FakeService {
     async fn batch_decrypt(&self, request: Request<v1::BatchDecryptRequest>) -> RpcResult<v1::BatchDecryptResponse> {
         use v1::batch_decrypt_result::Outcome;
         let request = request.into_inner();
-        let revision = self.run_script("BatchDecrypt", &[], request.read)?;
+        let revision = self.record_call_and_run_script("BatchDecrypt", &[], request.read)?;
         let outcome = |item: v1::DecryptRequest| match item.ciphertext.len() < 128 {
             true => Outcome::Error(to_item_error(&Status::invalid_argument("refused: the ciphertext does not open"))),
             false => {
@@ -286,7 +296,7 @@ impl crypto_server::Crypto for FakeService {
     ) -> RpcResult<v1::BatchReEncryptResponse> {
         use v1::batch_re_encrypt_result::Outcome;
         let request = request.into_inner();
-        let revision = self.run_script("BatchReEncrypt", &[], request.read)?;
+        let revision = self.record_call_and_run_script("BatchReEncrypt", &[], request.read)?;
         let outcome = |item: v1::ReEncryptRequest| match item.ciphertext.len() < 128
             || item.ciphertext.ends_with(DAMAGED)
         {
@@ -343,12 +353,12 @@ impl crypto_server::Crypto for FakeService {
         request: Request<Streaming<v1::EncryptStreamRequest>>,
     ) -> RpcResult<Self::EncryptStreamStream> {
         use v1::{encrypt_stream_request::Part as Asked, encrypt_stream_response::Part};
-        let revision = self.run_script("EncryptStream", &[], None)?;
+        let revision = self.record_call_and_run_script("EncryptStream", &[], None)?;
         let header: Bytes = [&b"CLAV\x01\x02\0\0"[..], &[0; 104]].concat().into();
         let started = Part::Started(v1::EncryptStreamStarted { header, version: 1, revision });
         let answer = move |frame: Result<v1::EncryptStreamRequest, Status>| match frame?.part.unwrap() {
             Asked::Start(_) => Ok::<_, Status>(Some(started.clone())),
-            Asked::Plaintext(piece) => Ok(echo_piece(piece)?.map(Part::Ciphertext)),
+            Asked::Plaintext(piece) => Ok(echo_piece_or_end_stream(piece)?.map(Part::Ciphertext)),
         };
         let answers = request.into_inner().map(answer);
         let answers = answers.take_while(|answer| !matches!(answer, Ok(None)));
@@ -361,10 +371,10 @@ impl crypto_server::Crypto for FakeService {
         request: Request<Streaming<v1::DecryptStreamRequest>>,
     ) -> RpcResult<Self::DecryptStreamStream> {
         use v1::{decrypt_stream_request::Part as Asked, decrypt_stream_response::Part};
-        let revision = self.run_script("DecryptStream", &[], None)?;
+        let revision = self.record_call_and_run_script("DecryptStream", &[], None)?;
         let answer = move |frame: Result<v1::DecryptStreamRequest, Status>| match frame?.part.unwrap() {
             Asked::Start(_) => Ok::<_, Status>(Some(Part::Started(v1::DecryptStreamStarted { version: 1, revision }))),
-            Asked::Ciphertext(piece) => Ok(echo_piece(piece)?.map(Part::Plaintext)),
+            Asked::Ciphertext(piece) => Ok(echo_piece_or_end_stream(piece)?.map(Part::Plaintext)),
         };
         let answers = request.into_inner().map(answer);
         let answers = answers.take_while(|answer| !matches!(answer, Ok(None)));
@@ -376,12 +386,13 @@ impl crypto_server::Crypto for FakeService {
     /// Answers each item as its call would be answered.
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> RpcResult<PipelineResponses> {
         let (fake, frames) = (self.clone(), request.into_inner());
-        if self.run_script("Pipeline", &[], None)? == NEVER_READ {
+        if self.record_call_and_run_script("Pipeline", &[], None)? == NEVER_READ {
             let unread = frames.map(|_| Err(Status::unknown("read after all")));
             return Ok(Response::new(Box::pin(tokio_stream::pending().chain(unread))));
         }
-        let answers =
-            frames.filter_map(move |frame| frame.map(|frame| fake.answer_item(frame)).transpose()).map(Result::flatten);
+        let answers = frames
+            .filter_map(move |frame| frame.map(|frame| fake.answer_pipeline_item(frame)).transpose())
+            .map(Result::flatten);
         Ok(Response::new(Box::pin(answers)))
     }
     async fn sign(&self, _: Request<v1::SignRequest>) -> RpcResult<v1::SignResponse> {
@@ -401,7 +412,7 @@ impl crypto_server::Crypto for FakeService {
 
 impl FakeService {
     /// The answer to an item, or an error that ends the stream. None for no answer.
-    fn answer_item(&self, frame: v1::PipelineRequest) -> Option<Result<v1::PipelineResponse, Status>> {
+    fn answer_pipeline_item(&self, frame: v1::PipelineRequest) -> Option<Result<v1::PipelineResponse, Status>> {
         use v1::{pipeline_request::Ask, pipeline_response::Outcome};
         let v1::PipelineRequest { id, ask: request } = frame;
         let Some(Ask::Encrypt(item)) = request else { return Some(Err(Status::unimplemented("fake"))) };
@@ -411,16 +422,16 @@ impl FakeService {
         if item.plaintext == BREAKS_STREAM {
             return Some(Err(Status::unavailable("unavailable: the node stops")));
         }
-        let outcome = match self.run_script("Item", &[], item.read) {
+        let outcome = match self.record_call_and_run_script("Item", &[], item.read) {
             Ok(_) if item.plaintext.is_empty() => Outcome::Error(disabled_item_error()),
-            Ok(revision) => Outcome::Encrypt(encrypt_response(&item.plaintext, revision)),
+            Ok(revision) => Outcome::Encrypt(fake_encrypt_response(&item.plaintext, revision)),
             Err(status) => Outcome::Error(to_item_error(&status)),
         };
         Some(Ok(v1::PipelineResponse { id, outcome: Some(outcome) }))
     }
 }
 
-fn encrypt_response(plaintext: &[u8], revision: u64) -> v1::EncryptResponse {
+fn fake_encrypt_response(plaintext: &[u8], revision: u64) -> v1::EncryptResponse {
     let ciphertext = [&b"CLAV\x01\x01\0\0"[..], &[0; 120], plaintext].concat().into();
     v1::EncryptResponse { ciphertext, version: 1, revision }
 }
@@ -440,12 +451,12 @@ fn disabled_item_error() -> v1::ItemError {
 impl keys_server::Keys for FakeService {
     async fn create_key(&self, request: Request<v1::CreateKeyRequest>) -> RpcResult<v1::CreateKeyResponse> {
         let request = request.into_inner();
-        let (key, revision) = self.key_response("CreateKey", request.name, &request.request_id)?;
+        let (key, revision) = self.run_script_and_build_key("CreateKey", request.name, &request.request_id)?;
         Ok(Response::new(v1::CreateKeyResponse { key, revision }))
     }
     async fn get_key(&self, request: Request<v1::GetKeyRequest>) -> RpcResult<v1::GetKeyResponse> {
         let request = request.into_inner();
-        let revision = self.run_script("GetKey", &[], request.read)?;
+        let revision = self.record_call_and_run_script("GetKey", &[], request.read)?;
         Ok(Response::new(v1::GetKeyResponse {
             key: Some(v1::Key { name: request.name, ..Default::default() }),
             revision,
@@ -465,7 +476,7 @@ impl keys_server::Keys for FakeService {
     }
     async fn rotate_key(&self, request: Request<v1::RotateKeyRequest>) -> RpcResult<v1::RotateKeyResponse> {
         let request = request.into_inner();
-        let (key, revision) = self.key_response("RotateKey", request.name, &request.request_id)?;
+        let (key, revision) = self.run_script_and_build_key("RotateKey", request.name, &request.request_id)?;
         Ok(Response::new(v1::RotateKeyResponse { key, revision }))
     }
     async fn get_public_key(&self, _: Request<v1::GetPublicKeyRequest>) -> RpcResult<v1::GetPublicKeyResponse> {
@@ -532,7 +543,7 @@ impl keys_server::Keys for FakeService {
 #[tonic::async_trait]
 impl seal_server::Seal for FakeService {
     async fn get_seal_status(&self, _: Request<v1::GetSealStatusRequest>) -> RpcResult<v1::GetSealStatusResponse> {
-        self.run_script("GetSealStatus", &[], None)?;
+        self.record_call_and_run_script("GetSealStatus", &[], None)?;
         let answer = v1::GetSealStatusResponse {
             node: 1,
             state: self.state.into(),
@@ -612,11 +623,11 @@ impl seal_server::Seal for FakeService {
         Err(Status::unimplemented("fake"))
     }
     async fn seal_node(&self, _: Request<v1::SealNodeRequest>) -> RpcResult<v1::SealNodeResponse> {
-        self.run_script("SealNode", &[], None)?;
+        self.record_call_and_run_script("SealNode", &[], None)?;
         Ok(Response::new(v1::SealNodeResponse {}))
     }
     async fn seal_all(&self, _: Request<v1::SealAllRequest>) -> RpcResult<v1::SealAllResponse> {
-        let revision = self.run_script("SealAll", &[], None)?;
+        let revision = self.record_call_and_run_script("SealAll", &[], None)?;
         Ok(Response::new(v1::SealAllResponse { seal_epoch: 1, revision }))
     }
 }
@@ -627,7 +638,7 @@ impl cluster_server::Cluster for FakeService {
         &self,
         _: Request<v1::GetClusterStatusRequest>,
     ) -> RpcResult<v1::GetClusterStatusResponse> {
-        let revision = self.run_script("GetClusterStatus", &[], None)?;
+        let revision = self.record_call_and_run_script("GetClusterStatus", &[], None)?;
         let me = v1::NodeStatus {
             node: 1,
             reachable: true,
@@ -678,7 +689,7 @@ impl cluster_server::Cluster for FakeService {
 type ResponseStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
 
 /// The answer to a piece. `None` ends the stream without an error.
-fn echo_piece(piece: Bytes) -> Result<Option<Bytes>, Status> {
+fn echo_piece_or_end_stream(piece: Bytes) -> Result<Option<Bytes>, Status> {
     match piece.first() {
         Some(b'!') => Err(Status::failed_precondition("refused: the key is disabled")),
         Some(b'.') => Ok(None),

@@ -19,8 +19,8 @@ pub fn parse_approval_id(refused: &Ran) -> Result<String> {
 }
 
 /// A custodian reviews a call, and then approves it. Returns the result of the approval.
-pub fn approve(cluster: &ProcessCluster, who: &TestCustodian, number: &str) -> Result<Ran> {
-    let tool = cluster.tool(&who.credentials);
+pub fn approve_as_custodian(cluster: &ProcessCluster, who: &TestCustodian, number: &str) -> Result<Ran> {
+    let tool = cluster.cli_as(&who.credentials);
     let args = ["--output", "json", "approval", "sign", number, "--identity", path(&who.private)];
     let shown = tool.must(&args)?.json()?;
     (shown["signed"] == false).then_some(()).context("`approval sign` signed without --yes")?;
@@ -29,10 +29,10 @@ pub fn approve(cluster: &ProcessCluster, who: &TestCustodian, number: &str) -> R
 
 /// Runs a command that waits for approval, has these custodians approve it, and runs it again.
 pub fn run_with_approvals(cluster: &ProcessCluster, who: &[TestCustodian], args: &[&str]) -> Result<Ran> {
-    let administrator = cluster.tool(&cluster.administrator);
+    let administrator = cluster.cli_as(&cluster.administrator);
     let number = parse_approval_id(&administrator.run(args)?)?;
     for custodian in who {
-        let signed = approve(cluster, custodian, &number)?;
+        let signed = approve_as_custodian(cluster, custodian, &number)?;
         (signed.code == 0).then_some(()).context(format!("{} could not approve: {}", custodian.name, signed.stderr))?;
     }
     administrator.must(args)

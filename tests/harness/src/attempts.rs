@@ -57,7 +57,7 @@ pub fn now_us() -> u64 {
 }
 
 /// The longest gap between two successes that ends after `from_us`, in milliseconds. `None` if there is no such gap.
-pub fn longest_gap_ms(attempts: &[CallAttempt], from_us: u64) -> Option<f64> {
+pub fn longest_success_gap_ms(attempts: &[CallAttempt], from_us: u64) -> Option<f64> {
     let good: Vec<u64> = attempts.iter().filter(|a| a.ok).map(|a| a.answered_us).collect();
     let pairs = good.windows(2).filter(|pair| pair[1] > from_us);
     let longest = pairs.map(|pair| pair[1] - pair[0]).max()?;
@@ -81,8 +81,8 @@ mod tests {
             attempt_at(12_000, false),
             attempt_at(14_000, true),
         ];
-        assert_eq!(longest_gap_ms(&attempts, 11_000), Some(4.0));
-        assert_eq!(longest_gap_ms(&attempts, 0), Some(9.0));
-        assert_eq!(longest_gap_ms(&attempts, 14_000), None);
+        assert_eq!(longest_success_gap_ms(&attempts, 11_000), Some(4.0));
+        assert_eq!(longest_success_gap_ms(&attempts, 0), Some(9.0));
+        assert_eq!(longest_success_gap_ms(&attempts, 14_000), None);
     }
 }

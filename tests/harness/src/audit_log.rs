@@ -7,13 +7,13 @@ use crate::tool::Tool;
 use std::path::{Path, PathBuf};
 
 /// Verifies one node's audit log with the command line. Returns its number of records.
-pub fn verify_audit_log(cluster: &ProcessCluster, id: u64) -> Result<u64> {
+pub fn verify_audit_log_of_node(cluster: &ProcessCluster, id: u64) -> Result<u64> {
     let settings = &cluster.node(id)?.settings;
-    verify_audit_log_in(&cluster.tool(&cluster.auditor), &settings.peers.1.cert, &settings.data)
+    verify_audit_log_in_folder(&cluster.cli_as(&cluster.auditor), &settings.peers.1.cert, &settings.data)
 }
 
 /// Verifies the audit log in a data folder against the node's peer certificate. Returns its number of records.
-pub fn verify_audit_log_in(tool: &Tool, cert: &Path, data: &Path) -> Result<u64> {
+pub fn verify_audit_log_in_folder(tool: &Tool, cert: &Path, data: &Path) -> Result<u64> {
     let files = audit_log_files(data)?;
     let mut args = vec!["--output", "json", "audit", "verify", "--cert", path(cert)];
     args.extend(files.iter().map(|f| path(f)));

@@ -75,18 +75,18 @@ impl Browser {
     }
 
     /// Goes to an address, and waits for its page.
-    pub fn open(&self, url: &str) -> Result<()> {
+    pub fn go_to_url(&self, url: &str) -> Result<()> {
         self.call_webdriver("POST", "/url", json!({ "url": url })).map(drop)
     }
 
     /// The value of a JavaScript expression. This works also where the page's own scripts are off.
-    pub fn evaluate(&self, expression: &str) -> Result<Value> {
+    pub fn evaluate_javascript(&self, expression: &str) -> Result<Value> {
         self.call_webdriver("POST", "/execute/sync", json!({ "script": format!("return {expression}"), "args": [] }))
     }
 
     /// The text that the page shows.
     pub fn page_text(&self) -> Result<String> {
-        self.evaluate("document.body.innerText")?.as_str().map(str::to_owned).context("no text")
+        self.evaluate_javascript("document.body.innerText")?.as_str().map(str::to_owned).context("no text")
     }
 
     /// Waits until the page contains `expected`, and returns its text.

@@ -8,7 +8,7 @@ use age::x25519;
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::{SigningKey, sign};
 use claviger_core::custody::ceremony::{CeremonyKey, PresenceProof};
-use claviger_core::custody::key_transport::seal_share;
+use claviger_core::custody::key_transport::seal_share_to_ceremony_key;
 use claviger_core::custody::share::{Share, ShareFile};
 use claviger_core::drbg::{Drbg, Fresh};
 use claviger_core::name::Identity;
@@ -30,7 +30,11 @@ pub struct CeremonyParticipant {
 
 impl CeremonyParticipant {
     /// Begins a ceremony at a node, or joins the one that is running.
-    pub async fn join(cluster: &ProcessCluster, node: u64, custodian: &TestCustodian) -> Result<CeremonyParticipant> {
+    pub async fn begin_or_join_ceremony(
+        cluster: &ProcessCluster,
+        node: u64,
+        custodian: &TestCustodian,
+    ) -> Result<CeremonyParticipant> {
         let connection = cluster.connect(node, &custodian.credentials).await?;
         let begun =
             connection.seal().begin_unseal(BeginUnsealRequest {}).await.context("begin the ceremony")?.into_inner();
@@ -44,20 +48,20 @@ impl CeremonyParticipant {
     }
 
     /// Seals, proves and offers `share` correctly, whether or not the share is valid.
-    pub async fn offer(&self, share: &Share) -> Result<Result<OfferShareResponse, Status>> {
+    pub async fn build_and_send_offer(&self, share: &Share) -> Result<Result<OfferShareResponse, Status>> {
         let request = self.build_offer(share)?;
         Ok(self.send_offer(request).await)
     }
 
-    /// Builds the request that [`CeremonyParticipant::offer`] sends, for tests that modify it.
+    /// Builds the request that [`CeremonyParticipant::build_and_send_offer`] sends, for tests that modify it.
     pub fn build_offer(&self, share: &Share) -> Result<OfferShareRequest> {
-        let sealed =
-            seal_share(&self.key, &self.bearer, share, &mut new_drbg()?).context("the key is no X-Wing key")?;
-        let proof = share.prove(&self.key.challenge(share.index(), &self.bearer));
+        let sealed = seal_share_to_ceremony_key(&self.key, &self.bearer, share, &mut new_drbg()?)
+            .context("the key is no X-Wing key")?;
+        let proof = share.sign_challenge(&self.key.possession_challenge(share.index(), &self.bearer));
         let own = |message: &[u8]| sign(&self.signing, message);
         let presence = PresenceProof::sign(&self.key, (share.index(), &self.bearer), false, own);
         Ok(OfferShareRequest {
-            ceremony: self.key.id().0.to_vec().into(),
+            ceremony: self.key.ceremony_id().0.to_vec().into(),
             index: share.index().into(),
             sealed_share: sealed.into(),
             proof: proof.0.to_vec().into(),
@@ -73,7 +77,7 @@ impl CeremonyParticipant {
 }
 
 /// Opens a custodian's share file with their private key.
-pub fn open_share(custodian: &TestCustodian, file: &Path) -> Result<Share> {
+pub fn decrypt_share_file(custodian: &TestCustodian, file: &Path) -> Result<Share> {
     let file = ShareFile::from_str(&std::fs::read_to_string(file).context(file.display())?).context("share file")?;
     let decryptor = age::Decryptor::new(age::armor::ArmoredReader::new(file.armor.as_bytes())).context("share file")?;
     let identity = read_age_identity(custodian)?;
@@ -107,8 +111,8 @@ pub fn flip_last_bit(share: &Share) -> Result<Share> {
 }
 
 /// The text of a forged share file, which has a valid checksum and is encrypted to the custodian.
-pub fn forge_share_file(custodian: &TestCustodian, file: &Path) -> Result<String> {
-    let share = flip_last_bit(&open_share(custodian, file)?)?;
+pub fn forged_share_file_text(custodian: &TestCustodian, file: &Path) -> Result<String> {
+    let share = flip_last_bit(&decrypt_share_file(custodian, file)?)?;
     let file = ShareFile::from_str(&std::fs::read_to_string(file).context(file.display())?).context("share file")?;
     let armor = age::encrypt_and_armor(&read_age_identity(custodian)?.to_public(), share.to_payload().expose())
         .context("age")?;

@@ -49,7 +49,7 @@ pub struct ProcessCluster {
 
 impl ProcessCluster {
     /// Creates certificates, custodians' keys and configurations for `count` nodes. Starts nothing.
-    pub fn prepare(count: u64, purpose: &str) -> Result<ProcessCluster> {
+    pub fn prepare_without_starting(count: u64, purpose: &str) -> Result<ProcessCluster> {
         let folder = Folder::new(purpose)?;
         let tool = Tool::at_home(folder.path());
         let callers = CertificateAuthority::create(&tool, folder.join("ca-callers"))?;
@@ -73,8 +73,8 @@ impl ProcessCluster {
     }
 
     /// Prepares a cluster, starts its nodes, and waits until each answers.
-    pub async fn start(count: u64, purpose: &str) -> Result<ProcessCluster> {
-        let mut cluster = ProcessCluster::prepare(count, purpose)?;
+    pub async fn start_uninitialized(count: u64, purpose: &str) -> Result<ProcessCluster> {
+        let mut cluster = ProcessCluster::prepare_without_starting(count, purpose)?;
         cluster.start_nodes().await?;
         Ok(cluster)
     }
@@ -86,13 +86,13 @@ impl ProcessCluster {
 
     /// Like `start_open`, with these environment variables for every node.
     pub async fn start_open_with_env(count: u64, purpose: &str, variables: &[(&str, &str)]) -> Result<ProcessCluster> {
-        let mut cluster = ProcessCluster::prepare(count, purpose)?;
+        let mut cluster = ProcessCluster::prepare_without_starting(count, purpose)?;
         for node in &mut cluster.nodes {
             node.environment.extend(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
         }
         cluster.start_nodes().await?;
         cluster.initialize()?;
-        cluster.open().await?;
+        cluster.open_with_shares().await?;
         cluster.grant_default_roles().await?;
         Ok(cluster)
     }
@@ -100,28 +100,28 @@ impl ProcessCluster {
     /// Starts every node's process and waits until each answers.
     pub async fn start_nodes(&mut self) -> Result<()> {
         for node in &mut self.nodes {
-            node.start(&self.folder)?;
+            node.spawn(&self.folder)?;
         }
         for node in &mut self.nodes {
-            node.wait_until_ready(&self.callers, &self.operator).await?;
+            node.wait_until_answering(&self.callers, &self.operator).await?;
         }
         Ok(())
     }
 
     /// Starts one node again and waits until it answers.
-    pub async fn restart_node(&mut self, id: u64) -> Result<SealState> {
+    pub async fn start_stopped_node(&mut self, id: u64) -> Result<SealState> {
         let node = self.nodes.iter_mut().find(|n| n.id() == id).context("no such node")?;
-        node.start(&self.folder)?;
-        Ok(node.wait_until_ready(&self.callers, &self.operator).await?.state())
+        node.spawn(&self.folder)?;
+        Ok(node.wait_until_answering(&self.callers, &self.operator).await?.state())
     }
 
     /// Adds a node whose configuration names only itself. Does not start it.
-    pub fn add_node(&mut self, id: u64) -> Result<&mut NodeProcess> {
-        self.add_node_with_peers(id, &[])
+    pub fn add_stopped_node(&mut self, id: u64) -> Result<&mut NodeProcess> {
+        self.add_stopped_node_with_peers(id, &[])
     }
 
     /// Adds a node whose configuration names itself and `peers`. Does not start it.
-    pub fn add_node_with_peers(&mut self, id: u64, peers: &[(u64, SocketAddrV4)]) -> Result<&mut NodeProcess> {
+    pub fn add_stopped_node_with_peers(&mut self, id: u64, peers: &[(u64, SocketAddrV4)]) -> Result<&mut NodeProcess> {
         let listen = ListenAddresses::on_free_ports()?;
         let members = [&[(id, listen.peers)], peers].concat();
         let node = prepare_node(id, listen, &members, &self.folder, &self.callers, &self.peers)?;
@@ -132,23 +132,23 @@ impl ProcessCluster {
     /// Starts one node with a shell command, and waits until it answers.
     pub async fn start_node_by_command(&mut self, id: u64, command_line: &str, tool: &Tool) -> Result<()> {
         let node = self.nodes.iter_mut().find(|n| n.id() == id).context("no such node")?;
-        node.start_by_command(&self.folder, command_line, tool)?;
-        node.wait_until_ready(&self.callers, &self.operator).await.map(drop)
+        node.spawn_by_shell_command(&self.folder, command_line, tool)?;
+        node.wait_until_answering(&self.callers, &self.operator).await.map(drop)
     }
 
     /// Starts a new node with a join ticket, and waits until the cluster lists it as a member. It may not have caught up yet.
     pub async fn join_new_node(&mut self, id: u64) -> Result<()> {
         let ticket = self.create_join_ticket(id)?;
-        self.add_node(id)?.ticket = Some(ticket);
-        self.restart_node(id).await?;
+        self.add_stopped_node(id)?.ticket = Some(ticket);
+        self.start_stopped_node(id).await?;
         // A node answers before it has asked to join.
-        self.wait_for_nodes("joined", |nodes| nodes.iter().any(|node| node.node == id)).await.map(drop)
+        self.wait_for_node_statuses("joined", |nodes| nodes.iter().any(|node| node.node == id)).await.map(drop)
     }
 
     /// Writes a ticket for a new node.
     pub fn create_join_ticket(&self, id: u64) -> Result<PathBuf> {
         let ticket = self.folder.join(format!("node-{id}.ticket"));
-        self.tool(&self.administrator).must(&["operator", "join", &id.to_string(), "--ticket", path(&ticket)])?;
+        self.cli_as(&self.administrator).must(&["operator", "join", &id.to_string(), "--ticket", path(&ticket)])?;
         Ok(ticket)
     }
 
@@ -157,7 +157,7 @@ impl ProcessCluster {
         // Most tests are not about share verification or approvals, so waive both.
         let waived = ["--unproven-shares", "--no-approvals"].map(str::to_owned);
         let args = [&self.init_args()[..], &waived].concat();
-        self.tool(&self.administrator).must(&args).map(drop)
+        self.cli_as(&self.administrator).must(&args).map(drop)
     }
 
     /// The arguments of `claviger` that initialize the cluster.
@@ -178,12 +178,12 @@ impl ProcessCluster {
     }
 
     /// Opens all running nodes: three custodians offer their shares to the first sealed node.
-    pub async fn open(&self) -> Result<()> {
+    pub async fn open_with_shares(&self) -> Result<()> {
         let sealed = self.find_sealed_node().await?;
-        let accepted = self.accepted_holders(sealed.id()).await?;
+        let accepted = self.holders_of_accepted_shares(sealed.id()).await?;
         let missing = self.custodians.iter().filter(|c| !accepted.contains(&c.uri())).take(THRESHOLD - accepted.len());
         for custodian in missing {
-            let result = custodian.offer_share(sealed.address(), &self.share_path(custodian))?;
+            let result = custodian.offer_share(sealed.client_address(), &self.share_path(custodian))?;
             if result.code != 0 {
                 return Err(HarnessError::new(format!(
                     "{} could not offer a share: {}",
@@ -192,11 +192,11 @@ impl ProcessCluster {
             }
         }
         let is_open = |n: &NodeStatus| !n.reachable || matches!(n.state(), SealState::Open | SealState::Uninitialized);
-        self.wait_for_nodes("open", |nodes| nodes.iter().all(is_open)).await.map(drop)
+        self.wait_for_node_statuses("open", |nodes| nodes.iter().all(is_open)).await.map(drop)
     }
 
     /// The holders whose shares the running ceremony has accepted, as node `id` sees it.
-    async fn accepted_holders(&self, id: u64) -> Result<Vec<String>> {
+    async fn holders_of_accepted_shares(&self, id: u64) -> Result<Vec<String>> {
         let connection = self.connect(id, &self.operator).await?;
         let status = connection.seal().get_seal_status(GetSealStatusRequest {}).await?.into_inner();
         let running = status.ceremony.filter(|ceremony| !ceremony.complete);
@@ -227,14 +227,14 @@ impl ProcessCluster {
     }
 
     /// The command line with the identity `who` and the addresses of all nodes.
-    pub fn tool(&self, who: &TestCredentials) -> Tool {
-        let addresses: Vec<_> = self.nodes.iter().map(|n| n.address().to_string()).collect();
+    pub fn cli_as(&self, who: &TestCredentials) -> Tool {
+        let addresses: Vec<_> = self.nodes.iter().map(|n| n.client_address().to_string()).collect();
         with_credentials(&self.tool, who).with("CLAVIGER_ADDR", addresses.join(","))
     }
 
     /// The command line with the identity `who` and the address of one node.
-    pub fn tool_at(&self, id: u64, who: &TestCredentials) -> Result<Tool> {
-        Ok(with_credentials(&self.tool, who).with("CLAVIGER_ADDR", self.node(id)?.address().to_string()))
+    pub fn cli_at_node_as(&self, id: u64, who: &TestCredentials) -> Result<Tool> {
+        Ok(with_credentials(&self.tool, who).with("CLAVIGER_ADDR", self.node(id)?.client_address().to_string()))
     }
 
     /// The node with this id.
@@ -272,7 +272,7 @@ impl ProcessCluster {
 
     /// Waits until `condition` holds for the node statuses that the first reachable node reports. `what` describes it
     /// in the error.
-    pub async fn wait_for_nodes(
+    pub async fn wait_for_node_statuses(
         &self,
         what: &str,
         condition: impl Fn(&[NodeStatus]) -> bool,
@@ -292,7 +292,7 @@ impl ProcessCluster {
     }
 
     /// Waits until the cluster has the feature level of this release.
-    pub async fn wait_for_feature_level(&self) -> Result<()> {
+    pub async fn wait_for_newest_feature_level(&self) -> Result<()> {
         let started = Instant::now();
         while self.status().await?.feature_level < FeatureLevel::SUPPORTED.0 {
             (started.elapsed() < SETTLED_WITHIN).then_some(()).context("the feature level did not rise")?;

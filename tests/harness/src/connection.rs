@@ -90,6 +90,6 @@ pub fn error_reason(status: &Status) -> String {
 }
 
 /// The code and reason of a failed call; `None` if it succeeded.
-pub fn code_and_reason<T>(answer: Result<T, Status>) -> Option<CodeAndReason> {
+pub fn error_code_and_reason<T>(answer: Result<T, Status>) -> Option<CodeAndReason> {
     answer.err().map(|status| (status.code(), error_reason(&status)))
 }

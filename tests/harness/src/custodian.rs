@@ -64,7 +64,7 @@ impl TestCustodian {
         let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         let tool = self.tool.clone().with("CLAVIGER_ADDR", nodes.join(","));
         let args = ["--output", "json", "custodian", "offer", path(share), "--identity", path(&self.private)];
-        tool.start(&[&args, extra_args].concat())
+        tool.spawn_piped(&[&args, extra_args].concat())
     }
 }
 

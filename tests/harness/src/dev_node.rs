@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 pub const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// Starts `clavigerd dev` on a free port.
-pub fn start_dev(folder: &Folder, data: &Path) -> Result<Process> {
-    start_dev_with_options(folder, data, &[])
+pub fn spawn_dev_node(folder: &Folder, data: &Path) -> Result<Process> {
+    spawn_dev_node_with_options(folder, data, &[])
 }
 
 /// The same with further options.
-pub fn start_dev_with_options(folder: &Folder, data: &Path, options: &[&str]) -> Result<Process> {
+pub fn spawn_dev_node_with_options(folder: &Folder, data: &Path, options: &[&str]) -> Result<Process> {
     let mut command = Command::new(binary("clavigerd")?);
     command.arg("dev").args(options).arg("--data").arg(data).arg("--listen").arg(ports::free()?.to_string());
     Process::start(folder, "dev", &mut command)
@@ -35,7 +35,7 @@ pub struct DevBanner {
 }
 
 /// Waits until the banner is printed and a status call with its settings finds the node open.
-pub fn wait_for_banner(folder: &Folder, process: &mut Process) -> Result<DevBanner> {
+pub fn wait_until_open_and_parse_banner(folder: &Folder, process: &mut Process) -> Result<DevBanner> {
     let started = Instant::now();
     loop {
         let text = std::fs::read_to_string(process.log())?;

@@ -36,7 +36,7 @@ impl FaultyDisk {
     }
 
     /// Makes the disk fail from now on.
-    pub fn fail(&self) -> Result<()> {
+    pub fn start_failing(&self) -> Result<()> {
         std::fs::write(&self.flag, b"").context("flag")
     }
 
@@ -68,7 +68,7 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Mounts a tmpfs. Returns `None` if this process may not mount.
-    pub fn mount(folder: &Folder, megabytes: u32) -> Result<Option<SmallDisk>> {
+    pub fn mount_if_permitted(folder: &Folder, megabytes: u32) -> Result<Option<SmallDisk>> {
         let point = folder.join("mounts/small");
         std::fs::create_dir_all(&point)?;
         let size = format!("size={megabytes}m,mode=0700");
@@ -93,7 +93,7 @@ impl SmallDisk {
     }
 
     /// Frees the space that `fill` took.
-    pub fn free_space(&self) -> Result<()> {
+    pub fn undo_fill(&self) -> Result<()> {
         std::fs::remove_file(self.ballast_path()).context("ballast")
     }
 

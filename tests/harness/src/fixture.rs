@@ -26,7 +26,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(900);
 ///
 /// # Panics
 /// If the test times out.
-pub fn run_test<T>(test: impl Future<Output = T>) -> T {
+pub fn block_on_test_with_timeout<T>(test: impl Future<Output = T>) -> T {
     RUNTIME.block_on(async { timeout(TEST_TIMEOUT, test).await.expect("the test timed out") })
 }
 
@@ -48,12 +48,12 @@ impl SharedCluster {
     /// # Panics
     /// If either check fails.
     pub fn run_expecting_no_change(&self, test: impl AsyncFnOnce(&mut ProcessCluster)) {
-        self.run(async |cluster| {
+        self.run_test_exclusively(async |cluster| {
             let before = VisibleState::read(cluster).await.expect("state before");
             test(cluster).await;
             let after = VisibleState::read(cluster).await.expect("state after");
             assert_eq!(before, after, "a refusal changed something");
-            check_round_trip(cluster).await.expect("the next valid calls");
+            check_all_open_nodes_decrypt(cluster).await.expect("the next valid calls");
         });
     }
 
@@ -61,7 +61,7 @@ impl SharedCluster {
     ///
     /// # Panics
     /// If the cluster does not start, or the test times out.
-    pub fn run(&self, test: impl AsyncFnOnce(&mut ProcessCluster)) {
+    pub fn run_test_exclusively(&self, test: impl AsyncFnOnce(&mut ProcessCluster)) {
         RUNTIME.block_on(async {
             let mut place = self.cluster.lock().await;
             if place.is_none() {
@@ -113,7 +113,7 @@ pub async fn ensure_key(cluster: &ProcessCluster, name: &str) -> Result<()> {
 }
 
 /// Encrypts through one node as `cluster.service`.
-pub async fn encrypt(cluster: &ProcessCluster, node: u64, key: &str, plaintext: &[u8]) -> Result<Vec<u8>> {
+pub async fn encrypt_as_service(cluster: &ProcessCluster, node: u64, key: &str, plaintext: &[u8]) -> Result<Vec<u8>> {
     let connection = cluster.connect(node, &cluster.service).await?;
     let request = EncryptRequest { name: key.into(), plaintext: plaintext.to_vec().into(), ..Default::default() };
     Ok(connection
@@ -147,11 +147,11 @@ pub async fn decrypt_as(
 }
 
 /// Checks that every open node decrypts what the first one encrypts.
-pub async fn check_round_trip(cluster: &ProcessCluster) -> Result<()> {
+pub async fn check_all_open_nodes_decrypt(cluster: &ProcessCluster) -> Result<()> {
     let status = cluster.status().await?;
     let open: Vec<u64> = status.nodes.iter().filter(|n| n.state() == SealState::Open).map(|n| n.node).collect();
     let first = *open.first().context("no open node")?;
-    let sealed = encrypt(cluster, first, TEST_KEY, b"still here").await?;
+    let sealed = encrypt_as_service(cluster, first, TEST_KEY, b"still here").await?;
     for node in open {
         let opened = decrypt_as(cluster, node, &cluster.service, TEST_KEY, &sealed).await?;
         (opened == b"still here").then_some(()).context(format!("node {node} decrypted something else"))?;

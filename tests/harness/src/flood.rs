@@ -44,7 +44,7 @@ pub struct FloodOutcome {
 }
 
 /// Opens streams on one connection without ever ending a request, as no client library would, and counts refusals.
-pub async fn flood_with_streams(
+pub async fn open_streams_and_count_refused(
     node: SocketAddrV4,
     ca: &Path,
     who: &TestCredentials,
@@ -96,7 +96,7 @@ pub enum ReadMode {
 
 impl CallFlood {
     /// Sends the same call `count` times.
-    pub async fn send(
+    pub async fn connect_and_send_calls(
         (node, ca, who): (SocketAddrV4, &Path, &TestCredentials),
         (path, request): (&str, &impl Message),
         count: usize,
@@ -124,7 +124,7 @@ impl CallFlood {
     }
 
     /// Waits for the end of the next response. `None` once the node has closed the connection.
-    pub async fn next_response(&mut self) -> Result<Option<()>> {
+    pub async fn wait_for_next_response_end(&mut self) -> Result<Option<()>> {
         while let Ok((kind, flags, payload)) = read_frame(&mut self.tls).await {
             let mut answer = Vec::new();
             match (kind, flags) {

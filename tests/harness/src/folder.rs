@@ -56,7 +56,7 @@ impl Folder {
     }
 
     /// Keeps the folder and its processes, even after the owner exits.
-    pub fn keep(&self) -> Result<()> {
+    pub fn disable_cleanup(&self) -> Result<()> {
         let mut cleanup = self.cleanup.lock().expect("the lock is not poisoned");
         if let Some(mut stdin) = cleanup.stdin.take() {
             stdin.write_all(b"keep\n")?;
@@ -97,7 +97,7 @@ mod tests {
     fn a_kept_folder_stays() {
         let folder = Folder::new("kept").unwrap();
         let path = folder.path().to_owned();
-        folder.keep().unwrap();
+        folder.disable_cleanup().unwrap();
         drop(folder);
         assert!(path.exists());
         fs::remove_dir_all(path).unwrap();

@@ -19,14 +19,14 @@ pub struct HsmToken {
 
 impl HsmToken {
     /// Creates a token for a node that is not running, and adds it to the node's configuration. It has no key yet.
-    pub fn install(node: &mut NodeProcess, needed: bool) -> Result<HsmToken> {
+    pub fn create_for_node(node: &mut NodeProcess, needed: bool) -> Result<HsmToken> {
         let home = node.config_path().parent().context("a file in a folder")?.to_owned();
         let (folder, conf) = (home.join("tokens"), home.join("softhsm2.conf"));
         fs::create_dir(&folder).context(folder.display())?;
         fs::write(&conf, format!("directories.tokendir = {}\nlog.level = ERROR\n", folder.display()))?;
         let label = format!("claviger-{}", node.id());
         let args = ["--init-token", "--free", "--label", &label, "--so-pin", "31415926", "--pin", PIN];
-        run_ok(Command::new("softhsm2-util").args(args).env("SOFTHSM2_CONF", &conf))?;
+        run_expecting_success(Command::new("softhsm2-util").args(args).env("SOFTHSM2_CONF", &conf))?;
         write_private_file(&home.join("hsm.pin"), PIN)?;
         node.settings.extra_toml += &format!(
             "[hsm]\nmodule = {MODULE:?}\ntoken = {label:?}\nkey = \"root\"\npin_file = \"hsm.pin\"\nneeded = {needed}\n\n"
@@ -40,7 +40,7 @@ impl HsmToken {
     pub fn generate_key(node: &NodeProcess) -> Result<()> {
         let mut command = Command::new(binary("clavigerd")?);
         command.arg("hsm-key").arg("--config").arg(node.config_path());
-        run_ok(command.envs(node.environment.iter().cloned()))
+        run_expecting_success(command.envs(node.environment.iter().cloned()))
     }
 
     /// Simulates removing the token from its host.
@@ -66,7 +66,7 @@ fn write_private_file(file: &Path, text: &str) -> Result<()> {
     Ok(std::io::Write::write_all(&mut file, text.as_bytes())?)
 }
 
-fn run_ok(command: &mut Command) -> Result<()> {
+fn run_expecting_success(command: &mut Command) -> Result<()> {
     let out = command.output().context(command.get_program().display())?;
     let output = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
     if out.status.success() { Ok(()) } else { Err(HarnessError::new(output)) }

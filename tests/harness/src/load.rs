@@ -22,7 +22,7 @@ pub fn new_client(cluster: &ProcessCluster, who: &TestCredentials) -> Result<Cli
 
 /// A client that knows only these nodes.
 pub fn new_client_for_nodes(cluster: &ProcessCluster, nodes: &[u64], who: &TestCredentials) -> Result<Client> {
-    let known = nodes.iter().map(|id| Ok(cluster.node(*id)?.address().to_string()));
+    let known = nodes.iter().map(|id| Ok(cluster.node(*id)?.client_address().to_string()));
     let addresses = known.collect::<Result<Vec<_>>>()?;
     let files = Files { ca: cluster.callers.cert_path(), cert: who.cert.clone(), key: who.key.clone() };
     let endpoints = addresses.join(",").parse().context("addresses")?;
@@ -40,17 +40,17 @@ pub struct LoadWorker {
 
 impl LoadWorker {
     /// Successes so far.
-    pub fn successes(&self) -> u64 {
+    pub fn success_count(&self) -> u64 {
         self.done.load(Ordering::Acquire)
     }
 
     /// Waits for `count` more successes. The timeout restarts with each success, so a slow machine does not fail it.
-    pub async fn wait_for_successes(&self, count: u64) -> Result<()> {
-        let (mut seen, mut seen_at) = (self.successes(), Instant::now());
+    pub async fn wait_for_more_successes(&self, count: u64) -> Result<()> {
+        let (mut seen, mut seen_at) = (self.success_count(), Instant::now());
         let wanted = seen + count;
-        while self.successes() < wanted {
-            if self.successes() > seen {
-                (seen, seen_at) = (self.successes(), Instant::now());
+        while self.success_count() < wanted {
+            if self.success_count() > seen {
+                (seen, seen_at) = (self.success_count(), Instant::now());
             }
             if seen_at.elapsed() > SETTLED_WITHIN || self.task.is_finished() {
                 return Err(HarnessError::new(format!(
@@ -64,7 +64,7 @@ impl LoadWorker {
     }
 
     /// Waits for the current attempt, stops, and returns the journal's path.
-    pub async fn stop(self) -> Result<PathBuf> {
+    pub async fn stop_and_get_journal_path(self) -> Result<PathBuf> {
         self.stop.store(true, Ordering::Release);
         self.task.await.context("client task")??;
         Ok(self.journal)
@@ -126,7 +126,7 @@ async fn run_attempt<Called: Future<Output = Result<u64, Error>>>((what, called)
 }
 
 /// Lists the names of all keys of the tenant `default`, as the administrator.
-pub async fn list_all_keys(cluster: &ProcessCluster) -> Result<BTreeSet<String>> {
+pub async fn list_default_tenant_key_names(cluster: &ProcessCluster) -> Result<BTreeSet<String>> {
     let client = new_client(cluster, &cluster.administrator)?;
     let mut request = v1::ListKeysRequest { parent: "tenants/default".into(), page_size: 256, ..Default::default() };
     let mut names = BTreeSet::new();

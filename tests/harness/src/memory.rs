@@ -10,7 +10,7 @@ const PIECE_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4_096;
 
 /// Searches the writable memory of a process. Returns one list of addresses for each value in `wanted`.
-pub fn search_memory(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
+pub fn find_values_in_process_memory(pid: u32, wanted: &[[u8; 32]]) -> Result<Vec<Vec<u64>>> {
     let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).context("the process' maps")?;
     let memory = File::open(format!("/proc/{pid}/mem")).context("the process' memory: only root reads it")?;
     let (mut found, mut read) = (vec![Vec::new(); wanted.len()], 0);
@@ -35,7 +35,7 @@ fn search_range(memory: &File, (start, end): (u64, u64), wanted: &[[u8; 32]], fo
     let (mut at, mut read, mut piece) = (start, 0, vec![0; PIECE_BYTES]);
     while at < end {
         let length = PIECE_BYTES.min((end - at) as usize);
-        read += read_piece(memory, at, &mut piece[..length]);
+        read += read_piece_zeroing_unreadable(memory, at, &mut piece[..length]);
         search_piece(&piece[..length], at, wanted, found);
         at += if length == PIECE_BYTES { (PIECE_BYTES - 31) as u64 } else { length as u64 };
     }
@@ -44,7 +44,7 @@ fn search_range(memory: &File, (start, end): (u64, u64), wanted: &[[u8; 32]], fo
 
 /// Reads a piece. If that fails, reads it page by page, and fills unreadable pages with zeroes. Returns how many bytes
 /// were read.
-fn read_piece(memory: &File, at: u64, piece: &mut [u8]) -> usize {
+fn read_piece_zeroing_unreadable(memory: &File, at: u64, piece: &mut [u8]) -> usize {
     if memory.read_exact_at(piece, at).is_ok() {
         return piece.len();
     }

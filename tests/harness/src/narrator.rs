@@ -27,12 +27,12 @@ impl Narrator {
     }
 
     /// Prints an observation.
-    pub fn note(&self, what: impl Display) {
+    pub fn print_note(&self, what: impl Display) {
         print_line(format_args!("    {what}"));
     }
 
     /// Prints `what` as passed if `passed` is true. Otherwise returns an error.
-    pub fn check(&self, passed: bool, what: impl Display) -> Result<()> {
+    pub fn check_and_print(&self, passed: bool, what: impl Display) -> Result<()> {
         if passed {
             print_line(format_args!("    ok  {what}"));
             return Ok(());
@@ -41,9 +41,14 @@ impl Narrator {
     }
 
     /// Like `check`, for the equality of two values. The error shows both.
-    pub fn check_eq<T: PartialEq + std::fmt::Debug>(&self, found: &T, wanted: &T, what: impl Display) -> Result<()> {
+    pub fn check_eq_and_print<T: PartialEq + std::fmt::Debug>(
+        &self,
+        found: &T,
+        wanted: &T,
+        what: impl Display,
+    ) -> Result<()> {
         if found == wanted {
-            return self.check(true, what);
+            return self.check_and_print(true, what);
         }
         Err(HarnessError::new(format!("check failed: {what}: expected {wanted:?}, found {found:?}")))
     }

@@ -133,7 +133,7 @@ impl NodeProcess {
     }
 
     /// Where callers reach it.
-    pub fn address(&self) -> SocketAddrV4 {
+    pub fn client_address(&self) -> SocketAddrV4 {
         self.settings.listen.callers
     }
 
@@ -169,7 +169,7 @@ impl NodeProcess {
     }
 
     /// Starts the process; does not wait for anything.
-    pub fn start(&mut self, folder: &Folder) -> Result<()> {
+    pub fn spawn(&mut self, folder: &Folder) -> Result<()> {
         let mut command = Command::new(binary(&self.program)?);
         command.arg("run").arg("--config").arg(self.config_path()).envs(self.environment.iter().cloned());
         if let Some(ticket) = &self.ticket {
@@ -180,9 +180,9 @@ impl NodeProcess {
     }
 
     /// Starts the process with a shell command, in the node's own folder. Does not wait for it.
-    pub fn start_by_command(&mut self, folder: &Folder, command_line: &str, tool: &Tool) -> Result<()> {
+    pub fn spawn_by_shell_command(&mut self, folder: &Folder, command_line: &str, tool: &Tool) -> Result<()> {
         let mut command = Command::new("bash");
-        tool.apply_env(command.current_dir(&self.home).args(["-euc", &format!("exec {command_line}")]));
+        tool.apply_env_to(command.current_dir(&self.home).args(["-euc", &format!("exec {command_line}")]));
         self.process = Some(Process::start(folder, &format!("node-{}", self.id()), &mut command)?);
         Ok(())
     }
@@ -195,7 +195,7 @@ impl NodeProcess {
     }
 
     /// Sends SIGTERM, and waits for a graceful exit with status 0.
-    pub fn stop(&mut self, within: Duration) -> Result<()> {
+    pub fn stop_gracefully(&mut self, within: Duration) -> Result<()> {
         let ended = self.process.as_mut().context("not running")?.stop(within)?;
         if ended.success() {
             Ok(())
@@ -217,11 +217,11 @@ impl NodeProcess {
 
     /// Connects to the node as `who`.
     pub async fn connect(&self, ca: &CertificateAuthority, who: &TestCredentials) -> Result<NodeConnection> {
-        NodeConnection::open(self.address(), &ca.cert_path(), Some(who)).await
+        NodeConnection::open(self.client_address(), &ca.cert_path(), Some(who)).await
     }
 
     /// Waits until the node answers, and returns its seal status.
-    pub async fn wait_until_ready(
+    pub async fn wait_until_answering(
         &mut self,
         ca: &CertificateAuthority,
         who: &TestCredentials,
@@ -240,7 +240,7 @@ impl NodeProcess {
     }
 
     async fn seal_status(&self, ca: &Path, who: &TestCredentials) -> Result<GetSealStatusResponse> {
-        let connection = NodeConnection::open(self.address(), ca, Some(who)).await?;
+        let connection = NodeConnection::open(self.client_address(), ca, Some(who)).await?;
         Ok(connection.seal().get_seal_status(GetSealStatusRequest {}).await?.into_inner())
     }
 }

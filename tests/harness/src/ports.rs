@@ -16,7 +16,7 @@ static TAKEN: AtomicU32 = AtomicU32::new(0);
 
 /// A free address on loopback. This process returns each address only once.
 pub fn free() -> Result<SocketAddrV4> {
-    let start = first_offset();
+    let start = first_port_offset();
     for _ in 0..PORT_COUNT {
         let offset = start.wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
         let port = u16::try_from(FIRST_PORT + offset).expect("the range ends below 65,536");
@@ -30,7 +30,7 @@ pub fn free() -> Result<SocketAddrV4> {
 
 /// A chosen port stays unbound until its node starts, and during each restart. So the tests of one run get disjoint
 /// ranges; other processes start at offsets that probably differ.
-fn first_offset() -> u32 {
+fn first_port_offset() -> u32 {
     let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT").ok().and_then(|slot| slot.parse::<u32>().ok());
     match slot {
         Some(slot) => parent_id() * 211 + slot * PORTS_PER_SLOT + id() % (PORTS_PER_SLOT / 2),

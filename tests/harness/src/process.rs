@@ -52,7 +52,7 @@ impl Process {
 
     /// Sends SIGKILL, and waits until the process is gone.
     pub fn kill(&mut self) -> Result<ExitStatus> {
-        self.send_signal(Signal::KILL)?;
+        self.send_signal_if_running(Signal::KILL)?;
         let ended = self.child.wait()?;
         fs::remove_file(&self.pid_file).ok();
         Ok(ended)
@@ -60,7 +60,7 @@ impl Process {
 
     /// Sends SIGTERM, and waits for a graceful exit.
     pub fn stop(&mut self, within: Duration) -> Result<ExitStatus> {
-        self.send_signal(Signal::TERM)?;
+        self.send_signal_if_running(Signal::TERM)?;
         self.wait(within)
     }
 
@@ -76,7 +76,7 @@ impl Process {
         Err(HarnessError::new(format!("process {} still runs after {within:?}", self.pid())))
     }
 
-    fn send_signal(&mut self, signal: Signal) -> Result<()> {
+    fn send_signal_if_running(&mut self, signal: Signal) -> Result<()> {
         if self.exit_status()?.is_some() {
             return Ok(());
         }

@@ -13,7 +13,7 @@ pub fn request_mandate(cluster: &ProcessCluster, node: u64, with: &[u64]) -> Res
     if !with.is_empty() {
         args.extend(["--with", &others]);
     }
-    let response = cluster.tool_at(node, &cluster.administrator)?.must(&args)?.json()?;
+    let response = cluster.cli_at_node_as(node, &cluster.administrator)?.must(&args)?.json()?;
     Ok(response["mandate"]["digest"].as_str().context("a mandate")?.to_owned())
 }
 
@@ -26,14 +26,14 @@ pub fn sign_mandate(
     digest: &str,
 ) -> Result<()> {
     let args = ["custodian", "consent", path(share), "--identity", path(&who.private), "--mandate", digest];
-    cluster.tool_at(node, &who.credentials)?.must(&args).map(drop)
+    cluster.cli_at_node_as(node, &who.credentials)?.must(&args).map(drop)
 }
 
 /// Waits until the node exits after the last signature, and restarts it. It is then sealed.
 pub async fn restart_after_mandate(cluster: &mut ProcessCluster, node: u64) -> Result<()> {
     let (status, log) = cluster.node_mut(node)?.wait_for_exit(SETTLED_WITHIN)?;
     (status == 3).then_some(()).context(format!("node {node} exited with {status}: {log}"))?;
-    cluster.restart_node(node).await.map(drop)
+    cluster.start_stopped_node(node).await.map(drop)
 }
 
 /// Kills and forgets all nodes. Starts the node `new`, which belongs to no cluster and knows their peer addresses.
@@ -43,12 +43,12 @@ pub async fn replace_all_with_empty_node(cluster: &mut ProcessCluster, new: u64)
         node.kill()?;
     }
     cluster.nodes.clear();
-    cluster.add_node_with_peers(new, &peers)?;
-    cluster.restart_node(new).await.map(drop)
+    cluster.add_stopped_node_with_peers(new, &peers)?;
+    cluster.start_stopped_node(new).await.map(drop)
 }
 
 /// Restores a snapshot on a new node.
 pub fn restore_snapshot(cluster: &ProcessCluster, node: u64, snapshot: &Path) -> Result<()> {
-    let tool = cluster.tool_at(node, &cluster.administrator)?;
+    let tool = cluster.cli_at_node_as(node, &cluster.administrator)?;
     tool.must(&["operator", "snapshot", "restore", path(snapshot)]).map(drop)
 }

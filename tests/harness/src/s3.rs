@@ -20,7 +20,7 @@ pub struct S3Bucket {
 
 impl S3Bucket {
     /// Starts the server and makes the bucket.
-    pub fn start(folder: &Folder) -> Result<S3Bucket> {
+    pub fn start_server_and_create_bucket(folder: &Folder) -> Result<S3Bucket> {
         let moto = binary("claviger-backup")?.with_file_name("../tools/moto");
         moto.is_dir().then_some(()).context(format!("{} is missing; run `make setup` first", moto.display()))?;
         let address = ports::free()?;
@@ -55,9 +55,9 @@ impl S3Bucket {
     }
 
     /// Runs `claviger-backup` against this bucket, with the environment of `tool`.
-    pub fn run_backup(&self, tool: &Tool, args: &[&str]) -> Result<()> {
+    pub fn run_backup_command(&self, tool: &Tool, args: &[&str]) -> Result<()> {
         let mut command = Command::new(binary("claviger-backup")?);
-        tool.apply_env(&mut command).envs(self.environment()).env("CLAVIGER_BACKUP_TO", self.url()).args(args);
+        tool.apply_env_to(&mut command).envs(self.environment()).env("CLAVIGER_BACKUP_TO", self.url()).args(args);
         let out = command.output().context("claviger-backup")?;
         let output = String::from_utf8_lossy(&out.stderr);
         out.status.success().then_some(()).context(format!("claviger-backup {}: {output}", args.join(" ")))

@@ -36,7 +36,7 @@ impl FakeSecurityKey {
     }
 
     /// The same, and this PIN is typed without a terminal.
-    pub fn with_pin(&self, tool: Tool, pin: &str) -> Tool {
+    pub fn plug_into_with_pin(&self, tool: Tool, pin: &str) -> Tool {
         let tool = self.plug_into(tool).with("SSH_ASKPASS", &self.askpass);
         tool.with("SSH_ASKPASS_REQUIRE", "force").with("TYPED_PIN", pin)
     }
@@ -45,7 +45,8 @@ impl FakeSecurityKey {
     pub fn generate_key(&self, name: &str, options: &str) -> Result<String> {
         let (file, mut command) = (self.ssh.join(name), Command::new("ssh-keygen"));
         command.args(["-q", "-N", "", "-f"]).arg(&file).args(options.split(' '));
-        let made = self.with_pin(Tool::default(), PIN).apply_env(&mut command).output().context("ssh-keygen")?;
+        let made =
+            self.plug_into_with_pin(Tool::default(), PIN).apply_env_to(&mut command).output().context("ssh-keygen")?;
         made.status.success().then(|| file.display().to_string()).context(String::from_utf8_lossy(&made.stderr))
     }
 }

@@ -64,7 +64,7 @@ impl Tool {
     }
 
     /// Gives another command this environment, and removes inherited `CLAVIGER_` variables.
-    pub fn apply_env<'a>(&self, command: &'a mut Command) -> &'a mut Command {
+    pub fn apply_env_to<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CLAVIGER_")) {
             command.env_remove(name);
         }
@@ -78,7 +78,7 @@ impl Tool {
 
     /// Like `run`, with `input` on the standard input.
     pub fn run_with_input<A: AsRef<OsStr>>(&self, arguments: &[A], input: &[u8]) -> Result<Ran> {
-        let mut child = self.start(arguments)?;
+        let mut child = self.spawn_piped(arguments)?;
         if let Some(mut stdin) = child.stdin.take() {
             // Ignore a failed write: if the command exits before it has read everything, its exit status decides.
             stdin.write_all(input).ok();
@@ -97,7 +97,7 @@ impl Tool {
     }
 
     /// The same, but a line is typed only after `prompt` was shown: a prompt for a secret discards earlier input.
-    pub fn type_at_prompt(&self, line: &str, prompt: &str, typed: &str) -> Result<Ran> {
+    pub fn run_and_type_after_prompt(&self, line: &str, prompt: &str, typed: &str) -> Result<Ran> {
         let mut child = self.start_at_terminal(line)?;
         let (mut stdin, mut stdout) = child.stdin.take().zip(child.stdout.take()).context("no pipes")?;
         let (mut shown, mut byte) = (Vec::new(), [0]);
@@ -113,14 +113,14 @@ impl Tool {
     fn start_at_terminal(&self, line: &str) -> Result<Child> {
         let mut command = Command::new("script");
         command.args(["--quiet", "--return", "--command", line, "/dev/null"]).env("SHELL", "/bin/bash");
-        self.apply_env(&mut command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        self.apply_env_to(&mut command).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().context("script")
     }
 
     /// Starts it, with pipes to its standard input, output and error.
-    pub fn start<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Child> {
+    pub fn spawn_piped<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Child> {
         let mut command = Command::new(binary("claviger")?);
-        self.apply_env(command.args(arguments));
+        self.apply_env_to(command.args(arguments));
         self.folder.iter().for_each(|folder| _ = command.current_dir(folder));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().context("claviger")

@@ -8,7 +8,7 @@ pub fn run_node(hooks: Hooks) -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments[..] {
         [run, option, file] if run == "run" && option == "--config" => {
-            clavigerd::run_with_hooks(Path::new(file), hooks)
+            clavigerd::run_node_with_hooks(Path::new(file), hooks)
                 .map_or_else(|error| report_failure(&error.to_string()), |()| ExitCode::SUCCESS)
         }
         _ => report_failure("this build for tests accepts only: run --config FILE"),

@@ -43,7 +43,7 @@ macro_rules! at_node {
 }
 
 pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result<Vec<BenchCase>> {
-    let administrator = cluster.tool(&cluster.administrator);
+    let administrator = cluster.cli_as(&cluster.administrator);
     administrator.must(&["role", "grant", &identity_uri("service", "billing"), "*=sign,verify"])?;
     let target =
         BenchTarget::connect(cluster, cluster.wait_for_leader(None).await?.0, &cluster.service, duration).await?;
@@ -52,13 +52,17 @@ pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result
     for algorithm in MEASURED_ALGORITHMS {
         let algorithm_name = algorithm.as_str().to_lowercase();
         administrator.must(&["key", "create", &algorithm_name, "--algorithm", &algorithm_name])?;
-        cases.extend(operation_cases(&target, algorithm, &algorithm_name).await?);
+        cases.extend(node_and_local_cases_for_algorithm(&target, algorithm, &algorithm_name).await?);
     }
     Ok(cases)
 }
 
-async fn operation_cases(target: &BenchTarget, algorithm: Algorithm, algorithm_name: &str) -> Result<Vec<BenchCase>> {
-    let secret = private::generate(algorithm, &mut Drbg::from_seed(Fresh::from_entropy([1; 32])));
+async fn node_and_local_cases_for_algorithm(
+    target: &BenchTarget,
+    algorithm: Algorithm,
+    algorithm_name: &str,
+) -> Result<Vec<BenchCase>> {
+    let secret = private::generate_non_rsa_secret(algorithm, &mut Drbg::from_seed(Fresh::from_entropy([1; 32])));
     let secret = secret.or_else(|| private::generate_rsa(algorithm).ok()).context("no key")?;
     let (key, duration) = (Rc::new(PrivateKey::parse(algorithm, &secret).context("no key")?), target.duration / 5);
     let local_case = |verb: &str, work: Box<dyn Fn(&PrivateKey) -> bool>| {

@@ -2,7 +2,7 @@
 //! cost.
 
 use super::calls::{KEY, encrypt_case};
-use super::meter::{BenchSample, summarize};
+use super::meter::{BenchSample, summarize_into_sample};
 use super::table::BenchResults;
 use super::{BenchCase, BenchTarget};
 use claviger_client::Client;
@@ -35,7 +35,7 @@ pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result
     Ok(vec![
         BenchCase::new(CIPHER_CASE, move || async move { measure_cipher(duration) }),
         encrypt_case(&target, MESSAGE_CASE, CHUNK_BYTES, IN_FLIGHT),
-        file_case(client, duration),
+        client_file_encryption_case(client, duration),
     ])
 }
 
@@ -52,7 +52,7 @@ pub(super) fn measure_on_this_thread<T>(duration: Duration, mut work: impl FnMut
         black_box(work());
         latencies.push(started_at.elapsed());
     }
-    summarize(latencies, started.elapsed(), &[cpu_time_us(ClockId::ThreadCPUTime) - began_us])
+    summarize_into_sample(latencies, started.elapsed(), &[cpu_time_us(ClockId::ThreadCPUTime) - began_us])
 }
 
 /// Processor time so far, in microseconds.
@@ -63,7 +63,7 @@ fn cpu_time_us(clock: ClockId) -> u64 {
 
 /// Encrypts one file for the whole duration. The client does the encryption, so the CPU time is that of this process.
 /// There is only one operation, so there are no latencies.
-fn file_case(client: Client, duration: Duration) -> BenchCase {
+fn client_file_encryption_case(client: Client, duration: Duration) -> BenchCase {
     BenchCase::new(FILE_CASE, move || {
         let client = client.clone();
         async move {
@@ -99,7 +99,7 @@ impl AsyncRead for TimedReader {
 pub fn add_throughput_figures(results: &mut BenchResults) {
     let measured: Vec<_> = [CIPHER_CASE, MESSAGE_CASE, FILE_CASE]
         .into_iter()
-        .filter_map(|name| Some((name, *results.sample(name)?)))
+        .filter_map(|name| Some((name, *results.find_sample(name)?)))
         .collect();
     for (name, sample) in measured {
         results.add_figure(format!("{name}: on the clock"), sample.rate * CHUNK_BYTES as f64 / 1e9, "GB/s");

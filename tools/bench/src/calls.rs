@@ -50,7 +50,7 @@ pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result
             cases.extend(
                 STREAM_IN_FLIGHT.iter().flat_map(|n| [empty_stream_case(&target, *n), pipeline_case(&target, *n)]),
             );
-            cases.push(batch_case(&target));
+            cases.push(batch_encrypt_case(&target));
         }
     }
     Ok(cases)
@@ -86,17 +86,18 @@ pub fn encrypt_case(target: &BenchTarget, name: &str, bytes: usize, in_flight: u
 }
 
 /// Batches of encryptions. Rate and CPU time are per item; latencies are per batch.
-fn batch_case(target: &BenchTarget) -> BenchCase {
+fn batch_encrypt_case(target: &BenchTarget) -> BenchCase {
     let request = BatchEncryptRequest { requests: vec![encrypt_request(SMALL_BYTES); ITEMS], ..Default::default() };
     let name = format!("batch of {ITEMS} x 32 B, leader, {BATCHES}: of an item");
-    let whole = target.case(name.clone(), BATCHES, move |channel, _| encrypt_batch(channel, request.clone()));
+    let whole =
+        target.case(name.clone(), BATCHES, move |channel, _| encrypt_batch_expecting_success(channel, request.clone()));
     BenchCase::new(name, move || {
         let measured = (whole.run)();
         async move { Ok(to_per_item_sample(measured.await?)) }
     })
 }
 
-async fn encrypt_batch(channel: Channel, request: BatchEncryptRequest) -> Result<()> {
+async fn encrypt_batch_expecting_success(channel: Channel, request: BatchEncryptRequest) -> Result<()> {
     let results = CryptoClient::new(channel).batch_encrypt(request).await?.into_inner().results;
     let good = |r: &batch_encrypt_result::Outcome| matches!(r, batch_encrypt_result::Outcome::Response(_));
     let all = results.len() == ITEMS && results.iter().all(|result| result.outcome.as_ref().is_some_and(good));

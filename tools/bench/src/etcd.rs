@@ -128,7 +128,7 @@ impl EtcdCluster {
     }
 
     /// SIGKILL.
-    pub fn kill(&mut self, n: usize) -> Result<()> {
+    pub fn kill_member(&mut self, n: usize) -> Result<()> {
         let process = self.members[n].process.as_mut().context("not running")?;
         process.kill().map(drop)
     }
@@ -139,7 +139,7 @@ impl EtcdCluster {
     }
 
     /// A connection to one node.
-    pub async fn connect(&self, n: usize) -> Result<Channel> {
+    pub async fn connect_to_member(&self, n: usize) -> Result<Channel> {
         let tls = ClientTlsConfig::new()
             .domain_name("127.0.0.1")
             .ca_certificate(Certificate::from_pem(&self.ca_pem))
@@ -151,7 +151,7 @@ impl EtcdCluster {
     /// Which node leads, by its own status.
     pub async fn find_leader(&self) -> Result<usize> {
         for n in 0..self.members.len() {
-            let channel = self.connect(n).await?;
+            let channel = self.connect_to_member(n).await?;
             let mut grpc = Grpc::new(channel);
             grpc.ready().await?;
             let codec = ProstCodec::<StatusRequest, StatusResponse>::default();
@@ -168,7 +168,7 @@ impl EtcdCluster {
     pub async fn wait_until_writable(&self, n: usize) -> Result<()> {
         let started = Instant::now();
         loop {
-            let written = match self.connect(n).await {
+            let written = match self.connect_to_member(n).await {
                 Ok(channel) => put(&channel, "ready".into(), Bytes::new()).await,
                 Err(error) => Err(error),
             };

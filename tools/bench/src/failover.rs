@@ -101,17 +101,17 @@ async fn measure_claviger_failover(
     times.next_write.push(time_to_first_write_ms(killed, write).await?);
     times.gap.push(GapProbe::stop_all_and_get_longest_gap(fresh, killed).await?);
     times.gap_stale.push(GapProbe::stop_all_and_get_longest_gap(stale, killed).await?);
-    cluster.restart_node(leader).await?;
+    cluster.start_stopped_node(leader).await?;
     let back = |n: &claviger_proto::v1::NodeStatus| n.reachable && n.state() == SealState::Sealed;
-    cluster.wait_for_nodes("back", |nodes| nodes.iter().any(back)).await?;
-    cluster.open().await
+    cluster.wait_for_node_statuses("back", |nodes| nodes.iter().any(back)).await?;
+    cluster.open_with_shares().await
 }
 
 async fn measure_etcd_failover(etcd: &mut EtcdCluster, number: usize) -> Result<f64> {
     let leader = etcd.find_leader().await?;
-    let channel = etcd.connect((leader + 1) % etcd.members.len()).await?;
+    let channel = etcd.connect_to_member((leader + 1) % etcd.members.len()).await?;
     let killed = Instant::now();
-    etcd.kill(leader)?;
+    etcd.kill_member(leader)?;
     let write = |attempt| {
         let (key, channel) = (format!("failover-{number}-{attempt}"), channel.clone());
         async move { etcd::put(&channel, key, Bytes::from_static(b"x")).await }
@@ -158,7 +158,8 @@ impl GapProbe {
     async fn start(connection: &NodeConnection, read: ReadOptions) -> Result<GapProbe> {
         let stop = Arc::new(AtomicBool::new(false));
         let (first, mut firsts) = channel(IN_FLIGHT);
-        let worker = |_| tokio::spawn(record_response_times(connection.clone(), read, first.clone(), stop.clone()));
+        let worker =
+            |_| tokio::spawn(encrypt_in_loop_recording_times(connection.clone(), read, first.clone(), stop.clone()));
         let workers = (0..IN_FLIGHT).map(worker).collect();
         drop(first);
         for _ in 0..IN_FLIGHT {
@@ -194,7 +195,7 @@ impl GapProbe {
 
 /// Returns the times of all successful encryptions. After `stop` it continues until one more succeeds, because a gap
 /// that is still open would not be measured.
-async fn record_response_times(
+async fn encrypt_in_loop_recording_times(
     connection: NodeConnection,
     read: ReadOptions,
     first: Sender<()>,

@@ -15,7 +15,11 @@ use std::time::Instant;
 
 const FILE_BYTES: usize = 4 << 30;
 
-pub fn measure_against_cp(plan: &BenchPlan, cluster: &ProcessCluster, results: &mut BenchResults) -> Result<()> {
+pub fn measure_file_encryption_against_cp(
+    plan: &BenchPlan,
+    cluster: &ProcessCluster,
+    results: &mut BenchResults,
+) -> Result<()> {
     let [from, to] = ["large", "copy"].map(|name| cluster.folder.join(name));
     let mut file = File::create(&from)?;
     (0..FILE_BYTES / CHUNK_BYTES).try_for_each(|_| file.write_all(&[7; CHUNK_BYTES]))?;
@@ -40,7 +44,7 @@ pub fn measure_against_cp(plan: &BenchPlan, cluster: &ProcessCluster, results: &
                 .context("cp failed")
         })?);
         encrypted.push(speed(&|| {
-            cluster.tool(&cluster.service).must(&["encrypt", "--key", KEY, path(&from), "-o", path(&to)]).map(drop)
+            cluster.cli_as(&cluster.service).must(&["encrypt", "--key", KEY, path(&from), "-o", path(&to)]).map(drop)
         })?);
     }
     fs::remove_file(&from)?;

@@ -8,7 +8,7 @@ use super::{BenchCase, BenchPlan, measure_alternately};
 use claviger_client::v1;
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN, THRESHOLD};
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
-use claviger_harness::fixture::encrypt;
+use claviger_harness::fixture::encrypt_as_service;
 use claviger_harness::load::new_client;
 use claviger_harness::memory::resident_bytes;
 use claviger_harness::metrics::read_metric;
@@ -27,14 +27,14 @@ const IN_FLIGHT: usize = 16;
 const STORED_WITHIN: Duration = Duration::from_secs(600);
 
 /// One node stays at the first key count. Another grows step by step, and the two are measured alternately.
-pub async fn measure_key_growth(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
+pub async fn measure_cost_of_many_keys(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let (&few, steps) = plan.keys.split_first().context("no numbers of keys")?;
     let (mut small, mut large) = (start_single_node(plan, "few").await?, start_single_node(plan, "growth").await?);
-    create_keys(&small, 0, few).await?;
+    create_numbered_keys(&small, 0, few).await?;
     measure_restart_and_first_use(&mut small, few, results).await?;
     let (mut created, mut worst) = (0, [0.0_f64; 2]);
     for &keys in steps {
-        create_keys(&large, created, keys).await?;
+        create_numbered_keys(&large, created, keys).await?;
         created = keys;
         measure_restart_and_first_use(&mut large, keys, results).await?;
         let names = [
@@ -44,13 +44,13 @@ pub async fn measure_key_growth(plan: &BenchPlan, results: &mut BenchResults) ->
         measure_alternately(
             plan,
             vec![
-                random_key_case(&small, plan, few, &names[0]).await?,
-                random_key_case(&large, plan, keys, &names[1]).await?,
+                encrypt_with_random_key_case(&small, plan, few, &names[0]).await?,
+                encrypt_with_random_key_case(&large, plan, keys, &names[1]).await?,
             ],
             results,
         )
         .await?;
-        let [Some(with_few), Some(with_many)] = names.map(|name| results.sample(&name).copied()) else { continue };
+        let [Some(with_few), Some(with_many)] = names.map(|name| results.find_sample(&name).copied()) else { continue };
         worst = [worst[0].max(with_many.cpu_us / with_few.cpu_us), worst[1].max(with_many.p99_us / with_few.p99_us)];
     }
     // Last, because the node encrypts all records again afterwards.
@@ -73,13 +73,13 @@ async fn measure_restart_and_first_use(
     results: &mut BenchResults,
 ) -> Result<()> {
     let mut figure = |what: &str, value, unit| results.add_figure(format!("{keys} keys: {what}"), value, unit);
-    cluster.wait_for_feature_level().await?;
-    cluster.node_mut(1)?.stop(READY_WITHIN)?;
+    cluster.wait_for_newest_feature_level().await?;
+    cluster.node_mut(1)?.stop_gracefully(READY_WITHIN)?;
     let began = Instant::now();
     cluster.node_mut(1)?.ready_within = STORED_WITHIN;
-    cluster.restart_node(1).await?;
+    cluster.start_stopped_node(1).await?;
     figure("from the start until it takes shares", began.elapsed().as_secs_f64(), "s");
-    figure("from the last share to the first answer", measure_unseal_ms(cluster, 1).await?, "ms");
+    figure("from the last share to the first answer", measure_unseal_to_first_answer_ms(cluster, 1).await?, "ms");
     let pid = cluster.node(1)?.pid().context("a process")?;
     let resident_mib = || resident_bytes(pid).map(|bytes| bytes as f64 / f64::from(1 << 20));
     figure("resident", resident_mib()?, "MiB");
@@ -108,7 +108,7 @@ pub(super) fn key_name(n: u64) -> String {
 }
 
 /// Creates the keys with the numbers `from..to`.
-pub(super) async fn create_keys(cluster: &ProcessCluster, from: u64, to: u64) -> Result<()> {
+pub(super) async fn create_numbered_keys(cluster: &ProcessCluster, from: u64, to: u64) -> Result<()> {
     let client = Arc::new(new_client(cluster, &cluster.administrator)?);
     let makers: Vec<_> = (0..CREATORS)
         .map(|maker| {
@@ -127,7 +127,12 @@ pub(super) async fn create_keys(cluster: &ProcessCluster, from: u64, to: u64) ->
     Ok(())
 }
 
-async fn random_key_case(cluster: &ProcessCluster, plan: &BenchPlan, keys: u64, name: &str) -> Result<BenchCase> {
+async fn encrypt_with_random_key_case(
+    cluster: &ProcessCluster,
+    plan: &BenchPlan,
+    keys: u64,
+    name: &str,
+) -> Result<BenchCase> {
     let target = BenchTarget::connect(cluster, 1, &cluster.service, plan.call_duration).await?;
     Ok(target.case(name, IN_FLIGHT, move |channel, _| async move {
         v1::crypto_client::CryptoClient::new(channel)
@@ -138,17 +143,17 @@ async fn random_key_case(cluster: &ProcessCluster, plan: &BenchPlan, keys: u64, 
 }
 
 /// Opens a node, and calls it until it answers. Returns the milliseconds since the last share was offered.
-pub(super) async fn measure_unseal_ms(cluster: &ProcessCluster, node: u64) -> Result<f64> {
+pub(super) async fn measure_unseal_to_first_answer_ms(cluster: &ProcessCluster, node: u64) -> Result<f64> {
     let mut began = Instant::now();
     for custodian in &cluster.custodians[..THRESHOLD] {
         began = Instant::now();
-        let result = custodian.offer_share(cluster.node(node)?.address(), &cluster.share_path(custodian))?;
+        let result = custodian.offer_share(cluster.node(node)?.client_address(), &cluster.share_path(custodian))?;
         (result.code == 0)
             .then_some(())
             .context(format!("{} could not offer a share: {}", custodian.name, result.stderr))?;
     }
     while began.elapsed() < SETTLED_WITHIN {
-        if encrypt(cluster, node, &key_name(0), b"first").await.is_ok() {
+        if encrypt_as_service(cluster, node, &key_name(0), b"first").await.is_ok() {
             return Ok(began.elapsed().as_secs_f64() * 1e3);
         }
         tokio::time::sleep(LOOK_EVERY).await;

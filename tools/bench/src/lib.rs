@@ -22,7 +22,7 @@ use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::narrator::print_line;
 use etcd::EtcdCluster;
-use meter::{BenchSample, median};
+use meter::{BenchSample, median_per_field};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -109,13 +109,13 @@ pub async fn measure_alternately(
         }
     }
     for case in &cases {
-        results.add_sample(&case.name, median(&samples[case.name.as_str()]));
+        results.add_sample(&case.name, median_per_field(&samples[case.name.as_str()]));
     }
     Ok(())
 }
 
 /// Runs all parts of the plan.
-pub async fn run(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
+pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let has = |part| plan.parts.contains(&part);
     if plan.parts.iter().any(|part| !matches!(part, BenchPart::Protocols | BenchPart::Growth | BenchPart::Regions)) {
         let mut cluster = start_baseline_cluster(plan.threads).await?;
@@ -136,17 +136,17 @@ pub async fn run(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
         }
         if has(BenchPart::File) {
             print_line(format_args!("bench: a large file, against cp"));
-            file::measure_against_cp(plan, &cluster, results)?;
+            file::measure_file_encryption_against_cp(plan, &cluster, results)?;
         }
         measure_against_etcd(plan, &mut cluster, results).await?;
     }
     if has(BenchPart::Protocols) {
         print_line(format_args!("bench: other protocols, against gRPC"));
-        protocols::measure_against_grpc(plan, results).await?;
+        protocols::measure_protocols_against_grpc(plan, results).await?;
     }
     if has(BenchPart::Growth) {
         print_line(format_args!("bench: many keys"));
-        growth::measure_key_growth(plan, results).await?;
+        growth::measure_cost_of_many_keys(plan, results).await?;
     }
     if has(BenchPart::Regions) {
         regions::measure_remote_nodes(plan, results).await?;
@@ -157,19 +157,19 @@ pub async fn run(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
 
 /// Starts three open nodes that serve the baseline beside their own services.
 async fn start_baseline_cluster(threads: usize) -> Result<ProcessCluster> {
-    let mut cluster = ProcessCluster::prepare(3, "bench")?;
+    let mut cluster = ProcessCluster::prepare_without_starting(3, "bench")?;
     for node in &mut cluster.nodes {
         node.program = "claviger-baseline".into();
         node.environment.push(("CLAVIGERD_LIMITS_THREADS".into(), threads.to_string()));
     }
-    start_and_open(&mut cluster).await?;
+    start_open_and_grant_roles(&mut cluster).await?;
     Ok(cluster)
 }
 
-async fn start_and_open(cluster: &mut ProcessCluster) -> Result<()> {
+async fn start_open_and_grant_roles(cluster: &mut ProcessCluster) -> Result<()> {
     cluster.start_nodes().await?;
     cluster.initialize()?;
-    cluster.open().await?;
+    cluster.open_with_shares().await?;
     cluster.grant_default_roles().await
 }
 
@@ -204,9 +204,9 @@ async fn measure_against_etcd(
 }
 
 /// Adds the target ratios for which both sides were measured.
-pub fn add_target_ratios(results: &mut BenchResults) {
-    let cpu = |name: &str| results.sample(name).map(|sample| sample.cpu_us);
-    let rate = |name: &str| results.sample(name).map(|sample| sample.rate);
+pub fn add_encrypt_and_write_ratios(results: &mut BenchResults) {
+    let cpu = |name: &str| results.find_sample(name).map(|sample| sample.cpu_us);
+    let rate = |name: &str| results.find_sample(name).map(|sample| sample.rate);
     let pairs = [
         ("encrypt_unary_vs_ping", cpu("empty call, leader, 64"), cpu("encrypt 32 B, leader, 64"), 0.8, 0.6),
         ("encrypt_stream_vs_empty", cpu("empty stream, leader, 64"), cpu("pipeline 32 B, leader, 64"), 0.33, 0.2),

@@ -1,7 +1,7 @@
 //! `make bench` and `make bench-region`: prints a table and writes it as JSON. Ends with status 0 when no ratio misses its floor.
 
 use clap::{Parser, ValueEnum};
-use claviger_bench::{BenchPart, BenchPlan, add_target_ratios, run, table::BenchResults};
+use claviger_bench::{BenchPart, BenchPlan, add_encrypt_and_write_ratios, run_bench_plan, table::BenchResults};
 use claviger_harness::narrator::print_line;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -65,15 +65,15 @@ impl BenchArgs {
 async fn main() -> ExitCode {
     let cli = BenchArgs::parse();
     let mut results = BenchResults::default();
-    let result = run(&cli.to_plan(), &mut results).await;
-    add_target_ratios(&mut results);
+    let result = run_bench_plan(&cli.to_plan(), &mut results).await;
+    add_encrypt_and_write_ratios(&mut results);
     print_line(format_args!("{results}"));
     let written = result.and_then(|()| results.write_json(&cli.out));
     if let Err(error) = written {
         print_line(format_args!("bench: FAILED: {error}"));
         return ExitCode::FAILURE;
     }
-    let missed = results.missed_ratios();
+    let missed = results.ratios_missing_their_floor();
     if missed.is_empty() {
         return ExitCode::SUCCESS;
     }

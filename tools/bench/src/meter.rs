@@ -80,11 +80,11 @@ where
     for worker in workers {
         latencies.extend(worker.await.context("a worker")??);
     }
-    Ok(summarize(latencies, started.elapsed(), &servers.cpu_times_since_us(&before)?))
+    Ok(summarize_into_sample(latencies, started.elapsed(), &servers.cpu_times_since_us(&before)?))
 }
 
 /// Summarizes operations that had these latencies, ran within `elapsed`, and cost the servers `spent_us` of CPU time.
-pub fn summarize(mut latencies: Vec<Duration>, elapsed: Duration, spent_us: &[u64]) -> BenchSample {
+pub fn summarize_into_sample(mut latencies: Vec<Duration>, elapsed: Duration, spent_us: &[u64]) -> BenchSample {
     latencies.sort_unstable();
     let count = latencies.len().max(1);
     let us = |duration: Duration| duration.as_secs_f64() * 1e6;
@@ -122,11 +122,11 @@ pub async fn measure_stream(
             send(sent_at.len() as u64 - 1)?;
         }
     }
-    Ok(summarize(latencies, started.elapsed(), &servers.cpu_times_since_us(&before)?))
+    Ok(summarize_into_sample(latencies, started.elapsed(), &servers.cpu_times_since_us(&before)?))
 }
 
 /// Combines several measurements of one case, taking the median of each field separately.
-pub fn median(samples: &[BenchSample]) -> BenchSample {
+pub fn median_per_field(samples: &[BenchSample]) -> BenchSample {
     let middle = |take: fn(&BenchSample) -> f64| {
         let mut all: Vec<f64> = samples.iter().map(take).collect();
         all.sort_by(f64::total_cmp);
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn summarize_computes_rate_percentiles_and_cpu_time() {
         let latencies = (1..=100).map(Duration::from_micros).collect();
-        let sample = summarize(latencies, Duration::from_secs(2), &[2_000, 1_000]);
+        let sample = summarize_into_sample(latencies, Duration::from_secs(2), &[2_000, 1_000]);
         assert_eq!((sample.rate, sample.p50_us, sample.p99_us), (50.0, 51.0, 100.0));
         assert_eq!((sample.cpu_us, sample.target_cpu_us), (30.0, 20.0));
     }
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn median_is_taken_per_field() {
         let sample = |rate: f64, cpu_us: f64| BenchSample { rate, cpu_us, ..BenchSample::default() };
-        let middle = median(&[sample(1.0, 9.0), sample(3.0, 7.0), sample(2.0, 8.0)]);
+        let middle = median_per_field(&[sample(1.0, 9.0), sample(3.0, 7.0), sample(2.0, 8.0)]);
         assert_eq!((middle.rate, middle.cpu_us), (2.0, 8.0));
     }
 

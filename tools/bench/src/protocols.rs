@@ -24,8 +24,8 @@ use tonic::transport::{Channel, Endpoint};
 const IN_FLIGHT: usize = 16;
 const DATA: &[u8] = &[0; 32];
 
-pub async fn measure_against_grpc(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
-    let (mut cluster, mut addresses) = (ProcessCluster::prepare(3, "protocols")?, Vec::new());
+pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
+    let (mut cluster, mut addresses) = (ProcessCluster::prepare_without_starting(3, "protocols")?, Vec::new());
     for node in &mut cluster.nodes {
         let (kmip, transit) = (ports::free()?, ports::free()?);
         let settings = [
@@ -37,22 +37,22 @@ pub async fn measure_against_grpc(plan: &BenchPlan, results: &mut BenchResults) 
         node.environment.extend(settings.map(|(name, value)| (format!("CLAVIGERD_{name}"), value)));
         addresses.push((kmip, transit));
     }
-    super::start_and_open(&mut cluster).await?;
+    super::start_open_and_grant_roles(&mut cluster).await?;
     calls::create_bench_key(&cluster).await?;
-    cluster.tool(&cluster.administrator).must(&[
+    cluster.cli_as(&cluster.administrator).must(&[
         "role",
         "grant",
         &identity_uri("service", "billing"),
         "--objects",
         "default=create,use",
     ])?;
-    let object = cluster.tool(&cluster.service).must(&["object", "create", "bench", "--output", "json"])?.json()?;
+    let object = cluster.cli_as(&cluster.service).must(&["object", "create", "bench", "--output", "json"])?.json()?;
     let (leader, _) = cluster.wait_for_leader(None).await?;
     let ((kmip, transit), target) = (
         addresses[leader as usize - 1],
         BenchTarget::connect(&cluster, leader, &cluster.service, plan.call_duration).await?,
     );
-    let (plugin, channel) = start_plugin(&cluster, leader).await?;
+    let (plugin, channel) = start_kubernetes_plugin(&cluster, leader).await?;
     let mut through_plugin = BenchTarget { channel, ..target.clone() };
     through_plugin.servers.0.push(plugin.pid());
     let cases = vec![
@@ -66,7 +66,7 @@ pub async fn measure_against_grpc(plan: &BenchPlan, results: &mut BenchResults) 
             let request = google::EncryptRequest { name, plaintext: DATA.into(), ..Default::default() };
             Ok(KeyManagementServiceClient::new(channel).encrypt(request).await.map(drop)?)
         }),
-        raw_tls_case(&cluster, &target, "Transit", transit, transit_request(), |answer| {
+        raw_tls_case(&cluster, &target, "Transit", transit, transit_encrypt_request(), |answer| {
             answer.starts_with(b"HTTP/1.1 200") && answer.ends_with(b"}")
         })
         .await?,
@@ -75,10 +75,10 @@ pub async fn measure_against_grpc(plan: &BenchPlan, results: &mut BenchResults) 
             &target,
             "KMIP",
             kmip,
-            kmip_request(object["object"]["id"].as_str().context("no id")?),
+            kmip_encrypt_request(object["object"]["id"].as_str().context("no id")?),
             |answer| {
                 TtlvItem::decode(answer).is_ok_and(|message| {
-                    message.find_all(Tag::BatchItem).any(|item| item.find(Tag::ResponsePayload).is_some())
+                    message.fields_with_tag(Tag::BatchItem).any(|item| item.find_field(Tag::ResponsePayload).is_some())
                 })
             },
         )
@@ -99,9 +99,9 @@ fn case_name(protocol: &str) -> String {
     format!("encrypt through {protocol}, {IN_FLIGHT}")
 }
 
-async fn start_plugin(cluster: &ProcessCluster, node: u64) -> Result<(Process, Channel)> {
+async fn start_kubernetes_plugin(cluster: &ProcessCluster, node: u64) -> Result<(Process, Channel)> {
     let (socket, mut command) = (cluster.folder.join("kms.sock"), Command::new(binary("claviger-kms-plugin")?));
-    cluster.tool_at(node, &cluster.service)?.apply_env(command.args(["--key", KEY, "--socket"]).arg(&socket));
+    cluster.cli_at_node_as(node, &cluster.service)?.apply_env_to(command.args(["--key", KEY, "--socket"]).arg(&socket));
     let mut plugin = Process::start(&cluster.folder, "plugin", &mut command)?;
     while !socket.exists() && plugin.exit_status()?.is_none() {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -140,7 +140,7 @@ async fn raw_tls_case(
     }))
 }
 
-fn transit_request() -> Vec<u8> {
+fn transit_encrypt_request() -> Vec<u8> {
     let (path, body) = (
         KEY.replace("tenants/default/keys", "/v1/default/encrypt"),
         format!(r#"{{"plaintext":"{}="}}"#, "A".repeat(43)),
@@ -149,7 +149,7 @@ fn transit_request() -> Vec<u8> {
 }
 
 /// Encrypt with AES-GCM, in KMIP 1.4.
-fn kmip_request(id: &str) -> Vec<u8> {
+fn kmip_encrypt_request(id: &str) -> Vec<u8> {
     let version =
         Tag::ProtocolVersion.structure([Tag::ProtocolVersionMajor.integer(1), Tag::ProtocolVersionMinor.integer(4)]);
     let payload = [

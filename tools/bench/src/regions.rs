@@ -1,7 +1,7 @@
 //! Measures a second region at several latencies: the lag of its nodes, how fast one catches up, how long a switch
 //! pauses writes, and what remote nodes cost the writes of the first region.
 
-use super::meter::{ServerPids, summarize};
+use super::meter::{ServerPids, summarize_into_sample};
 use super::table::BenchResults;
 use super::writes::create_key_case;
 use super::{BenchPlan, BenchTarget, measure_alternately};
@@ -11,7 +11,7 @@ use claviger_harness::load::{new_client, spawn_create_key_worker};
 use claviger_harness::metrics::read_metric;
 use claviger_harness::narrator::print_line;
 use claviger_harness::process::LOOK_EVERY;
-use claviger_harness::regions::{Regions, SimulatedRegion, move_votes_under_load};
+use claviger_harness::regions::{Regions, SimulatedRegion, move_votes_and_measure_write_gap};
 use claviger_proto::v1::{CreateKeyRequest, keys_client::KeysClient};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -42,17 +42,18 @@ const IN_FLIGHT: [usize; 2] = [1, 64];
 /// Runs all measurements with remote nodes.
 pub async fn measure_remote_nodes(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let environment = vec![("CLAVIGERD_LIMITS_THREADS".to_owned(), plan.threads.to_string())];
-    let (mut cluster, mut regions) = Regions::start("bench-regions", environment.clone()).await?;
+    let (mut cluster, mut regions) =
+        Regions::start_cluster_in_first_region("bench-regions", environment.clone()).await?;
     // Measure the lag with only one remote node. All nodes run on this machine, so more of them would wait for its
     // processors rather than for each other.
-    regions.join_nodes(&mut cluster, SimulatedRegion::Second, &[REMOTE_NODE]).await?;
+    regions.join_and_open_learners(&mut cluster, SimulatedRegion::Second, &[REMOTE_NODE]).await?;
     for (round_trip_ms, ratio) in ROUND_TRIPS_MS {
         print_line(format_args!("bench: a remote node, {round_trip_ms} ms away"));
         regions.link.set_round_trip_ms(round_trip_ms);
         let lag_ms = measure_steady_lag_ms(&cluster, round_trip_ms, results).await?;
         results.add_ratio(ratio, Some(lag_ms), Some((ALLOWED_LAG_MS + round_trip_ms) as f64), 1.0, 2.0);
     }
-    regions.join_nodes(&mut cluster, SimulatedRegion::Second, &[5, 6]).await?;
+    regions.join_and_open_learners(&mut cluster, SimulatedRegion::Second, &[5, 6]).await?;
     let mut pauses_ms = Vec::new();
     for (round_trip_ms, _) in ROUND_TRIPS_MS {
         print_line(format_args!("bench: a second region, {round_trip_ms} ms away"));
@@ -60,11 +61,11 @@ pub async fn measure_remote_nodes(plan: &BenchPlan, results: &mut BenchResults) 
         if round_trip_ms == CATCH_UP_ROUND_TRIP_MS {
             measure_catch_up(&mut cluster, results).await?;
         }
-        pauses_ms.push(measure_switch_pauses(&cluster, round_trip_ms, results).await?);
+        pauses_ms.push(measure_region_switch_write_pauses(&cluster, round_trip_ms, results).await?);
     }
     let longest_ms = pauses_ms.into_iter().fold(0.0, f64::max);
     results.add_ratio("switch_vs_a_second", Some(longest_ms), Some(1_000.0), 1.0, 3.0);
-    measure_local_writes(plan, &cluster, environment, results).await
+    measure_write_cost_of_remote_nodes(plan, &cluster, environment, results).await
 }
 
 /// The 99th percentile of the remote node's lag while keys are created at a steady rate.
@@ -80,12 +81,12 @@ async fn measure_steady_lag_ms(
     while !writing.is_finished() {
         // Query only the leader, because each query costs CPU time. A new leader does not know the node's progress yet,
         // and counts the lag from its own start.
-        let lag = read_lag_at_node(cluster, leader, "seconds").map(Duration::from_secs_f64);
+        let lag = read_remote_lag_if_leader(cluster, leader, "seconds").map(Duration::from_secs_f64);
         seen.extend(lag.filter(|lag| *lag <= began.elapsed()));
         tokio::time::sleep(LAG_SAMPLE_INTERVAL).await;
     }
     let rate = writing.await.context("the writes")??;
-    let lag_ms = summarize(seen, began.elapsed(), &[]).p99_us / 1e3;
+    let lag_ms = summarize_into_sample(seen, began.elapsed(), &[]).p99_us / 1e3;
     results.add_figure(format!("{round_trip_ms} ms away: new keys"), rate, "a second");
     results.add_figure(format!("{round_trip_ms} ms away: lag meanwhile, p99"), lag_ms, "ms");
     let elections = cluster.wait_for_leader(None).await?.1 - term;
@@ -94,12 +95,12 @@ async fn measure_steady_lag_ms(
 }
 
 /// The remote node's lag by the leader's metrics, in `seconds` or in log `entries`. `None` while there is no leader.
-fn read_lag(cluster: &ProcessCluster, unit: &str) -> Option<f64> {
-    cluster.nodes.iter().find_map(|node| read_lag_at_node(cluster, node.id(), unit))
+fn read_remote_lag_from_leader(cluster: &ProcessCluster, unit: &str) -> Option<f64> {
+    cluster.nodes.iter().find_map(|node| read_remote_lag_if_leader(cluster, node.id(), unit))
 }
 
 /// None if that node does not lead.
-fn read_lag_at_node(cluster: &ProcessCluster, node: u64, unit: &str) -> Option<f64> {
+fn read_remote_lag_if_leader(cluster: &ProcessCluster, node: u64, unit: &str) -> Option<f64> {
     read_metric(cluster, node, &format!("claviger_raft_peer_lag_{unit}{{peer=\"{REMOTE_NODE}\"}}")).ok().flatten()
 }
 
@@ -138,10 +139,10 @@ async fn measure_catch_up(cluster: &mut ProcessCluster, results: &mut BenchResul
     cluster.node_mut(REMOTE_NODE)?.kill()?;
     let target = BenchTarget { channel, servers: ServerPids(Vec::new()), duration: DOWNTIME };
     let made = (create_key_case("new keys", "away", IN_FLIGHT[1], &target).run)().await?;
-    let missed = read_lag(cluster, "entries").context("no node leads")?;
-    cluster.restart_node(REMOTE_NODE).await?;
-    let (behind, began) = (read_lag(cluster, "entries").context("no node leads")?, Instant::now());
-    while read_lag(cluster, "entries").is_none_or(|entries| entries > 0.0) {
+    let missed = read_remote_lag_from_leader(cluster, "entries").context("no node leads")?;
+    cluster.start_stopped_node(REMOTE_NODE).await?;
+    let (behind, began) = (read_remote_lag_from_leader(cluster, "entries").context("no node leads")?, Instant::now());
+    while read_remote_lag_from_leader(cluster, "entries").is_none_or(|entries| entries > 0.0) {
         if began.elapsed() > CAUGHT_UP_WITHIN {
             return Err(HarnessError::new(format!("node {REMOTE_NODE} has not caught up after {CAUGHT_UP_WITHIN:?}")));
         }
@@ -161,11 +162,11 @@ async fn measure_catch_up(cluster: &mut ProcessCluster, results: &mut BenchResul
         "a second",
     );
     results.add_ratio("catch_up_vs_new_keys", Some(caught_up), Some(made.rate), 1.5, 1.0);
-    cluster.open().await
+    cluster.open_with_shares().await
 }
 
 /// Moves the votes to the second region and back. Returns the longer of the two write pauses, in milliseconds.
-async fn measure_switch_pauses(
+async fn measure_region_switch_write_pauses(
     cluster: &ProcessCluster,
     round_trip_ms: u64,
     results: &mut BenchResults,
@@ -173,9 +174,9 @@ async fn measure_switch_pauses(
     let (creator, name) = (new_client(cluster, &cluster.administrator)?, format!("switch-{round_trip_ms}"));
     let journal = cluster.folder.join(format!("logs/{name}.jsonl"));
     let writer = spawn_create_key_worker(creator, &format!("tenants/default/keys/{name}-"), &journal)?;
-    let there_ms = move_votes_under_load(cluster, &writer, "4,5,6", "1,2,3").await?;
-    let back_ms = move_votes_under_load(cluster, &writer, "1,2,3", "4,5,6").await?;
-    writer.stop().await?;
+    let there_ms = move_votes_and_measure_write_gap(cluster, &writer, "4,5,6", "1,2,3").await?;
+    let back_ms = move_votes_and_measure_write_gap(cluster, &writer, "1,2,3", "4,5,6").await?;
+    writer.stop_and_get_journal_path().await?;
     results.add_figure(format!("{round_trip_ms} ms away: writes pause for a switch there"), there_ms, "ms");
     results.add_figure(format!("{round_trip_ms} ms away: writes pause for a switch back"), back_ms, "ms");
     Ok(there_ms.max(back_ms))
@@ -183,13 +184,13 @@ async fn measure_switch_pauses(
 
 /// Measures writes at the leader against a cluster without remote nodes. It compares the leader's CPU time, because the
 /// remote nodes run on the same machine and their CPU use delays every write.
-async fn measure_local_writes(
+async fn measure_write_cost_of_remote_nodes(
     plan: &BenchPlan,
     with_far: &ProcessCluster,
     environment: Vec<(String, String)>,
     results: &mut BenchResults,
 ) -> Result<()> {
-    let (alone, _relays) = Regions::start("bench-region", environment).await?;
+    let (alone, _relays) = Regions::start_cluster_in_first_region("bench-region", environment).await?;
     let mut cases = Vec::new();
     for in_flight in IN_FLIGHT {
         for (nodes, cluster) in [("no far nodes", &alone), ("three far nodes", with_far)] {
@@ -200,7 +201,7 @@ async fn measure_local_writes(
         }
     }
     measure_alternately(plan, cases, results).await?;
-    let leader_us = |name| results.sample(name).map(|sample| sample.target_cpu_us);
+    let leader_us = |name| results.find_sample(name).map(|sample| sample.target_cpu_us);
     let (with, without) = (leader_us("create key, three far nodes, 64"), leader_us("create key, no far nodes, 64"));
     results.add_ratio("write_with_far_nodes", with, without, 1.05, 1.5);
     Ok(())

@@ -2,11 +2,11 @@
 //! includes the custodians' commands, but not the time that people take.
 
 use super::BenchPlan;
-use super::growth::{create_keys, key_name, measure_unseal_ms};
+use super::growth::{create_numbered_keys, key_name, measure_unseal_to_first_answer_ms};
 use super::table::BenchResults;
 use claviger_harness::cluster::{ProcessCluster, THRESHOLD};
 use claviger_harness::error::{ErrorContext, Result};
-use claviger_harness::fixture::{decrypt_as, encrypt};
+use claviger_harness::fixture::{decrypt_as, encrypt_as_service};
 use claviger_harness::narrator::print_line;
 use claviger_harness::pki::path;
 use claviger_harness::recovery;
@@ -20,10 +20,10 @@ pub async fn measure_restore(plan: &BenchPlan, results: &mut BenchResults) -> Re
     let keys = plan.keys.iter().copied().max().filter(|keys| *keys > 0).context("no number of keys is given")?;
     print_line(format_args!("bench: a restore of {keys} keys"));
     let mut cluster = ProcessCluster::start_open(1, "restore").await?;
-    create_keys(&cluster, 0, keys).await?;
-    let sealed = encrypt(&cluster, 1, &key_name(0), b"before").await?;
+    create_numbered_keys(&cluster, 0, keys).await?;
+    let sealed = encrypt_as_service(&cluster, 1, &key_name(0), b"before").await?;
     let snapshot = cluster.folder.join("bench.snapshot");
-    let tool = cluster.tool(&cluster.administrator);
+    let tool = cluster.cli_as(&cluster.administrator);
     tool.must(&["operator", "snapshot", "save", "--out", path(&snapshot)])?;
     recovery::replace_all_with_empty_node(&mut cluster, NEW_NODE).await?;
 
@@ -34,7 +34,7 @@ pub async fn measure_restore(plan: &BenchPlan, results: &mut BenchResults) -> Re
         recovery::sign_mandate(&cluster, NEW_NODE, who, &cluster.share_path(who), &digest)?;
     }
     recovery::restart_after_mandate(&mut cluster, NEW_NODE).await?;
-    measure_unseal_ms(&cluster, NEW_NODE).await?;
+    measure_unseal_to_first_answer_ms(&cluster, NEW_NODE).await?;
     let clear = decrypt_as(&cluster, NEW_NODE, &cluster.service, &key_name(0), &sealed).await?;
     let seconds = began.elapsed().as_secs_f64();
     (clear == b"before").then_some(()).context("the restored node decrypts to something else")?;

@@ -35,7 +35,7 @@ impl BenchResults {
     }
 
     /// The measurement of that name.
-    pub fn sample(&self, name: &str) -> Option<&BenchSample> {
+    pub fn find_sample(&self, name: &str) -> Option<&BenchSample> {
         self.samples.iter().find(|(other, _)| other == name).map(|(_, sample)| sample)
     }
 
@@ -57,7 +57,7 @@ impl BenchResults {
     }
 
     /// Names of the ratios that miss their floor.
-    pub fn missed_ratios(&self) -> Vec<&'static str> {
+    pub fn ratios_missing_their_floor(&self) -> Vec<&'static str> {
         self.ratios.iter().filter(|ratio| !ratio.meets_bound(ratio.floor)).map(|ratio| ratio.name).collect()
     }
 
@@ -75,13 +75,14 @@ impl BenchResults {
             .iter()
             .map(|r| (r.name.to_owned(), json!({ "value": r.value, "aim": r.aim, "floor": r.floor })))
             .collect();
-        let all = json!({ "setting": environment_json(), "samples": samples, "figures": figures, "ratios": ratios });
+        let all =
+            json!({ "setting": bench_conditions_json(), "samples": samples, "figures": figures, "ratios": ratios });
         std::fs::write(file, format!("{all:#}\n")).context(file.display())
     }
 }
 
 /// The conditions that the results depend on, other than the code.
-fn environment_json() -> Value {
+fn bench_conditions_json() -> Value {
     json!({
         "processors": std::thread::available_parallelism().map_or(0, usize::from),
         "assertions": cfg!(debug_assertions),
@@ -135,7 +136,7 @@ mod tests {
         results.add_ratio("too little", Some(0.5), Some(1.0), 0.8, 0.6);
         results.add_ratio("too much", Some(1.5), Some(1.0), 0.5, 1.0);
         results.add_ratio("unknown", None, Some(1.0), 0.5, 1.0);
-        assert_eq!(results.missed_ratios(), ["too little", "too much"]);
+        assert_eq!(results.ratios_missing_their_floor(), ["too little", "too much"]);
         assert!(results.to_string().contains("above the floor"));
     }
 }

@@ -41,7 +41,7 @@ async fn connect_to_etcd_leader(etcd: &EtcdCluster, duration: Duration) -> Resul
     let leader = etcd.find_leader().await?;
     let mut pids = etcd.pids();
     pids.rotate_left(leader);
-    Ok(BenchTarget { channel: etcd.connect(leader).await?, servers: ServerPids(pids), duration })
+    Ok(BenchTarget { channel: etcd.connect_to_member(leader).await?, servers: ServerPids(pids), duration })
 }
 
 /// A case that creates keys whose names begin with `prefix`.

@@ -71,7 +71,7 @@ impl MergedLogs {
     }
 
     /// The first record that was found at each node. Call this before [`MergedLogs::next_record`].
-    pub fn first_records(&self) -> Vec<v1::AuditPage> {
+    pub fn first_record_of_each_node(&self) -> Vec<v1::AuditPage> {
         self.logs.iter().filter_map(|log| log.records.front().cloned()).collect()
     }
 

@@ -5,7 +5,7 @@ use crate::clock;
 use crate::display::{audit_record_csv, audit_record_json, audit_record_line, format_timestamp, pluralize};
 use crate::failure::Failure;
 use crate::key::is_key_missing;
-use crate::output::{CommandReport, OutputFormat, Printer, warn, write_stdout};
+use crate::output::{CommandReport, OutputFormat, Printer, warn, write_stdout_ignoring_broken_pipe};
 use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::v1;
@@ -69,15 +69,17 @@ pub struct SearchArgs {
 
 pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let search = build_search(args, settings, clock::now())?;
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let mut logs = MergedLogs::search(&client, search.clone()).await?;
     if settings.output == OutputFormat::Csv {
-        write_stdout(format!("{}\r\n", crate::display::CSV_HEADER).as_bytes())?;
+        write_stdout_ignoring_broken_pipe(format!("{}\r\n", crate::display::CSV_HEADER).as_bytes())?;
     }
     let mut found = 0_u64;
     while let Some(record) = logs.next_record().await {
         match settings.output {
-            OutputFormat::Csv => write_stdout(format!("{}\r\n", audit_record_csv(&record)).as_bytes())?,
+            OutputFormat::Csv => {
+                write_stdout_ignoring_broken_pipe(format!("{}\r\n", audit_record_csv(&record)).as_bytes())?
+            }
             OutputFormat::Table | OutputFormat::Json => {
                 out.print(&CommandReport::new(audit_record_json(&record), audit_record_line(&record)))?
             }
@@ -107,7 +109,7 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
     };
     let mut operations = Vec::new();
     for word in &args.operations {
-        operations.extend(parse_operations(word)?);
+        operations.extend(operations_for_word(word)?);
     }
     if args.rights {
         operations.extend(RIGHTS_OPERATIONS);
@@ -123,7 +125,7 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
         until,
         key: match &args.key {
             Some(key) if key.parse::<claviger_core::object::ObjectPath>().is_err() => {
-                settings.key_name(key)?.to_string()
+                settings.to_full_key_name(key)?.to_string()
             }
             object => object.clone().unwrap_or_default(),
         },
@@ -136,7 +138,7 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
 }
 
 /// The operations that a word on the command line stands for.
-fn parse_operations(word: &str) -> Result<Vec<Operation>, Failure> {
+fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
     let plain = word.to_lowercase().replace(['-', '_'], "");
     match plain.as_str() {
         // A caller who re-encrypts a ciphertext under a key of their own can read it.
@@ -221,9 +223,9 @@ mod tests {
     }
 
     #[test]
-    fn parse_operations_ignores_case_and_separators() {
+    fn operation_word_expands_groups_and_ignores_case_and_separators() {
         let all = |word: &str| {
-            parse_operations(word).map(|calls| calls.iter().map(|call| call.as_str()).collect::<Vec<_>>().join(" "))
+            operations_for_word(word).map(|calls| calls.iter().map(|call| call.as_str()).collect::<Vec<_>>().join(" "))
         };
         assert_eq!(all("decrypt").unwrap(), "Decrypt DecryptStream ReEncrypt OpenMessageKey");
         assert_eq!(

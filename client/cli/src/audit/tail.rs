@@ -36,7 +36,7 @@ pub struct TailArgs {
 }
 
 pub async fn run(args: &TailArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let mut records = client.tail_audit(args.last, args.follow).await?;
     let now = clock::now().0;
     let mut shown =

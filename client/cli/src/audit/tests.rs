@@ -9,15 +9,15 @@ fn node_key(byte: u8) -> SigningKey {
     SigningKey::from_seed(Secret32::copy_from(&[byte; 32]).unwrap())
 }
 
-fn record() -> AuditRecord {
+fn ok_record() -> AuditRecord {
     AuditRecord::new(NodeId(1), UnixMs(1), OutcomeCode::Ok)
 }
 
 /// A log file with this many records from `at` on, and a head at its end if `signed`. Returns the position after it, too.
-fn log_file(at: AuditLogPosition, records: usize, signed: bool) -> (Vec<u8>, AuditLogPosition) {
+fn build_log_file(at: AuditLogPosition, records: usize, signed: bool) -> (Vec<u8>, AuditLogPosition) {
     let mut bytes = Vec::new();
     let mut writer = AuditLogWriter::begin_file(at, &mut bytes);
-    (0..records).for_each(|_| writer.append(&mut record(), &mut bytes));
+    (0..records).for_each(|_| writer.append(&mut ok_record(), &mut bytes));
     if signed {
         writer.append_signed_head(&node_key(1), UnixMs(9), &mut bytes);
     }
@@ -26,8 +26,8 @@ fn log_file(at: AuditLogPosition, records: usize, signed: bool) -> (Vec<u8>, Aud
 
 /// A log of two files with two records each. Only the second one ends with a signed head.
 fn two_file_log() -> (Vec<u8>, Vec<u8>) {
-    let (one, end) = log_file(AuditLogPosition::first(NodeId(1), None), 2, false);
-    (one, log_file(end, 2, true).0)
+    let (one, end) = build_log_file(AuditLogPosition::first(NodeId(1), None), 2, false);
+    (one, build_log_file(end, 2, true).0)
 }
 
 /// Verifies files with these contents as the log of the node with this key.
@@ -36,7 +36,7 @@ fn verify_with_key(key: u8, files: &[&[u8]], first: u64) -> Result<CommandReport
     let path = |n: usize| folder.path().join(["one", "two", "three"][n]);
     files.iter().enumerate().for_each(|(n, bytes)| std::fs::write(path(n), bytes).unwrap());
     let (files, key) = ((0..files.len()).map(path).collect(), Some(node_key(key).public_key().to_string()));
-    verify(&VerifyArgs { files, key, cert: None, lineage: None, first, snapshot: None })
+    verify_log_files(&VerifyArgs { files, key, cert: None, lineage: None, first, snapshot: None })
 }
 
 fn verify_files(files: &[&[u8]]) -> Result<CommandReport, String> {
@@ -59,8 +59,8 @@ fn refuses_an_audit_log_that_was_changed_and_names_the_file() {
 
 #[test]
 fn verify_reports_only_signed_records_as_good() {
-    let (signed, end) = log_file(AuditLogPosition::first(NodeId(1), None), 3, true);
-    let (after, _) = log_file(end, 2, false);
+    let (signed, end) = build_log_file(AuditLogPosition::first(NodeId(1), None), 3, true);
+    let (after, _) = build_log_file(end, 2, false);
     let good = verify_files(&[&signed]).map_err(|e| panic!("{e}")).unwrap();
     assert!(good.text.starts_with("good: records 1 to 3,") && !good.text.contains("not covered"), "{}", good.text);
     let part = verify_files(&[&signed, &after[..after.len() - 1]]).map_err(|e| panic!("{e}")).unwrap();
@@ -72,12 +72,14 @@ fn verify_reports_only_signed_records_as_good() {
 #[test]
 fn refuses_a_chain_that_anyone_could_have_computed() {
     let begin = AuditLogPosition::first(NodeId(1), None);
-    assert!(verify_files(&[&log_file(begin, 3, false).0]).err().unwrap().contains("signed none of these records"));
-    let (_, end) = log_file(begin, 3, true);
+    assert!(
+        verify_files(&[&build_log_file(begin, 3, false).0]).err().unwrap().contains("signed none of these records")
+    );
+    let (_, end) = build_log_file(begin, 3, true);
     // The head at the beginning of a file covers the file before.
-    let mut unsigned_tail = log_file(end, 0, true).0;
+    let mut unsigned_tail = build_log_file(end, 0, true).0;
     let mut writer = AuditLogWriter::resume(end);
-    writer.append(&mut record(), &mut unsigned_tail);
+    writer.append(&mut ok_record(), &mut unsigned_tail);
     assert!(verify_with_key(1, &[&unsigned_tail], 4).err().unwrap().message.contains("signed none of these records"));
 }
 
@@ -95,16 +97,16 @@ fn refuses_an_audit_log_without_its_first_file_unless_first_is_given() {
 
 #[test]
 fn refuses_an_audit_log_that_misses_more_than_its_node_has_removed() {
-    let (one, end) = log_file(AuditLogPosition::first(NodeId(1), None), 2, true);
-    let (two, end) = log_file(end, 2, true);
+    let (one, end) = build_log_file(AuditLogPosition::first(NodeId(1), None), 2, true);
+    let (two, end) = build_log_file(end, 2, true);
     let with_removal = |signed: bool| {
         let mut three = Vec::new();
         let mut writer = AuditLogWriter::begin_file(end, &mut three);
-        writer.append(&mut record(), &mut three);
+        writer.append(&mut ok_record(), &mut three);
         if !signed {
             writer.append_signed_head(&node_key(1), UnixMs(9), &mut three);
         }
-        writer.append(&mut AuditRecord { count: 2, outcome: OutcomeCode::Removed, ..record() }, &mut three);
+        writer.append(&mut AuditRecord { count: 2, outcome: OutcomeCode::Removed, ..ok_record() }, &mut three);
         if signed {
             writer.append_signed_head(&node_key(1), UnixMs(9), &mut three);
         }

@@ -9,7 +9,7 @@ pub use history::{UsageHistory, hour_start, to_hour};
 use super::logs::{MergedLogs, SearchGaps, format_nodes};
 use super::search::parse_time;
 use crate::clock;
-use crate::display::{format_unix_seconds, pluralize, shell_quote, to_timestamp, to_unix_ms};
+use crate::display::{format_time_to_the_second, pluralize, shell_quote, to_timestamp, to_unix_ms};
 use crate::failure::{EXIT_UNUSUAL, Failure};
 use crate::files::{self, ReadableBy};
 use crate::output::{CommandReport, Printer, warn};
@@ -66,13 +66,13 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
     let (from, mut search_gaps) = if args.files.is_empty() {
         let from = since.map_or(yesterday, |since| to_unix_ms(Some(&since)));
         let from = state.read_until().map_or(from, |until| from.min(until));
-        (from, read_logs(settings, &mut state, from, now).await?)
+        (from, read_node_logs_into_history(settings, &mut state, from, now).await?)
     } else {
         args.files.iter().try_for_each(|path| export::read_into_history(path, &mut state.history))?;
         (to_unix_ms(since.as_ref()), SearchGaps::default())
     };
-    let (findings, mut shown) = (state.history.usage.findings(&LIMITS, to_hour(from)), 0);
-    for finding in findings.iter().filter(|finding| state.mark_shown(finding)) {
+    let (findings, mut shown) = (state.history.usage.find_unusual_use(&LIMITS, to_hour(from)), 0);
+    for finding in findings.iter().filter(|finding| state.mark_shown_if_new(finding)) {
         out.print(&finding_report(finding))?;
         shown += 1;
     }
@@ -83,7 +83,7 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
     if std::mem::replace(&mut state.retired, search_gaps.retired.clone()) != search_gaps.retired {
         search_gaps.retired.iter().for_each(|sentence| warn(sentence));
     }
-    let gaps = state.history.take_gaps();
+    let gaps = state.history.take_gap_description();
     if let Some(path) = &args.state {
         state.write(path, search_gaps.missing.is_empty().then_some(now), yesterday)?;
     }
@@ -110,14 +110,14 @@ pub fn history_start(from: UnixMs) -> UnixMs {
     hour_start((to_hour(from) / 24).saturating_sub(HISTORY_DAYS) * 24)
 }
 
-async fn read_logs(
+async fn read_node_logs_into_history(
     settings: &CliSettings,
     state: &mut UnusualState,
     from: UnixMs,
     now: UnixMs,
 ) -> Result<SearchGaps, Failure> {
-    let client = settings.client()?;
-    state.check_cluster(&client.seal_status().await?)?;
+    let client = settings.new_client()?;
+    state.remember_or_check_cluster(&client.seal_status().await?)?;
     let since = state.read_until().map_or(history_start(from), |until| UnixMs(until.0.saturating_sub(OVERLAP_MS)));
     let search = v1::AuditSearch { since: Some(to_timestamp(since)), ..Default::default() };
     let mut logs = MergedLogs::search(&client, search).await?;
@@ -140,7 +140,7 @@ pub fn describe_finding(finding: &Finding) -> String {
         finding.caller.escape_debug().to_string()
     };
     let key = finding.key.as_deref().unwrap_or_default().escape_debug();
-    let (hour, times) = (format_unix_seconds(hour_start(finding.hour)), pluralize(*count as usize, "time"));
+    let (hour, times) = (format_time_to_the_second(hour_start(finding.hour)), pluralize(*count as usize, "time"));
     let before = format!("its busiest recent hour had {most_before}");
     match finding.rule {
         Rule::ManyDecryptions => format!("{caller} decrypted {times} with {key} in the hour from {hour}; {before}"),
@@ -152,7 +152,7 @@ pub fn describe_finding(finding: &Finding) -> String {
 }
 
 fn finding_report(finding: &Finding) -> CommandReport {
-    let [since, until] = [0, 1].map(|later| format_unix_seconds(hour_start(finding.hour + later)));
+    let [since, until] = [0, 1].map(|later| format_time_to_the_second(hour_start(finding.hour + later)));
     let caller =
         if finding.caller.is_empty() { String::new() } else { format!(" --caller {}", shell_quote(&finding.caller)) };
     let filter = match &finding.key {
@@ -169,17 +169,17 @@ fn finding_report(finding: &Finding) -> CommandReport {
 }
 
 fn summary_text(history: &UsageHistory, from: Hour, found: usize) -> String {
-    let Some(learned) = history.usage.learning_end() else { return "there are no records".to_owned() };
+    let Some(learned) = history.usage.end_of_learning_period() else { return "there are no records".to_owned() };
     let nodes = format_nodes(history.nodes());
     match learned > history.newest {
         true => format!(
             "still learning: the records of {nodes} cover less than a week; nothing can be found before {}",
-            format_unix_seconds(hour_start(learned))
+            format_time_to_the_second(hour_start(learned))
         ),
         false => format!(
             "{} from {} on, in the records of {nodes}",
             pluralize(found, "finding"),
-            format_unix_seconds(hour_start(from.max(learned)))
+            format_time_to_the_second(hour_start(from.max(learned)))
         ),
     }
 }
@@ -201,7 +201,7 @@ fn metrics_text(findings: usize, complete: bool, now: UnixMs) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_manual_has_every_metric() {
+    fn metrics_text_has_its_values_and_every_metric_is_in_the_manual() {
         let written = super::metrics_text(2, true, super::UnixMs(9_000));
         let values: Vec<_> =
             written.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' ')).collect();

@@ -1,7 +1,8 @@
 //! `claviger cert renew`: a new certificate for the same key and the same names. It needs no private key but the authority's.
 
 use super::{
-    SKEW_S, certificate_report, compute_not_after_s, default_lifetime_s, generation_error, leaf_params, load_authority,
+    SKEW_S, certificate_report, compute_not_after_s, default_lifetime_s, generation_error, leaf_params,
+    load_certificate_authority,
 };
 use crate::failure::Failure;
 use crate::files::{self, file_error};
@@ -55,7 +56,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
         return Err(file_error(file, "is the certificate of an authority")
             .with_next_step("make a new one, as the runbook change-authority says"));
     }
-    let (issuer, signer) = load_authority(&args.ca)?;
+    let (issuer, signer) = load_certificate_authority(&args.ca)?;
     // Without this check the authority would sign whatever names a stranger has put into the file.
     let mut signer_ends = signer_expiry_if_signed(&args.ca, &old)?;
     if let (None, Some(old_ca)) = (signer_ends, &args.old_ca) {
@@ -89,7 +90,9 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     let key = SubjectPublicKeyInfo::from_der(old.public_key().raw)
         .map_err(|_| file_error(file, "has a key of an unknown algorithm"))?;
     let renewed = params.signed_by(&key, &issuer).map_err(generation_error)?;
-    if parse_der(renewed.der()).is_none_or(|new| sorted_names(&new) != sorted_names(&old)) {
+    if parse_der(renewed.der())
+        .is_none_or(|new| sorted_subject_and_alt_names(&new) != sorted_subject_and_alt_names(&old))
+    {
         return Err(file_error(file, "has names that cannot be copied")
             .with_next_step("issue a new one: `claviger cert issue --key KEY_FILE`"));
     }
@@ -134,7 +137,7 @@ fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<Identity, Fai
     uri.parse().map_err(|bad| file_error(file, format!("its URI: {bad}")))
 }
 
-/// Leaves out attributes that are not text; [`sorted_names`] of the old and the new certificate then differ.
+/// Leaves out attributes that are not text; [`sorted_subject_and_alt_names`] of the old and the new certificate then differ.
 fn copy_subject(certificate: &X509Certificate<'_>) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     for attribute in certificate.subject().iter_attributes() {
@@ -146,7 +149,7 @@ fn copy_subject(certificate: &X509Certificate<'_>) -> DistinguishedName {
 }
 
 /// The subject and all alternative names, sorted.
-fn sorted_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+fn sorted_subject_and_alt_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let alternative = certificate.subject_alternative_name().ok().flatten();
     let alternative = alternative.iter().flat_map(|names| &names.value.general_names).map(|name| format!("{name:?}"));
     let mut names: Vec<String> = alternative.chain([certificate.subject().to_string()]).collect();

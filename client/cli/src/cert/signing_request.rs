@@ -9,9 +9,9 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
 /// The key of the request, which must have signed it.
-pub fn read_public_key(file: &Path) -> Result<SubjectPublicKeyInfo, Failure> {
+pub fn read_verified_public_key(file: &Path) -> Result<SubjectPublicKeyInfo, Failure> {
     let not_a_request = || file_error(file, "holds no certificate signing request");
-    let mut der = files::read(file, PEM_BYTES_MAX)?.to_vec();
+    let mut der = files::read_file_up_to(file, PEM_BYTES_MAX)?.to_vec();
     if X509CertificationRequest::from_der(&der).is_err() {
         let blocks = pem::parse_many(files::read_text(file, PEM_BYTES_MAX)?.as_bytes()).map_err(|_| not_a_request())?;
         // Windows and Java write NEW CERTIFICATE REQUEST.

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 /// Runs a command line; `@` stands for the folder.
-fn run_command(folder: &Path, line: &str) -> Result<Value, Failure> {
+fn run_cert_command(folder: &Path, line: &str) -> Result<Value, Failure> {
     let line = line.replace('@', folder.to_str().unwrap());
     let cli = Cli::try_parse_from(line.split_whitespace()).map_err(|e| Failure::new(e.to_string()))?;
     let Top::Cert(verb) = cli.verb else { panic!("a cert verb") };
@@ -16,14 +16,14 @@ const ISSUE: &str = "claviger cert issue --ca @/ca --domain example.org";
 
 fn temp_dir_with_ca() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    run_command(folder.path(), "claviger cert create-ca --out @/ca --days 100").unwrap();
+    run_cert_command(folder.path(), "claviger cert create-ca --out @/ca --days 100").unwrap();
     folder
 }
 
 #[test]
 fn node_certificate_has_its_identity_and_allows_client_and_server_auth() {
     let folder = temp_dir_with_ca();
-    let issued = run_command(
+    let issued = run_cert_command(
         folder.path(),
         &format!("{ISSUE} --out @/n/node.1 --kind node --name 1 --ip 127.0.0.1 --dns node1.test"),
     )
@@ -45,8 +45,8 @@ fn node_certificate_has_its_identity_and_allows_client_and_server_auth() {
 #[test]
 fn a_custodians_certificate_outlives_the_year_between_two_rehearsals() {
     let folder = tempfile::tempdir().unwrap();
-    run_command(folder.path(), "claviger cert create-ca --out @/ca").unwrap();
-    run_command(folder.path(), &format!("{ISSUE} --out @/ada --kind custodian --name ada")).unwrap();
+    run_cert_command(folder.path(), "claviger cert create-ca --out @/ca").unwrap();
+    run_cert_command(folder.path(), &format!("{ISSUE} --out @/ada --kind custodian --name ada")).unwrap();
     let pem = pem::parse(fs::read(folder.path().join("ada.crt")).unwrap()).unwrap();
     let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).unwrap();
     let validity = certificate.validity();
@@ -56,20 +56,20 @@ fn a_custodians_certificate_outlives_the_year_between_two_rehearsals() {
 #[test]
 fn keys_are_written_as_pkcs8_version_1() {
     let folder = temp_dir_with_ca();
-    run_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
+    run_cert_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
     for file in ["app.key", "ca/ca.key"] {
         let der = pem::parse(fs::read(folder.path().join(file)).unwrap()).unwrap();
         assert_eq!((der.tag(), der.contents().len()), ("PRIVATE KEY", 48), "{file}");
         assert!(hex::encode(der.contents()).starts_with("302e020100300506032b657004220420"), "RFC 8410 §7");
-        read_key(&folder.path().join(file)).unwrap();
+        read_private_key(&folder.path().join(file)).unwrap();
     }
 }
 
 #[test]
 fn an_authority_issues_for_keys_of_its_own_algorithm() {
     let folder = tempfile::tempdir().unwrap();
-    run_command(folder.path(), "claviger cert create-ca --out @/ca --algorithm p256").unwrap();
-    run_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
+    run_cert_command(folder.path(), "claviger cert create-ca --out @/ca --algorithm p256").unwrap();
+    run_cert_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
     let pem = pem::parse(fs::read(folder.path().join("app.crt")).unwrap()).unwrap();
     let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).unwrap();
     let oids =
@@ -79,12 +79,12 @@ fn an_authority_issues_for_keys_of_its_own_algorithm() {
         ["1.2.840.10045.2.1", "1.2.840.10045.4.3.2"],
         "id-ecPublicKey, ecdsa-with-SHA256 (RFC 5480, 5758)"
     );
-    assert_eq!(read_key(&folder.path().join("app.key")).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+    assert_eq!(read_private_key(&folder.path().join("app.key")).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
     let renewed =
-        run_command(folder.path(), &format!("{ISSUE} --out @/again --kind service --name app --key @/app.key"))
+        run_cert_command(folder.path(), &format!("{ISSUE} --out @/again --kind service --name app --key @/app.key"))
             .unwrap();
-    run_command(folder.path(), "claviger cert create-ca --out @/peers").unwrap();
-    let other = run_command(
+    run_cert_command(folder.path(), "claviger cert create-ca --out @/peers").unwrap();
+    let other = run_cert_command(
         folder.path(),
         "claviger cert issue --ca @/peers --uri spiffe://d/claviger/node/1 --out @/n --key @/app.key",
     );
@@ -95,7 +95,7 @@ fn an_authority_issues_for_keys_of_its_own_algorithm() {
 #[test]
 fn caller_certificate_does_not_allow_server_auth() {
     let folder = temp_dir_with_ca();
-    run_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
+    run_cert_command(folder.path(), &format!("{ISSUE} --out @/app --kind service --name app")).unwrap();
     let pem = pem::parse(fs::read(folder.path().join("app.crt")).unwrap()).unwrap();
     let (_, certificate) = x509_parser::parse_x509_certificate(pem.contents()).unwrap();
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
@@ -103,10 +103,11 @@ fn caller_certificate_does_not_allow_server_auth() {
 }
 
 #[test]
-fn a_renewed_certificate_keeps_its_key_and_gets_another_serial_number() {
+fn issue_with_an_existing_key_keeps_it_and_makes_another_serial_number() {
     let folder = temp_dir_with_ca();
-    let first = run_command(folder.path(), &format!("{ISSUE} --out @/a --kind node --name 1")).unwrap();
-    let second = run_command(folder.path(), &format!("{ISSUE} --out @/b --kind node --name 1 --key @/a.key")).unwrap();
+    let first = run_cert_command(folder.path(), &format!("{ISSUE} --out @/a --kind node --name 1")).unwrap();
+    let second =
+        run_cert_command(folder.path(), &format!("{ISSUE} --out @/b --kind node --name 1 --key @/a.key")).unwrap();
     assert_eq!(first["key_hash"], second["key_hash"]);
     assert_ne!(first["serial"], second["serial"]);
     assert!(second["key_file"].is_null() && !folder.path().join("b.key").exists());
@@ -116,15 +117,15 @@ fn a_renewed_certificate_keeps_its_key_and_gets_another_serial_number() {
 fn refuses_to_overwrite_without_force() {
     let folder = temp_dir_with_ca();
     let before = fs::read(folder.path().join("ca/ca.key")).unwrap();
-    let refused = run_command(folder.path(), "claviger cert create-ca --out @/ca").unwrap_err();
+    let refused = run_cert_command(folder.path(), "claviger cert create-ca --out @/ca").unwrap_err();
     assert!(refused.message.contains("exists already") && refused.next.unwrap().contains("--force"));
     assert_eq!(fs::read(folder.path().join("ca/ca.key")).unwrap(), before);
     let issue = format!("{ISSUE} --out @/a --kind service --name a");
-    run_command(folder.path(), &issue).unwrap();
+    run_cert_command(folder.path(), &issue).unwrap();
     let before = fs::read(folder.path().join("a.key")).unwrap();
-    assert!(run_command(folder.path(), &issue).is_err());
+    assert!(run_cert_command(folder.path(), &issue).is_err());
     assert_eq!(fs::read(folder.path().join("a.key")).unwrap(), before);
-    run_command(folder.path(), &format!("{issue} --force")).unwrap();
+    run_cert_command(folder.path(), &format!("{issue} --force")).unwrap();
     assert_ne!(fs::read(folder.path().join("a.key")).unwrap(), before);
 }
 
@@ -132,7 +133,7 @@ fn refuses_to_overwrite_without_force() {
 fn refuses_identities_and_authorities_that_are_wrong() {
     let folder = temp_dir_with_ca();
     let issue_error = |tail: &str| {
-        run_command(folder.path(), &format!("claviger cert issue --ca @/ca --out @/x {tail}")).unwrap_err().message
+        run_cert_command(folder.path(), &format!("claviger cert issue --ca @/ca --out @/x {tail}")).unwrap_err().message
     };
     assert!(issue_error("--domain d --kind node --name one").contains("number"));
     assert!(issue_error("--domain d --kind node --name 01").contains("number"));
@@ -141,7 +142,7 @@ fn refuses_identities_and_authorities_that_are_wrong() {
     assert!(issue_error("--domain d --kind node").contains("--name"));
     assert!(issue_error("--domain d --kind service --name x --days 101").contains("outlive"));
     assert!(!folder.path().join("x.crt").exists() && !folder.path().join("x.key").exists());
-    run_command(folder.path(), "claviger cert create-ca --out @/other").unwrap();
+    run_cert_command(folder.path(), "claviger cert create-ca --out @/other").unwrap();
     fs::copy(folder.path().join("other/ca.key"), folder.path().join("ca/ca.key")).unwrap();
     assert!(issue_error("--domain d --kind service --name x").contains("is not the key of ca.crt"));
     fs::set_permissions(folder.path().join("ca/ca.key"), fs::Permissions::from_mode(0o644)).unwrap();
@@ -151,7 +152,7 @@ fn refuses_identities_and_authorities_that_are_wrong() {
 #[test]
 fn authority_name_defaults_to_its_folder_name() {
     let folder = tempfile::tempdir().unwrap();
-    let subject = |words: &str| run_command(folder.path(), words).unwrap()["subject"].as_str().unwrap().to_owned();
+    let subject = |words: &str| run_cert_command(folder.path(), words).unwrap()["subject"].as_str().unwrap().to_owned();
     assert_eq!(subject("claviger cert create-ca --out @/pki/callers"), "CN=Claviger CA callers");
     assert_eq!(subject("claviger cert create-ca --out @/pki/peers"), "CN=Claviger CA peers");
     assert_eq!(subject("claviger cert create-ca --out @/other --name Payments"), "CN=Payments");
@@ -165,20 +166,26 @@ fn read_file(folder: &Path, name: &str) -> String {
 fn force_keeps_the_key_of_a_node_and_new_key_keeps_a_copy() {
     let folder = temp_dir_with_ca();
     let (folder, issue) = (folder.path(), format!("{ISSUE} --out @/peer --kind node --name 1"));
-    let first = run_command(folder, &issue).unwrap();
+    let first = run_cert_command(folder, &issue).unwrap();
     let key = read_file(folder, "peer.key");
-    assert!(run_command(folder, &issue).unwrap_err().next.unwrap().starts_with("renew it with `claviger cert renew "));
-    let forced = run_command(folder, &format!("{issue} --force")).unwrap();
+    assert!(
+        run_cert_command(folder, &issue).unwrap_err().next.unwrap().starts_with("renew it with `claviger cert renew ")
+    );
+    let forced = run_cert_command(folder, &format!("{issue} --force")).unwrap();
     assert_eq!((&forced["key_hash"], &forced["key_file"]), (&first["key_hash"], &first["key_file"]));
     assert_ne!(forced["serial"], first["serial"]);
 
-    run_command(folder, "claviger cert create-ca --out @/callers --algorithm p256").unwrap();
-    let wrong_authority = run_command(folder, &format!("{issue} --force").replace("@/ca ", "@/callers ")).unwrap_err();
+    run_cert_command(folder, "claviger cert create-ca --out @/callers --algorithm p256").unwrap();
+    let wrong_authority =
+        run_cert_command(folder, &format!("{issue} --force").replace("@/ca ", "@/callers ")).unwrap_err();
     assert!(wrong_authority.next.unwrap().contains("--new-key"));
     assert_eq!(read_file(folder, "peer.key"), key);
 
     for _ in 0..2 {
-        assert_ne!(run_command(folder, &format!("{issue} --force --new-key")).unwrap()["key_hash"], first["key_hash"]);
+        assert_ne!(
+            run_cert_command(folder, &format!("{issue} --force --new-key")).unwrap()["key_hash"],
+            first["key_hash"]
+        );
     }
     assert_eq!(read_file(folder, "peer.key.old-1"), key, "the second copy does not replace the first");
     assert_eq!(fs::metadata(folder.join("peer.key.old-2")).unwrap().permissions().mode() & 0o777, 0o600);
@@ -189,14 +196,14 @@ fn force_keeps_a_copy_when_it_overwrites_another_node_or_an_authority() {
     let folder = temp_dir_with_ca();
     let folder = folder.path();
     for (prefix, other) in [("a", "--kind node --name 2"), ("b", "--kind service --name app")] {
-        run_command(folder, &format!("{ISSUE} --out @/{prefix} --kind node --name 1")).unwrap();
+        run_cert_command(folder, &format!("{ISSUE} --out @/{prefix} --kind node --name 1")).unwrap();
         let key = read_file(folder, &format!("{prefix}.key"));
-        run_command(folder, &format!("{ISSUE} --out @/{prefix} {other} --force")).unwrap();
+        run_cert_command(folder, &format!("{ISSUE} --out @/{prefix} {other} --force")).unwrap();
         assert_ne!(read_file(folder, &format!("{prefix}.key")), key, "two owners do not share a key");
         assert_eq!(read_file(folder, &format!("{prefix}.key.old-1")), key);
     }
     let before = [read_file(folder, "ca/ca.crt"), read_file(folder, "ca/ca.key")];
-    run_command(folder, "claviger cert create-ca --out @/ca --force").unwrap();
+    run_cert_command(folder, "claviger cert create-ca --out @/ca --force").unwrap();
     assert_eq!([read_file(folder, "ca/ca.crt.old-1"), read_file(folder, "ca/ca.key.old-1")], before);
 }
 
@@ -204,13 +211,14 @@ fn force_keeps_a_copy_when_it_overwrites_another_node_or_an_authority() {
 fn renew_keeps_key_names_lifetime_and_the_rest_of_the_file() {
     let folder = temp_dir_with_ca();
     let folder = folder.path();
-    let first = run_command(folder, &format!("{ISSUE} --out @/n --kind node --name 1 --ip ::1 --dns n.test --days 30"))
-        .unwrap();
+    let first =
+        run_cert_command(folder, &format!("{ISSUE} --out @/n --kind node --name 1 --ip ::1 --dns n.test --days 30"))
+            .unwrap();
     // Key and certificate in one file, as MongoDB wants them, saved on Windows.
     let key = format!("\u{feff}{}", read_file(folder, "n.key"));
     fs::write(folder.join("n.pem"), format!("{key}{}", read_file(folder, "n.crt").replace('\n', "\r\n"))).unwrap();
     fs::set_permissions(folder.join("n.pem"), fs::Permissions::from_mode(0o640)).unwrap();
-    let renewed = run_command(folder, "claviger cert renew @/n.pem --ca @/ca").unwrap();
+    let renewed = run_cert_command(folder, "claviger cert renew @/n.pem --ca @/ca").unwrap();
     for same in ["key_hash", "uris", "hosts", "subject", "issuer"] {
         assert_eq!(renewed[same], first[same], "{same}");
     }
@@ -229,8 +237,8 @@ fn refuses_to_renew_what_the_authority_has_not_signed() {
     let folder = temp_dir_with_ca();
     let folder = folder.path();
     // The same name as ours: only the signature differs.
-    run_command(folder, "claviger cert create-ca --out @/other/ca").unwrap();
-    run_command(
+    run_cert_command(folder, "claviger cert create-ca --out @/other/ca").unwrap();
+    run_cert_command(
         folder,
         "claviger cert issue --ca @/other/ca --out @/x --uri spiffe://example.org/claviger/operator/root",
     )
@@ -242,22 +250,25 @@ fn refuses_to_renew_what_the_authority_has_not_signed() {
         ("@/x.key --ca @/ca", "holds no certificate"),
         ("@/ca/ca.crt --ca @/ca", "is the certificate of an authority"),
     ] {
-        let refused = run_command(folder, &format!("claviger cert renew {words}")).unwrap_err();
+        let refused = run_cert_command(folder, &format!("claviger cert renew {words}")).unwrap_err();
         assert!(refused.message.contains(expected), "{words}: {}", refused.message);
     }
     assert_eq!(read_file(folder, "x.crt"), before);
-    run_command(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/other/ca").unwrap();
-    run_command(folder, "claviger cert renew @/x.crt --ca @/ca").expect("now it is ours");
+    run_cert_command(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/other/ca").unwrap();
+    run_cert_command(folder, "claviger cert renew @/x.crt --ca @/ca").expect("now it is ours");
 }
 
 #[test]
 fn renew_restores_default_lifetime_if_the_authority_had_shortened_it() {
     let folder = temp_dir_with_ca();
     let folder = folder.path();
-    run_command(folder, "claviger cert create-ca --out @/old --days 5").unwrap();
-    run_command(folder, "claviger cert issue --ca @/old --out @/x --uri spiffe://example.org/claviger/service/app")
-        .unwrap();
-    run_command(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/old").unwrap();
+    run_cert_command(folder, "claviger cert create-ca --out @/old --days 5").unwrap();
+    run_cert_command(
+        folder,
+        "claviger cert issue --ca @/old --out @/x --uri spiffe://example.org/claviger/service/app",
+    )
+    .unwrap();
+    run_cert_command(folder, "claviger cert renew @/x.crt --ca @/ca --old-ca @/old").unwrap();
     let renewed = x509::read_certificates(&folder.join("x.crt")).unwrap().swap_remove(0);
     assert_eq!((renewed.not_after.0 - renewed.not_before.0) / 86_400_000, 90);
 }

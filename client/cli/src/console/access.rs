@@ -1,6 +1,6 @@
 //! Who may do what: calls that wait for custodians, roles, security keys and denied certificates.
 
-use super::layout::{command_list, link, row_with_command, section, table};
+use super::layout::{command_list, link, row_with_command, section_or_error, table_or_empty_note};
 use crate::approval::{ApprovalRequestList, policy_text};
 use crate::display::{format_key_hash, format_timestamp_seconds, join_short_names, role_row, shell_quote};
 use crate::failure::Failure;
@@ -15,10 +15,10 @@ pub async fn render_page(client: &Client) -> Markup {
         Err(failure) => (Vec::new(), Some(failure)),
     };
     html! {
-        (section(Some("Calls that wait for custodians"), approvals_section(client).await))
-        (section(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all)), Err)))
-        (section(Some("Security keys"), security_keys_section(client, &all).await))
-        (section(Some("Denied certificates"), denied_certificates_section(client).await))
+        (section_or_error(Some("Calls that wait for custodians"), approvals_section(client).await))
+        (section_or_error(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all)), Err)))
+        (section_or_error(Some("Security keys"), security_keys_section(client, &all).await))
+        (section_or_error(Some("Denied certificates"), denied_certificates_section(client).await))
     }
 }
 
@@ -41,13 +41,13 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
         @for call in waiting {
             @let number = call.pending.approval_id();
             h3 { (call.pending.operation.as_str()) ", asked by " (call.pending.requester.name) }
-            (section(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
+            (section_or_error(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
             (command_list(&[
                 ("Read and approve it", format!("claviger approval sign {number} --identity FILE")),
                 ("Withdraw it", format!("claviger approval withdraw {number}")),
             ]))
         }
-        (table("Approved in the last 90 days", &["carried out", "call", "asked by", "signatures verified", "in full"], done, "No approved call was carried out in the last 90 days."))
+        (table_or_empty_note("Approved in the last 90 days", &["carried out", "call", "asked by", "signatures verified", "in full"], done, "No approved call was carried out in the last 90 days."))
     })
 }
 
@@ -61,7 +61,7 @@ fn role_table(roles: &[v1::Role]) -> Markup {
         row
     });
     html! {
-        (table("Identities; each links to its calls", &["identity", "roles", "keys", "to take all away"], rows, ""))
+        (table_or_empty_note("Identities; each links to its calls", &["identity", "roles", "keys", "to take all away"], rows, ""))
         (command_list(&[("Give a right", "claviger role grant URI KEY=encrypt,decrypt".into())]))
     }
 }
@@ -83,7 +83,7 @@ async fn security_keys_section(client: &Client, roles: &[v1::Role]) -> Result<Ma
             Some(since) => { p { "Dangerous calls need a security key since " (format_timestamp_seconds(Some(&since))) "." } }
             None => { p { "Security keys are not required." } (command_list(&[("Require them", "claviger security-key require".into())])) }
         }
-        (table("Administrators", &["administrator", "security key", "added", "command"], keys.chain(none), ""))
+        (table_or_empty_note("Administrators", &["administrator", "security key", "added", "command"], keys.chain(none), ""))
     })
 }
 
@@ -96,7 +96,7 @@ async fn denied_certificates_section(client: &Client) -> Result<Markup, Failure>
         )
     });
     Ok(html! {
-        (table("Hashes of their keys", &["key hash", "since", "denied by", "to accept it again"], rows, "No certificate is denied."))
+        (table_or_empty_note("Hashes of their keys", &["key hash", "since", "denied by", "to accept it again"], rows, "No certificate is denied."))
         (command_list(&[("Deny one", "claviger role deny --file CERTIFICATE".into())]))
     })
 }

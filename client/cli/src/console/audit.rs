@@ -1,6 +1,6 @@
 //! Searches the audit logs of all nodes.
 
-use super::layout::{Query, link, section, table, text_cells, text_input};
+use super::layout::{Query, link, section_or_error, table_or_empty_note, text_cells, text_input};
 use crate::audit::logs::MergedLogs;
 use crate::audit::search::{SearchArgs, build_search};
 use crate::clock;
@@ -25,28 +25,28 @@ const FIELDS: [(&str, &str); 5] = [
 ];
 
 pub async fn render_page(client: &Client, settings: &CliSettings, query: &Query) -> Markup {
-    let value = |name| query.get(name).unwrap_or(if name == "since" { DEFAULT_SINCE } else { "" });
+    let value = |name| query.non_empty_value(name).unwrap_or(if name == "since" { DEFAULT_SINCE } else { "" });
     html! {
         form action="audit" role="search" {
             @for (name, label) in FIELDS { (text_input(name, label, value(name))) }
-            label.check { input type="checkbox" name="refused" checked[query.get("refused").is_some()]; " Only refused calls" }
+            label.check { input type="checkbox" name="refused" checked[query.non_empty_value("refused").is_some()]; " Only refused calls" }
             button type="submit" { "Search" }
         }
         @if query.is_empty() {
             p { "Every field is optional. Times are in UTC." }
         } @else {
-            (section(Some("Records"), records_section(client, settings, query).await))
+            (section_or_error(Some("Records"), records_section(client, settings, query).await))
         }
     }
 }
 
 async fn records_section(client: &Client, settings: &CliSettings, query: &Query) -> Result<Markup, Failure> {
-    let owned = |name| query.get(name).map(str::to_owned);
+    let owned = |name| query.non_empty_value(name).map(str::to_owned);
     let args = SearchArgs {
         key: owned("key"),
         caller: owned("caller"),
         operations: owned("operation").into_iter().collect(),
-        refused: query.get("refused").is_some(),
+        refused: query.non_empty_value("refused").is_some(),
         since: owned("since").unwrap_or_else(|| DEFAULT_SINCE.into()),
         until: owned("until"),
         ..SearchArgs::default()
@@ -62,7 +62,9 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         }
     };
     let gaps = logs.find_gaps().await;
-    let filters = ["key", "caller", "operation", "until"].into_iter().filter_map(|name| Some((name, query.get(name)?)));
+    let filters = ["key", "caller", "operation", "until"]
+        .into_iter()
+        .filter_map(|name| Some((name, query.non_empty_value(name)?)));
     let options: String = filters
         .clone()
         .chain([("since", &*args.since)])
@@ -86,7 +88,7 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
     Ok(html! {
         @if let Err(failure) = gaps.check_complete() { p.alert { "Note that " (failure.message) } }
         @if let Some(sentence) = gaps.retired { p { "Note that " (sentence) "." } }
-        (table(&format!("{}, oldest first", pluralize(found.len(), "record")), &head, found.iter().map(row), "No record matches."))
+        (table_or_empty_note(&format!("{}, oldest first", pluralize(found.len(), "record")), &head, found.iter().map(row), "No record matches."))
         @if let Some(next) = &next {
             @let later: Vec<_> = filters.chain([("since", &**next)]).chain(args.refused.then_some(("refused", "on"))).collect();
             p { (link("audit", &later, "Later records")) }

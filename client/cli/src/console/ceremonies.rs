@@ -1,8 +1,8 @@
 //! The custodians: who holds a share, what they are asked to sign, and what they have done.
 
-use super::layout::{command_list, section, table, text_cells};
+use super::layout::{command_list, section_or_error, table_or_empty_note, text_cells};
 use crate::custody::transcripts::{self, describe_action, join_names};
-use crate::display::{format_timestamp_seconds, format_unix_seconds};
+use crate::display::{format_time_to_the_second, format_timestamp_seconds};
 use crate::failure::Failure;
 use crate::status::OTHERS_WAIT;
 use claviger_client::{Client, Error, v1};
@@ -12,10 +12,10 @@ use maud::{Markup, html};
 pub async fn render_page(client: &Client) -> Markup {
     html! {
         p { "The page " a href="./" { "Cluster" } " shows the ceremony that opens sealed nodes." }
-        (section(Some("Shares"), shares_section(client).await))
-        (section(Some("New shares"), resharing_section(client).await))
-        (section(Some("Recovery"), Ok(recovery_section(client).await)))
-        (section(Some("History"), history_section(client).await))
+        (section_or_error(Some("Shares"), shares_section(client).await))
+        (section_or_error(Some("New shares"), resharing_section(client).await))
+        (section_or_error(Some("Recovery"), Ok(recovery_section(client).await)))
+        (section_or_error(Some("History"), history_section(client).await))
     }
 }
 
@@ -31,7 +31,7 @@ async fn shares_section(client: &Client) -> Result<Markup, Failure> {
     };
     let caption = format!("Any {} of these open the cluster", answer.threshold);
     Ok(html! {
-        (table(&caption, &["custodian", "share", "last proven", "counts"], answer.shares.iter().map(row), ""))
+        (table_or_empty_note(&caption, &["custodian", "share", "last proven", "counts"], answer.shares.iter().map(row), ""))
         (command_list(&[("Prove yours", "claviger custodian rehearse SHARE_FILE --identity FILE".into())]))
     })
 }
@@ -41,7 +41,7 @@ fn signers_table(caption: &str, signed: &[v1::Signer], missing: &[String]) -> Ma
         .iter()
         .map(|one| text_cells([one.identity.clone(), "signed".into(), format_timestamp_seconds(one.time.as_ref())]));
     let missing = missing.iter().map(|who| text_cells([who.clone(), "missing".into(), String::new()]));
-    table(caption, &["custodian", "signature", "time"], signed.chain(missing), "")
+    table_or_empty_note(caption, &["custodian", "signature", "time"], signed.chain(missing), "")
 }
 
 async fn resharing_section(client: &Client) -> Result<Markup, Failure> {
@@ -79,16 +79,16 @@ async fn recovery_section(client: &Client) -> Markup {
 }
 
 async fn history_section(client: &Client) -> Result<Markup, Failure> {
-    let all = transcripts::fetch(client).await?;
-    let verified =
-        all.verify(&compute_lineage(&all.signed_genesis.genesis)).map_err(|error| Failure::new(error.to_string()))?;
-    let rows =
-        verified.actions.iter().rev().map(|done| {
-            text_cells([format_unix_seconds(done.time), describe_action(&done.action), join_names(&done.by)])
-        });
+    let all = transcripts::fetch_unverified(client).await?;
+    let verified = all
+        .verify_and_list_custodian_actions(&compute_lineage(&all.signed_genesis.genesis))
+        .map_err(|error| Failure::new(error.to_string()))?;
+    let rows = verified.actions.iter().rev().map(|done| {
+        text_cells([format_time_to_the_second(done.time), describe_action(&done.action), join_names(&done.by)])
+    });
     Ok(html! {
         @if !verified.unproven.is_empty() { p.alert { "Ceremonies whose signatures are not valid are left out: " (verified.unproven.len()) } }
-        (table("What custodians have signed, newest first", &["time", "what", "who"], rows, "Nothing was signed yet."))
+        (table_or_empty_note("What custodians have signed, newest first", &["time", "what", "who"], rows, "Nothing was signed yet."))
         (command_list(&[("Keep the signatures", "claviger operator transcript save --out FILE".into())]))
     })
 }

@@ -1,8 +1,8 @@
 //! The first page: the nodes, and the ceremony that opens them.
 
-use super::layout::{command_list, section, table, text_cells};
+use super::layout::{command_list, section_or_error, table_or_empty_note, text_cells};
 use crate::clock;
-use crate::display::{format_timestamp_seconds, format_unix_seconds, group_digits, pluralize};
+use crate::display::{format_time_to_the_second, format_timestamp_seconds, group_digits_in_fours, pluralize};
 use crate::failure::Failure;
 use crate::html::definition_list;
 use crate::members::member_state_label;
@@ -14,7 +14,7 @@ pub async fn render_page(client: &Client) -> Markup {
     html! {
         (render_live_part(client).await)
         p.unseen id="announced" role="status" {}
-        p { "This page was loaded at " (format_unix_seconds(clock::now())) ". " a href="./" { "Load it again" } }
+        p { "This page was loaded at " (format_time_to_the_second(clock::now())) ". " a href="./" { "Load it again" } }
         script src="./live.js" {}
     }
 }
@@ -28,9 +28,9 @@ pub async fn render_live_part(client: &Client) -> Markup {
         div id="live" data-changing[is_changing] {
             p.summary.alert[!is_healthy] id="summary" { (summary) }
             @if let Ok(status) = &status && (status.running_ceremony().is_some() || sealed_node_count(status) > 0) {
-                (section(Some("Ceremony"), Ok(ceremony_section(status.running_ceremony()))))
+                (section_or_error(Some("Ceremony"), Ok(ceremony_section(status.running_ceremony()))))
             }
-            (section(Some("Nodes"), nodes_section(status)))
+            (section_or_error(Some("Nodes"), nodes_section(status)))
         }
     }
 }
@@ -43,7 +43,7 @@ fn sealed_node_count(status: &GatheredStatus) -> usize {
 fn summarize_health(status: &GatheredStatus) -> (bool, String) {
     let open = status.members().filter(|node| node.reachable && node.state() == v1::SealState::Open).count();
     let all = status.members().count();
-    let mut text = match status.lost_majority() {
+    let mut text = match status.voter_counts_if_majority_lost() {
         _ if status.seal_statuses().all(|node| node.state() == v1::SealState::Uninitialized) => {
             "The cluster is not initialized.".to_owned()
         }
@@ -81,12 +81,12 @@ fn ceremony_section(running: Option<&v1::Ceremony>) -> Markup {
     let number = hex::encode(&ceremony.id);
     html! {
         (definition_list(&[
-            ("Number", group_digits(&number)),
+            ("Number", group_digits_in_fours(&number)),
             ("On node", ceremony.host.to_string()),
             ("Begun by", ceremony.opener.clone()),
             ("Ends", format_timestamp_seconds(ceremony.expire_time.as_ref())),
         ]))
-        (table("Custodians", &["custodian", "share", "time"], accepted.chain(missing), "No share has come yet."))
+        (table_or_empty_note("Custodians", &["custodian", "share", "time"], accepted.chain(missing), "No share has come yet."))
         (command_list(&[("Offer a share", format!("{offer} --ceremony {number}"))]))
     }
 }
@@ -117,8 +117,8 @@ fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Fail
             ("Opened by", opened_by),
             ("Lineage", hex::encode(first.lineage)),
         ]))
-        (table("Members", &head, status.members().map(member), "No node knows of any members."))
-        (table("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(text_cells), ""))
+        (table_or_empty_note("Members", &head, status.members().map(member), "No node knows of any members."))
+        (table_or_empty_note("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(text_cells), ""))
         @for link in status.describe_broken_links() { p.alert { (link) } }
         (command_list(&[
             ("Add a node", "claviger operator join NUMBER --ticket FILE".into()),

@@ -1,6 +1,8 @@
 //! The keys of a tenant, and one key with its versions and users.
 
-use super::layout::{Query, command_list, link, row_with_command, section, table, text_cells, text_input};
+use super::layout::{
+    Query, command_list, link, row_with_command, section_or_error, table_or_empty_note, text_cells, text_input,
+};
 use crate::display::{
     algorithm_label, format_timestamp_seconds, key_row, key_state_label, last_use_date, pluralize, shell_quote,
     version_state_label,
@@ -19,9 +21,10 @@ const ROWS_MAX: usize = 500;
 pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Query) -> Markup {
     // Only administrators and auditors may list tenants. Others type the name.
     let tenants = tenant::list_all_tenants(client).await.unwrap_or_default();
-    let usual = settings.tenant().map(|tenant| tenant.to_string()).unwrap_or_default();
+    let usual = settings.default_tenant().map(|tenant| tenant.to_string()).unwrap_or_default();
     let usual = if tenants.contains(&usual) { &usual } else { tenants.first().unwrap_or(&usual) };
-    let (tenant, part) = (query.get("tenant").unwrap_or(usual), query.get("part").unwrap_or_default());
+    let (tenant, part) =
+        (query.non_empty_value("tenant").unwrap_or(usual), query.non_empty_value("part").unwrap_or_default());
     html! {
         form action="keys" {
             (text_input("tenant", "Tenant", tenant))
@@ -31,7 +34,7 @@ pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Q
         @if tenants.len() > 1 {
             p { "Tenants:" @for name in tenants.iter().take(ROWS_MAX) { " " (link("keys", &[("tenant", name)], name)) } }
         }
-        (section(Some(&format!("Tenant {tenant}")), tenant_keys_section(client, tenant, part).await))
+        (section_or_error(Some(&format!("Tenant {tenant}")), tenant_keys_section(client, tenant, part).await))
     }
 }
 
@@ -55,7 +58,7 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
     let head = ["key", "state", "algorithm", "version", "next rotation", "labels"];
     Ok(html! {
         @if keys.len() > ROWS_MAX { p { "These are the first " (ROWS_MAX) ". Type a part of a name to find others." } }
-        (table(&pluralize(keys.len(), "key"), &head, rows, "No key matches. Check the name of the tenant, too."))
+        (table_or_empty_note(&pluralize(keys.len(), "key"), &head, rows, "No key matches. Check the name of the tenant, too."))
         (command_list(&[("Create a key", format!("claviger key create {}", shell_quote(&format!("tenants/{tenant}/keys/NAME"))))]))
     })
 }
@@ -65,9 +68,9 @@ fn labels_text(key: &v1::Key) -> String {
 }
 
 pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
-    let key = match client.get_key(query.get("name").unwrap_or_default()).await {
+    let key = match client.get_key(query.non_empty_value("name").unwrap_or_default()).await {
         Ok(answer) => answer.key.unwrap_or_default(),
-        Err(error) => return section(None, Err(error.into())),
+        Err(error) => return section_or_error(None, Err(error.into())),
     };
     let (name, yes) = (shell_quote(&key.name), |is: bool| if is { "yes" } else { "no" }.to_owned());
     let version = |version: &v1::KeyVersion| {
@@ -108,8 +111,8 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
         p { (link("audit", &[("key", &key.name), ("since", "7d")], "Calls about this key in the last 7 days")) }
         (command_list(&[("Rotate it", format!("claviger key rotate {name}")), switch]))
         h2 { "Versions" }
-        (table("Newest first", &["version", "state", "created", "last used", "destruction", "command"], key.versions.iter().rev().map(version), ""))
-        (section(Some("Who may use it"), key_users_section(client, &key.name).await))
+        (table_or_empty_note("Newest first", &["version", "state", "created", "last used", "destruction", "command"], key.versions.iter().rev().map(version), ""))
+        (section_or_error(Some("Who may use it"), key_users_section(client, &key.name).await))
     }
 }
 
@@ -132,7 +135,7 @@ async fn key_users_section(client: &Client, name: &str) -> Result<Markup, Failur
         }
     }
     Ok(html! {
-        (table("Rights to this key", &["identity", "rights", "granted for", "to take them away"], rows, "No identity has a right to it."))
+        (table_or_empty_note("Rights to this key", &["identity", "rights", "granted for", "to take them away"], rows, "No identity has a right to it."))
         (command_list(&[("Give a right", format!("claviger role grant URI {}", shell_quote(&format!("{name}=encrypt,decrypt"))))]))
     })
 }

@@ -16,7 +16,7 @@ const PAGES: [(&str, &str); 6] = [
     ("report", "Report"),
 ];
 
-pub fn render_page(name: &str, title: &str, identity: &str, body: &Markup) -> String {
+pub fn wrap_in_page_frame(name: &str, title: &str, identity: &str, body: &Markup) -> String {
     let page = html! {
         header {
             a.skip href="#main" { "Skip to the content" }
@@ -37,7 +37,7 @@ pub fn refusal_page(sentence: &str) -> String {
 }
 
 /// A part of a page, or why it cannot be shown. The other parts do not depend on it: roles differ, and the cluster may be sealed.
-pub fn section(title: Option<&str>, body: Result<Markup, Failure>) -> Markup {
+pub fn section_or_error(title: Option<&str>, body: Result<Markup, Failure>) -> Markup {
     html! {
         @if let Some(title) = title { h2 { (title) } }
         @match body {
@@ -56,7 +56,12 @@ fn render_backticks_as_code(text: &str) -> Markup {
 }
 
 /// A table, or the sentence `none` if it has no rows.
-pub fn table(caption: &str, head: &[&str], rows: impl IntoIterator<Item = Vec<Markup>>, none: &str) -> Markup {
+pub fn table_or_empty_note(
+    caption: &str,
+    head: &[&str],
+    rows: impl IntoIterator<Item = Vec<Markup>>,
+    none: &str,
+) -> Markup {
     let rows: Vec<_> = rows.into_iter().collect();
     if rows.is_empty() {
         html! { p { (none) } }
@@ -101,7 +106,7 @@ impl Query {
     }
 
     /// None for an empty field. Blanks around a pasted value do not count.
-    pub fn get(&self, name: &str) -> Option<&str> {
+    pub fn non_empty_value(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
     }
 

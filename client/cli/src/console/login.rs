@@ -28,7 +28,7 @@ pub enum LoginDecision<'a> {
 }
 
 fn random_token() -> String {
-    hex::encode(random::fresh_bytes::<16>().into_bytes())
+    hex::encode(random::fresh_random_bytes::<16>().into_bytes())
 }
 
 impl Login {
@@ -42,11 +42,11 @@ impl Login {
     }
 
     /// The one-time address.
-    pub fn url(&self) -> String {
+    pub fn one_time_login_url(&self) -> String {
         format!("http://{}/login/{}", self.address, self.token.borrow())
     }
 
-    pub fn check_request<'a>(&self, request: &'a Request<()>) -> LoginDecision<'a> {
+    pub fn authenticate_request<'a>(&self, request: &'a Request<()>) -> LoginDecision<'a> {
         let header = |name| request.headers().get_all(name).into_iter().filter_map(|value| value.to_str().ok());
         // Against DNS rebinding. The port may differ behind `ssh -L`.
         if !header(HOST).next().is_some_and(|host| matches!(host.split(':').next(), Some("127.0.0.1" | "localhost"))) {

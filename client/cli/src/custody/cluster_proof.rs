@@ -39,7 +39,7 @@ impl VerifiedCluster {
     /// The custodians with this digest. The chain must name it, now or in the past.
     pub fn custodians_with_digest(&self, digest: Digest, present: &[u8]) -> Option<Custodians> {
         let is_named = |custodians: &Custodians| sha256(&[&custodians.to_bytes()]) == digest;
-        let now = self.chain.head().map(|head| head.config.custodians);
+        let now = self.chain.newest_config().map(|head| head.config.custodians);
         let present = Custodians::from_bytes(present).ok().filter(|all| is_named(all) && now == Some(digest));
         let past = self
             .configs
@@ -50,7 +50,7 @@ impl VerifiedCluster {
     }
 
     pub fn current_custodians(&self, encoded: &[u8]) -> Option<Custodians> {
-        self.custodians_with_digest(self.chain.head()?.config.custodians, encoded)
+        self.custodians_with_digest(self.chain.newest_config()?.config.custodians, encoded)
     }
 
     /// The state to compare with the one that a custodian has saved.
@@ -58,7 +58,7 @@ impl VerifiedCluster {
         let config_digests = self.configs.iter().map(|signed_config| sha256(&[&signed_config.to_bytes()])).collect();
         // Number of records in the audit log of each member; 0 if none are proven.
         let mut audit_counts: BTreeMap<u64, u64> =
-            self.chain.member_list()?.active_nodes().into_iter().map(|node| (node.0, 0)).collect();
+            self.chain.member_list()?.voters_and_learners().into_iter().map(|node| (node.0, 0)).collect();
         audit_counts.extend(self.heads.iter().map(|head| (head.node.0, head.number)));
         let state =
             ProvenClusterState::new(self.chain.lineage()?, self.chain.generation(), config_digests, audit_counts);
@@ -69,6 +69,6 @@ impl VerifiedCluster {
 /// None unless the member that the head names has signed it.
 fn verify_audit_head(chain: &ConfigChain, head: &SignedHead) -> Option<AuditLogHead> {
     let key = chain.member_list()?.member(head.head.node)?.key;
-    let good = head.verify(&key) && head.head.lineage == chain.lineage();
+    let good = head.is_signed_by(&key) && head.head.lineage == chain.lineage();
     good.then_some(head.head)
 }

@@ -189,13 +189,14 @@ pub async fn run(verb: CustodianVerb, settings: &CliSettings, out: &Printer) -> 
         CustodianVerb::Show(args) => show(&args.file),
         CustodianVerb::Sheet(args) => paper_backup::write_sheet(&args),
         CustodianVerb::Retype(args) => paper_backup::restore_from_typed_lines(&args),
-        CustodianVerb::Verify(args) => verify(&args, settings).await,
+        CustodianVerb::Verify(args) => verify_share_file(&args, settings).await,
         CustodianVerb::Offer(OfferArgs { bring, ceremony, stay, trust }) => {
             offer_share::offer_share((&bring.share, &bring.identity), (ceremony, stay), trust, settings, out).await
         }
-        CustodianVerb::Rehearse(args) => prove_share::prove_share(&args, settings).await,
+        CustodianVerb::Rehearse(args) => prove_share::prove_share_to_cluster(&args, settings).await,
         CustodianVerb::Consent(ConsentArgs { bring, mandate }) => {
-            recovery::consent_to_recovery(&bring.share, &bring.identity, mandate.as_deref(), settings, out).await
+            recovery::show_or_sign_recovery_mandate(&bring.share, &bring.identity, mandate.as_deref(), settings, out)
+                .await
         }
         CustodianVerb::Accept(args) => reshare::accept_new_shares(&args, settings, out).await,
     }
@@ -204,7 +205,8 @@ pub async fn run(verb: CustodianVerb, settings: &CliSettings, out: &Printer) -> 
 fn keygen(args: &KeygenArgs) -> Result<CommandReport, Failure> {
     let identity = args.identity.parse().map_err(|bad| Failure::new(format!("--name: {bad}")))?;
     let openpgp = args.openpgp.as_deref().map(openpgp::find_own_key_fingerprint).transpose()?;
-    let (private, public, keys) = custodian_files::keygen(identity, &args.out, args.force, openpgp.as_deref())?;
+    let (private, public, keys) =
+        custodian_files::generate_and_write_key_files(identity, &args.out, args.force, openpgp.as_deref())?;
     let mut json = keys_json(&keys);
     (json["private_file"], json["public_file"]) = (json!(private), json!(public));
     json["duties"] = json!(DUTIES);
@@ -224,49 +226,57 @@ fn keys_text(keys: &CustodianKeys) -> String {
 }
 
 fn show(path: &Path) -> Result<CommandReport, Failure> {
-    let private = || custodian_files::read_private(path).map(|private| private.keys);
-    match custodian_files::read_public(path).or_else(|_| private()) {
+    let private = || custodian_files::read_private_key_file(path).map(|private| private.keys);
+    match custodian_files::read_public_key_file(path).or_else(|_| private()) {
         Ok(keys) => {
-            let kind = describe_file_kind(path)?;
+            let kind = describe_private_or_public(path)?;
             let duties = format!("duties        signed: \"{DUTIES}\"\n");
             let mut json = keys_json(&keys);
             (json["file"], json["duties"]) = (json!(kind), json!(DUTIES));
             return Ok(CommandReport::new(json, format!("file          {kind}\n{}{duties}", keys_text(&keys))));
         }
         // Show the error of gpg: it says more than the one below.
-        Err(error) if openpgp::is_message(&files::normalize_text(&files::read_text(path, SHARE_FILE_BYTES_MAX)?)) => {
+        Err(error)
+            if openpgp::starts_like_pgp_message(&files::normalize_line_ends_and_bom(&files::read_text(
+                path,
+                SHARE_FILE_BYTES_MAX,
+            )?)) =>
+        {
             return Err(error);
         }
         Err(_) => {}
     }
     let unknown =
         |_| crate::files::file_error(path, "is neither a custodian's file (mode 0600 if private) nor a share file");
-    let file = custodian_files::read_share(path).map_err(unknown)?;
+    let file = custodian_files::read_share_file_clear_part(path).map_err(unknown)?;
     Ok(CommandReport::new(share_json(&file), share_text(&file)))
 }
 
 /// Says whether a custodian's file is private, for people who are about to give it away.
-pub fn describe_file_kind(path: &Path) -> Result<&'static str, Failure> {
-    let text = files::normalize_text(&files::read_text(path, SHARE_FILE_BYTES_MAX)?);
-    Ok(match (custodian_files::public_keys_in_private_file(&text).is_some(), openpgp::is_message(&text)) {
+pub fn describe_private_or_public(path: &Path) -> Result<&'static str, Failure> {
+    let text = files::normalize_line_ends_and_bom(&files::read_text(path, SHARE_FILE_BYTES_MAX)?);
+    Ok(match (custodian_files::public_keys_in_private_file(&text).is_some(), openpgp::starts_like_pgp_message(&text)) {
         (true, _) => "private: keep it to yourself",
         (false, true) => "private, encrypted to an OpenPGP key",
         (false, false) => "public",
     })
 }
 
-async fn verify(
+async fn verify_share_file(
     ShareVerifyArgs { bring, online, transcripts }: &ShareVerifyArgs,
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
-    let opened = custodian_files::open_share(&bring.share, &custodian_files::read_private(&bring.identity)?)?;
+    let opened = custodian_files::decrypt_and_verify_share_file(
+        &bring.share,
+        &custodian_files::read_private_key_file(&bring.identity)?,
+    )?;
     let mut json = share_json(&opened.file);
     json["verified"] = json!(true);
     let mut text = share_text(&opened.file) + "good: the share file is whole, and this private file opens it\n";
     if let Some(file) = transcripts {
-        let (transcripts, epoch) = (transcripts::read_file(file)?, opened.file.context.epoch());
+        let (transcripts, epoch) = (transcripts::read_unverified_file(file)?, opened.file.context.epoch());
         check_share_was_dealt(&bring.share, &opened, &transcripts)?;
-        let newest = transcripts.share_epoch();
+        let newest = transcripts.newest_share_epoch();
         (json["dealt"], json["replaced"]) = (json!(true), json!(newest > epoch));
         text += &match newest > epoch {
             false => {
@@ -279,9 +289,9 @@ async fn verify(
         };
     }
     if *online {
-        let client = settings.client()?;
+        let client = settings.new_client()?;
         offer_share::check_caller_is_holder(&client, &opened)?;
-        check_share_is_current(&bring.share, &opened, status::fetch_caller_share(&client).await?)?;
+        check_share_is_current(&bring.share, &opened, status::fetch_caller_share_status(&client).await?)?;
         json["counts"] = json!(true);
         text += "it is the one that opens the cluster now\n";
     } else {
@@ -298,13 +308,13 @@ fn check_share_was_dealt(
     transcripts: &TranscriptFile,
 ) -> Result<(), Failure> {
     let (lineage, epoch) = (file.context.lineage(), file.context.epoch());
-    if epoch > transcripts.share_epoch() {
+    if epoch > transcripts.newest_share_epoch() {
         return Err(file_error(path, format!("is of epoch {epoch}, which the transcripts do not contain yet")).with_next_step(
             "transcripts contain new shares only after every holder has proven theirs (`claviger custodian accept`): \
              save them again then",
         ));
     }
-    if transcripts.verify(lineage).is_err() {
+    if transcripts.verify_and_list_custodian_actions(lineage).is_err() {
         return Err(file_error(
             path,
             format!("is a share of cluster {lineage}, but the transcripts are of another cluster, or damaged"),
@@ -317,7 +327,7 @@ fn check_share_was_dealt(
                 "transcripts contain the first shares only after these have opened the cluster: save them again",
             )
     };
-    let custodians = transcripts.find_custodians(lineage, epoch).ok_or_else(unknown_epoch)?;
+    let custodians = transcripts.verified_custodians_of_epoch(lineage, epoch).ok_or_else(unknown_epoch)?;
     let good = share.verify_digest(&file.context, &custodians.holders).is_ok();
     let forged = || {
         file_error(path, "is not a share that the cluster dealt")
@@ -379,14 +389,14 @@ pub fn share_json(file: &ShareFile) -> Value {
     let c = &file.context;
     json!({
         "cluster": file.cluster.as_str(), "region": c.region().as_str(), "lineage": c.lineage().to_string(), "epoch": c.epoch(),
-        "slot": file.slot, "threshold": c.threshold(), "shares": c.count(), "index": file.index,
+        "slot": file.slot, "threshold": c.threshold(), "shares": c.share_count(), "index": file.index,
         "holder": file.holder.to_string(), "checksum": file.checksum.to_string(),
     })
 }
 
 fn share_text(file: &ShareFile) -> String {
     let c = &file.context;
-    let share = format!("share         {} of {}, {} of which open", file.index, c.count(), c.threshold());
+    let share = format!("share         {} of {}, {} of which open", file.index, c.share_count(), c.threshold());
     let place =
         format!("cluster       {}, region {}, epoch {}, slot {}", file.cluster, c.region(), c.epoch(), file.slot);
     format!(

@@ -66,7 +66,7 @@ pub struct DecryptedShare {
 
 /// Makes a custodian's keys and writes both files. Returns their paths and the public keys. `openpgp` is the
 /// fingerprint of the key that the private file is encrypted to.
-pub fn keygen(
+pub fn generate_and_write_key_files(
     identity: Identity,
     folder: &Path,
     force: bool,
@@ -83,19 +83,19 @@ pub fn keygen(
         )
     })?;
     let age = x25519::Identity::generate();
-    let seed = Zeroizing::new(random::fresh_bytes::<32>().into_bytes());
+    let seed = Zeroizing::new(random::fresh_random_bytes::<32>().into_bytes());
     let keys = CustodianKeys::with_signed_duties(identity, age.to_public().to_string(), &signing_key_from_seed(&seed));
-    let clear = private_text(&keys, &age, &seed);
+    let clear = format_private_file(&keys, &age, &seed);
     let private = match openpgp {
         None => clear,
         Some(fingerprint) => openpgp::encrypt(&clear, fingerprint, MESSAGE_BYTES_MAX)?,
     };
     files::create_private_dir(folder)?;
     for old in [&private_file, &public_file] {
-        rename_and_warn(old, "a share that was encrypted to the old keys opens only with them")?;
+        rename_to_backup_and_warn(old, "a share that was encrypted to the old keys opens only with them")?;
     }
     files::write_atomically(&private_file, private.as_bytes(), ReadableBy::Owner)?;
-    files::write_atomically(&public_file, public_text(&keys).as_bytes(), ReadableBy::Anyone)?;
+    files::write_atomically(&public_file, format_public_file(&keys).as_bytes(), ReadableBy::Anyone)?;
     Ok((private_file, public_file, keys))
 }
 
@@ -103,13 +103,18 @@ pub fn keygen(
 /// file that still opens something. Other files may be overwritten.
 pub fn back_up_if_share_or_private_file(path: &Path) -> Result<(), Failure> {
     let Ok(text) = files::read_text(path, SHARE_FILE_BYTES_MAX) else { return Ok(()) };
-    let text = files::normalize_text(&text);
-    let opens =
-        text.parse::<ShareFile>().is_ok() || public_keys_in_private_file(&text).is_some() || openpgp::is_message(&text);
-    if opens { rename_and_warn(path, "destroy it only when you know that it opens nothing any more") } else { Ok(()) }
+    let text = files::normalize_line_ends_and_bom(&text);
+    let opens = text.parse::<ShareFile>().is_ok()
+        || public_keys_in_private_file(&text).is_some()
+        || openpgp::starts_like_pgp_message(&text);
+    if opens {
+        rename_to_backup_and_warn(path, "destroy it only when you know that it opens nothing any more")
+    } else {
+        Ok(())
+    }
 }
 
-fn rename_and_warn(old: &Path, reason: &str) -> Result<(), Failure> {
+fn rename_to_backup_and_warn(old: &Path, reason: &str) -> Result<(), Failure> {
     if let Some(kept) = files::rename_to_backup(old)? {
         warn(&format!("{} was renamed to {}: {reason}", old.display(), kept.display()));
     }
@@ -124,7 +129,7 @@ fn signing_key_from_seed(seed: &[u8; 32]) -> SigningKey {
     SigningKey::from_seed(Secret32::copy_from(seed).expect("a seed has 32 bytes"))
 }
 
-fn public_text(keys: &CustodianKeys) -> Zeroizing<String> {
+fn format_public_file(keys: &CustodianKeys) -> Zeroizing<String> {
     let (identity, signing, duties) = (keys.identity.to_string(), keys.signing.to_string(), keys.duties.to_string());
     let [one, two, three, four] = PUBLIC_NAMES;
     custodian_file_format::format_fields(
@@ -133,7 +138,7 @@ fn public_text(keys: &CustodianKeys) -> Zeroizing<String> {
     )
 }
 
-fn private_text(keys: &CustodianKeys, age: &x25519::Identity, seed: &[u8; 32]) -> Zeroizing<String> {
+fn format_private_file(keys: &CustodianKeys, age: &x25519::Identity, seed: &[u8; 32]) -> Zeroizing<String> {
     let (identity, signing) = (keys.identity.to_string(), keys.signing.to_string());
     let (age, seed) = (age.to_string(), Zeroizing::new(hex::encode(seed)));
     let secrets = [("age_identity", age.expose_secret()), ("signing_seed", seed.as_str())];
@@ -144,18 +149,18 @@ fn private_text(keys: &CustodianKeys, age: &x25519::Identity, seed: &[u8; 32]) -
     )
 }
 
-pub fn read_public(path: &Path) -> Result<CustodianKeys, Failure> {
+pub fn read_public_key_file(path: &Path) -> Result<CustodianKeys, Failure> {
     let text = files::read_text(path, KEY_FILE_BYTES_MAX)?;
-    let bad = || match public_keys_in_private_file(&files::normalize_text(&text)) {
+    let bad = || match public_keys_in_private_file(&files::normalize_line_ends_and_bom(&text)) {
         Some(_) => file_error(path, "is a private file")
             .with_next_step("its holder keeps it, and gives away the public one, NAME.custodian.pub"),
         None => file_error(path, "is not a custodian's public file")
             .with_next_step("name the file NAME.custodian.pub, which `claviger custodian keygen` wrote"),
     };
-    parse_public(&files::normalize_text(&text)).ok_or_else(bad)
+    parse_public_key_file(&files::normalize_line_ends_and_bom(&text)).ok_or_else(bad)
 }
 
-fn parse_public(text: &str) -> Option<CustodianKeys> {
+fn parse_public_key_file(text: &str) -> Option<CustodianKeys> {
     let [identity, recipient, signing, duties] = custodian_file_format::parse_fields(text, PUBLIC_TITLE, PUBLIC_NAMES)?;
     recipient.parse::<x25519::Recipient>().ok()?;
     let keys = CustodianKeys {
@@ -168,8 +173,12 @@ fn parse_public(text: &str) -> Option<CustodianKeys> {
 }
 
 /// Reads the public files of the custodians who get a share each. `threshold` shares will open the cluster.
-pub fn read_custodians(files: &[PathBuf], threshold: u32, spares: SparesArgs) -> Result<Vec<CustodianKeys>, Failure> {
-    let all = files.iter().map(|path| read_public(path)).collect::<Result<Vec<_>, _>>()?;
+pub fn read_custodians_and_check_threshold(
+    files: &[PathBuf],
+    threshold: u32,
+    spares: SparesArgs,
+) -> Result<Vec<CustodianKeys>, Failure> {
+    let all = files.iter().map(|path| read_public_key_file(path)).collect::<Result<Vec<_>, _>>()?;
     let names: BTreeSet<&str> = all.iter().map(|keys| keys.identity.name.as_str()).collect();
     let recipients: BTreeSet<&str> = all.iter().map(|keys| keys.recipient.as_str()).collect();
     if names.len() != all.len() || recipients.len() != all.len() {
@@ -210,14 +219,14 @@ pub fn keys_to_proto(keys: &CustodianKeys) -> v1::CustodianKeys {
 
 /// The public keys in the text of a private file; None if it is no valid one.
 pub fn public_keys_in_private_file(text: &str) -> Option<CustodianKeys> {
-    parse_private(text)?.ok().map(|private| private.keys)
+    parse_private_key_file(text)?.ok().map(|private| private.keys)
 }
 
 /// Error: the keys in a private file do not belong together.
 struct KeyMismatch;
 
 /// Reads the text of a private file; None if it is not one.
-fn parse_private(text: &str) -> Option<Result<CustodianPrivateKeys, KeyMismatch>> {
+fn parse_private_key_file(text: &str) -> Option<Result<CustodianPrivateKeys, KeyMismatch>> {
     let [identity, recipient, public, age, seed] =
         custodian_file_format::parse_fields(text, PRIVATE_TITLE, PRIVATE_NAMES)?;
     let (identity, public): (Identity, VerifyingKey) = (identity.parse().ok()?, public.parse().ok()?);
@@ -231,25 +240,28 @@ fn parse_private(text: &str) -> Option<Result<CustodianPrivateKeys, KeyMismatch>
 }
 
 /// Reads a custodian's private file. Fails if other users can read it, or if its keys do not belong together.
-pub fn read_private(path: &Path) -> Result<CustodianPrivateKeys, Failure> {
+pub fn read_private_key_file(path: &Path) -> Result<CustodianPrivateKeys, Failure> {
     if path.extension().is_some_and(|end| end == "pub") {
         return Err(file_error(path, "is the public file").with_next_step("name the private file, NAME.custodian"));
     }
-    let text =
-        openpgp::decrypt_if_encrypted(path, files::read_private_text(path, MESSAGE_BYTES_MAX)?, KEY_FILE_BYTES_MAX)?;
+    let text = openpgp::decrypt_if_encrypted(
+        path,
+        files::read_text_of_owner_only_file(path, MESSAGE_BYTES_MAX)?,
+        KEY_FILE_BYTES_MAX,
+    )?;
     let bad = || {
         file_error(path, "is not a custodian's private file")
             .with_next_step("name the NAME.custodian that you had when the share was dealt: no newer one opens it")
     };
-    parse_private(&files::normalize_text(&text))
+    parse_private_key_file(&files::normalize_line_ends_and_bom(&text))
         .ok_or_else(bad)?
         .map_err(|KeyMismatch| file_error(path, "is damaged: its public key does not belong to its private key"))
 }
 
 /// Reads the clear part of a share file.
-pub fn read_share(path: &Path) -> Result<ShareFile, Failure> {
+pub fn read_share_file_clear_part(path: &Path) -> Result<ShareFile, Failure> {
     let text = files::read_text(path, SHARE_FILE_BYTES_MAX)?;
-    files::normalize_text(&text).parse().map_err(|_| {
+    files::normalize_line_ends_and_bom(&text).parse().map_err(|_| {
         file_error(path, "is not a share file, or was changed or cut off").with_next_step(
             "name the unchanged NAME.share; `claviger custodian retype` restores it from a printed page",
         )
@@ -257,8 +269,8 @@ pub fn read_share(path: &Path) -> Result<ShareFile, Failure> {
 }
 
 /// Decrypts a share file, and checks that the share matches the clear part.
-pub fn open_share(path: &Path, private: &CustodianPrivateKeys) -> Result<DecryptedShare, Failure> {
-    let file = read_share(path)?;
+pub fn decrypt_and_verify_share_file(path: &Path, private: &CustodianPrivateKeys) -> Result<DecryptedShare, Failure> {
+    let file = read_share_file_clear_part(path)?;
     if file.holder != private.keys.identity {
         let (holder, mine) = (&file.holder, &private.keys.identity);
         return Err(file_error(path, format!("is the share of {holder}, but the private file belongs to {mine}"))

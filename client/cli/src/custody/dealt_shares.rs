@@ -51,7 +51,7 @@ pub fn write_share_files(
             files::write_atomically(&share_file_path(folder, who), share.content.as_bytes(), ReadableBy::Owner)
         });
         if let Err(error) = written {
-            crate::output::write_stdout(share.content.as_bytes())?;
+            crate::output::write_stdout_ignoring_broken_pipe(share.content.as_bytes())?;
             failure =
                 Some(error.with_next_step(
                     "the share files that could not be written were printed instead: save each to a file",
@@ -66,7 +66,7 @@ pub fn write_share_files(
 
 /// Reads a share file back, and checks its holder and its cluster.
 fn verify_written_file(path: PathBuf, holder: &Identity, lineage: &[u8]) -> Result<PathBuf, Failure> {
-    let file = custodian_files::read_share(&path)?;
+    let file = custodian_files::read_share_file_clear_part(&path)?;
     if file.holder != *holder || file.context.lineage().0[..] != *lineage {
         let next = "use none of these shares: deal new ones, or initialize another cluster";
         return Err(file_error(&path, "is not the share that it should be").with_next_step(next));
@@ -81,12 +81,12 @@ pub fn format_paths(written: &[PathBuf]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::custody::custodian_files::tests::identity;
+    use crate::custody::custodian_files::tests::custodian_identity;
 
     #[test]
     fn existing_share_files_are_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
-        let (alice, bob) = (identity("alice"), identity("bob"));
+        let (alice, bob) = (custodian_identity("alice"), custodian_identity("bob"));
         prepare_output_folder(folder.path(), &[]).unwrap();
         std::fs::write(folder.path().join("alice.share"), b"the only one").unwrap();
         assert!(prepare_output_folder(folder.path(), &[&alice, &bob]).is_err());

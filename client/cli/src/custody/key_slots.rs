@@ -1,6 +1,6 @@
 //! `claviger operator slot`: the key slots that can open the root key, beside the custodians' shares.
 
-use crate::confirm::confirm_at_terminal;
+use crate::confirm::confirm_only_if_interactive;
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table};
 use crate::settings::CliSettings;
@@ -93,14 +93,14 @@ pub struct SlotRemoveArgs {
 
 pub async fn run(verb: SlotVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
-        SlotVerb::Add => add(settings).await,
+        SlotVerb::Add => add_hsm_slot(settings).await,
         SlotVerb::List => list(settings).await,
         SlotVerb::Remove(args) => remove(&args, settings).await,
-        SlotVerb::Require(args) => set_requirement(args.what, settings).await,
+        SlotVerb::Require(args) => require_both_or_either(args.what, settings).await,
     }
 }
 
-async fn set_requirement(what: SlotRequirement, settings: &CliSettings) -> Result<CommandReport, Failure> {
+async fn require_both_or_either(what: SlotRequirement, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let both = matches!(what, SlotRequirement::Both);
     let answer = settings.client_for_slow_calls()?.require_slots(both).await?;
     let text = match what {
@@ -115,7 +115,7 @@ async fn set_requirement(what: SlotRequirement, settings: &CliSettings) -> Resul
     Ok(CommandReport::new(json, text.to_owned()))
 }
 
-async fn add(settings: &CliSettings) -> Result<CommandReport, Failure> {
+async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.client_for_slow_calls()?.each();
     let [(endpoint, node)] = &nodes[..] else {
         return Err(Failure::new("the HSM of which node?").with_next_step("name it with --addr HOST:PORT"));
@@ -126,7 +126,7 @@ async fn add(settings: &CliSettings) -> Result<CommandReport, Failure> {
 }
 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let slots = settings.client()?.slots().await?.slots;
+    let slots = settings.new_client()?.slots().await?.slots;
     let json = slots.iter().map(slot_json).collect::<Vec<_>>();
     let text = format_table(&["slot", "locked by", "opens"], &slots.iter().map(slot_row).collect::<Vec<_>>());
     Ok(CommandReport::new(json!({ "slots": json }), text))
@@ -165,7 +165,7 @@ async fn remove(args: &SlotRemoveArgs, settings: &CliSettings) -> Result<Command
             "without slot {slot} the HSM of node {0} no longer opens that node, so custodians must",
             known.node
         );
-        confirm_at_terminal(&warning, &format!("remove slot {slot}"))?;
+        confirm_only_if_interactive(&warning, &format!("remove slot {slot}"))?;
     }
     let answer = client.remove_slot(slot, known.node).await?;
     let json = json!({ "slot": slot, "revision": answer.revision });

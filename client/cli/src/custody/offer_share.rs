@@ -14,7 +14,7 @@ use crate::status::{self, GatheredStatus};
 use claviger_client::{Client, Error, v1};
 use claviger_core::codec::Canonical;
 use claviger_core::custody::ceremony::{CeremonyKey, PresenceProof, SignedCeremonyKey, UntrustedCeremony};
-use claviger_core::custody::key_transport::seal_share;
+use claviger_core::custody::key_transport::seal_share_to_ceremony_key;
 use claviger_core::custody::mandate::SignedMandate;
 use claviger_core::drbg::Drbg;
 use claviger_core::member_list::CustodianKeys;
@@ -77,7 +77,7 @@ pub fn verify_ceremony(
     let lets_rehearse = |signed: &SignedMandate| next_generation.is_some() && signed.mandate.is_rehearsal();
     let rehearsal = chain.is_rehearsal() || mandate.as_ref().is_some_and(lets_rehearse);
     let ceremony = response.ceremony.unwrap_or_default();
-    if ceremony.id[..] != signed.key.id().0 {
+    if ceremony.id[..] != signed.key.ceremony_id().0 {
         return Err(Failure::new(
             "your share was not sent: the node's key belongs to another ceremony than the one that it shows",
         ));
@@ -114,21 +114,21 @@ pub async fn offer_share(
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    let private = custodian_files::read_private(identity)?;
-    let opened = custodian_files::open_share(share, &private)?;
-    let client = settings.client()?;
+    let private = custodian_files::read_private_key_file(identity)?;
+    let opened = custodian_files::decrypt_and_verify_share_file(share, &private)?;
+    let client = settings.new_client()?;
     let bearer = check_caller_is_holder(&client, &opened)?;
     let (file, context) = (&opened.file, &opened.file.context);
     out.print_progress(&format!(
         "share {} of {} of cluster {}: the file is good",
         file.index,
-        context.count(),
+        context.share_count(),
         file.cluster
     ))?;
     if let Some(report) = status::report_if_all_open(&client).await {
         return Ok(report);
     }
-    let mismatch = match status::fetch_caller_share(&client).await {
+    let mismatch = match status::fetch_caller_share_status(&client).await {
         Ok(held) => check_share_is_current(share, &opened, held).err(),
         Err(error) if stays && error.is_transient => None,
         Err(error) => return Err(error),
@@ -272,7 +272,7 @@ async fn try_offer(
         }
     }
     let verified = verify_ceremony(client.begin_unseal().await?, Some(opened.file.context.lineage()), now())?;
-    if let Some(wanted) = offer.wanted.filter(|wanted| *wanted != verified.key.id()) {
+    if let Some(wanted) = offer.wanted.filter(|wanted| *wanted != verified.key.ceremony_id()) {
         // Do not show the number that runs: the custodian must hear it from the operator who leads the ceremony.
         let host = verified.key.host;
         return Err(Failure::new(format!(
@@ -281,7 +281,7 @@ async fn try_offer(
         .with_next_step("have the operator who leads it read out the whole number again"));
     }
     let current = CeremonyIdentity {
-        id: verified.key.id(),
+        id: verified.key.ceremony_id(),
         generation: verified.key.generation,
         seal_epoch: verified.key.seal_epoch,
     };
@@ -370,7 +370,7 @@ fn print_ceremony_notes(
     offer: &PendingShareOffer<'_>,
     out: &Printer,
 ) -> Result<(), Failure> {
-    let (id, host) = (verified.key.id(), verified.key.host);
+    let (id, host) = (verified.key.ceremony_id(), verified.key.host);
     out.print_progress(&format!("ceremony {id} on node {host}: its key is this cluster's"))?;
     if offer.was_dealt_to_other_keys(&verified.founders) {
         warn(SHARE_EXPOSED_WARNING);
@@ -390,17 +390,17 @@ fn print_ceremony_notes(
 fn build_offer_request(key: &CeremonyKey, offer: &PendingShareOffer<'_>) -> Result<v1::OfferShareRequest, Failure> {
     let PendingShareOffer { private, opened, bearer, .. } = offer;
     let index = opened.share.index();
-    let mut drbg = Drbg::from_seed(random::fresh_bytes());
-    let sealed = seal_share(key, bearer, &opened.share, &mut drbg);
+    let mut drbg = Drbg::from_seed(random::fresh_random_bytes());
+    let sealed = seal_share_to_ceremony_key(key, bearer, &opened.share, &mut drbg);
     let sealed = sealed.ok_or_else(|| Failure::new("your share was not sent: the ceremony's key is damaged"))?;
     // The host may pass a share on to another ceremony. Not if the custodian named this one, or will offer it again.
     let stays = offer.wanted.is_some() || offer.stays;
     let presence = PresenceProof::sign(key, (index, bearer), stays, |message| private.sign(message));
     Ok(v1::OfferShareRequest {
-        ceremony: key.id().to_bytes().into(),
+        ceremony: key.ceremony_id().to_bytes().into(),
         index: index.into(),
         sealed_share: sealed.into(),
-        proof: opened.share.prove(&key.challenge(index, bearer)).to_bytes().into(),
+        proof: opened.share.sign_challenge(&key.possession_challenge(index, bearer)).to_bytes().into(),
         presence: presence.signature.to_bytes().into(),
         stays,
     })

@@ -16,13 +16,13 @@ const ARMOR_END: &str = "-----END PGP MESSAGE-----";
 const KEYS_BYTES_MAX: usize = 1 << 20;
 
 /// Checks the beginning only.
-pub fn is_message(text: &str) -> bool {
+pub fn starts_like_pgp_message(text: &str) -> bool {
     text.starts_with(ARMOR_BEGIN)
 }
 
 /// Checks the end, too.
-pub fn is_whole_message(text: &str) -> bool {
-    is_message(text) && text.trim_end().ends_with(ARMOR_END)
+pub fn is_whole_pgp_message(text: &str) -> bool {
+    starts_like_pgp_message(text) && text.trim_end().ends_with(ARMOR_END)
 }
 
 /// The fingerprint of the custodian's own key with this name. Searches only keys whose secret half gpg has, or whose
@@ -53,7 +53,7 @@ pub fn encrypt(text: &str, fingerprint: &str, bytes_max: usize) -> Result<Zeroiz
     let gpg_args = [&gpg_args[..], &["--encrypt", "--recipient", fingerprint]].concat();
     let encrypt_error = || Failure::new(format!("gpg does not encrypt to {fingerprint}"));
     let message = run_gpg(&gpg_args, Some(text), bytes_max)?
-        .filter(|message| is_whole_message(message))
+        .filter(|message| is_whole_pgp_message(message))
         .ok_or_else(encrypt_error)?;
     // `--no-encrypt-to` does not switch off `recipient` in gpg.conf.
     if count_recipients(&message)? != 1 {
@@ -76,7 +76,7 @@ pub fn decrypt_if_encrypted(
     text: Zeroizing<String>,
     bytes_max: usize,
 ) -> Result<Zeroizing<String>, Failure> {
-    if !is_message(&text) {
+    if !starts_like_pgp_message(&text) {
         return Ok(text);
     }
     let decrypt_error = || {

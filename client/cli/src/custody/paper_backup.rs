@@ -83,8 +83,8 @@ pub struct RetypeArgs {
 
 pub fn write_sheet(args: &SheetArgs) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.out], args.force)?;
-    let text = files::normalize_text(&files::read_text(&args.file, SHARE_FILE_BYTES_MAX)?);
-    let heading = heading_for(&text)
+    let text = files::normalize_line_ends_and_bom(&files::read_text(&args.file, SHARE_FILE_BYTES_MAX)?);
+    let heading = heading_for_file_text(&text)
         .ok_or_else(|| file_error(&args.file, "is neither a share file nor a custodian's private file"))?;
     let page = page::render_svg(&heading, &text, &encode_lines(text.as_bytes()));
     let page = page.ok_or_else(|| file_error(&args.file, "is too long for one page"))?;
@@ -98,8 +98,9 @@ pub fn write_sheet(args: &SheetArgs) -> Result<CommandReport, Failure> {
 pub fn restore_from_typed_lines(args: &RetypeArgs) -> Result<CommandReport, Failure> {
     files::refuse_existing(&[&args.out], args.force)?;
     let typed = files::read_text(&args.lines, TYPED_BYTES_MAX)?;
-    let bytes = decode_lines(&files::normalize_text(&typed)).map_err(|error| file_error(&args.lines, error))?;
-    let whole = std::str::from_utf8(&bytes).ok().and_then(heading_for);
+    let bytes =
+        decode_lines(&files::normalize_line_ends_and_bom(&typed)).map_err(|error| file_error(&args.lines, error))?;
+    let whole = std::str::from_utf8(&bytes).ok().and_then(heading_for_file_text);
     let heading = whole.ok_or_else(|| file_error(&args.lines, "is incomplete: lines are missing at its end"))?;
     custodian_files::back_up_if_share_or_private_file(&args.out)?;
     files::write_atomically(&args.out, &bytes, ReadableBy::Owner)?;
@@ -116,10 +117,10 @@ struct SheetHeading {
 const RESTORE_HINT: &str = "To restore the file: scan the code, or type the lines (`claviger custodian retype`).";
 
 /// The heading for a file. None if the file does not belong on a page.
-fn heading_for(text: &str) -> Option<SheetHeading> {
+fn heading_for_file_text(text: &str) -> Option<SheetHeading> {
     if let Ok(file) = text.parse::<claviger_core::custody::share::ShareFile>() {
         let (context, cluster) = (&file.context, &file.cluster);
-        let title = format!("Share {} of {} of cluster {cluster}", file.index, context.count());
+        let title = format!("Share {} of {} of cluster {cluster}", file.index, context.share_count());
         let opens = format!(
             "any {} of them open it; region {}, epoch {}",
             context.threshold(),
@@ -132,7 +133,7 @@ fn heading_for(text: &str) -> Option<SheetHeading> {
             details: vec![file.holder.to_string(), opens, lineage, RESTORE_HINT.to_owned()],
         });
     }
-    if openpgp::is_whole_message(text) {
+    if openpgp::is_whole_pgp_message(text) {
         let details = vec![
             "Only the OpenPGP key that it is encrypted to opens it: `gpg -d`.".to_owned(),
             RESTORE_HINT.to_owned(),

@@ -53,10 +53,10 @@ pub struct RehearseArgs {
 }
 
 /// Proves to the cluster that a custodian has their share.
-pub async fn prove_share(args: &RehearseArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let private = custodian_files::read_private(&args.identity)?;
-    let opened = custodian_files::open_share(&args.share, &private)?;
-    let client = settings.client()?;
+pub async fn prove_share_to_cluster(args: &RehearseArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let private = custodian_files::read_private_key_file(&args.identity)?;
+    let opened = custodian_files::decrypt_and_verify_share_file(&args.share, &private)?;
+    let client = settings.new_client()?;
     check_caller_is_holder(&client, &opened)?;
     let answer = client.shares().await?;
     let (state, custodians) = verify_share_list(&answer, opened.file.context.lineage())?;
@@ -81,7 +81,7 @@ pub async fn prove_share(args: &RehearseArgs, settings: &CliSettings) -> Result<
 }
 
 pub async fn show_shares(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let answer = settings.client()?.shares().await?;
+    let answer = settings.new_client()?.shares().await?;
     let opens = format!("any {} of these open the cluster", answer.threshold);
     let json = json!({ "threshold": answer.threshold, "shares": shares_json(&answer.shares) });
     Ok(CommandReport::new(json, format!("{opens}\n\n{}", shares_table(&answer.shares))))

@@ -75,8 +75,11 @@ pub struct RecoverArgs {
 
 /// Asks for a mandate, or shows its progress.
 pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (endpoint, node) =
-        single_node(if args.with.is_empty() { settings.client()? } else { settings.client_for_slow_calls()? })?;
+    let (endpoint, node) = require_single_node_address(if args.with.is_empty() {
+        settings.new_client()?
+    } else {
+        settings.client_for_slow_calls()?
+    })?;
     let answer = match (args.rehearsal, args.with.is_empty()) {
         (true, _) => node.begin_restore_rehearsal().await?,
         (false, true) => node.begin_recovery_without(args.unasked.clone()).await?,
@@ -94,7 +97,7 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
         return Err(Failure::new(message).with_next_step("install this release on it, or leave --with out"));
     }
     let recovery = answer.recovery.unwrap_or_default();
-    let description = describe_mandate(&mandate, &cluster.chain, &recovery, &fetch_location(&node).await)?;
+    let description = describe_mandate(&mandate, &cluster.chain, &recovery, &fetch_node_location(&node).await)?;
     let how = "each custodian: claviger custodian consent SHARE_FILE --identity FILE --addr";
     let (progress, digest) = (progress_text(&recovery), mandate.digest());
     let text = format!("{}\n{progress}\n{how} {endpoint} --mandate {digest}", description.text);
@@ -102,16 +105,16 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
 }
 
 /// Shows the mandate, and signs it if `typed_digest` is its digest.
-pub async fn consent_to_recovery(
+pub async fn show_or_sign_recovery_mandate(
     share: &Path,
     identity: &Path,
     typed_digest: Option<&str>,
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    let (endpoint, node) = single_node(settings.client()?)?;
-    let private = custodian_files::read_private(identity)?;
-    let opened = custodian_files::open_share(share, &private)?;
+    let (endpoint, node) = require_single_node_address(settings.new_client()?)?;
+    let private = custodian_files::read_private_key_file(identity)?;
+    let opened = custodian_files::decrypt_and_verify_share_file(share, &private)?;
     check_caller_is_holder(&node, &opened)?;
     let v1::GetRecoveryResponse { recovery, proof } = node.recovery().await.map_err(recovery_failure)?;
     let response = v1::BeginRecoveryResponse { recovery, proof };
@@ -120,7 +123,7 @@ pub async fn consent_to_recovery(
         &mandate,
         &cluster.chain,
         &response.recovery.unwrap_or_default(),
-        &fetch_location(&node).await,
+        &fetch_node_location(&node).await,
     )?;
     // A rehearsal loses no data.
     if !mandate.is_rehearsal()
@@ -147,7 +150,7 @@ pub async fn consent_to_recovery(
     out.print_progress(&description.text)?;
     // Save the mandate before the signature is sent: the signature counts even if the answer is lost.
     if let Some(state) = state {
-        state.save_mandate(identity, mandate.generation, Some(&mandate.digest()));
+        state.remember_signed_mandate(identity, mandate.generation, Some(&mandate.digest()));
     }
     let (digest, consent) = (mandate.digest(), private.sign_consent(&mandate.digest(), &opened));
     let request = v1::ConsentToRecoveryRequest { mandate: digest.to_bytes().into(), consent: Some(consent) };
@@ -203,7 +206,7 @@ fn check_typed_digest(mandate: &Mandate, typed_digest: &str) -> Result<(), Failu
 const MANDATE_MS_MAX: u64 = 2 * 3_600_000;
 
 /// A mandate is for one node, so exactly one address must be given.
-fn single_node(client: Client) -> Result<(Endpoint, Client), Failure> {
+fn require_single_node_address(client: Client) -> Result<(Endpoint, Client), Failure> {
     let mut nodes = client.each();
     match (nodes.pop(), nodes.is_empty()) {
         (Some(one), true) => Ok(one),
@@ -224,7 +227,7 @@ fn verify_mandate(
         .ok_or_else(|| Failure::new("nothing is signed: the node sent no valid proof of its cluster's state"))?;
     let chain = &cluster.chain;
     let lineage: Lineage = opened.map_or(mandate.lineage, |opened| *opened.file.context.lineage());
-    let head = chain.head().filter(|head| sha256(&[&head.to_bytes()]) == mandate.head);
+    let head = chain.newest_config().filter(|head| sha256(&[&head.to_bytes()]) == mandate.head);
     let follows = head.is_some_and(|head| head.config.generation + 1 == mandate.generation);
     let member = chain.member_list().and_then(|member_list| member_list.member(mandate.survivor.node));
     let known = match mandate.source {
@@ -234,7 +237,7 @@ fn verify_mandate(
         }),
         RecoverySource::Restored(_) | RecoverySource::Rehearsed(_) => member.is_none(),
     };
-    let present = chain.member_list().map(|member_list| member_list.active_nodes()).unwrap_or_default();
+    let present = chain.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
     let stay = mandate.stay.is_subset(&present) && !mandate.stay.contains(&mandate.survivor.node);
     let ours = chain.lineage() == Some(lineage) && mandate.lineage == lineage;
     let now = clock::now();
@@ -258,7 +261,7 @@ struct MandateDescription {
 
 /// The location that the node reports for itself; empty if it reports none. The `region` of the genesis is the same for
 /// all nodes.
-async fn fetch_location(node: &Client) -> String {
+async fn fetch_node_location(node: &Client) -> String {
     let status = node.cluster_status().await.unwrap_or_default();
     status.nodes.into_iter().find(|one| one.node == status.node).map(|own| own.location).unwrap_or_default()
 }
@@ -275,7 +278,7 @@ fn describe_mandate(
     let leave = chain
         .member_list()
         .filter(|_| !mandate.is_rehearsal())
-        .map(|member_list| member_list.active_nodes())
+        .map(|member_list| member_list.voters_and_learners())
         .unwrap_or_default();
     let leaves = |node: &NodeId| *node != survivor.node && !mandate.stay.contains(node);
     let leave: Vec<u64> = leave.into_iter().filter(leaves).map(|node| node.0).collect();

@@ -8,7 +8,7 @@ use crate::custody::custodian_files::{self, CustodianPrivateKeys, DecryptedShare
 use crate::custody::dealt_shares;
 use crate::custody::offer_share::check_caller_is_holder;
 use crate::custody::rollback_check::{ProvenClusterState, RollbackArgs};
-use crate::display::{format_time_left, group_digits, join_short_names, matches_typed_digest};
+use crate::display::{format_time_left, group_digits_in_fours, join_short_names, matches_typed_digest};
 use crate::failure::Failure;
 use crate::files::file_error;
 use crate::output::{CommandReport, Printer, prompt_yes_or_no, warn};
@@ -132,14 +132,21 @@ pub struct AcceptArgs {
 }
 
 /// Deals new shares to the present holders.
-pub async fn refresh(args: &RefreshArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+pub async fn deal_new_shares_to_same_holders(
+    args: &RefreshArgs,
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
     dealt_shares::prepare_output_folder(&args.out, &[])?;
     begin_resharing(v1::BeginResharingRequest::default(), args.anew, &args.out, settings).await
 }
 
 /// Deals new shares to the custodians that the user names.
-pub async fn rekey(args: &RekeyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let custodians = custodian_files::read_custodians(&args.custodians, args.threshold, args.spares)?;
+pub async fn deal_shares_to_named_custodians(
+    args: &RekeyArgs,
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
+    let custodians =
+        custodian_files::read_custodians_and_check_threshold(&args.custodians, args.threshold, args.spares)?;
     dealt_shares::prepare_output_folder(&args.out, &custodians.iter().map(|keys| &keys.identity).collect::<Vec<_>>())?;
     let custodians = custodians.iter().map(custodian_files::keys_to_proto).collect();
     let (threshold, few_spares) = (args.threshold, args.spares.few_spares);
@@ -153,7 +160,7 @@ async fn begin_resharing(
     folder: &Path,
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     let pending = match client.resharing().await {
         Ok(answer) => answer.resharing,
         Err(error) if is_no_resharing_error(&error) => None,
@@ -224,7 +231,10 @@ fn has_expired(resharing: &Resharing) -> bool {
 }
 
 /// Shows the progress of new shares. With `--without`, puts them in force although these holders have not proven theirs.
-pub async fn show_resharing(args: &ResharingArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+pub async fn show_or_force_finish_resharing(
+    args: &ResharingArgs,
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
     let client = settings.client_for_slow_calls()?;
     let answer = client.resharing().await.map_err(resharing_failure)?;
     let VerifiedResharing { resharing, .. } = verify_resharing(&answer, None)?;
@@ -249,10 +259,13 @@ pub async fn accept_new_shares(
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    let private = custodian_files::read_private(&args.identity)?;
-    let opened = args.shares.iter().map(|path| Ok((path.as_path(), custodian_files::open_share(path, &private)?)));
+    let private = custodian_files::read_private_key_file(&args.identity)?;
+    let opened = args
+        .shares
+        .iter()
+        .map(|path| Ok((path.as_path(), custodian_files::decrypt_and_verify_share_file(path, &private)?)));
     let opened = opened.collect::<Result<Vec<_>, Failure>>()?;
-    let client = settings.client()?;
+    let client = settings.new_client()?;
     for (_, opened) in &opened {
         check_caller_is_holder(&client, opened)?;
     }
@@ -262,9 +275,10 @@ pub async fn accept_new_shares(
     };
     let verified = verify_resharing(&answer, opened.first().map(|(_, opened)| opened.file.context.lineage()))?;
     verified.cluster_state.check_rollback_and_save(&args.identity, args.trust, None)?;
-    let (description, given) = (describe_resharing(&verified.resharing), verified.classify_shares(&opened)?);
+    let (description, given) =
+        (describe_resharing(&verified.resharing), verified.classify_shares_as_new_or_old(&opened)?);
     if let Some(new) = given.new {
-        verified.check_dealt_to(new, &private)?;
+        verified.check_dealt_to_own_keys(new, &private)?;
     }
     let named = args.resharing.as_deref().map(|named| verified.check_typed_digest(named)).transpose()?.is_some();
     if given.old.is_some() && !named {
@@ -307,7 +321,8 @@ async fn report_no_resharing(
     given_files: &[(&Path, DecryptedShare)],
     client: &Client,
 ) -> Result<CommandReport, Failure> {
-    let held = if is_no_resharing_error(&error) { status::fetch_caller_share(client).await?.share } else { None };
+    let held =
+        if is_no_resharing_error(&error) { status::fetch_caller_share_status(client).await?.share } else { None };
     let counts = |(_, opened): &&(&Path, DecryptedShare)| {
         held.as_ref().is_some_and(|held| held.checksum[..] == opened.file.checksum.0)
     };
@@ -358,7 +373,7 @@ fn verify_resharing(
         )
         .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
     }
-    let head = cluster.chain.head().map(|signed_config| &signed_config.config).ok_or_else(mismatch)?;
+    let head = cluster.chain.newest_config().map(|signed_config| &signed_config.config).ok_or_else(mismatch)?;
     let custodians = cluster.current_custodians(&answer.custodians).ok_or_else(mismatch)?;
     let ours = lineage.is_none_or(|lineage| *lineage == resharing.lineage)
         && (resharing.lineage, resharing.generation) == (head.lineage, head.generation)
@@ -369,7 +384,10 @@ fn verify_resharing(
 
 impl VerifiedResharing {
     /// Tells new shares from old ones by their content, not by their file names.
-    fn classify_shares<'a>(&self, given_files: &'a [(&Path, DecryptedShare)]) -> Result<GivenShares<'a>, Failure> {
+    fn classify_shares_as_new_or_old<'a>(
+        &self,
+        given_files: &'a [(&Path, DecryptedShare)],
+    ) -> Result<GivenShares<'a>, Failure> {
         let mut given = GivenShares { new: None, old: None };
         for (path, opened) in given_files {
             let fits = |custodians: &Custodians| {
@@ -407,7 +425,7 @@ impl VerifiedResharing {
     /// Refuses a new share that was first encrypted to other keys. The person who has new shares dealt names these
     /// keys: with keys of their own they could read the share, and encrypt it again to its holder. Only the holder can
     /// notice that, and the new shares do not count without the holder's proof.
-    fn check_dealt_to(&self, new: &DecryptedShare, private: &CustodianPrivateKeys) -> Result<(), Failure> {
+    fn check_dealt_to_own_keys(&self, new: &DecryptedShare, private: &CustodianPrivateKeys) -> Result<(), Failure> {
         let holder = self.resharing.next.holders.iter().find(|holder| holder.index == new.share.index());
         if custodian_files::is_dealt_to(holder.map(|holder| &holder.keys), private) {
             return Ok(());
@@ -448,7 +466,7 @@ fn describe_resharing(resharing: &Resharing) -> ResharingDescription {
         "new shares  {}\n read aloud {}\nlineage     {lineage}\ndealt by    {opener}\nregion      {}, epoch {}\nuntil       {expires} ({})\n\
          opened by   any {} of\n  {}",
         resharing.digest(),
-        group_digits(&resharing.digest().to_string()),
+        group_digits_in_fours(&resharing.digest().to_string()),
         next.region,
         next.epoch,
         format_time_left(*expires, clock::now()),
@@ -466,7 +484,7 @@ fn describe_resharing(resharing: &Resharing) -> ResharingDescription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::custody::custodian_files::tests::{create_custodian_with_shares, identity};
+    use crate::custody::custodian_files::tests::{create_custodian_with_shares, custodian_identity};
     use claviger_core::custody::key_slot::{KeySlot, RootKey, SlotKek, SlotKind};
     use claviger_core::drbg::{Drbg, Fresh};
     use claviger_core::member_list::{CustodianKeys, ShareHolder};
@@ -481,27 +499,27 @@ mod tests {
         let slot_kek = SlotKek::from_static_key(slot_kek);
         let slot = KeySlot::generate(1, SlotKind::Static, &slot_kek, &RootKey::new(1, root), &lineage, &mut drbg);
         let holder = |index| ShareHolder {
-            keys: CustodianKeys { identity: identity(&format!("c{index}")), ..to.clone() },
+            keys: CustodianKeys { identity: custodian_identity(&format!("c{index}")), ..to.clone() },
             index,
             digest: new.share.digest(),
-            proof_key: new.share.proof_key(),
+            proof_key: new.share.public_proof_key(),
         };
         let holders = vec![holder(1), ShareHolder { keys: to.clone(), ..holder(2) }, holder(3)];
         let next = Custodians { region: "main".parse().unwrap(), epoch: 1, threshold: 3, holders };
-        let (expires, opener) = (UnixMs(1), identity("root"));
+        let (expires, opener) = (UnixMs(1), custodian_identity("root"));
         let resharing = Resharing { lineage, generation: 1, next: next.clone(), slot, expires, opener };
         VerifiedResharing { resharing, custodians: next, cluster_state: ProvenClusterState::empty(lineage) }
     }
 
     #[test]
     fn refuses_to_discard_new_shares_when_a_person_says_that_the_old_ones_are_gone() {
-        let signer = |name| v1::Signer { identity: identity(name).to_string(), time: None };
+        let signer = |name| v1::Signer { identity: custodian_identity(name).to_string(), time: None };
         let pending = v1::Resharing {
             proven: vec![signer("ada"), signer("ben")],
-            unproven: vec![identity("cleo").to_string()],
+            unproven: vec![custodian_identity("cleo").to_string()],
             threshold: 2,
             agreed: vec![signer("ada"), signer("ben")],
-            missing: vec![identity("cleo").to_string()],
+            missing: vec![custodian_identity("cleo").to_string()],
             ..Default::default()
         };
         let refused = confirm_discard(&pending, |question| {
@@ -520,18 +538,20 @@ mod tests {
     fn refuses_to_sign_with_a_share_that_was_dealt_to_other_keys() {
         let (folder, stranger) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (private_file, shares) = create_custodian_with_shares(folder.path());
-        let private = custodian_files::read_private(&private_file).unwrap();
+        let private = custodian_files::read_private_key_file(&private_file).unwrap();
         let path = folder.path().join("bob.share");
         std::fs::write(&path, shares[1].to_string()).unwrap();
-        let new = custodian_files::open_share(&path, &private).unwrap();
-        assert!(resharing_dealt_to(private.keys.clone(), &new).check_dealt_to(&new, &private).is_ok());
-        let (_, _, theirs) = custodian_files::keygen(identity("bob"), stranger.path(), false, None).unwrap();
+        let new = custodian_files::decrypt_and_verify_share_file(&path, &private).unwrap();
+        assert!(resharing_dealt_to(private.keys.clone(), &new).check_dealt_to_own_keys(&new, &private).is_ok());
+        let (_, _, theirs) =
+            custodian_files::generate_and_write_key_files(custodian_identity("bob"), stranger.path(), false, None)
+                .unwrap();
         for keys in [
             CustodianKeys { recipient: theirs.recipient.clone(), ..private.keys.clone() },
             CustodianKeys { signing: theirs.signing, ..private.keys.clone() },
             theirs,
         ] {
-            let refused = resharing_dealt_to(keys, &new).check_dealt_to(&new, &private);
+            let refused = resharing_dealt_to(keys, &new).check_dealt_to_own_keys(&new, &private);
             assert!(refused.is_err_and(|error| error.message.contains("that person can have read it")));
         }
     }

@@ -88,7 +88,7 @@ impl ProvenClusterState {
         if let Some(generation) = next_generation.filter(|_| !self.rehearsal)
             && self.read_saved_mandate(identity)?.is_none_or(|(signed, _)| signed < generation)
         {
-            self.save_mandate(identity, generation, None);
+            self.remember_signed_mandate(identity, generation, None);
         }
         if next_generation.is_some() || self.rehearsal {
             return Ok(());
@@ -111,7 +111,7 @@ impl ProvenClusterState {
     /// Saves that the custodian signs this mandate, or opens the node that has one. The nodes that the mandate leaves
     /// out must then stay sealed. If they opened, they would form a second cluster, in which keys still work that the
     /// first has disabled.
-    pub fn save_mandate(&self, identity: &Path, generation: u64, signed: Option<&Digest>) {
+    pub fn remember_signed_mandate(&self, identity: &Path, generation: u64, signed: Option<&Digest>) {
         let text = format!("{generation} {}\n", signed.map(Digest::to_string).unwrap_or_default());
         let path = self.state_file_path(identity).with_extension("signed");
         if let Err(error) = files::write_atomically(&path, text.as_bytes(), ReadableBy::Anyone) {
@@ -122,7 +122,8 @@ impl ProvenClusterState {
         }
     }
 
-    /// The generation that [`ProvenClusterState::save_mandate`] has saved, and the digest, which may be empty.
+    /// The generation that [`ProvenClusterState::remember_signed_mandate`] has saved, and the digest, which may be
+    /// empty.
     fn read_saved_mandate(&self, identity: &Path) -> Result<Option<(u64, String)>, Failure> {
         let path = self.state_file_path(identity).with_extension("signed");
         if !path.exists() {
@@ -274,7 +275,7 @@ mod tests {
         let (identity, old) = (folder.path().join("alice.custodian"), cluster_state(1, &[1]));
         old.check_rollback_and_save(&identity, TRUST, Some(2)).unwrap();
         assert!(old.check_rollback_and_save(&identity, TRUST, None).is_err());
-        old.save_mandate(&identity, 3, Some(&Digest([1; 32])));
+        old.remember_signed_mandate(&identity, 3, Some(&Digest([1; 32])));
         let another =
             |generation, byte| old.has_signed_other_mandate(&identity, generation, &Digest([byte; 32])).unwrap();
         assert_eq!([another(3, 1), another(3, 2), another(4, 2)], [false, true, false]);
@@ -285,7 +286,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (identity, old) = (folder.path().join("alice.custodian"), cluster_state(1, &[1]));
         old.check_rollback_and_save(&identity, TRUST, None).unwrap();
-        old.save_mandate(&identity, 2, None);
+        old.remember_signed_mandate(&identity, 2, None);
         old.check_rollback_and_save(&identity, TRUST, Some(2)).expect("the node that goes on");
         let refused = old.check_rollback_and_save(&identity, TRUST, None).unwrap_err();
         assert!(refused.message.contains("you signed or opened a mandate for generation 2"), "{}", refused.message);

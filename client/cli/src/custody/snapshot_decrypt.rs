@@ -2,12 +2,12 @@
 //! stay in memory.
 
 use crate::crypt::CIPHERTEXT_BYTES_MAX;
-use crate::custody::custodian_files::{open_share, read_private};
+use crate::custody::custodian_files::{decrypt_and_verify_share_file, read_private_key_file};
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, TempFile, file_error};
-use crate::key::parse_pair;
+use crate::key::parse_name_value_pair;
 use crate::output::{CommandReport, format_table, warn};
-use crate::snapshot::read_chunks;
+use crate::snapshot::read_and_verify_with_chunk_callback;
 use clap::{Args, Subcommand};
 use claviger_core::ciphertext::{
     Chunker, Ciphertext, CiphertextHeader, EncryptionContext, MessageKey, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES,
@@ -63,7 +63,7 @@ pub struct SnapshotDecryptArgs {
     #[arg(long = "identity", required = true, value_name = "FILE")]
     identities: Vec<PathBuf>,
     /// A pair that the ciphertexts were encrypted with; may be repeated.
-    #[arg(long, short, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long, short, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     context: Vec<(String, String)>,
     /// Write each plaintext into this folder, under the name of its ciphertext without `.clav`, with mode 0600.
     #[arg(long, short, value_name = "DIR")]
@@ -76,7 +76,7 @@ pub struct SnapshotDecryptArgs {
 pub fn run(verb: SnapshotDecryptVerb) -> Result<CommandReport, Failure> {
     let SnapshotDecryptVerb::Decrypt(args) = verb;
     let context = EncryptionContext::new(&args.context).map_err(|bad| Failure::new(format!("--context: {bad}")))?;
-    let opened = open_snapshot(&args)?;
+    let opened = open_snapshot_with_shares(&args)?;
     if args.ciphertexts.is_empty() {
         return Ok(list_keys(&opened));
     }
@@ -97,17 +97,20 @@ pub fn run(verb: SnapshotDecryptVerb) -> Result<CommandReport, Failure> {
     Ok(CommandReport::silent())
 }
 
-fn open_snapshot(args: &SnapshotDecryptArgs) -> Result<OpenedSnapshot, Failure> {
+fn open_snapshot_with_shares(args: &SnapshotDecryptArgs) -> Result<OpenedSnapshot, Failure> {
     if args.shares.len() != args.identities.len() {
         return Err(
             Failure::new("each --share needs the --identity that opens it").with_next_step("give them in pairs")
         );
     }
     let mut sealed = SealedKeys::default();
-    let snapshot = read_chunks(&args.snapshot, |chunk| sealed.add_chunk(chunk))?;
-    let share = |(share, identity): (&PathBuf, &PathBuf)| Ok(open_share(share, &read_private(identity)?)?.share);
+    let snapshot =
+        read_and_verify_with_chunk_callback(&args.snapshot, |chunk| sealed.keep_key_records_of_chunk(chunk))?;
+    let share = |(share, identity): (&PathBuf, &PathBuf)| {
+        Ok(decrypt_and_verify_share_file(share, &read_private_key_file(identity)?)?.share)
+    };
     let shares = args.shares.iter().zip(&args.identities).map(share).collect::<Result<Vec<_>, Failure>>()?;
-    OpenedSnapshot::open(&snapshot, sealed, &shares).map_err(|error| {
+    OpenedSnapshot::open_with_shares(&snapshot, sealed, &shares).map_err(|error| {
         let failure = file_error(&args.snapshot, error);
         match error {
             OpenSnapshotError::Shares(ShareError::Foreign(_) | ShareError::Forged(_)) => {
@@ -177,7 +180,7 @@ fn decrypt_file(
         }
         let mut rest = &piece[..count];
         while let Some(chunk) = cutter.next_chunk(&mut rest) {
-            let (clear, next) = opener.open(&material, chunk.expose()).map_err(|_| undecryptable())?;
+            let (clear, next) = opener.open_middle_chunk(&material, chunk.expose()).map_err(|_| undecryptable())?;
             to.write_all(clear.expose()).map_err(write_error)?;
             opener = next;
         }
@@ -190,7 +193,7 @@ fn write_error(e: std::io::Error) -> Failure {
 
 /// The key material of a ciphertext. Warns if the cluster would have refused to decrypt with this key, but uses it.
 fn find_key_material(opened: &OpenedSnapshot, path: &Path, header: &CiphertextHeader) -> Result<Material, Failure> {
-    let found = opened.find_material(header).map_err(|error| file_error(path, error))?;
+    let found = opened.find_key_and_material_for_ciphertext(header).map_err(|error| file_error(path, error))?;
     let missing = || {
         file_error(path, "its key is not in this snapshot")
             .with_next_step("try a newer snapshot, or one of another cluster")

@@ -73,10 +73,10 @@ pub struct TranscriptVerifyArgs {
 
 pub async fn run(verb: TranscriptVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
-        TranscriptVerb::Show => verify_and_report(&fetch(&settings.client()?).await?, None),
+        TranscriptVerb::Show => verify_and_report(&fetch_unverified(&settings.new_client()?).await?, None),
         TranscriptVerb::Save(args) => {
-            args.check_writable()?;
-            let transcripts = fetch(&settings.client()?).await?;
+            args.refuse_existing_unless_forced()?;
+            let transcripts = fetch_unverified(&settings.new_client()?).await?;
             // Save invalid transcripts, too: they are evidence.
             let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
             file.write_all(&transcripts.to_bytes()).map_err(|e| files::file_error(&args.out, e))?;
@@ -90,7 +90,7 @@ pub async fn run(verb: TranscriptVerb, settings: &CliSettings) -> Result<Command
                 .map_err(|failure| files::file_error(&args.out, format!("is written, and {}", failure.message)))
         }
         TranscriptVerb::Verify(args) => {
-            let proven = verify_and_report(&read_file(&args.file)?, args.lineage.as_ref());
+            let proven = verify_and_report(&read_unverified_file(&args.file)?, args.lineage.as_ref());
             let whose = match args.lineage {
                 Some(_) => "",
                 None => "; this does not say whether they are of your cluster: add --lineage",
@@ -108,13 +108,13 @@ pub async fn run(verb: TranscriptVerb, settings: &CliSettings) -> Result<Command
 }
 
 /// Reads a file of transcripts, without verifying them.
-pub fn read_file(file: &Path) -> Result<TranscriptFile, Failure> {
-    let read = TranscriptFile::from_bytes(&files::read(file, FILE_BYTES_MAX)?);
+pub fn read_unverified_file(file: &Path) -> Result<TranscriptFile, Failure> {
+    let read = TranscriptFile::from_bytes(&files::read_file_up_to(file, FILE_BYTES_MAX)?);
     read.map_err(|_| files::file_error(file, "is not a file of transcripts, or is incomplete"))
 }
 
 /// The cluster's transcripts, not verified yet.
-pub async fn fetch(client: &Client) -> Result<TranscriptFile, Failure> {
+pub async fn fetch_unverified(client: &Client) -> Result<TranscriptFile, Failure> {
     let bytes = client.transcripts().await?.transcripts;
     TranscriptFile::from_bytes(&bytes)
         .map_err(|_| Failure::new("the node's answer holds no transcripts that this release can read"))
@@ -128,7 +128,7 @@ fn verify_and_report(transcripts: &TranscriptFile, wanted: Option<&LineageArg>) 
         return Err(Failure::new("it is of another cluster"));
     }
     let VerifiedTranscripts { actions, unproven } =
-        transcripts.verify(&lineage).map_err(|error| Failure::new(error.to_string()))?;
+        transcripts.verify_and_list_custodian_actions(&lineage).map_err(|error| Failure::new(error.to_string()))?;
     if !unproven.is_empty() {
         let named: Vec<String> = unproven.iter().map(ToString::to_string).collect();
         warn(&format!("left out, as its signatures are not valid: ceremony {}", named.join(", and ceremony ")));

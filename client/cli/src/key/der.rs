@@ -102,7 +102,7 @@ fn split_oid_and_key(der: &[u8]) -> Option<(ObjectIdentifier, &[u8])> {
     }
 }
 
-fn look_up_key_kind(oid: ObjectIdentifier) -> Option<(&'static str, bool)> {
+fn key_type_name_and_support(oid: ObjectIdentifier) -> Option<(&'static str, bool)> {
     KINDS.iter().find(|(known, ..)| *known == oid.to_string()).map(|(_, name, supported)| (*name, *supported))
 }
 
@@ -110,7 +110,9 @@ fn look_up_key_kind(oid: ObjectIdentifier) -> Option<(&'static str, bool)> {
 pub fn describe_key(der: &[u8]) -> Option<String> {
     let (oid, key) = split_oid_and_key(der)?;
     if oid != RSA && oid != RSA_PSS {
-        return Some(look_up_key_kind(oid).map_or(format!("a key of the type {oid}"), |(name, _)| name.into()));
+        return Some(
+            key_type_name_and_support(oid).map_or(format!("a key of the type {oid}"), |(name, _)| name.into()),
+        );
     }
     // A private key has its version in front of the modulus.
     let numbers = parse_sequence(key);
@@ -122,7 +124,7 @@ pub fn describe_key(der: &[u8]) -> Option<String> {
 /// Why Claviger cannot take a private key that may well be valid.
 pub fn unsupported_reason(der: &[u8]) -> Option<&'static str> {
     let (oid, key) = split_oid_and_key(der)?;
-    match look_up_key_kind(oid) {
+    match key_type_name_and_support(oid) {
         None if oid == RSA => {
             let has_size = |bits| describe_key(der).is_some_and(|what| what.ends_with(&format!(" {bits} bits")));
             match [2048, 3072, 4096].into_iter().any(has_size) {
@@ -181,7 +183,11 @@ pub fn public_key_of_certificate(certificate: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// PKCS #8 for a seed or a scalar. Fails unless `public` is its raw public key.
-pub fn private_key_info(algorithm: Algorithm, secret: &[u8], public: &[u8]) -> Result<WipedBytes, Failure> {
+pub fn encode_pkcs8_if_public_key_matches(
+    algorithm: Algorithm,
+    secret: &[u8],
+    public: &[u8],
+) -> Result<WipedBytes, Failure> {
     let secret = SecretBytes::from_vec(secret.to_vec());
     let is_pair = |key: PrivateKey| split_oid_and_key(key.public_key()).is_some_and(|(_, own)| own == public);
     key_encoding::encode(algorithm, &secret)

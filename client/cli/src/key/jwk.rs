@@ -43,21 +43,28 @@ impl<'a> Jwk<'a> {
     }
 
     /// The bytes of an AES or HMAC key.
-    pub fn secret_key(&self) -> Result<WipedBytes, Failure> {
-        if self.kty == Some("oct") { decode_member("k", self.k) } else { Err(self.wrong_type_error()) }
+    pub fn symmetric_key_bytes(&self) -> Result<WipedBytes, Failure> {
+        if self.kty == Some("oct") { decode_base64url_field("k", self.k) } else { Err(self.wrong_type_error()) }
     }
 
     /// In PKCS #1 or PKCS #8.
-    pub fn private_key(&self) -> Result<WipedBytes, Failure> {
+    pub fn to_private_key_der(&self) -> Result<WipedBytes, Failure> {
         let (algorithm, width) = match (self.kty, self.crv) {
             (Some("RSA" | "EC" | "OKP"), _) if self.d.is_none() => {
                 return Err(Failure::new("is the JWK of a public key, not of a private key"));
             }
             (Some("RSA"), _) => {
-                let (n, e, d) = (decode_member("n", self.n)?, decode_member("e", self.e)?, decode_member("d", self.d)?);
-                let (p, q) = (decode_member("p", self.p)?, decode_member("q", self.q)?);
-                let (dp, dq, qi) =
-                    (decode_member("dp", self.dp)?, decode_member("dq", self.dq)?, decode_member("qi", self.qi)?);
+                let (n, e, d) = (
+                    decode_base64url_field("n", self.n)?,
+                    decode_base64url_field("e", self.e)?,
+                    decode_base64url_field("d", self.d)?,
+                );
+                let (p, q) = (decode_base64url_field("p", self.p)?, decode_base64url_field("q", self.q)?);
+                let (dp, dq, qi) = (
+                    decode_base64url_field("dp", self.dp)?,
+                    decode_base64url_field("dq", self.dq)?,
+                    decode_base64url_field("qi", self.qi)?,
+                );
                 return der::encode_integer_sequence([&[0], &n, &e, &d, &p, &q, &dp, &dq, &qi])
                     .ok_or_else(|| self.wrong_type_error());
             }
@@ -68,32 +75,41 @@ impl<'a> Jwk<'a> {
             _ => return Err(self.wrong_type_error()),
         };
         let public = if self.kty == Some("OKP") {
-            decode_member("x", self.x)?.to_vec()
+            decode_base64url_field("x", self.x)?.to_vec()
         } else {
             self.uncompressed_point(width)?
         };
-        der::private_key_info(algorithm, &left_pad(&decode_member("d", self.d)?, width), &public)
+        der::encode_pkcs8_if_public_key_matches(
+            algorithm,
+            &left_pad(&decode_base64url_field("d", self.d)?, width),
+            &public,
+        )
     }
 
     /// A SubjectPublicKeyInfo for RSA; the raw key for the curves of ECDH.
-    pub fn public_key(&self) -> Result<Vec<u8>, Failure> {
+    pub fn to_public_key_bytes(&self) -> Result<Vec<u8>, Failure> {
         match (self.kty, self.crv) {
-            (Some("RSA"), _) => {
-                der::encode_integer_sequence([&decode_member("n", self.n)?, &decode_member("e", self.e)?])
-                    .and_then(|key| der::rsa_public_key_info(&key))
-                    .ok_or_else(|| self.wrong_type_error())
-            }
+            (Some("RSA"), _) => der::encode_integer_sequence([
+                &decode_base64url_field("n", self.n)?,
+                &decode_base64url_field("e", self.e)?,
+            ])
+            .and_then(|key| der::rsa_public_key_info(&key))
+            .ok_or_else(|| self.wrong_type_error()),
             (Some("EC"), Some("P-256")) => self.uncompressed_point(32),
             (Some("EC"), Some("P-384")) => self.uncompressed_point(48),
-            (Some("OKP"), Some("X25519")) => Ok(decode_member("x", self.x)?.to_vec()),
+            (Some("OKP"), Some("X25519")) => Ok(decode_base64url_field("x", self.x)?.to_vec()),
             _ => Err(self.wrong_type_error()),
         }
     }
 
     /// Uncompressed (SEC 1 §2.3.3).
     fn uncompressed_point(&self, width: usize) -> Result<Vec<u8>, Failure> {
-        Ok([&[4][..], &left_pad(&decode_member("x", self.x)?, width), &left_pad(&decode_member("y", self.y)?, width)]
-            .concat())
+        Ok([
+            &[4][..],
+            &left_pad(&decode_base64url_field("x", self.x)?, width),
+            &left_pad(&decode_base64url_field("y", self.y)?, width),
+        ]
+        .concat())
     }
 
     fn wrong_type_error(&self) -> Failure {
@@ -102,7 +118,7 @@ impl<'a> Jwk<'a> {
     }
 }
 
-fn decode_member(name: &str, value: Option<&str>) -> Result<WipedBytes, Failure> {
+fn decode_base64url_field(name: &str, value: Option<&str>) -> Result<WipedBytes, Failure> {
     value
         .and_then(text_encoding::from_base64)
         .ok_or_else(|| Failure::new(format!("is a JWK without \"{name}\" in Base64url")))

@@ -21,12 +21,12 @@ const PRIVATE: &str = "PRIVATE KEY";
 const PUBLIC: &str = "PUBLIC KEY";
 
 /// The key to import, as a node takes it. It is checked here too, so that the error can name the file.
-pub fn read_private_key(
+pub fn read_key_to_import(
     path: &Path,
     algorithm: Algorithm,
     format: Option<SecretFormat>,
 ) -> Result<SecretBytes, Failure> {
-    let content = files::read(path, FILE_BYTES_MAX)?;
+    let content = files::read_file_up_to(path, FILE_BYTES_MAX)?;
     match algorithm.family() {
         Family::Aes | Family::Hmac(_) => secret_file::parse_secret_key(&content, algorithm, format),
         _ => parse_private_key(&content, algorithm, format.is_some()),
@@ -35,7 +35,7 @@ pub fn read_private_key(
 }
 
 /// The SubjectPublicKeyInfo of an RSA key that keys can be wrapped for.
-pub fn read_recipient_key(path: &Path) -> Result<Vec<u8>, Failure> {
+pub fn read_rsa_key_of_export_recipient(path: &Path) -> Result<Vec<u8>, Failure> {
     let key = read_public_key(path)?;
     match (WrapRecipient::parse(&key), der::describe_key(&key)) {
         (Ok(_), _) => Ok(key),
@@ -48,7 +48,7 @@ pub fn read_recipient_key(path: &Path) -> Result<Vec<u8>, Failure> {
 
 /// A SubjectPublicKeyInfo, or bytes without a structure: a point of a curve, or an encapsulation.
 pub fn read_public_key(path: &Path) -> Result<Vec<u8>, Failure> {
-    parse_public_key(&files::read(path, FILE_BYTES_MAX)?).map_err(|failure| with_file_name(path, failure))
+    parse_public_key(&files::read_file_up_to(path, FILE_BYTES_MAX)?).map_err(|failure| with_file_name(path, failure))
 }
 
 fn with_file_name(path: &Path, failure: Failure) -> Failure {
@@ -58,7 +58,7 @@ fn with_file_name(path: &Path, failure: Failure) -> Failure {
 /// With `may_be_bare`, bytes without a structure are the seed or the scalar.
 fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) -> Result<SecretBytes, Failure> {
     let bytes = match strip_text_encoding(content, PRIVATE)? {
-        KeyFileContent::Json(text) => Jwk::parse(&text)?.private_key()?,
+        KeyFileContent::Json(text) => Jwk::parse(&text)?.to_private_key_der()?,
         KeyFileContent::Bytes(bytes) if bytes.starts_with(openssh::MAGIC) => openssh::to_pkcs8(&bytes)?,
         KeyFileContent::Bytes(bytes) => bytes,
     };
@@ -107,7 +107,7 @@ fn explain_algorithm_mismatch(key: &SecretBytes, algorithm: Algorithm, cause: &s
 
 fn parse_public_key(content: &[u8]) -> Result<Vec<u8>, Failure> {
     let bytes = match strip_text_encoding(content, PUBLIC)? {
-        KeyFileContent::Json(text) => return Jwk::parse(&text)?.public_key(),
+        KeyFileContent::Json(text) => return Jwk::parse(&text)?.to_public_key_bytes(),
         KeyFileContent::Bytes(bytes) => bytes,
     };
     let damaged = || Failure::new("is damaged: its public key cannot be read");
@@ -129,7 +129,7 @@ enum KeyFileContent {
 
 /// Removes PEM, Base64 or hexadecimal from around a key. `wanted` is the end of its PEM label.
 fn strip_text_encoding(content: &[u8], wanted: &str) -> Result<KeyFileContent, Failure> {
-    let text = text_encoding::keep_ascii(content);
+    let text = text_encoding::keep_only_ascii_chars(content);
     let start = text.trim_start();
     if text.contains("-----BEGIN ") {
         return decode_pem_block(&text, wanted).map(KeyFileContent::Bytes);

@@ -12,10 +12,10 @@ const CONVERT_HINT: &str =
 
 /// The key in PKCS #8.
 pub fn to_pkcs8(bytes: &[u8]) -> Result<WipedBytes, Failure> {
-    parse(bytes).unwrap_or_else(|_| Err(Failure::new("is a key of OpenSSH, but damaged or cut off")))
+    parse_ed25519_to_pkcs8(bytes).unwrap_or_else(|_| Err(Failure::new("is a key of OpenSSH, but damaged or cut off")))
 }
 
-fn parse(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, Malformed> {
+fn parse_ed25519_to_pkcs8(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, Malformed> {
     let (mut file, most) = (Reader::new(bytes), bytes.len());
     file.raw(MAGIC.len())?;
     let (cipher, _kdf, _kdf_options, _count) =
@@ -36,5 +36,5 @@ fn parse(bytes: &[u8]) -> Result<Result<WipedBytes, Failure>, Malformed> {
     let (_check_numbers, _kind, public) = (key.u64()?, key.len_prefixed(most)?, key.len_prefixed(most)?);
     // The public key follows the seed once more.
     let seed = Reader::new(key.len_prefixed(most)?).raw(32)?;
-    Ok(der::private_key_info(Algorithm::EcSignEd25519, seed, public))
+    Ok(der::encode_pkcs8_if_public_key_matches(Algorithm::EcSignEd25519, seed, public))
 }

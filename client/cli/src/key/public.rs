@@ -44,8 +44,8 @@ pub async fn run(args: PublicKeyArgs, settings: &CliSettings) -> Result<CommandR
     if args.format == KeyFormat::Jwks {
         return key_set_report(&args, settings).await;
     }
-    let name = settings.key_name(&args.key.name)?;
-    let key = settings.client()?.get_public_key(&name.to_string(), args.version.unwrap_or(0)).await?;
+    let name = settings.to_full_key_name(&args.key.name)?;
+    let key = settings.new_client()?.get_public_key(&name.to_string(), args.version.unwrap_or(0)).await?;
     let (jwk, algorithm) = (to_jwk(&name, &key), display::algorithm_label(key.algorithm));
     let text = match (args.format, &jwk) {
         (KeyFormat::Pem, _) => key.pem.trim_end().to_owned(),
@@ -72,7 +72,7 @@ async fn key_set_report(args: &PublicKeyArgs, settings: &CliSettings) -> Result<
         return Err(Failure::new("a key set holds all versions that verify")
             .with_next_step("leave out --version, or use --format jwk"));
     }
-    let set = settings.client()?.get_public_key_set(&full_key_name(&args.key, settings)?).await?;
+    let set = settings.new_client()?.get_public_key_set(&full_key_name(&args.key, settings)?).await?;
     let jwks: Value = serde_json::from_str(&set.jwks).map_err(|_| Failure::new("the node's key set is not JSON"))?;
     Ok(CommandReport::new(
         json!({ "jwks": jwks, "primary_version": set.primary_version, "revision": set.revision }),

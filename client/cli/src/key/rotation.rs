@@ -31,7 +31,7 @@ const KEY_SET_CACHED_MS: u64 = 3_600_000;
 pub async fn rotate(args: &KeyNameArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let answer = settings.client_for_slow_calls()?.rotate_key(&full_key_name(args, settings)?).await?;
     if let Some(key) = &answer.key {
-        [version_limit_warning(key), signing_warning(key, clock::now())]
+        [version_limit_warning(key), signing_key_rotation_warning(key, clock::now())]
             .into_iter()
             .flatten()
             .for_each(|line| warn(&line));
@@ -39,7 +39,10 @@ pub async fn rotate(args: &KeyNameArgs, settings: &CliSettings) -> Result<Comman
     key_report(answer.key, answer.revision)
 }
 
-pub async fn prepare(args: &KeyNameArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+pub async fn prepare_next_signing_version(
+    args: &KeyNameArgs,
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
     let answer = settings.client_for_slow_calls()?.prepare_key_version(&full_key_name(args, settings)?).await?;
     let next = answer.key.as_ref().and_then(|key| key.versions.last()).map_or(0, |newest| newest.number);
     let mut report = key_report(answer.key, answer.revision)?;
@@ -50,7 +53,7 @@ pub async fn prepare(args: &KeyNameArgs, settings: &CliSettings) -> Result<Comma
 }
 
 /// For a signing key that was just rotated: a warning if its primary version has not changed, or if verifiers may not know it.
-fn signing_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
+fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
     Algorithm::from_number(key.algorithm)?.check_purpose(Purpose::Sign).ok()?;
     let (primary, newest) = (primary_version(key)?, key.versions.last()?.number);
     if newest > primary.number.saturating_add(1) {
@@ -60,7 +63,7 @@ fn signing_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
             primary.number
         ));
     }
-    (now.since_ms(to_unix_ms(primary.create_time.as_ref())) < KEY_SET_CACHED_MS).then(|| {
+    (now.ms_since(to_unix_ms(primary.create_time.as_ref())) < KEY_SET_CACHED_MS).then(|| {
         format!(
             "version {} signs from now on, and is less than an hour old. Until all verifiers know it, sign with an older one: \
              `claviger sign --version N`",

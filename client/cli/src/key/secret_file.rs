@@ -27,7 +27,7 @@ pub fn parse_secret_key(
 ) -> Result<SecretBytes, Failure> {
     let (letters, wrong) =
         (text_encoding::to_text_if_ascii(content), |what: &str| Failure::new(format!("is not in {what}")));
-    let ascii = text_encoding::keep_ascii(content);
+    let ascii = text_encoding::keep_only_ascii_chars(content);
     let (bytes, how) = match (format, Jwk::parse(&ascii)) {
         (Some(SecretFormat::Hex), _) => (
             letters.and_then(|text| text_encoding::from_hex(&text)).ok_or_else(|| wrong("hexadecimal"))?,
@@ -36,7 +36,7 @@ pub fn parse_secret_key(
         (Some(SecretFormat::Base64), _) => {
             (letters.and_then(|text| text_encoding::from_base64(&text)).ok_or_else(|| wrong("Base64"))?, " in Base64")
         }
-        (None, Ok(jwk)) => (jwk.secret_key()?, " in a JWK"),
+        (None, Ok(jwk)) => (jwk.symmetric_key_bytes()?, " in a JWK"),
         (None, Err(not_one_jwk)) if letters.is_some() && ascii.contains("\"kty\"") => return Err(not_one_jwk),
         (None, _) if ascii.contains("-----BEGIN ") => {
             return Err(
@@ -63,29 +63,29 @@ mod tests {
     use super::*;
     use data_encoding::{BASE64, BASE64URL_NOPAD};
 
-    fn read_bytes(bytes: &[u8], format: Option<SecretFormat>) -> Option<Vec<u8>> {
+    fn parse_hmac_key(bytes: &[u8], format: Option<SecretFormat>) -> Option<Vec<u8>> {
         parse_secret_key(bytes, Algorithm::HmacSha256, format).ok().map(SecretBytes::expose_owned)
     }
 
     #[test]
     fn refuses_text_however_it_was_saved_unless_its_format_is_named() {
         let key: Vec<u8> = (224..=255).collect();
-        assert_eq!(read_bytes(&key, None), Some(key.clone()));
+        assert_eq!(parse_hmac_key(&key, None), Some(key.clone()));
         let texts = [
             (hex::encode_upper(&key), SecretFormat::Hex),
             (BASE64.encode(&key), SecretFormat::Base64),
             (BASE64URL_NOPAD.encode(&key), SecretFormat::Base64),
         ];
         for (text, format) in texts {
-            for saved in text_encoding::editor_encodings(&text) {
-                assert_eq!(read_bytes(&saved, None), None);
-                assert_eq!(read_bytes(&saved, Some(format)), Some(key.clone()));
-                assert_eq!(read_bytes(&saved, Some(SecretFormat::Raw)), (saved.len() <= 128).then_some(saved));
+            for saved in text_encoding::as_saved_by_each_editor(&text) {
+                assert_eq!(parse_hmac_key(&saved, None), None);
+                assert_eq!(parse_hmac_key(&saved, Some(format)), Some(key.clone()));
+                assert_eq!(parse_hmac_key(&saved, Some(SecretFormat::Raw)), (saved.len() <= 128).then_some(saved));
             }
         }
-        assert_eq!(read_bytes(&key, Some(SecretFormat::Hex)), None);
+        assert_eq!(parse_hmac_key(&key, Some(SecretFormat::Hex)), None);
         let jwk = format!(r#"{{"kty": "oct", "k": "{}"}}"#, BASE64URL_NOPAD.encode(&key));
-        assert_eq!(read_bytes(jwk.as_bytes(), None), Some(key));
+        assert_eq!(parse_hmac_key(jwk.as_bytes(), None), Some(key));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! `claviger key import` and `key export`.
 
-use super::key_file::{read_private_key, read_recipient_key};
+use super::key_file::{read_key_to_import, read_rsa_key_of_export_recipient};
 use super::secret_file::SecretFormat;
-use super::{KeyNameArgs, algorithm_parser, collect_unique_labels, full_key_name, key_report, parse_pair};
+use super::{KeyNameArgs, algorithm_parser, collect_unique_labels, full_key_name, key_report, parse_name_value_pair};
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
 use crate::output::{CommandReport, warn};
@@ -55,7 +55,7 @@ pub struct KeyImportArgs {
     #[arg(long, value_name = "VERSION_ID")]
     version_id: Option<String>,
     /// A label; may be repeated, 32 at most.
-    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
 }
 
@@ -80,12 +80,15 @@ pub struct KeyExportArgs {
 }
 
 pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (client, wrapping_key) = (settings.client()?, settings.key_name(&args.wrapping_key)?.to_string());
+    let (client, wrapping_key) = (settings.new_client()?, settings.to_full_key_name(&args.wrapping_key)?.to_string());
     let version_id = hex::decode(args.version_id.unwrap_or_default())
         .map_err(|_| Failure::new("--version-id must be the hexadecimal digits that `claviger key export` printed"))?;
     let wrapped_key = match args.wrapped {
-        true => files::read(&args.file, VALUE_BYTES_MAX)?.to_vec(),
-        false => wrap_key(&client, &wrapping_key, &read_private_key(&args.file, args.algorithm, args.format)?).await?,
+        true => files::read_file_up_to(&args.file, VALUE_BYTES_MAX)?.to_vec(),
+        false => {
+            wrap_key_for_import(&client, &wrapping_key, &read_key_to_import(&args.file, args.algorithm, args.format)?)
+                .await?
+        }
     };
     if args.wrapped && version_id.is_empty() && args.algorithm == Algorithm::Aes256Gcm {
         warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
@@ -104,7 +107,7 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
 }
 
 /// Wraps only for a wrapping key: with another RSA key, its users could unwrap the result.
-async fn wrap_key(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
+async fn wrap_key_for_import(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
     let unfit = || {
         Failure::new(format!("{wrapping_key} is not a wrapping key"))
             .with_next_step("create one: `claviger key create NAME --algorithm rsa_oaep_4096_sha256_aes_256`")
@@ -112,16 +115,16 @@ async fn wrap_key(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Res
     super::fetch_algorithm(client, wrapping_key).await?.check_purpose(Purpose::Unwrap).map_err(|_| unfit())?;
     let public = pem::parse(client.get_public_key(wrapping_key, 0).await?.pem).map_err(|_| unfit())?;
     let recipient = WrapRecipient::parse(public.contents()).map_err(|_| unfit())?;
-    recipient.wrap(key, random::fresh_bytes()).map_err(|error| Failure::new(error.to_string()))
+    recipient.wrap(key, random::fresh_random_bytes()).map_err(|error| Failure::new(error.to_string()))
 }
 
 pub async fn export(args: KeyExportArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (name, der) = (full_key_name(&args.key, settings)?, read_recipient_key(&args.to)?);
+    let (name, der) = (full_key_name(&args.key, settings)?, read_rsa_key_of_export_recipient(&args.to)?);
     // Check the output file before the call, because the call consumes the approvals.
     files::refuse_existing(&[&args.out], args.force)?;
     drop(files::TempFile::create(&args.out, ReadableBy::Owner)?);
     let public_key = pem::encode(&pem::Pem::new("PUBLIC KEY", der)).replace('\r', "");
-    let answer = settings.client()?.export_key_version(&name, args.version, &public_key).await?;
+    let answer = settings.new_client()?.export_key_version(&name, args.version, &public_key).await?;
     files::write_atomically(&args.out, &answer.wrapped_key, ReadableBy::Owner)?;
     let (file, algorithm, id) =
         (args.out.display(), display::algorithm_label(answer.algorithm), hex::encode(&answer.version_id));

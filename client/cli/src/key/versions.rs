@@ -1,7 +1,7 @@
 //! The versions of a key: shows them, and changes their states.
 
 use super::{KeyNameArgs, full_key_name, key_report};
-use crate::confirm::confirm_at_terminal;
+use crate::confirm::confirm_only_if_interactive;
 use crate::display::{format_timestamp, last_use_date, version_state_label};
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table};
@@ -59,8 +59,8 @@ pub struct KeyDestroyArgs {
     yes: bool,
 }
 
-pub async fn enable(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (client, name) = (settings.client()?, full_key_name(&args.key, settings)?);
+pub async fn enable_key_or_version(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, name) = (settings.new_client()?, full_key_name(&args.key, settings)?);
     match args.version {
         Some(version) => client
             .enable_key_version(&name, version)
@@ -70,8 +70,8 @@ pub async fn enable(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<Co
     }
 }
 
-pub async fn disable(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (client, name) = (settings.client()?, full_key_name(&args.key, settings)?);
+pub async fn disable_key_or_version(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, name) = (settings.new_client()?, full_key_name(&args.key, settings)?);
     match args.version {
         Some(version) => client
             .disable_key_version(&name, version)
@@ -81,11 +81,11 @@ pub async fn disable(args: KeyOrVersionArgs, settings: &CliSettings) -> Result<C
     }
 }
 
-pub async fn destroy(
+pub async fn schedule_destruction(
     KeyDestroyArgs { chosen, yes }: KeyDestroyArgs,
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
-    let (client, name) = (settings.client()?, full_key_name(&chosen.key, settings)?);
+    let (client, name) = (settings.new_client()?, full_key_name(&chosen.key, settings)?);
     let before = client.get_key(&name).await?.key.unwrap_or_default();
     let selected = before.versions.iter().filter(|version| chosen.all || chosen.version == Some(version.number));
     let what = chosen.version.map_or_else(|| format!("The key {name}"), |number| format!("Version {number} of {name}"));
@@ -94,7 +94,7 @@ pub async fn destroy(
         .max()
         .map_or("has no recorded use".into(), |day| format!("was last used on {day}"));
     if !yes {
-        confirm_at_terminal(&format!("{what} {used}. It stops working now."), "schedule its destruction")?;
+        confirm_only_if_interactive(&format!("{what} {used}. It stops working now."), "schedule its destruction")?;
     }
     let request = v1::DestroyKeyVersionRequest {
         name,
@@ -108,10 +108,13 @@ pub async fn destroy(
     Ok(report)
 }
 
-pub async fn restore(args: VersionSelectionArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+pub async fn cancel_scheduled_destruction(
+    args: VersionSelectionArgs,
+    settings: &CliSettings,
+) -> Result<CommandReport, Failure> {
     let (name, version) = (full_key_name(&args.key, settings)?, args.version.unwrap_or(0));
     let request = v1::RestoreKeyVersionRequest { name, version, all_versions: args.all, ..Default::default() };
-    let response = settings.client()?.restore_key_version(request).await?;
+    let response = settings.new_client()?.restore_key_version(request).await?;
     let mut report = version_change_report(response.key, response.revision)?;
     report.text +=
         &format!("\n\nRestored versions are disabled. To use one: `claviger key enable {} --version N`", args.key.name);
@@ -121,7 +124,7 @@ pub async fn restore(args: VersionSelectionArgs, settings: &CliSettings) -> Resu
 /// A key with its policy and its versions, from `GetKey`.
 pub fn detailed_key_report(key: Option<v1::Key>, revision: u64) -> Result<CommandReport, Failure> {
     let (mut report, key) = (key_report(key.clone(), revision)?, key.unwrap_or_default());
-    report.json["next_version"] = next_version(&key).into();
+    report.json["next_version"] = prepared_next_version(&key).into();
     let Some(wait) = key.destroy_scheduled_duration else { return Ok(report) };
     let every = |every| {
         format!("every {}, next at {}", period::to_text(every), format_timestamp(key.next_rotation_time.as_ref()))
@@ -145,7 +148,7 @@ fn version_change_report(key: Option<v1::Key>, revision: u64) -> Result<CommandR
 }
 
 /// The version that `key prepare` has added to a signing key: it signs after the next rotation.
-fn next_version(key: &v1::Key) -> Option<u32> {
+fn prepared_next_version(key: &v1::Key) -> Option<u32> {
     key.versions.last().map(|newest| newest.number).filter(|number| *number > key.primary_version)
 }
 
@@ -154,7 +157,11 @@ const VERSION_COLUMNS: [&str; 6] = ["version", "state", "origin", "created", "de
 fn version_table(key: &v1::Key, head: &[&str]) -> String {
     let row = |version: &v1::KeyVersion| {
         let cells = [
-            format!("{}{}", version.number, if next_version(key) == Some(version.number) { " (next)" } else { "" }),
+            format!(
+                "{}{}",
+                version.number,
+                if prepared_next_version(key) == Some(version.number) { " (next)" } else { "" }
+            ),
             version_state_label(version).into(),
             if version.imported { "imported" } else { "generated" }.into(),
             format_timestamp(version.create_time.as_ref()),

@@ -1,6 +1,6 @@
 //! Checks before a node is retired: whether it is the right one, and what the cluster has left without it.
 
-use crate::confirm::confirm;
+use crate::confirm::confirm_or_require_yes_flag;
 use crate::display::seal_state_label;
 use crate::failure::Failure;
 use claviger_client::v1::{GetClusterStatusResponse, MemberRole, NodeStatus, SealState};
@@ -16,7 +16,7 @@ pub(super) fn confirm_if_node_answers(
         let end = if warning.ends_with('?') { "" } else { "." };
         warning = format!("{warning}{end} {left}");
     }
-    confirm(&warning, &format!("retire node {node} for ever"))
+    confirm_or_require_yes_flag(&warning, &format!("retire node {node} for ever"))
 }
 
 /// Says that the node answers, and which others do not. None if the node does not answer or has lost its data.

@@ -2,7 +2,7 @@
 
 use super::retirement::voter_count_warning;
 use super::{POLL_INTERVAL, WaitArgs, find_member, has_caught_up, is_voter};
-use crate::confirm::{confirm, confirm_at_terminal};
+use crate::confirm::{confirm_only_if_interactive, confirm_or_require_yes_flag};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer};
 use claviger_client::Client;
@@ -19,7 +19,7 @@ pub(super) struct VoterChange<'a> {
 
 impl VoterChange<'_> {
     /// Waits until the new voters have caught up, changes the voters, and waits until the change is complete and a voter leads.
-    pub(super) async fn run(
+    pub(super) async fn apply_and_wait(
         &self,
         client: &Client,
         yes: bool,
@@ -29,7 +29,7 @@ impl VoterChange<'_> {
         let since = Instant::now();
         let (status, done) = loop {
             let status = client.newest_cluster_status().await?;
-            match self.is_already_applied(&status) {
+            match self.validate_and_check_if_applied(&status) {
                 Err(_)
                     if (self.has_unreachable_learner(&status) || may_run_old_release(&status))
                         && since.elapsed() < REACHABLE_WITHIN =>
@@ -42,14 +42,14 @@ impl VoterChange<'_> {
         if !done {
             let after = self.voters_after(&status).len();
             match voter_count_warning(after).filter(|_| after < FAULT_TOLERANT_VOTERS_MIN && !yes) {
-                Some(_) if after == 1 => confirm(
+                Some(_) if after == 1 => confirm_or_require_yes_flag(
                     &format!(
                         "only {} would vote: if its disk fails, the cluster stops and keys may be lost",
                         format_nodes(self.promoted)
                     ),
                     "move the votes",
                 )?,
-                Some(few) => confirm_at_terminal(&few, "move the votes")?,
+                Some(few) => confirm_only_if_interactive(&few, "move the votes")?,
                 None => {}
             }
             let promoted = format_nodes(self.promoted);
@@ -102,7 +102,7 @@ impl VoterChange<'_> {
     }
 
     /// True if the command was given before and the roles are set. Fails if a named node has the wrong role or does not answer.
-    fn is_already_applied(&self, status: &GetClusterStatusResponse) -> Result<bool, Failure> {
+    fn validate_and_check_if_applied(&self, status: &GetClusterStatusResponse) -> Result<bool, Failure> {
         if may_run_old_release(status) {
             let old = Failure::new("some nodes run a release that cannot move several votes: nothing was changed");
             return Err(old
@@ -177,7 +177,7 @@ mod tests {
     use claviger_client::v1::NodeStatus;
 
     /// Nodes 1 to 3 vote, 4 to 6 do not; 6 does not answer, and 7 is retired.
-    fn status() -> GetClusterStatusResponse {
+    fn status_of_seven_nodes() -> GetClusterStatusResponse {
         let node = |node: u64| {
             let role = match node {
                 1..=3 => MemberRole::Voter,
@@ -190,8 +190,8 @@ mod tests {
         GetClusterStatusResponse { nodes, feature_level: FEATURE_LEVEL, ..Default::default() }
     }
 
-    fn check_result_text(promoted: &[u64], demoted: &[u64]) -> String {
-        match (VoterChange { promoted, demoted }).is_already_applied(&status()) {
+    fn validation_result_text(promoted: &[u64], demoted: &[u64]) -> String {
+        match (VoterChange { promoted, demoted }).validate_and_check_if_applied(&status_of_seven_nodes()) {
             Ok(done) => done.to_string(),
             Err(error) => error.message,
         }
@@ -199,8 +199,8 @@ mod tests {
 
     #[test]
     fn refuses_an_invalid_voter_change_and_names_the_node() {
-        assert_eq!(check_result_text(&[4, 5], &[1, 2]), "false");
-        assert_eq!(check_result_text(&[1, 2], &[4, 5]), "true", "it was done before");
+        assert_eq!(validation_result_text(&[4, 5], &[1, 2]), "false");
+        assert_eq!(validation_result_text(&[1, 2], &[4, 5]), "true", "it was done before");
         for (promoted, demoted, expected) in [
             (&[4, 4][..], &[1][..], "node 4 is named twice"),
             (&[4, 5], &[1, 4], "node 4 is named twice"),
@@ -210,21 +210,21 @@ mod tests {
             (&[4, 7], &[1, 2], "node 7 is retired"),
             (&[4], &[1, 5], "node 5 does not vote"),
         ] {
-            let text = check_result_text(promoted, demoted);
+            let text = validation_result_text(promoted, demoted);
             assert!(text.starts_with(expected), "{text}");
         }
     }
 
     #[test]
     fn refuses_to_move_several_votes_while_an_older_release_may_run() {
-        let old = GetClusterStatusResponse { feature_level: 1, ..status() };
-        assert!((VoterChange { promoted: &[4, 5], demoted: &[1, 2] }).is_already_applied(&old).is_err());
+        let old = GetClusterStatusResponse { feature_level: 1, ..status_of_seven_nodes() };
+        assert!((VoterChange { promoted: &[4, 5], demoted: &[1, 2] }).validate_and_check_if_applied(&old).is_err());
     }
 
     #[test]
     fn lists_of_unequal_length_change_the_number_of_voters() {
         let voters = |promoted: &[u64], demoted: &[u64]| {
-            VoterChange { promoted, demoted }.voters_after(&status()).into_iter().collect::<Vec<_>>()
+            VoterChange { promoted, demoted }.voters_after(&status_of_seven_nodes()).into_iter().collect::<Vec<_>>()
         };
         assert_eq!((voters(&[4, 5], &[1, 2, 3]), voters(&[4, 5], &[])), (vec![4, 5], vec![1, 2, 3, 4, 5]));
         assert_eq!(format_nodes(&[4, 5, 6]), "nodes 4, 5 and 6");

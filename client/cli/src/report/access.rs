@@ -4,8 +4,8 @@ use super::activity::SECURITY_KEY_CHANGES;
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::display::{
-    ROLES, audit_record_subjects, format_timestamp_seconds, has_role, join_short_names, pluralize, pluralize_with_verb,
-    role_row, shell_quote, to_unix_ms,
+    ROLES, audit_record_subjects, format_timestamp_seconds, has_role, join_short_names, pluralize,
+    pluralize_with_is_or_are, role_row, shell_quote, to_unix_ms,
 };
 use crate::role::allowed_uses;
 use crate::security_key::administrators_without_key;
@@ -29,9 +29,12 @@ fn roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let each: Vec<String> = ROLES.iter().map(holders).collect();
     let controls = ["7.2.1 7.2.2 7.2.5", "A.5.15 A.5.18 A.8.2", "CC6.1 CC6.2 CC6.3", "164.308(a)(4) 164.312(a)(1)", ""];
     EvidenceLine::new("roles", "Every right comes from a role", controls)
-        .with_finding(true, format!("The roles have {}. No administrator can use a key.", join_short_names(&each)))
+        .with_status_and_finding(
+            true,
+            format!("The roles have {}. No administrator can use a key.", join_short_names(&each)),
+        )
         .with_command("claviger role list")
-        .with_details(&["identity", "roles", "keys"], facts.roles.iter().map(role_row))
+        .with_details_table(&["identity", "roles", "keys"], facts.roles.iter().map(role_row))
 }
 
 fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -44,18 +47,20 @@ fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
     }
     let finding = match rows.len() {
         0 => "No right covers all keys of a tenant.".to_owned(),
-        count => format!("There {} to all keys of a tenant, future ones too.", pluralize_with_verb(count, "grant")),
+        count => {
+            format!("There {} to all keys of a tenant, future ones too.", pluralize_with_is_or_are(count, "grant"))
+        }
     };
     EvidenceLine::new("named_keys", "Programs may use only keys that are named", ["7.2.5", "A.8.3", "CC6.3", "", ""])
-        .with_finding(rows.is_empty(), finding)
+        .with_status_and_finding(rows.is_empty(), finding)
         .with_command("claviger role list")
-        .with_details(&["identity", "keys", "rights"], rows)
+        .with_details_table(&["identity", "keys", "rights"], rows)
 }
 
 fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
     // Custodians may have nothing to do for a year: the line about shares covers them.
     let is_custodian = |role: &v1::Role| role.kinds == [i32::from(v1::RoleKind::Custodian)];
-    let is_young = facts.transcripts.signed_genesis.genesis.initialized_at >= facts.logged_since();
+    let is_young = facts.transcripts.signed_genesis.genesis.initialized_at >= facts.start_of_log_coverage();
     let is_idle =
         |role: &&v1::Role| !is_young && !is_custodian(role) && !facts.activity.active.contains(&role.identity);
     let idle: Vec<&v1::Role> = facts.roles.iter().filter(is_idle).collect();
@@ -65,7 +70,7 @@ fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
         }
         count => format!(
             "There {} without any call in the period. Custodians are left out.",
-            pluralize_with_verb(count, "role")
+            pluralize_with_is_or_are(count, "role")
         ),
     };
     let caller = idle.first().map_or(String::new(), |role| format!("--caller {} ", shell_quote(&role.identity)));
@@ -74,10 +79,10 @@ fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "No role is unused",
         ["7.2.4 7.2.5.1 8.2.6", "A.5.18", "CC6.2 CC6.3", "", ""],
     )
-    .with_finding(idle.is_empty(), finding)
-    .with_command(facts.search_command(&format!("{caller}--output csv")))
-    .with_details(&["identity", "roles", "keys"], idle.into_iter().map(role_row));
-    facts.with_log_coverage(line)
+    .with_status_and_finding(idle.is_empty(), finding)
+    .with_command(facts.audit_search_command_text(&format!("{caller}--output csv")))
+    .with_details_table(&["identity", "roles", "keys"], idle.into_iter().map(role_row));
+    facts.add_log_coverage_to_line(line)
 }
 
 fn rights_changes_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -97,13 +102,16 @@ fn rights_changes_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "Changes of rights are logged",
         ["10.2.1.2 10.2.1.5", "A.5.18 A.8.15", "CC6.2", "164.312(b)", ""],
     )
-    .with_finding(true, format!("The logs hold {} of rights and security keys.", pluralize(all.len(), "change")))
-    .with_command(facts.search_command("--rights"))
-    .with_command(
-        facts.search_command(&SECURITY_KEY_CHANGES.map(|call| format!("--operation {}", call.as_str())).join(" ")),
+    .with_status_and_finding(
+        true,
+        format!("The logs hold {} of rights and security keys.", pluralize(all.len(), "change")),
     )
-    .with_details(&["time", "call", "by", "about", "change"], all.iter().rev().map(row));
-    facts.with_log_coverage(line)
+    .with_command(facts.audit_search_command_text("--rights"))
+    .with_command(facts.audit_search_command_text(
+        &SECURITY_KEY_CHANGES.map(|call| format!("--operation {}", call.as_str())).join(" "),
+    ))
+    .with_details_table(&["time", "call", "by", "about", "change"], all.iter().rev().map(row));
+    facts.add_log_coverage_to_line(line)
 }
 
 fn second_factor_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -116,7 +124,8 @@ fn second_factor_evidence(facts: &ClusterFacts) -> EvidenceLine {
         None => "Security keys are not required: a certificate alone is enough.".to_owned(),
     };
     if !without.is_empty() {
-        finding += &format!(" There {} without a security key.", pluralize_with_verb(without.len(), "administrator"));
+        finding +=
+            &format!(" There {} without a security key.", pluralize_with_is_or_are(without.len(), "administrator"));
     }
     let row = |key: &v1::SecurityKey| {
         vec![key.identity.clone(), key.fingerprint.clone(), format_timestamp_seconds(key.add_time.as_ref())]
@@ -127,8 +136,8 @@ fn second_factor_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "Administrators need a second factor for dangerous calls",
         ["8.4.1 8.5.1", "A.8.5", "CC6.1", "164.312(d)", ""],
     )
-    .with_finding(required_time.is_some(), finding)
+    .with_status_and_finding(required_time.is_some(), finding)
     .with_since(required_time.map(|since| to_unix_ms(Some(&since))))
     .with_command("claviger security-key list")
-    .with_details(&["administrator", "security key", "added"], keys.iter().map(row).chain(none))
+    .with_details_table(&["administrator", "security key", "added"], keys.iter().map(row).chain(none))
 }

@@ -1,7 +1,7 @@
 //! What the report keeps of the audit records of its period. It reads them once, oldest first.
 
 use crate::audit::search::RIGHTS_OPERATIONS;
-use crate::display::{is_refusal, to_unix_ms};
+use crate::display::{is_refusal_outcome, to_unix_ms};
 use claviger_client::v1;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
@@ -28,7 +28,7 @@ pub struct AuditActivity {
 
 impl AuditActivity {
     pub fn add_record(&mut self, record: &v1::AuditPage) {
-        if is_refusal(&record.outcome) {
+        if is_refusal_outcome(&record.outcome) {
             let (count, last) = self.refusals.entry((record.caller.clone(), record.outcome.clone())).or_default();
             (*count, *last) = (*count + record.count, to_unix_ms(record.time.as_ref()));
         }

@@ -35,9 +35,9 @@ fn replicas_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ]
     };
     EvidenceLine::new("replicas", "The cluster can lose a node", ["", "A.8.14", "A1.2", "", "32(1)(b)"])
-        .with_finding(working > voters / 2 + 1 && open - stuck > 1, finding)
+        .with_status_and_finding(working > voters / 2 + 1 && open - stuck > 1, finding)
         .with_command("claviger operator status")
-        .with_details(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
+        .with_details_table(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
 }
 
 fn snapshot_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -46,11 +46,11 @@ fn snapshot_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "A snapshot was saved within a week",
         ["", "A.8.13", "A1.2", "164.308(a)(7)(ii)(A)", "32(1)(c)"],
     )
-    .with_command(facts.search_command("--operation SaveSnapshot"));
-    facts.with_log_coverage(match &facts.activity.last_snapshot {
-        None => line.with_finding(false, "No snapshot was saved in the period."),
-        Some(record) => line.with_finding(
-            facts.now.since_ms(to_unix_ms(record.time.as_ref())) <= 7 * DAY_MS,
+    .with_command(facts.audit_search_command_text("--operation SaveSnapshot"));
+    facts.add_log_coverage_to_line(match &facts.activity.last_snapshot {
+        None => line.with_status_and_finding(false, "No snapshot was saved in the period."),
+        Some(record) => line.with_status_and_finding(
+            facts.now.ms_since(to_unix_ms(record.time.as_ref())) <= 7 * DAY_MS,
             format!(
                 "{} last asked for one at {}. The cluster does not know whether it was kept, or can be restored.",
                 record.caller,

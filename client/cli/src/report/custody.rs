@@ -3,7 +3,7 @@
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::custody::transcripts::{describe_action, join_names};
-use crate::display::{format_timestamp_seconds, format_unix_seconds, join_short_names, pluralize, to_unix_ms};
+use crate::display::{format_time_to_the_second, format_timestamp_seconds, join_short_names, pluralize, to_unix_ms};
 use claviger_client::v1;
 use claviger_core::config_chain::compute_lineage;
 use claviger_core::custody::transcript::{CustodianAction, ProvenAction};
@@ -39,8 +39,8 @@ fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
     .with_command("claviger operator status")
     .with_command("claviger operator slot list");
     match facts.seal.shares {
-        0 => line.with_finding(false, WITHOUT_CUSTODIANS),
-        shares => line.with_finding(
+        0 => line.with_status_and_finding(false, WITHOUT_CUSTODIANS),
+        shares => line.with_status_and_finding(
             true,
             format!("Any {} of {shares} custodians open the cluster with their shares.{hsm}", facts.seal.threshold),
         ),
@@ -55,11 +55,13 @@ fn custodian_duties_evidence(facts: &ClusterFacts) -> EvidenceLine {
     )
     .with_command("claviger operator transcript show");
     if facts.shares.is_empty() {
-        return line.with_finding(false, WITHOUT_CUSTODIANS);
+        return line.with_status_and_finding(false, WITHOUT_CUSTODIANS);
     }
     let (transcripts, lineage) = (&facts.transcripts, compute_lineage(&facts.transcripts.signed_genesis.genesis));
-    let Some(verified) = transcripts.verify(&lineage).ok().filter(|_| lineage.0[..] == facts.seal.lineage) else {
-        return line.with_finding(false, "The node's transcripts do not verify, or are of another cluster.");
+    let Some(verified) =
+        transcripts.verify_and_list_custodian_actions(&lineage).ok().filter(|_| lineage.0[..] == facts.seal.lineage)
+    else {
+        return line.with_status_and_finding(false, "The node's transcripts do not verify, or are of another cluster.");
     };
     let unsigned = transcripts.custodians_without_signed_duties();
     let openings = verified.actions.iter().filter(|done| matches!(done.action, CustodianAction::Opened { .. })).count();
@@ -72,11 +74,12 @@ fn custodian_duties_evidence(facts: &ClusterFacts) -> EvidenceLine {
         finding += &format!(" Those of {} are not valid.", pluralize(verified.unproven.len(), "opening"));
     }
     let in_office = verified.actions.iter().rfind(|done| matches!(done.action, CustodianAction::AcceptedDuties(_)));
-    let row =
-        |done: &ProvenAction| vec![format_unix_seconds(done.time), describe_action(&done.action), join_names(&done.by)];
-    line.with_finding(unsigned.is_empty() && verified.unproven.is_empty(), finding)
+    let row = |done: &ProvenAction| {
+        vec![format_time_to_the_second(done.time), describe_action(&done.action), join_names(&done.by)]
+    };
+    line.with_status_and_finding(unsigned.is_empty() && verified.unproven.is_empty(), finding)
         .with_since(in_office.map(|done| done.time))
-        .with_details(&["time", "what", "who"], verified.actions.iter().rev().map(row))
+        .with_details_table(&["time", "what", "who"], verified.actions.iter().rev().map(row))
 }
 
 fn shares_verified_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -86,10 +89,10 @@ fn shares_verified_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ["", "A.8.24", "", "", "32(1)(d)"],
     );
     if facts.shares.is_empty() {
-        return line.with_finding(false, WITHOUT_CUSTODIANS).with_command("claviger operator status");
+        return line.with_status_and_finding(false, WITHOUT_CUSTODIANS).with_command("claviger operator status");
     }
     let is_good = |share: &&v1::Share| {
-        !share.barred && facts.now.since_ms(to_unix_ms(share.proven_time.as_ref())) <= 365 * DAY_MS
+        !share.barred && facts.now.ms_since(to_unix_ms(share.proven_time.as_ref())) <= 365 * DAY_MS
     };
     let others: Vec<String> =
         facts.shares.iter().filter(|share| !is_good(share)).map(|share| share.holder.clone()).collect();
@@ -103,9 +106,9 @@ fn shares_verified_evidence(facts: &ClusterFacts) -> EvidenceLine {
         let proven = share.proven_time.map_or("never".to_owned(), |time| format_timestamp_seconds(Some(&time)));
         vec![share.holder.clone(), share.index.to_string(), proven]
     };
-    line.with_finding(others.is_empty(), finding)
+    line.with_status_and_finding(others.is_empty(), finding)
         .with_command("claviger operator shares")
-        .with_details(&["custodian", "share", "last proven"], facts.shares.iter().map(row))
+        .with_details_table(&["custodian", "share", "last proven"], facts.shares.iter().map(row))
 }
 
 fn approvals_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -149,7 +152,7 @@ fn approvals_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "Custodians must approve new rights and the destruction of keys",
         ["", "A.5.3", "CC6.3", "", ""],
     )
-    .with_finding(unlisted.is_empty() && unverified == 0, finding)
+    .with_status_and_finding(unlisted.is_empty() && unverified == 0, finding)
     .with_command("claviger approval list")
-    .with_details(&["carried out", "call", "asked by", "signatures verified", "number"], rows)
+    .with_details_table(&["carried out", "call", "asked by", "signatures verified", "number"], rows)
 }

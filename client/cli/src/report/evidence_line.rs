@@ -67,7 +67,7 @@ impl EvidenceLine {
         }
     }
 
-    pub fn with_finding(self, is_shown: bool, finding: impl Into<String>) -> EvidenceLine {
+    pub fn with_status_and_finding(self, is_shown: bool, finding: impl Into<String>) -> EvidenceLine {
         EvidenceLine {
             status: if is_shown { EvidenceStatus::Shown } else { EvidenceStatus::Missing },
             finding: finding.into(),
@@ -84,7 +84,7 @@ impl EvidenceLine {
         self
     }
 
-    pub fn with_details(
+    pub fn with_details_table(
         self,
         columns: &'static [&'static str],
         rows: impl IntoIterator<Item = Vec<String>>,

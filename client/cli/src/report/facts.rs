@@ -48,14 +48,15 @@ impl ClusterFacts {
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);
         let (security_keys, slots) = (client.security_keys().await?, client.slots().await?.slots);
         let shares = if seal.shares == 0 { Vec::new() } else { client.shares().await?.shares };
-        let (approvals, transcripts) = (ApprovalRequestList::fetch(client).await?, transcripts::fetch(client).await?);
+        let (approvals, transcripts) =
+            (ApprovalRequestList::fetch(client).await?, transcripts::fetch_unverified(client).await?);
         let mut tenants = Vec::new();
         for tenant in tenant::list_all_tenants(client).await? {
             let (mut keys, _) = key::list_all_keys(client, &tenant).await?;
             keys.sort_by(|a, b| a.name.cmp(&b.name));
             tenants.push((tenant, keys));
         }
-        let mut oldest = MergedLogs::search(client, v1::AuditSearch::default()).await?.first_records();
+        let mut oldest = MergedLogs::search(client, v1::AuditSearch::default()).await?.first_record_of_each_node();
         oldest.sort_by_key(|record| record.node);
         let search = v1::AuditSearch { since: Some(to_timestamp(history_start(since))), ..Default::default() };
         let (mut logs, mut activity, mut history) =
@@ -92,24 +93,24 @@ impl ClusterFacts {
     }
 
     /// The start of the period, or later if the cluster is younger or a node has removed old records.
-    pub fn logged_since(&self) -> UnixMs {
+    pub fn start_of_log_coverage(&self) -> UnixMs {
         let cut = self.oldest.iter().filter(|record| record.number > 1).map(|record| to_unix_ms(record.time.as_ref()));
         let began = self.oldest.iter().map(|record| to_unix_ms(record.time.as_ref())).min();
         cut.chain(began).fold(self.since, UnixMs::max)
     }
 
     /// Completes a line that is based on the audit logs. It is never `shown` while records of a member are missing.
-    pub fn with_log_coverage(&self, mut line: EvidenceLine) -> EvidenceLine {
+    pub fn add_log_coverage_to_line(&self, mut line: EvidenceLine) -> EvidenceLine {
         if !self.gaps.missing.is_empty() {
             line.status = EvidenceStatus::Missing;
             line.finding += " This is incomplete: not every node's audit log could be read.";
         }
         line.finding.extend(self.gaps.retired.iter().map(|sentence| format!(" Note that {sentence}.")));
-        EvidenceLine { since: line.since.or(Some(self.logged_since())), ..line }
+        EvidenceLine { since: line.since.or(Some(self.start_of_log_coverage())), ..line }
     }
 
     /// `claviger audit search` with these options, for the period of the report.
-    pub fn search_command(&self, options: &str) -> String {
+    pub fn audit_search_command_text(&self, options: &str) -> String {
         format!("claviger audit search {options} --since {} --until {}", self.since, self.now)
     }
 }

@@ -3,7 +3,7 @@
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::display::{
-    algorithm_label, format_timestamp_seconds, key_state_label, pluralize, pluralize_with_verb, shell_quote,
+    algorithm_label, format_timestamp_seconds, key_state_label, pluralize, pluralize_with_is_or_are, shell_quote,
     to_unix_ms, version_state_label,
 };
 use crate::period;
@@ -37,14 +37,15 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let rows = kinds.into_iter().map(|((tenant, algorithm), (count, exportable))| {
         vec![tenant.clone(), algorithm, count.to_string(), exportable.to_string()]
     });
-    let (keys, tenants) = (pluralize_with_verb(facts.keys().count(), "key"), pluralize(facts.tenants.len(), "tenant"));
+    let (keys, tenants) =
+        (pluralize_with_is_or_are(facts.keys().count(), "key"), pluralize(facts.tenants.len(), "tenant"));
     let controls = ["3.6.1 3.7.3 12.3.3", "A.5.9 A.8.24", "CC6.1", "164.312(a)(2)(iv)", "32(1)(a)"];
     EvidenceLine::new("key_inventory", "All keys are listed, with their algorithms", controls)
-        .with_finding(
+        .with_status_and_finding(
             true,
             format!("There {keys} in {tenants}, stored encrypted under the root key. KMIP objects are not counted."),
         )
-        .with_details(&["tenant", "algorithm", "keys", "exportable"], rows)
+        .with_details_table(&["tenant", "algorithm", "keys", "exportable"], rows)
 }
 
 fn rotation_evidence<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -> EvidenceLine {
@@ -53,7 +54,7 @@ fn rotation_evidence<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -
         let works =
             crate::display::primary_version(key).is_some_and(|primary| version_state_label(primary) == "enabled");
         let Some(newest) = key.versions.last().filter(|_| works) else { continue };
-        let age_ms = now.since_ms(to_unix_ms(newest.create_time.as_ref()));
+        let age_ms = now.ms_since(to_unix_ms(newest.create_time.as_ref()));
         // A schedule may be a little late, for example while the cluster is sealed.
         // With other algorithms than AES, a rotation breaks verifiers and senders that were not told: their owner decides when.
         let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
@@ -76,8 +77,8 @@ fn rotation_evidence<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -
         vec![key.name.clone(), newest.number.to_string(), (age_ms / DAY_MS).to_string(), schedule, overdue.to_owned()]
     });
     EvidenceLine::new("key_rotation", "No key is overdue for rotation", ["3.7.4", "A.8.24", "CC6.1", "", ""])
-        .with_finding(overdue == 0, finding)
-        .with_details(&["key", "newest version", "age in days", "schedule", "overdue"], rows)
+        .with_status_and_finding(overdue == 0, finding)
+        .with_details_table(&["key", "newest version", "age in days", "schedule", "overdue"], rows)
 }
 
 fn retired_keys_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -92,10 +93,14 @@ fn retired_keys_evidence(facts: &ClusterFacts) -> EvidenceLine {
             rows.push(vec![key.name.clone(), number, state, format_timestamp_seconds(version.destroy_time.as_ref())]);
         }
     }
-    let (versions, keys) = (pluralize(rows.len() - keys, "single version"), pluralize_with_verb(keys, "disabled key"));
+    let (versions, keys) =
+        (pluralize(rows.len() - keys, "single version"), pluralize_with_is_or_are(keys, "disabled key"));
     EvidenceLine::new("retired_keys", "Retired keys are listed", ["3.7.5", "A.8.24", "", "", ""])
-        .with_finding(true, format!("There {keys}, and {versions} disabled, destroyed or waiting for destruction."))
-        .with_details(&["key", "version", "state", "destruction"], rows)
+        .with_status_and_finding(
+            true,
+            format!("There {keys}, and {versions} disabled, destroyed or waiting for destruction."),
+        )
+        .with_details_table(&["key", "version", "state", "destruction"], rows)
 }
 
 #[cfg(test)]

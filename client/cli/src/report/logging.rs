@@ -4,7 +4,7 @@ use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::audit::unusual::{describe_finding, hour_start, to_hour};
 use crate::custody::cluster_proof::VerifiedCluster;
-use crate::display::{format_timestamp_seconds, format_unix_seconds, pluralize, to_unix_ms};
+use crate::display::{format_time_to_the_second, format_timestamp_seconds, pluralize, to_unix_ms};
 use claviger_client::v1;
 use claviger_core::key::DAY_MS;
 use claviger_unusual::LIMITS;
@@ -19,7 +19,8 @@ pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
 }
 
 fn signed_logs_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let heads = VerifiedCluster::from_proof(facts.approvals.proof()).map(|cluster| cluster.heads).unwrap_or_default();
+    let heads =
+        VerifiedCluster::from_proof(facts.approvals.cluster_proof()).map(|cluster| cluster.heads).unwrap_or_default();
     let head_of = |member: &v1::NodeStatus| heads.iter().find(|head| head.node.0 == member.node);
     let count = facts.members.iter().filter_map(head_of).count();
     let row = |member: &v1::NodeStatus| match head_of(member) {
@@ -27,7 +28,7 @@ fn signed_logs_evidence(facts: &ClusterFacts) -> EvidenceLine {
             vec![
                 member.node.to_string(),
                 head.number.to_string(),
-                format_unix_seconds(head.time),
+                format_time_to_the_second(head.time),
                 head.hash.to_string(),
             ]
         }
@@ -43,15 +44,15 @@ fn signed_logs_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "Every use of a key is logged, and each log is signed",
         ["10.2.1 10.3.2", "A.8.15", "CC7.2", "164.312(b)", ""],
     )
-    .with_finding(count == facts.members.len(), finding)
+    .with_status_and_finding(count == facts.members.len(), finding)
     .with_command("claviger audit verify --cert /etc/claviger/tls/peer.pem /var/lib/claviger/files/audit-*")
-    .with_details(&["node", "record", "signed", "hash"], facts.members.iter().map(row));
-    facts.with_log_coverage(line)
+    .with_details_table(&["node", "record", "signed", "hash"], facts.members.iter().map(row));
+    facts.add_log_coverage_to_line(line)
 }
 
 fn log_retention_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let is_short = |record: &&v1::AuditPage| {
-        record.number > 1 && facts.now.since_ms(to_unix_ms(record.time.as_ref())) < 365 * DAY_MS
+        record.number > 1 && facts.now.ms_since(to_unix_ms(record.time.as_ref())) < 365 * DAY_MS
     };
     let short = facts.oldest.iter().filter(is_short).count();
     let finding = match short {
@@ -69,11 +70,11 @@ fn log_retention_evidence(facts: &ClusterFacts) -> EvidenceLine {
         "Members have removed no audit record younger than a year",
         ["10.5.1", "A.8.15", "", "", ""],
     )
-    .with_finding(short == 0 && facts.oldest.len() >= facts.members.len(), finding)
+    .with_status_and_finding(short == 0 && facts.oldest.len() >= facts.members.len(), finding)
     .with_since(facts.oldest.iter().map(|record| to_unix_ms(record.time.as_ref())).min())
     .with_command("claviger audit search --since 1970-01-01 | head")
-    .with_details(&["node", "oldest record", "written"], facts.oldest.iter().map(row));
-    facts.with_log_coverage(line)
+    .with_details_table(&["node", "oldest record", "written"], facts.oldest.iter().map(row));
+    facts.add_log_coverage_to_line(line)
 }
 
 fn refused_calls_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -82,17 +83,17 @@ fn refused_calls_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let calls: u64 = all.iter().map(|(_, (count, _))| count).sum();
     let rows = all.iter().map(|((caller, outcome), (count, last))| {
         let caller = if caller.is_empty() { "no identity" } else { caller };
-        vec![caller.to_owned(), outcome.clone(), count.to_string(), format_unix_seconds(*last)]
+        vec![caller.to_owned(), outcome.clone(), count.to_string(), format_time_to_the_second(*last)]
     });
     let line = EvidenceLine::new(
         "refused_calls",
         "Refused calls are logged",
         ["10.2.1.4", "A.8.15", "CC7.2", "164.308(a)(5)(ii)(C)", ""],
     )
-    .with_finding(true, format!("The logs hold {}.", pluralize(calls as usize, "refused call")))
-    .with_command(facts.search_command("--refused"))
-    .with_details(&["caller", "reason", "calls", "last"], rows);
-    facts.with_log_coverage(line)
+    .with_status_and_finding(true, format!("The logs hold {}.", pluralize(calls as usize, "refused call")))
+    .with_command(facts.audit_search_command_text("--refused"))
+    .with_details_table(&["caller", "reason", "calls", "last"], rows);
+    facts.add_log_coverage_to_line(line)
 }
 
 fn unusual_use_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -103,19 +104,21 @@ fn unusual_use_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ["10.4.1.1", "A.8.16", "CC7.2", "164.308(a)(1)(ii)(D)", ""],
     )
     .with_command(format!("claviger audit unusual --since {}", facts.since));
-    facts.with_log_coverage(match usage.learning_end().map(hour_start).filter(|learned| *learned <= facts.now) {
-        None => line.with_finding(false, "The logs cover less than the week that the rules learn from."),
-        Some(learned) => {
-            let findings = usage.findings(&LIMITS, to_hour(facts.since));
-            let count = pluralize(findings.len(), "finding");
-            line.with_finding(
-                true,
-                format!(
-                    "This report has searched them: {count}. Show yourself that this runs daily, and who reads it."
-                ),
-            )
-            .with_since(learned.max(facts.since))
-            .with_details(&["finding"], findings.iter().rev().map(|finding| vec![describe_finding(finding)]))
-        }
-    })
+    facts.add_log_coverage_to_line(
+        match usage.end_of_learning_period().map(hour_start).filter(|learned| *learned <= facts.now) {
+            None => line.with_status_and_finding(false, "The logs cover less than the week that the rules learn from."),
+            Some(learned) => {
+                let findings = usage.find_unusual_use(&LIMITS, to_hour(facts.since));
+                let count = pluralize(findings.len(), "finding");
+                line.with_status_and_finding(
+                    true,
+                    format!(
+                        "This report has searched them: {count}. Show yourself that this runs daily, and who reads it."
+                    ),
+                )
+                .with_since(learned.max(facts.since))
+                .with_details_table(&["finding"], findings.iter().rev().map(|finding| vec![describe_finding(finding)]))
+            }
+        },
+    )
 }

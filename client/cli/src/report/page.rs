@@ -2,7 +2,7 @@
 
 use super::evidence_line::{EvidenceLine, EvidenceStatus, STANDARDS};
 use super::{EvidenceReport, SCOPE};
-use crate::display::{format_unix_seconds, pluralize};
+use crate::display::{format_time_to_the_second, pluralize};
 use crate::html;
 use maud::{Markup, html};
 
@@ -18,7 +18,7 @@ pub fn render_document(evidence: &EvidenceReport) -> String {
 /// Everything below the title.
 pub fn render_body(evidence: &EvidenceReport) -> Markup {
     let count = |status: EvidenceStatus| {
-        format!("{} {}", evidence.lines().filter(|line| line.status == status).count(), status.label())
+        format!("{} {}", evidence.evidence_lines().filter(|line| line.status == status).count(), status.label())
     };
     let head: Vec<&str> = ["evidence", "result"].into_iter().chain(STANDARDS.map(|(_, name)| name)).collect();
     let row = |line: &EvidenceLine| {
@@ -36,10 +36,10 @@ pub fn render_body(evidence: &EvidenceReport) -> Markup {
             ("Result", [EvidenceStatus::Shown, EvidenceStatus::Missing, EvidenceStatus::NotFromHere].map(count).join(", ")),
         ]))
         h2 { "Summary" }
-        (html::table("Evidence, and the controls that it bears on", &head, &evidence.lines().map(row).collect::<Vec<_>>()))
+        (html::table("Evidence, and the controls that it bears on", &head, &evidence.evidence_lines().map(row).collect::<Vec<_>>()))
         @for (area, lines) in &evidence.areas {
             h2 { (area) }
-            @for line in lines { (render_section(line)) }
+            @for line in lines { (render_evidence_line(line)) }
         }
     }
 }
@@ -48,14 +48,14 @@ fn render_status(line: &EvidenceLine) -> Markup {
     html! { @if line.status == EvidenceStatus::Missing { span.alert { (line.status.label()) } } @else { (line.status.label()) } }
 }
 
-fn render_section(line: &EvidenceLine) -> Markup {
+fn render_evidence_line(line: &EvidenceLine) -> Markup {
     let (shown, more) = line.rows.split_at(line.rows.len().min(ROWS_MAX));
     html! {
         h3 id=(line.id) { (line.title) ": " (render_status(line)) }
         p { (line.finding) }
         @if !line.commands.is_empty() {
             dl {
-                @if let Some(since) = line.since { dt { "Since" } dd { (format_unix_seconds(since)) } }
+                @if let Some(since) = line.since { dt { "Since" } dd { (format_time_to_the_second(since)) } }
                 dt { "To see it again" }
                 dd { @for command in &line.commands { (html::shell_command(command)) } }
             }

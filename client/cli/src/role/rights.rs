@@ -1,6 +1,6 @@
 //! Single rights: `claviger role grant` and `role revoke`, and what `role set` takes away.
 
-use super::{allowed_uses, parse_identity, parse_key_grant, parse_role_kind, use_flag_mut};
+use super::{allowed_uses, grant_flag_for_use_mut, parse_identity, parse_key_grant, parse_role_kind};
 use crate::display::{ROLE_COLUMNS, ROLES, role_json, role_row};
 use crate::failure::Failure;
 use crate::key::is_key_missing;
@@ -40,7 +40,7 @@ pub struct GrantArgs {
     #[arg(value_name = "RIGHT", required_unless_present = "objects")]
     rights: Vec<String>,
     /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
-    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = super::parse_object_rights)]
+    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = super::object_rights_to_grant_text)]
     objects: Vec<String>,
 }
 
@@ -86,10 +86,10 @@ impl fmt::Display for Right {
 pub async fn grant_rights(args: &GrantArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let (who, given) =
         (parse_identity(&args.identity)?, parse_rights(&[&args.rights[..], &args.objects].concat(), settings)?);
-    let client = settings.client()?;
-    let before = fetch_role(&client, &who).await?;
+    let client = settings.new_client()?;
+    let before = fetch_role_or_empty(&client, &who).await?;
     let has = rights_of_role(&before);
-    let report = write_rights(&client, before, &has | &given, &has).await?;
+    let report = write_rights_if_unchanged(&client, before, &has | &given, &has).await?;
     warn_about_missing_keys(&client, &(&given - &has)).await;
     Ok(report)
 }
@@ -99,8 +99,8 @@ pub async fn revoke_rights(args: &RevokeArgs, settings: &CliSettings) -> Result<
         parse_identity(&args.these.identity)?,
         parse_rights(&[&args.these.rights[..], &args.these.objects].concat(), settings)?,
     );
-    let client = settings.client()?;
-    let before = fetch_role(&client, &who).await?;
+    let client = settings.new_client()?;
+    let before = fetch_role_or_empty(&client, &who).await?;
     let has = rights_of_role(&before);
     if let Some(right) = taken.difference(&has).next() {
         let has = if has.is_empty() { "no rights".to_owned() } else { format_rights(&has) };
@@ -108,16 +108,16 @@ pub async fn revoke_rights(args: &RevokeArgs, settings: &CliSettings) -> Result<
             .with_next_step(format!("it has these rights: {has}")));
     }
     check_share_holder_stays_custodian(&client, &who, &taken, args.drop_custodian).await?;
-    write_rights(&client, before, &has - &taken, &has).await
+    write_rights_if_unchanged(&client, before, &has - &taken, &has).await
 }
 
 /// Replaces all rights of a caller.
 pub async fn replace_rights(client: &Client, role: v1::Role, drop_custodian: bool) -> Result<CommandReport, Failure> {
-    let (has, new) = (rights_of_role(&fetch_role(client, &role.identity).await?), rights_of_role(&role));
+    let (has, new) = (rights_of_role(&fetch_role_or_empty(client, &role.identity).await?), rights_of_role(&role));
     check_share_holder_stays_custodian(client, &role.identity, &(&has - &new), drop_custodian).await?;
     let answer = client.set_role(role).await?;
     warn_about_missing_keys(client, &(&new - &has)).await;
-    rights_change_report(answer.role.as_ref(), answer.revision, &has, &new)
+    check_and_report_rights_change(answer.role.as_ref(), answer.revision, &has, &new)
 }
 
 /// Warns about rights to keys and tenants that do not exist. That is allowed, since they can come later, but the name may be a typo.
@@ -129,7 +129,7 @@ async fn warn_about_missing_keys(client: &Client, added: &Rights) {
             warn(&format!("there is no key {name} yet"));
         }
         if tenants.insert(name.split('/').nth(1)) {
-            tenant_typo::warn_if_empty(client, name).await;
+            tenant_typo::warn_if_tenant_is_empty(client, name).await;
         }
     }
 }
@@ -157,7 +157,7 @@ async fn check_share_holder_stays_custodian(
 }
 
 /// A caller's present rights; an empty role if there are none.
-async fn fetch_role(client: &Client, who: &str) -> Result<v1::Role, Failure> {
+async fn fetch_role_or_empty(client: &Client, who: &str) -> Result<v1::Role, Failure> {
     match client.get_role(who).await {
         Ok(answer) => answer.role.ok_or_else(|| Failure::new("the answer holds no role")),
         Err(Error::Refused { reason, .. }) if reason == "not_found" => {
@@ -168,9 +168,14 @@ async fn fetch_role(client: &Client, who: &str) -> Result<v1::Role, Failure> {
 }
 
 /// Replaces a caller's rights. Fails if they have changed since they were read.
-async fn write_rights(client: &Client, before: v1::Role, new: Rights, has: &Rights) -> Result<CommandReport, Failure> {
+async fn write_rights_if_unchanged(
+    client: &Client,
+    before: v1::Role,
+    new: Rights,
+    has: &Rights,
+) -> Result<CommandReport, Failure> {
     if new == *has {
-        return rights_change_report(Some(&before), before.revision, has, &new);
+        return check_and_report_rights_change(Some(&before), before.revision, has, &new);
     }
     let v1::Role { identity, revision, .. } = before;
     let written = if new.is_empty() {
@@ -182,7 +187,7 @@ async fn write_rights(client: &Client, before: v1::Role, new: Rights, has: &Righ
             .map(|done| (done.role, done.revision))
     };
     match written {
-        Ok((left, revision)) => rights_change_report(left.as_ref(), revision, has, &new),
+        Ok((left, revision)) => check_and_report_rights_change(left.as_ref(), revision, has, &new),
         Err(Error::Refused { reason, .. }) if reason == "stale" => {
             Err(Failure::new("these rights were changed by another call at the same moment; this call changed nothing")
                 .with_reason("stale")
@@ -192,7 +197,7 @@ async fn write_rights(client: &Client, before: v1::Role, new: Rights, has: &Righ
     }
 }
 
-fn rights_change_report(
+fn check_and_report_rights_change(
     role: Option<&v1::Role>,
     revision: u64,
     has: &Rights,
@@ -275,7 +280,7 @@ fn role_from_rights(identity: String, rights: &Rights) -> v1::Role {
     for right in rights {
         match right {
             Right::Role(kind) => kinds.push(*kind),
-            Right::Key(usage, key) => *use_flag_mut(keys.entry(key).or_default(), *usage) = true,
+            Right::Key(usage, key) => *grant_flag_for_use_mut(keys.entry(key).or_default(), *usage) = true,
         }
     }
     if !keys.is_empty() {

@@ -25,11 +25,12 @@ pub struct ParsedSignature {
 
 /// Finds a signature of `algorithm` in the content of the file `path`.
 pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Result<ParsedSignature, Failure> {
-    let (whole, is_text) = (text_encoding::keep_ascii(content), text_encoding::to_text_if_ascii(content).is_some());
+    let (whole, is_text) =
+        (text_encoding::keep_only_ascii_chars(content), text_encoding::to_text_if_ascii(content).is_some());
     if !is_text {
         // A script may have added a line end.
         let raw = [Some(content), content.strip_suffix(b"\n"), content.strip_suffix(b"\r\n")];
-        if let Some(bytes) = raw.into_iter().flatten().find_map(|raw| to_node_encoding(algorithm, raw)) {
+        if let Some(bytes) = raw.into_iter().flatten().find_map(|raw| normalize_der_or_jws_signature(algorithm, raw)) {
             return Ok(ParsedSignature { bytes, version: None });
         }
     }
@@ -38,7 +39,7 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
     // The value may have a label (`sha256=`, `vault:v1:`, `SHA2-256(FILE)= `), or the name of a file behind it.
     let pieces = [Some(text), text.trim_end_matches(['=', '"']).rsplit(['=', ':']).next(), text.split(' ').next()];
     let values: Vec<_> = pieces.into_iter().flatten().filter_map(text_encoding::from_hex_or_base64).collect();
-    if let Some(bytes) = values.iter().find_map(|value| to_node_encoding(algorithm, value)) {
+    if let Some(bytes) = values.iter().find_map(|value| normalize_der_or_jws_signature(algorithm, value)) {
         return Ok(ParsedSignature {
             bytes,
             version: json["version"].as_u64().and_then(|number| number.try_into().ok()),
@@ -64,7 +65,7 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
 }
 
 /// None if no signature of the algorithm looks like this.
-fn to_node_encoding(algorithm: Algorithm, bytes: &[u8]) -> Option<Vec<u8>> {
+fn normalize_der_or_jws_signature(algorithm: Algorithm, bytes: &[u8]) -> Option<Vec<u8>> {
     let fits = jose::signature_to_jws(algorithm, bytes).is_some_and(|jws| jws.len() == signature_len(algorithm));
     if fits { Some(bytes.to_vec()) } else { jose::signature_from_jws(algorithm, bytes) }
 }
@@ -85,7 +86,7 @@ fn signature_len(algorithm: Algorithm) -> usize {
 }
 
 pub fn digest_len(hash: HashAlgorithm) -> usize {
-    hash.new_context().algorithm().output_len()
+    hash.start_incremental_hash().algorithm().output_len()
 }
 
 /// The hash as `openssl` names it.
@@ -135,7 +136,7 @@ mod tests {
                 format!(r#"{{"data": {{"signature": "vault:v7:{base64}"}}}}"#),
             ];
             let raw = [given.to_vec(), [given, b"\n"].concat()];
-            for content in texts.iter().flat_map(|text| text_encoding::editor_encodings(text)).chain(raw) {
+            for content in texts.iter().flat_map(|text| text_encoding::as_saved_by_each_editor(text)).chain(raw) {
                 let wanted = ParsedSignature { bytes: wanted.to_vec(), version: None };
                 assert_eq!(parse(&content, algorithm), Ok(wanted), "{}", String::from_utf8_lossy(&content));
             }

@@ -49,7 +49,7 @@ pub fn explain_padding_mismatch(
 /// The length of the salt, if `encoded` is a PSS encoding of `digest` (RFC 8017 §9.1.2). The modulus has whole bytes.
 fn pss_salt_len(hash: HashAlgorithm, digest: &[u8], encoded: &[u8]) -> Option<usize> {
     let hash_of = |parts: &[&[u8]]| {
-        let mut context = hash.new_context();
+        let mut context = hash.start_incremental_hash();
         context.update(&parts.concat());
         context.finish().as_ref().to_vec()
     };

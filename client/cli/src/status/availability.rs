@@ -15,12 +15,12 @@ fn not_serving_reason(state: SealState, serving: Option<bool>, given: &str) -> O
     }
 }
 
-pub fn self_reported_reason(status: &v1::GetSealStatusResponse) -> Option<&str> {
+pub fn self_reported_not_serving_reason(status: &v1::GetSealStatusResponse) -> Option<&str> {
     not_serving_reason(status.state(), status.serving, &status.not_serving_reason)
 }
 
 /// A reason of `docs/errors.md` in words.
-pub fn explain_reason(reason: &str) -> &str {
+pub fn not_serving_reason_in_words(reason: &str) -> &str {
     match reason {
         "not_founded" => "not initialized",
         "no_quorum" => "no majority of the voters confirms a leader",
@@ -33,14 +33,14 @@ pub fn explain_reason(reason: &str) -> &str {
 impl GatheredStatus {
     /// The present members, as the newest report on the cluster lists them.
     pub fn members(&self) -> impl Iterator<Item = &v1::NodeStatus> {
-        self.newest_view()
+        self.newest_cluster_status()
             .into_iter()
             .flat_map(|cluster| &cluster.nodes)
             .filter(|node| node.wanted() != MemberRole::Retired)
     }
 
     fn is_retired(&self, node: u64) -> bool {
-        let mut all = self.newest_view().into_iter().flat_map(|cluster| &cluster.nodes);
+        let mut all = self.newest_cluster_status().into_iter().flat_map(|cluster| &cluster.nodes);
         all.any(|one| one.node == node && one.wanted() == MemberRole::Retired)
     }
 
@@ -59,7 +59,7 @@ impl GatheredStatus {
         let others = self
             .nodes_reached_by_peers()
             .map(|node| (node.node, not_serving_reason(node.state(), node.serving, &node.not_serving_reason)));
-        let own = self.seal_statuses().map(|status| (status.node, self_reported_reason(status)));
+        let own = self.seal_statuses().map(|status| (status.node, self_reported_not_serving_reason(status)));
         let mut reasons = BTreeMap::new();
         reasons.extend(others.chain(own).filter(|(node, _)| !self.is_retired(*node)));
         reasons
@@ -75,26 +75,26 @@ impl GatheredStatus {
         }
         let parts = by_reason
             .iter()
-            .map(|(reason, nodes)| format!("{}: {}", format_nodes(nodes.iter()), explain_reason(reason)));
+            .map(|(reason, nodes)| format!("{}: {}", format_nodes(nodes.iter()), not_serving_reason_in_words(reason)));
         Some(parts.collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
     }
 
     /// True if some node can answer calls that use keys.
     pub fn is_serving(&self) -> bool {
-        self.lost_majority().is_none() && self.not_serving_reasons().values().any(Option::is_none)
+        self.voter_counts_if_majority_lost().is_none() && self.not_serving_reasons().values().any(Option::is_none)
     }
 
     /// The number of lost voters and of all voters, if no majority is left. A lost voter answers neither this program nor any asked
     /// node, or has lost its data.
-    pub fn lost_majority(&self) -> Option<(usize, usize)> {
+    pub fn voter_counts_if_majority_lost(&self) -> Option<(usize, usize)> {
         // A serving leader that was not asked may reach voters that the asked nodes do not.
-        let leader = self.newest_view()?.leader;
+        let leader = self.newest_cluster_status()?.leader;
         if !self.has_answered(leader)
             && self.nodes_reached_by_peers().any(|node| node.node == leader && node.serving == Some(true))
         {
             return None;
         }
-        let voters: Vec<_> = self.newest_view()?.nodes.iter().filter(|node| node.votes).collect();
+        let voters: Vec<_> = self.newest_cluster_status()?.nodes.iter().filter(|node| node.votes).collect();
         let is_lost = |voter: &&&v1::NodeStatus| {
             let silent =
                 !self.has_answered(voter.node) && !self.nodes_reached_by_peers().any(|node| node.node == voter.node);
@@ -106,7 +106,7 @@ impl GatheredStatus {
     }
 
     /// The members that this asked node cannot reach. None if it has not said.
-    pub fn unreachable_from(&self, node: u64) -> Option<BTreeSet<u64>> {
+    pub fn members_unreachable_from(&self, node: u64) -> Option<BTreeSet<u64>> {
         let view = self.views.iter().find(|view| view.node == node)?;
         let silent = view.nodes.iter().filter(|other| !other.reachable && !self.is_retired(other.node));
         Some(silent.map(|other| other.node).collect())
@@ -116,7 +116,7 @@ impl GatheredStatus {
     pub fn describe_broken_links(&self) -> Vec<String> {
         let asked: BTreeSet<u64> = self.seal_statuses().map(|status| status.node).collect();
         let sentence = |node: u64| {
-            let silent = self.unreachable_from(node).filter(|silent| !silent.is_empty())?;
+            let silent = self.members_unreachable_from(node).filter(|silent| !silent.is_empty())?;
             Some(format!("Node {node} cannot reach {}.", format_nodes(silent.iter())))
         };
         asked.into_iter().filter_map(sentence).collect()
@@ -124,7 +124,7 @@ impl GatheredStatus {
 
     /// True if every member has answered itself. Any other address then belongs to no member: to a retired node, for example.
     pub(super) fn have_all_members_answered(&self) -> bool {
-        self.newest_view().is_some() && self.members().all(|member| self.has_answered(member.node))
+        self.newest_cluster_status().is_some() && self.members().all(|member| self.has_answered(member.node))
     }
 
     /// Members that were not asked, and that others report as not open.
@@ -134,6 +134,7 @@ impl GatheredStatus {
 
     /// True if every asked member that has answered is serving.
     pub(super) fn are_asked_nodes_serving(&self) -> bool {
-        self.seal_statuses().all(|status| self_reported_reason(status).is_none() || self.is_retired(status.node))
+        self.seal_statuses()
+            .all(|status| self_reported_not_serving_reason(status).is_none() || self.is_retired(status.node))
     }
 }

@@ -30,7 +30,7 @@ fn a_status_names_the_members_that_hold_back_the_next_feature_level() {
 }
 
 #[test]
-fn a_voter_without_data_has_lost_its_disk() {
+fn uninitialized_voter_is_labelled_wiped_but_a_learner_is_not() {
     let (reachable, state) = (true, v1::SealState::Uninitialized.into());
     let shown = |votes| member_state_label(&v1::NodeStatus { reachable, state, votes, ..Default::default() });
     assert_eq!(shown(true), "wiped: replace it");
@@ -68,26 +68,30 @@ fn a_sealed_voter_that_was_not_asked_is_named_first() {
         "{}",
         status.to_text()
     );
-    assert_eq!(status.to_report().unwrap().exit, 0, "scripts ask about the nodes that they name");
+    assert_eq!(status.to_report_with_exit_code().unwrap().exit, 0, "scripts ask about the nodes that they name");
     status.views[0].nodes[2].votes = false;
-    assert_eq!(status.to_strict_report().unwrap().exit, EXIT_SEALED, "--wait counts it, even as a learner");
+    assert_eq!(
+        status.to_report_requiring_all_serving().unwrap().exit,
+        EXIT_SEALED,
+        "--wait counts it, even as a learner"
+    );
 }
 
 #[test]
 fn a_status_without_a_majority_says_so_and_exits_with_3() {
-    let report = status_with_reachability(3, &[1], &[1]).to_report().unwrap();
+    let report = status_with_reachability(3, &[1], &[1]).to_report_with_exit_code().unwrap();
     assert_eq!((report.exit, &report.json["majority"]), (EXIT_NOT_SERVING, &json!(false)));
     let expected = "NO MAJORITY: 2 of 3 nodes cannot be reached. Nothing is encrypted or decrypted.";
     assert!(report.text.starts_with(expected), "{}", report.text);
     assert!(report.text.contains("no leader: node 3 led and cannot be reached"), "{}", report.text);
     assert_eq!(
-        status_with_reachability(4, &[1, 2], &[1]).to_report().unwrap().exit,
+        status_with_reachability(4, &[1, 2], &[1]).to_report_with_exit_code().unwrap().exit,
         EXIT_NOT_SERVING,
         "half of them is no majority"
     );
     for (voters, reached, answer) in [(3, &[1, 2][..], &[1][..]), (1, &[1], &[1]), (3, &[1], &[1, 2])] {
         assert_eq!(
-            status_with_reachability(voters, reached, answer).to_report().unwrap().exit,
+            status_with_reachability(voters, reached, answer).to_report_with_exit_code().unwrap().exit,
             0,
             "{voters}, {reached:?}, {answer:?}"
         );
@@ -112,7 +116,7 @@ fn partitioned_status(cut: &[u64]) -> GatheredStatus {
 
 #[test]
 fn a_status_exits_with_3_if_all_nodes_are_reached_and_none_can_answer() {
-    let report = partitioned_status(&[1, 2, 3]).to_report().unwrap();
+    let report = partitioned_status(&[1, 2, 3]).to_report_with_exit_code().unwrap();
     assert_eq!((report.exit, &report.json["serving"]), (EXIT_NOT_SERVING, &json!(false)));
     assert!(report.text.starts_with("NO NODE CAN ANSWER (nodes 1, 2 and 3: no majority"), "{}", report.text);
     assert!(report.text.contains("Node 2 cannot reach nodes 1 and 3."), "{}", report.text);
@@ -121,8 +125,8 @@ fn a_status_exits_with_3_if_all_nodes_are_reached_and_none_can_answer() {
 #[test]
 fn one_node_that_cannot_answer_is_named_and_fails_only_the_strict_report() {
     let status = partitioned_status(&[3]);
-    let report = status.to_report().unwrap();
-    assert_eq!((report.exit, status.to_strict_report().unwrap().exit), (0, EXIT_FAILED));
+    let report = status.to_report_with_exit_code().unwrap();
+    assert_eq!((report.exit, status.to_report_requiring_all_serving().unwrap().exit), (0, EXIT_FAILED));
     let third = &report.json["endpoints"][2];
     assert_eq!((&third["seal"]["serving"], &third["cannot_reach"]), (&json!(false), &json!([1, 2])));
     assert!(report.text.contains("open, but cannot answer: no majority"), "{}", report.text);

@@ -10,13 +10,13 @@ use std::process::Stdio;
 #[test]
 fn refuses_to_redirect_the_output_onto_the_input_file() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     let letter = home.path("letter");
-    let sealed = home.run(&[&node], &["encrypt", "--key", "k", "x", "-o", "x"]);
+    let sealed = home.run_cli(&[&node], &["encrypt", "--key", "k", "x", "-o", "x"]);
     assert!(stderr_text(&sealed).contains("No such file"), "{}", stderr_text(&sealed));
 
     fs::write(&letter, "the only copy").unwrap();
-    let mut command = home.command(&[&node], &["encrypt", "--key", "k", "letter"]);
+    let mut command = home.cli_command_for_nodes(&[&node], &["encrypt", "--key", "k", "letter"]);
     let appended = command.stdout(OpenOptions::new().append(true).open(&letter).unwrap()).output().unwrap();
     assert!(
         exit_code(&appended) == 1 && stderr_text(&appended).contains("letter is also the output"),
@@ -24,7 +24,7 @@ fn refuses_to_redirect_the_output_onto_the_input_file() {
         stderr_text(&appended)
     );
     assert_eq!(fs::read(&letter).unwrap(), b"the only copy");
-    assert!(node.calls().is_empty());
+    assert!(node.copy_of_received_calls().is_empty());
 
     // As `claviger encrypt letter > letter`, and with `< letter`.
     let emptied = command.stdout(File::create(&letter).unwrap()).output().unwrap();
@@ -33,56 +33,56 @@ fn refuses_to_redirect_the_output_onto_the_input_file() {
         "{}",
         stderr_text(&emptied)
     );
-    let mut piped = home.command(&[&node], &["encrypt", "--key", "k"]);
+    let mut piped = home.cli_command_for_nodes(&[&node], &["encrypt", "--key", "k"]);
     let piped = piped.stdin(File::open(&letter).unwrap()).stdout(File::create(&letter).unwrap()).output().unwrap();
     assert_eq!(exit_code(&piped), 1, "{}", stderr_text(&piped));
-    assert!(node.calls().is_empty());
+    assert!(node.copy_of_received_calls().is_empty());
 }
 
 #[test]
 fn scripts_may_overwrite_existing_files_including_the_input() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     fs::write(home.path("letter"), "in confidence").unwrap();
-    let done = home.run(&[&node], &["encrypt", "--key", "k", "letter", "-o", "letter"]);
+    let done = home.run_cli(&[&node], &["encrypt", "--key", "k", "letter", "-o", "letter"]);
     assert_eq!(exit_code(&done), 0, "{}", stderr_text(&done));
-    let done = home.run(&[&node], &["reencrypt", "--key", "k", "letter", "-o", "letter"]);
+    let done = home.run_cli(&[&node], &["reencrypt", "--key", "k", "letter", "-o", "letter"]);
     assert_eq!(exit_code(&done), 0, "a ciphertext takes the place of its older one: {}", stderr_text(&done));
     fs::write(home.path("out"), "of yesterday").unwrap();
-    let done = home.run(&[&node], &["decrypt", "--key", "k", "letter", "-o", "out"]);
+    let done = home.run_cli(&[&node], &["decrypt", "--key", "k", "letter", "-o", "out"]);
     assert_eq!((exit_code(&done), &*fs::read(home.path("out")).unwrap()), (0, &b"in confidence"[..]), "as scripts do");
 }
 
 #[test]
 fn base64_ciphertexts_round_trip() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     for bytes in [0, 13, 65_536, 200_000] {
         fs::write(home.path("plain"), vec![7; bytes]).unwrap();
-        let sealed = home.run(&[&node], &["encrypt", "--key", "k", "--base64", "plain"]);
+        let sealed = home.run_cli(&[&node], &["encrypt", "--key", "k", "--base64", "plain"]);
         assert!(exit_code(&sealed) == 0 && stdout_text(&sealed).starts_with("Q0xBVgE"), "{}", stderr_text(&sealed));
         fs::write(home.path("mailed.txt"), format!("\u{feff}{}", stdout_text(&sealed).replace('\n', "\r\n"))).unwrap();
-        let opened = home.run(&[&node], &["decrypt", "--key", "k", "--base64", "mailed.txt"]);
+        let opened = home.run_cli(&[&node], &["decrypt", "--key", "k", "--base64", "mailed.txt"]);
         assert_eq!((exit_code(&opened), opened.stdout.len()), (0, bytes), "{}", stderr_text(&opened));
-        let output = home.run(&[], &["inspect", "--base64", "mailed.txt"]);
+        let output = home.run_cli(&[], &["inspect", "--base64", "mailed.txt"]);
         assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
-        let before = node.calls().len();
-        let mistaken = home.run(&[&node], &["decrypt", "--key", "k", "mailed.txt"]);
+        let before = node.copy_of_received_calls().len();
+        let mistaken = home.run_cli(&[&node], &["decrypt", "--key", "k", "mailed.txt"]);
         assert!(exit_code(&mistaken) == 1 && stderr_text(&mistaken).contains("as Base64 text\n  next: add --base64"));
-        assert_eq!(node.calls().len(), before);
+        assert_eq!(node.copy_of_received_calls().len(), before);
     }
 }
 
 #[test]
 fn inspect_reports_every_file_even_after_a_bad_one() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     fs::write(home.path("plain"), "in confidence").unwrap();
-    assert_eq!(exit_code(&home.run(&[&node], &["encrypt", "--key", "k", "plain", "-o", "good.clav"])), 0);
+    assert_eq!(exit_code(&home.run_cli(&[&node], &["encrypt", "--key", "k", "plain", "-o", "good.clav"])), 0);
     fs::write(home.path("cut.clav"), &fs::read(home.path("good.clav")).unwrap()[..100]).unwrap();
     fs::write(home.path("empty.clav"), "").unwrap();
     let files = ["inspect", "cut.clav", "good.clav", "empty.clav", "none.clav", "plain"];
-    let output = home.bare_command(&files).output().unwrap();
+    let output = home.cli_command_with_empty_env(&files).output().unwrap();
     assert!(
         exit_code(&output) == 1 && stdout_text(&output).contains("good.clav  00000000000000000000000000000000"),
         "{}",
@@ -91,7 +91,8 @@ fn inspect_reports_every_file_even_after_a_bad_one() {
     for expected in ["cut.clav: is cut off", "empty.clav: is empty", "none.clav: No such file", "plain: is not what"] {
         assert!(stderr_text(&output).contains(expected), "{}", stderr_text(&output));
     }
-    let json = home.bare_command(&["inspect", "good.clav", "cut.clav", "--output", "json"]).output().unwrap();
+    let json =
+        home.cli_command_with_empty_env(&["inspect", "good.clav", "cut.clav", "--output", "json"]).output().unwrap();
     let json: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(json["ciphertexts"][0]["plaintext_bytes"], 13);
     assert!(json["ciphertexts"][1]["error"].as_str().unwrap().contains("is cut off"));
@@ -100,12 +101,12 @@ fn inspect_reports_every_file_even_after_a_bad_one() {
 #[test]
 fn refuses_to_report_success_on_a_broken_pipe() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     for bytes in [13, 200_000] {
         fs::write(home.path("plain"), vec![7; bytes]).unwrap();
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = home.command(&[&node], &["encrypt", "--key", "k", "plain"]);
+        let mut command = home.cli_command_for_nodes(&[&node], &["encrypt", "--key", "k", "plain"]);
         let ended = command.stdout(writer).stderr(Stdio::piped()).output().unwrap();
         assert!(
             exit_code(&ended) == 1 && stderr_text(&ended).contains("Broken pipe"),

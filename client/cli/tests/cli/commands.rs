@@ -11,17 +11,18 @@ use tonic::Status;
 #[test]
 fn status_exits_with_0_if_open_2_if_sealed_1_if_unreachable() {
     let home = CallerHome::new();
-    let open = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
-    let sealed = home.start_node(2, SealState::Sealed, constant_script(|| Ok(1)));
-    let unfounded = home.start_node(3, SealState::Uninitialized, constant_script(|| Ok(1)));
+    let open = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let sealed = home.start_fake_node(2, SealState::Sealed, constant_script(|| Ok(1)));
+    let unfounded = home.start_fake_node(3, SealState::Uninitialized, constant_script(|| Ok(1)));
     let status = ["operator", "status"];
-    assert_eq!(exit_code(&home.run(&[&open], &status)), 0);
-    assert_eq!(exit_code(&home.run(&[&sealed], &status)), 2);
-    assert_eq!(exit_code(&home.run(&[&unfounded], &status)), 2);
-    assert_eq!(exit_code(&home.run(&[&open, &sealed], &status)), 2);
+    assert_eq!(exit_code(&home.run_cli(&[&open], &status)), 0);
+    assert_eq!(exit_code(&home.run_cli(&[&sealed], &status)), 2);
+    assert_eq!(exit_code(&home.run_cli(&[&unfounded], &status)), 2);
+    assert_eq!(exit_code(&home.run_cli(&[&open, &sealed], &status)), 2);
     let (address, gone) = (sealed.address, sealed);
     drop(gone);
-    let mut command = home.bare_command(&["operator", "status", "--addr", &format!("{},{address}", open.address)]);
+    let mut command =
+        home.cli_command_with_empty_env(&["operator", "status", "--addr", &format!("{},{address}", open.address)]);
     command
         .env("CLAVIGER_CA", home.pki.ca_path())
         .env("CLAVIGER_CERT", &home.caller.0)
@@ -40,33 +41,33 @@ fn status_exits_with_0_if_open_2_if_sealed_1_if_unreachable() {
 fn every_released_exit_status_means_what_it_did() {
     let home = CallerHome::new();
     let failing_node = |number, state, make_error: fn() -> Status| {
-        home.start_node(number, state, constant_script(move || Err(make_error())))
+        home.start_fake_node(number, state, constant_script(move || Err(make_error())))
     };
-    let open = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
-    let alone = home.start_node(1, SealState::Open, constant_script(|| Ok(claviger_fake_node::WITHOUT_MAJORITY)));
+    let open = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let alone = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(claviger_fake_node::WITHOUT_MAJORITY)));
     let sealed = failing_node(2, SealState::Sealed, || unavailable_status("sealed"));
     let bare = failing_node(3, SealState::Uninitialized, || unavailable_status("not_founded"));
     let lost = failing_node(4, SealState::Open, || unavailable_status("no_quorum"));
     let refuses = failing_node(5, SealState::Open, || Status::failed_precondition("refused: the key is disabled"));
     let denies = failing_node(6, SealState::Open, || Status::permission_denied("denied"));
-    let gone = home.start_node(7, SealState::Open, constant_script(|| Ok(1)));
+    let gone = home.start_fake_node(7, SealState::Open, constant_script(|| Ok(1)));
     let address = gone.address.to_string();
     drop(gone);
     let (rotate, status) = (["key", "rotate", "invoices"], ["operator", "status"]);
     let ended = [
-        ("done", home.run(&[&open], &rotate)),
-        ("usage", home.run(&[&open], &["key", "rotate"])),
-        ("refused", home.run(&[&refuses], &rotate)),
-        ("denied", home.run(&[&denies], &rotate)),
-        ("unreachable", home.run(&[], &[&rotate[..], &["--addr", &address]].concat())),
-        ("no_quorum", home.run(&[&lost], &rotate)),
-        ("sealed", home.run(&[&sealed], &rotate)),
-        ("uninitialized", home.run(&[&bare], &rotate)),
-        ("operator status: open", home.run(&[&open], &status)),
-        ("operator status: unreachable", home.run(&[], &[&status[..], &["--addr", &address]].concat())),
-        ("operator status: sealed", home.run(&[&sealed], &status)),
-        ("operator status: uninitialized", home.run(&[&bare], &status)),
-        ("operator status: no majority", home.run(&[&alone], &status)),
+        ("done", home.run_cli(&[&open], &rotate)),
+        ("usage", home.run_cli(&[&open], &["key", "rotate"])),
+        ("refused", home.run_cli(&[&refuses], &rotate)),
+        ("denied", home.run_cli(&[&denies], &rotate)),
+        ("unreachable", home.run_cli(&[], &[&rotate[..], &["--addr", &address]].concat())),
+        ("no_quorum", home.run_cli(&[&lost], &rotate)),
+        ("sealed", home.run_cli(&[&sealed], &rotate)),
+        ("uninitialized", home.run_cli(&[&bare], &rotate)),
+        ("operator status: open", home.run_cli(&[&open], &status)),
+        ("operator status: unreachable", home.run_cli(&[], &[&status[..], &["--addr", &address]].concat())),
+        ("operator status: sealed", home.run_cli(&[&sealed], &status)),
+        ("operator status: uninitialized", home.run_cli(&[&bare], &status)),
+        ("operator status: no majority", home.run_cli(&[&alone], &status)),
     ];
     let lines = ended.iter().map(|(what, ended)| format!("exit-claviger {} {what}", exit_code(ended)));
     claviger_compat::keeps_what_is_released(&["exit-claviger"], &lines.collect());
@@ -75,32 +76,32 @@ fn every_released_exit_status_means_what_it_did() {
 #[test]
 fn status_as_json_is_one_value() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(4)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(4)));
     let json: serde_json::Value =
-        serde_json::from_slice(&home.run(&[&node], &["operator", "status", "--output", "json"]).stdout).unwrap();
+        serde_json::from_slice(&home.run_cli(&[&node], &["operator", "status", "--output", "json"]).stdout).unwrap();
     assert_eq!(json["endpoints"][0]["seal"]["state"], "open");
     assert_eq!(json["cluster"]["nodes"][0]["role"], "leader");
     assert_eq!(json["cluster"]["revision"], 4);
 }
 
 /// A ciphertext as the fake node makes it, for this many bytes.
-fn ciphertext(bytes: usize) -> Vec<u8> {
+fn fake_ciphertext(bytes: usize) -> Vec<u8> {
     [&b"CLAV\x01\x01\0\0"[..], &vec![0; 120 + bytes]].concat()
 }
 
 #[test]
 fn file_round_trips_through_encrypt_and_decrypt() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     std::fs::write(home.path("letter"), b"in confidence").unwrap();
-    let sealed = home.run(&[&node], &["encrypt", "--key", "invoices", "letter", "-o", "letter.clav"]);
+    let sealed = home.run_cli(&[&node], &["encrypt", "--key", "invoices", "letter", "-o", "letter.clav"]);
     assert_eq!((exit_code(&sealed), stdout_text(&sealed)), (0, String::new()), "{}", stderr_text(&sealed));
     assert_eq!(std::fs::metadata(home.path("letter.clav")).unwrap().len(), 13 + 128);
-    let opened = home.run(&[&node], &["decrypt", "--key", "invoices", "letter.clav", "-o", "back"]);
+    let opened = home.run_cli(&[&node], &["decrypt", "--key", "invoices", "letter.clav", "-o", "back"]);
     assert_eq!(exit_code(&opened), 0);
     assert_eq!(std::fs::read(home.path("back")).unwrap(), b"in confidence");
     assert_eq!(file_mode(&home.path("back")), 0o600);
-    let piped = home.run(&[&node], &["decrypt", "--key", "invoices", "letter.clav"]);
+    let piped = home.run_cli(&[&node], &["decrypt", "--key", "invoices", "letter.clav"]);
     assert_eq!(piped.stdout, b"in confidence");
 }
 
@@ -108,8 +109,8 @@ fn file_round_trips_through_encrypt_and_decrypt() {
 fn reencrypt_in_place_replaces_files_and_names_bad_ones() {
     use std::os::unix::fs::PermissionsExt;
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
-    let old = |n: u8| [ciphertext(72), vec![n]].concat();
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let old = |n: u8| [fake_ciphertext(72), vec![n]].concat();
     for n in 0..120 {
         std::fs::write(home.path(&format!("{n}.clav")), old(n)).unwrap();
     }
@@ -119,14 +120,14 @@ fn reencrypt_in_place_replaces_files_and_names_bad_ones() {
         let start = ["reencrypt", "--key", "k", "--in-place"].into_iter();
         start.chain(names.iter().map(String::as_str)).chain(more.iter().copied()).collect()
     };
-    let done = home.run(&[&node], &words(&[]));
+    let done = home.run_cli(&[&node], &words(&[]));
     assert_eq!((exit_code(&done), stdout_text(&done).trim()), (0, "120 files re-encrypted"), "{}", stderr_text(&done));
     assert_eq!(node.count_calls("BatchReEncrypt"), 2);
     assert_eq!(std::fs::read(home.path("119.clav")).unwrap(), [&old(119)[..], b" new"].concat());
     assert_eq!(file_mode(&home.path("0.clav")), 0o600);
-    std::fs::write(home.path("bad.clav"), [&ciphertext(72)[..], b"damaged"].concat()).unwrap();
+    std::fs::write(home.path("bad.clav"), [&fake_ciphertext(72)[..], b"damaged"].concat()).unwrap();
     std::fs::write(home.path("letter"), b"a letter").unwrap();
-    let some = home.run(&[&node], &words(&["absent.clav", "bad.clav", "letter"]));
+    let some = home.run_cli(&[&node], &words(&["absent.clav", "bad.clav", "letter"]));
     assert_eq!(exit_code(&some), 1);
     for wanted in [
         "3 of 123 files",
@@ -138,12 +139,12 @@ fn reencrypt_in_place_replaces_files_and_names_bad_ones() {
     }
     assert_eq!(std::fs::read(home.path("letter")).unwrap(), b"a letter");
     assert_eq!(std::fs::read(home.path("7.clav")).unwrap(), [&old(7)[..], b" new new"].concat());
-    std::fs::write(home.path("1.clav"), ciphertext(72)).unwrap();
-    let one = home.run(&[&node], &["reencrypt", "--key", "k", "1.clav", "-o", "one.clav"]);
+    std::fs::write(home.path("1.clav"), fake_ciphertext(72)).unwrap();
+    let one = home.run_cli(&[&node], &["reencrypt", "--key", "k", "1.clav", "-o", "one.clav"]);
     assert_eq!((exit_code(&one), node.count_calls("ReEncrypt")), (0, 1), "{}", stderr_text(&one));
     assert!(home.path("one.clav").exists());
     assert_eq!(
-        stdout_text(&home.run(&[&node], &["reencrypt", "--key", "k", "--in-place", "1.clav"])),
+        stdout_text(&home.run_cli(&[&node], &["reencrypt", "--key", "k", "--in-place", "1.clav"])),
         "1 file re-encrypted\n"
     );
 }
@@ -163,13 +164,13 @@ fn temp_files(home: &CallerHome) -> Vec<String> {
 #[test]
 fn input_longer_than_a_message_is_streamed() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     for (bytes, rpc, more) in
         [(65_536, "Encrypt", 128), (65_537, "EncryptStream", 112), (1_000_000, "EncryptStream", 112)]
     {
         let before = node.count_calls(rpc);
         std::fs::write(home.path("long"), vec![1; bytes]).unwrap();
-        let sealed = home.run(&[&node], &["encrypt", "--key", "k", "long", "-o", "long.clav"]);
+        let sealed = home.run_cli(&[&node], &["encrypt", "--key", "k", "long", "-o", "long.clav"]);
         assert_eq!(
             (exit_code(&sealed), stderr_text(&sealed)),
             (0, String::new()),
@@ -177,10 +178,10 @@ fn input_longer_than_a_message_is_streamed() {
         );
         assert_eq!(node.count_calls(rpc), before + 1);
         assert_eq!(std::fs::metadata(home.path("long.clav")).unwrap().len(), (bytes + more) as u64);
-        assert_eq!(exit_code(&home.run(&[&node], &["decrypt", "--key", "k", "long.clav", "-o", "back"])), 0);
+        assert_eq!(exit_code(&home.run_cli(&[&node], &["decrypt", "--key", "k", "long.clav", "-o", "back"])), 0);
         assert_eq!(std::fs::read(home.path("back")).unwrap(), vec![1; bytes]);
         assert_eq!(file_mode(&home.path("back")), 0o600);
-        let piped = home.run(&[&node], &["decrypt", "--key", "k", "--quiet", "long.clav"]);
+        let piped = home.run_cli(&[&node], &["decrypt", "--key", "k", "--quiet", "long.clav"]);
         assert_eq!((exit_code(&piped), piped.stdout.len()), (0, bytes));
     }
     assert_eq!(temp_files(&home), [""; 0]);
@@ -189,23 +190,24 @@ fn input_longer_than_a_message_is_streamed() {
 #[test]
 fn progress_bar_is_shown_at_a_terminal_unless_quiet() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     std::fs::write(home.path("long"), vec![1; 8 << 20]).unwrap();
     let encrypt = ["encrypt", "--key", "k", "long", "-o", "long.clav"];
-    let (shown, code) = home.run_at_terminal(&[&node], &encrypt);
+    let (shown, code) = home.run_cli_with_terminal_stderr(&[&node], &encrypt);
     assert!(code == 0 && shown.contains("/8.00 MiB"), "{shown:?}");
-    assert_eq!(home.run_at_terminal(&[&node], &[&encrypt[..], &["--quiet"]].concat()), (String::new(), 0));
-    let (shown, code) = home.run_at_terminal(&[&node], &["encrypt", "--key", "k", "letter", "-o", "letter.clav"]);
+    assert_eq!(home.run_cli_with_terminal_stderr(&[&node], &[&encrypt[..], &["--quiet"]].concat()), (String::new(), 0));
+    let (shown, code) =
+        home.run_cli_with_terminal_stderr(&[&node], &["encrypt", "--key", "k", "letter", "-o", "letter.clav"]);
     assert!(code == 1 && shown.contains("letter"), "the terminal shows errors too: {shown:?}");
 }
 
 #[test]
 fn broken_stream_leaves_the_existing_output_file_unchanged() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     std::fs::write(home.path("long"), [vec![1; 655_360], vec![b'!']].concat()).unwrap();
     std::fs::write(home.path("out"), b"before").unwrap();
-    let failed = home.run(&[&node], &["encrypt", "--key", "k", "long", "-o", "out"]);
+    let failed = home.run_cli(&[&node], &["encrypt", "--key", "k", "long", "-o", "out"]);
     assert_eq!(exit_code(&failed), 1);
     assert!(
         stderr_text(&failed).contains("the key is disabled") && stderr_text(&failed).contains("start again"),
@@ -214,7 +216,7 @@ fn broken_stream_leaves_the_existing_output_file_unchanged() {
     );
     assert_eq!(std::fs::read(home.path("out")).unwrap(), b"before");
     assert_eq!(temp_files(&home), [""; 0]);
-    let piped = home.run(&[&node], &["encrypt", "--key", "k", "long"]);
+    let piped = home.run_cli(&[&node], &["encrypt", "--key", "k", "long"]);
     assert_eq!(exit_code(&piped), 1);
     assert!(stderr_text(&piped).contains("the output is incomplete"), "{}", stderr_text(&piped));
 }
@@ -231,9 +233,9 @@ fn wait_for_temp_file(home: &CallerHome) {
 #[test]
 fn interrupted_encrypt_removes_its_temp_file() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     for signal in ["-INT", "-TERM"] {
-        let mut command = home.bare_command(&["encrypt", "--key", "k", "-o", "out"]);
+        let mut command = home.cli_command_with_empty_env(&["encrypt", "--key", "k", "-o", "out"]);
         command.env("CLAVIGER_ADDR", node.address.to_string()).env("CLAVIGER_CA", home.pki.ca_path());
         command.env("CLAVIGER_CERT", &home.caller.0).env("CLAVIGER_KEY_FILE", &home.caller.1);
         command.stdin(Stdio::piped()).stderr(Stdio::piped());
@@ -252,18 +254,18 @@ fn interrupted_encrypt_removes_its_temp_file() {
 #[test]
 fn refuses_to_reencrypt_a_ciphertext_longer_than_a_message() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
-    std::fs::write(home.path("long"), ciphertext(65_537)).unwrap();
-    let refused = home.run(&[&node], &["reencrypt", "--key", "k", "long", "-o", "new"]);
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
+    std::fs::write(home.path("long"), fake_ciphertext(65_537)).unwrap();
+    let refused = home.run_cli(&[&node], &["reencrypt", "--key", "k", "long", "-o", "new"]);
     assert_eq!((exit_code(&refused), home.path("new").exists()), (1, false));
     assert!(stderr_text(&refused).contains("decrypt it and encrypt it again"), "{}", stderr_text(&refused));
-    let no_such_thing = home.run(&[&node], &["decrypt", "--key", "k", "long", "-o", "new"]);
+    let no_such_thing = home.run_cli(&[&node], &["decrypt", "--key", "k", "long", "-o", "new"]);
     assert!(
         stderr_text(&no_such_thing).contains("is not what claviger encrypt made"),
         "{}",
         stderr_text(&no_such_thing)
     );
-    assert!(node.calls().is_empty());
+    assert!(node.copy_of_received_calls().is_empty());
 }
 
 #[test]
@@ -272,24 +274,24 @@ fn failed_decryption_leaves_the_existing_output_file_unchanged() {
     let refused: Script = Arc::new(|_, _| {
         Err(Status::invalid_argument("refused: the ciphertext cannot be decrypted with this key and context"))
     });
-    let node = home.start_node(1, SealState::Open, refused);
-    std::fs::write(home.path("in"), ciphertext(72)).unwrap();
+    let node = home.start_fake_node(1, SealState::Open, refused);
+    std::fs::write(home.path("in"), fake_ciphertext(72)).unwrap();
     std::fs::write(home.path("out"), b"before").unwrap();
-    let failed = home.run(&[&node], &["decrypt", "--key", "k", "in", "-o", "out"]);
+    let failed = home.run_cli(&[&node], &["decrypt", "--key", "k", "in", "-o", "out"]);
     assert_eq!(exit_code(&failed), 1);
     assert_eq!(
         stderr_text(&failed),
         "claviger: refused: the ciphertext cannot be decrypted with this key and context\n"
     );
     assert_eq!(std::fs::read(home.path("out")).unwrap(), b"before");
-    assert_eq!(node.calls().len(), 1);
+    assert_eq!(node.copy_of_received_calls().len(), 1);
 }
 
 #[test]
 fn sealed_cluster_exits_with_2_and_points_to_custodian_offer() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Sealed, constant_script(|| Err(unavailable_status("sealed"))));
-    let refused = home.run(&[&node], &["key", "rotate", "invoices"]);
+    let node = home.start_fake_node(1, SealState::Sealed, constant_script(|| Err(unavailable_status("sealed"))));
+    let refused = home.run_cli(&[&node], &["key", "rotate", "invoices"]);
     assert_eq!(exit_code(&refused), 2, "{}", stderr_text(&refused));
     assert!(stderr_text(&refused).contains("custodian offer"), "{}", stderr_text(&refused));
 }
@@ -297,8 +299,9 @@ fn sealed_cluster_exits_with_2_and_points_to_custodian_offer() {
 #[test]
 fn uninitialized_node_error_suggests_init_restore_and_join() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Uninitialized, constant_script(|| Err(unavailable_status("not_founded"))));
-    let refused = stderr_text(&home.run(&[&node], &["key", "rotate", "invoices"]));
+    let node =
+        home.start_fake_node(1, SealState::Uninitialized, constant_script(|| Err(unavailable_status("not_founded"))));
+    let refused = stderr_text(&home.run_cli(&[&node], &["key", "rotate", "invoices"]));
     for way in ["`claviger operator init`", "`claviger operator snapshot restore FILE`", "--join TICKET"] {
         assert!(refused.contains(way), "{refused}");
     }
@@ -307,8 +310,8 @@ fn uninitialized_node_error_suggests_init_restore_and_join() {
 #[test]
 fn refuses_the_nodes_of_another_cluster_and_says_which_settings_do_not_fit() {
     let (home, other) = (CallerHome::new(), CallerHome::new());
-    let node = other.start_node(1, SealState::Open, constant_script(|| Ok(1)));
-    let refused = stderr_text(&home.run(&[&node], &["key", "list"]));
+    let node = other.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let refused = stderr_text(&home.run_cli(&[&node], &["key", "list"]));
     assert!(
         refused.contains("--addr (CLAVIGER_ADDR) and --tls-ca (CLAVIGER_CA) must belong to the same cluster"),
         "{refused}"
@@ -328,15 +331,19 @@ pub fn unavailable_status(reason: &str) -> Status {
 fn seal_requires_one_address_or_the_all_option() {
     let home = CallerHome::new();
     let (one, two) = (
-        home.start_node(1, SealState::Open, constant_script(|| Ok(1))),
-        home.start_node(2, SealState::Open, constant_script(|| Ok(1))),
+        home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1))),
+        home.start_fake_node(2, SealState::Open, constant_script(|| Ok(1))),
     );
-    let vague = home.run(&[&one, &two], &["operator", "seal"]);
+    let vague = home.run_cli(&[&one, &two], &["operator", "seal"]);
     assert_eq!(exit_code(&vague), 1);
-    assert!(stderr_text(&vague).contains("which node?") && one.calls().is_empty() && two.calls().is_empty());
-    assert_eq!(exit_code(&home.run(&[&two], &["operator", "seal"])), 0);
-    assert_eq!(two.calls()[0].rpc, "SealNode");
-    let all = home.run(&[&one, &two], &["operator", "seal", "--all"]);
+    assert!(
+        stderr_text(&vague).contains("which node?")
+            && one.copy_of_received_calls().is_empty()
+            && two.copy_of_received_calls().is_empty()
+    );
+    assert_eq!(exit_code(&home.run_cli(&[&two], &["operator", "seal"])), 0);
+    assert_eq!(two.copy_of_received_calls()[0].rpc, "SealNode");
+    let all = home.run_cli(&[&one, &two], &["operator", "seal", "--all"]);
     assert!(
         exit_code(&all) == 1 && stdout_text(&all).contains("may still hold the keys"),
         "both still say that they are open"
@@ -346,7 +353,7 @@ fn seal_requires_one_address_or_the_all_option() {
 #[test]
 fn settings_come_from_options_then_environment_then_config_file() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
     let lines = format!(
         "addr = \"{}\"\nca = \"ca.crt\"\ncert = \"caller.crt\"\nkey_file = \"caller.key\"\nkey = \"k\"\n",
         node.address
@@ -355,17 +362,21 @@ fn settings_come_from_options_then_environment_then_config_file() {
     let config = home.path(".config/claviger/config.toml");
     std::fs::write(&config, lines.replace("\"c", "\"../../c")).unwrap();
     std::fs::write(home.path("x"), b"x").unwrap();
-    let from_file = home.bare_command(&["encrypt", "x", "-o", "y"]).output().unwrap();
+    let from_file = home.cli_command_with_empty_env(&["encrypt", "x", "-o", "y"]).output().unwrap();
     assert_eq!(exit_code(&from_file), 0, "{}", stderr_text(&from_file));
-    let environment_first =
-        home.bare_command(&["encrypt", "x", "-o", "y"]).env("CLAVIGER_ADDR", "127.0.0.1:1").output().unwrap();
+    let environment_first = home
+        .cli_command_with_empty_env(&["encrypt", "x", "-o", "y"])
+        .env("CLAVIGER_ADDR", "127.0.0.1:1")
+        .output()
+        .unwrap();
     assert_eq!(exit_code(&environment_first), 1);
     assert!(stderr_text(&environment_first).contains("127.0.0.1:1"));
-    let option_first = home.bare_command(&["--addr", &node.address.to_string(), "encrypt", "x", "-o", "y"]);
+    let option_first =
+        home.cli_command_with_empty_env(&["--addr", &node.address.to_string(), "encrypt", "x", "-o", "y"]);
     let option_first = { option_first }.env("CLAVIGER_ADDR", "127.0.0.1:1").output().unwrap();
     assert_eq!(exit_code(&option_first), 0, "{}", stderr_text(&option_first));
     std::fs::write(&config, "adr = \"x\"\n").unwrap();
-    let mistaken = home.bare_command(&["version"]).output().unwrap();
+    let mistaken = home.cli_command_with_empty_env(&["version"]).output().unwrap();
     assert_eq!(exit_code(&mistaken), 1);
     assert!(stderr_text(&mistaken).contains("config.toml:1: `adr`"), "{}", stderr_text(&mistaken));
 }
@@ -373,17 +384,17 @@ fn settings_come_from_options_then_environment_then_config_file() {
 #[test]
 fn a_usage_error_ends_with_1_and_help_with_0() {
     let home = CallerHome::new();
-    assert_eq!(exit_code(&home.bare_command(&["no-such-verb"]).output().unwrap()), 1);
-    assert_eq!(exit_code(&home.bare_command(&["key", "create"]).output().unwrap()), 1);
-    assert_eq!(exit_code(&home.bare_command(&["--help"]).output().unwrap()), 0);
-    let version = home.bare_command(&["version", "--output", "json"]).output().unwrap();
+    assert_eq!(exit_code(&home.cli_command_with_empty_env(&["no-such-verb"]).output().unwrap()), 1);
+    assert_eq!(exit_code(&home.cli_command_with_empty_env(&["key", "create"]).output().unwrap()), 1);
+    assert_eq!(exit_code(&home.cli_command_with_empty_env(&["--help"]).output().unwrap()), 0);
+    let version = home.cli_command_with_empty_env(&["version", "--output", "json"]).output().unwrap();
     let printed: serde_json::Value = serde_json::from_slice(&version.stdout).unwrap();
     assert_eq!(
         printed,
         serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "commit": claviger_version::COMMIT })
     );
     for shell in ["bash", "zsh", "fish"] {
-        let script = home.bare_command(&["completions", shell]).output().unwrap();
+        let script = home.cli_command_with_empty_env(&["completions", shell]).output().unwrap();
         assert!(exit_code(&script) == 0 && stdout_text(&script).contains("claviger"));
     }
 }
@@ -391,10 +402,10 @@ fn a_usage_error_ends_with_1_and_help_with_0() {
 #[test]
 fn refuses_an_init_whose_administrators_may_all_be_mistyped() {
     let home = CallerHome::new();
-    let node = home.start_node(1, SealState::Uninitialized, constant_script(|| Ok(1)));
+    let node = home.start_fake_node(1, SealState::Uninitialized, constant_script(|| Ok(1)));
     let init = |administrator: &str, more: &[&str]| {
         let words = ["operator", "init", "--static-slot", "--administrator", administrator];
-        stderr_text(&home.run(&[&node], &[&words, more].concat()))
+        stderr_text(&home.run_cli(&[&node], &[&words, more].concat()))
     };
     let (me, typo) = ("spiffe://example.org/claviger/service/app", "spiffe://example.org/claviger/service/ap");
     let refused = init(typo, &[]);
@@ -410,7 +421,7 @@ fn refuses_an_init_whose_administrators_may_all_be_mistyped() {
 fn certificates_issued_by_the_cli_work_with_a_node() {
     let home = CallerHome::new();
     let ok = |line: &str| {
-        let output = home.bare_command(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
+        let output = home.cli_command_with_empty_env(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
         assert_eq!(exit_code(&output), 0, "{line}: {}", stderr_text(&output));
         stdout_text(&output)
     };
@@ -432,6 +443,6 @@ fn certificates_issued_by_the_cli_work_with_a_node() {
     );
     let address = node.address.to_string();
     let tls = ["--tls-ca", "pki/ca.crt", "--tls-cert", "pki/me.crt", "--tls-key", "pki/me.key", "--addr", &address];
-    let status = home.bare_command(&[&["operator", "status"][..], &tls].concat()).output().unwrap();
+    let status = home.cli_command_with_empty_env(&[&["operator", "status"][..], &tls].concat()).output().unwrap();
     assert_eq!(exit_code(&status), 0, "{}", stderr_text(&status));
 }

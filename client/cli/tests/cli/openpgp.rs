@@ -26,7 +26,7 @@ impl GpgHome {
     }
 
     /// Makes the custodian ada with this gpg.conf. Returns the output, and the path of her private file.
-    fn keygen(&self, configuration: &str) -> (Output, std::path::PathBuf) {
+    fn run_custodian_keygen_with_gpg_conf(&self, configuration: &str) -> (Output, std::path::PathBuf) {
         fs::write(self.0.path().join("gpg.conf"), configuration).unwrap();
         let out = self.0.path().join("custodian");
         let words =
@@ -51,9 +51,9 @@ impl Drop for GpgHome {
 }
 
 #[test]
-fn a_private_file_opens_with_the_custodians_key_alone() {
+fn private_file_has_one_recipient_despite_encrypt_to_in_gpg_conf() {
     let keys = GpgHome::new();
-    let (output, file) = keys.keygen("encrypt-to eve\nhidden-encrypt-to eve\n");
+    let (output, file) = keys.run_custodian_keygen_with_gpg_conf("encrypt-to eve\nhidden-encrypt-to eve\n");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(keys.count_recipients(&file), 1);
 }
@@ -61,7 +61,7 @@ fn a_private_file_opens_with_the_custodians_key_alone() {
 #[test]
 fn refuses_to_encrypt_a_private_file_to_others() {
     let keys = GpgHome::new();
-    let (refused, file) = keys.keygen("recipient eve\n");
+    let (refused, file) = keys.run_custodian_keygen_with_gpg_conf("recipient eve\n");
     let stderr = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(1));
     assert!(stderr.contains("to other keys as well") && stderr.contains("gpg.conf"), "{stderr}");

@@ -24,7 +24,7 @@ impl ReleasedFiles {
         fs::read(self.folder.join(name)).unwrap()
     }
 
-    fn decrypt(&self, snapshot: &str, people: &[&str], words: &[&str]) -> Output {
+    fn run_snapshot_decrypt(&self, snapshot: &str, people: &[&str], words: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_claviger"));
         command.env_clear().current_dir(&self.folder).args(["snapshot", "decrypt", snapshot]);
         for who in people {
@@ -51,7 +51,7 @@ fn a_released_snapshot_decrypts_without_any_node() {
         ("after.snapshot", &["archived.clav"], &short, "disabled"),
         ("after.snapshot", &["old-version.clav"], &short, "below the lowest"),
     ] {
-        let output = released.decrypt(snapshot, &["dan", "ada"], words);
+        let output = released.run_snapshot_decrypt(snapshot, &["dan", "ada"], words);
         assert!(output.status.success() && output.stdout == *plaintext, "{words:?}: {}", stderr_text(&output));
         assert!(
             stderr_text(&output).contains(warning) && output.stderr.is_empty() == warning.is_empty(),
@@ -59,11 +59,11 @@ fn a_released_snapshot_decrypts_without_any_node() {
             stderr_text(&output)
         );
     }
-    let keys = String::from_utf8(released.decrypt("after.snapshot", &["dan", "ada"], &[]).stdout).unwrap();
+    let keys = String::from_utf8(released.run_snapshot_decrypt("after.snapshot", &["dan", "ada"], &[]).stdout).unwrap();
     let named = ["tenants/acme/keys/backup", "tenants/default/keys/archive", "tenants/default/keys/invoices"];
     assert!(named.iter().all(|key| keys.contains(key)), "{keys}");
     fs::create_dir(released.folder.join("clear")).unwrap();
-    let output = released.decrypt("after.snapshot", &["dan", "ada"], &["--out", "clear", "second.clav"]);
+    let output = released.run_snapshot_decrypt("after.snapshot", &["dan", "ada"], &["--out", "clear", "second.clav"]);
     assert!(output.status.success() && released.read_file("clear/second") == long, "{}", stderr_text(&output));
 }
 
@@ -78,7 +78,7 @@ fn refuses_too_few_shares_wrong_files_and_keys_newer_than_the_snapshot() {
         ("after.snapshot", &["ada", "dan"], "short.txt", "is no Claviger ciphertext"),
         ("short.txt", &["ada", "dan"], "second.clav", "is not a snapshot"),
     ] {
-        let output = released.decrypt(snapshot, people, &[ciphertext]);
+        let output = released.run_snapshot_decrypt(snapshot, people, &[ciphertext]);
         assert!(output.status.code() == Some(1) && output.stdout.is_empty(), "{ciphertext}");
         assert!(stderr_text(&output).contains(expected), "{ciphertext}: {}", stderr_text(&output));
     }

@@ -10,7 +10,7 @@ const KEY: &str = "tenants/default/keys/invoices";
 const START: u64 = 20_513 * 24;
 
 /// Ten days in which two nodes each decrypt 300 times an hour. In the last hour each does so 9,000 times.
-fn export_lines(caller: &str) -> Vec<String> {
+fn audit_export_with_final_spike(caller: &str) -> Vec<String> {
     let line = |(hour, node): (u64, u64)| {
         let (time, count) = (UnixMs((START + hour) * 3_600_000).to_string(), if hour == 239 { 9_000 } else { 300 });
         json!({
@@ -22,7 +22,7 @@ fn export_lines(caller: &str) -> Vec<String> {
 }
 
 /// The exit status, standard output and standard error.
-fn run_unusual(file: impl AsRef<[u8]>, output: &str) -> (i32, String, String) {
+fn run_audit_unusual_on_export(file: impl AsRef<[u8]>, output: &str) -> (i32, String, String) {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("export"), file).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_claviger"));
@@ -37,8 +37,8 @@ fn run_unusual(file: impl AsRef<[u8]>, output: &str) -> (i32, String, String) {
 
 #[test]
 fn the_counts_of_all_nodes_add_up_and_each_record_counts_once() {
-    let lines = export_lines(APP);
-    let whole = run_unusual(lines.join("\n"), "json");
+    let lines = audit_export_with_final_spike(APP);
+    let whole = run_audit_unusual_on_export(lines.join("\n"), "json");
     let finding: Value = serde_json::from_str(&whole.1).unwrap();
     let command = format!(
         "claviger audit search --caller {APP} --key {KEY} --since 2026-03-10T23:00:00Z --until 2026-03-11T00:00:00Z"
@@ -49,28 +49,31 @@ fn the_counts_of_all_nodes_add_up_and_each_record_counts_once() {
     });
     assert_eq!((whole.0, finding), (4, wanted));
     let backwards_and_twice: Vec<&str> = lines.iter().rev().chain(&lines[400..]).map(String::as_str).collect();
-    assert_eq!(run_unusual(format!("\u{feff}{}\r\n\r\n", backwards_and_twice.join("\r\n")), "json"), whole);
-    let (exit, found, stderr) = run_unusual(lines[..478].join("\n"), "json");
+    assert_eq!(
+        run_audit_unusual_on_export(format!("\u{feff}{}\r\n\r\n", backwards_and_twice.join("\r\n")), "json"),
+        whole
+    );
+    let (exit, found, stderr) = run_audit_unusual_on_export(lines[..478].join("\n"), "json");
     assert!(
         (exit, &*found) == (0, "")
             && stderr.contains("0 findings from 2026-03-08T00:00:00Z on, in the records of nodes 1 and 2"),
         "{stderr}"
     );
-    assert!(run_unusual(lines[400..].join("\n"), "json").2.contains("still learning"));
+    assert!(run_audit_unusual_on_export(lines[400..].join("\n"), "json").2.contains("still learning"));
 }
 
 #[test]
 fn refuses_to_call_an_export_with_gaps_complete() {
-    let mut lines = export_lines(APP);
+    let mut lines = audit_export_with_final_spike(APP);
     lines.drain(100..104);
-    let (exit, found, stderr) = run_unusual(lines.join("\n"), "table");
+    let (exit, found, stderr) = run_audit_unusual_on_export(lines.join("\n"), "table");
     assert!(exit == 1 && found.contains("decrypted 18000 times"), "{found}");
     assert!(stderr.contains("records 51 to 52 of node 1 are missing (the first of 2 gaps)"), "{stderr}");
 }
 
 #[test]
 fn refuses_an_invalid_export_and_names_the_line() {
-    let whole = export_lines(APP).join("\n");
+    let whole = audit_export_with_final_spike(APP).join("\n");
     let utf16: Vec<u8> = whole.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (file, words) in [
         (&whole.as_bytes()[..whole.len() - 9], "export:480: the record is cut off"),
@@ -80,7 +83,7 @@ fn refuses_an_invalid_export_and_names_the_line() {
         (whole.replace("2026-03-02T", "yesterday").as_bytes(), "export:49: its `time`"),
         (b"\n", "holds no records"),
     ] {
-        let (exit, found, stderr) = run_unusual(file, "table");
+        let (exit, found, stderr) = run_audit_unusual_on_export(file, "table");
         assert!((exit, &*found) == (1, "") && stderr.contains(words), "{words}: {stderr}");
     }
 }
@@ -88,9 +91,9 @@ fn refuses_an_invalid_export_and_names_the_line() {
 #[test]
 fn control_characters_and_quotes_in_names_are_escaped() {
     let name = "<b>x</b>\u{1b}[2J\n'; echo $(id)";
-    let lines = export_lines(name).join("\n");
-    let (_, text, _) = run_unusual(&lines, "table");
+    let lines = audit_export_with_final_spike(name).join("\n");
+    let (_, text, _) = run_audit_unusual_on_export(&lines, "table");
     assert!(text.lines().count() == 2 && !text.contains('\u{1b}'), "{text}");
     assert!(text.contains(r"--caller '<b>x</b>?[2J?'\''; echo $(id)' "), "{text}");
-    assert_eq!(serde_json::from_str::<Value>(&run_unusual(&lines, "json").1).unwrap()["caller"], name);
+    assert_eq!(serde_json::from_str::<Value>(&run_audit_unusual_on_export(&lines, "json").1).unwrap()["caller"], name);
 }

@@ -20,7 +20,7 @@ pub enum Detector {
 pub type Alarms = BTreeMap<(usize, usize), (usize, Rule)>;
 
 impl Detector {
-    pub fn alarms(self, caller: &SimulatedCaller) -> Alarms {
+    pub fn first_alarm_of_each_day(self, caller: &SimulatedCaller) -> Alarms {
         let limit = |series: usize, hour: usize| match self {
             Detector::Ours(_) => unreachable!("it has code of its own"),
             Detector::Fixed { decryptions, refusals } => {
@@ -57,22 +57,22 @@ impl Detector {
 
 fn alarms_by_our_rules(limits: &Limits, caller: &SimulatedCaller) -> Alarms {
     let mut usage = Usage::default();
-    usage.add(0, UsageEvent::Other);
+    usage.record_event(0, UsageEvent::Other);
     caller
         .rights_changed
         .iter()
-        .for_each(|day| usage.add(*day as u32 * 24, UsageEvent::RightsChanged { identity: "" }));
+        .for_each(|day| usage.record_event(*day as u32 * 24, UsageEvent::RightsChanged { identity: "" }));
     for (series, counts) in caller.series.iter().enumerate() {
         let key = &series.to_string();
         for (hour, count) in (0..).zip(counts).filter(|(_, count)| **count > 0) {
             match series {
-                0 => usage.add(hour, UsageEvent::Refused { caller: "", calls: *count }),
-                _ => usage.add(hour, UsageEvent::Used { caller: "", key, decryptions: *count }),
+                0 => usage.record_event(hour, UsageEvent::Refused { caller: "", calls: *count }),
+                _ => usage.record_event(hour, UsageEvent::Used { caller: "", key, decryptions: *count }),
             }
         }
     }
     let mut alarms = Alarms::new();
-    for finding in usage.findings(limits, SCORED.start as u32) {
+    for finding in usage.find_unusual_use(limits, SCORED.start as u32) {
         let (series, hour) = (finding.key.and_then(|key| key.parse().ok()).unwrap_or(0), finding.hour as usize);
         let alarm = alarms.entry((series, hour / 24)).or_insert((hour, finding.rule));
         // Whatever the volume, a first use would have raised this day's alarm.

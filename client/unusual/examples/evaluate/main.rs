@@ -8,7 +8,7 @@ use claviger_unusual::{LIMITS, Limits, Rule};
 use detector::Detector;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
-use usage::{Abuse, PlantedAbuse, SCORED, UsagePrng, generate_organization};
+use usage::{Abuse, PlantedAbuse, SCORED, UsagePrng, generate_callers_of_organization};
 
 const DEVELOPMENT: RangeInclusive<u64> = 1..=200;
 /// Do not tune on these seeds. After a change of the rules or of the usage, take the next 400.
@@ -33,22 +33,26 @@ fn score_detector(detector: Detector, seeds: RangeInclusive<u64>) -> Score {
     let mut score = Score::default();
     for seed in seeds {
         let mut prng = UsagePrng::new(seed);
-        let callers = generate_organization(&mut prng);
-        let alarms = callers.iter().flat_map(|caller| detector.alarms(caller).into_values());
+        let callers = generate_callers_of_organization(&mut prng);
+        let alarms = callers.iter().flat_map(|caller| detector.first_alarm_of_each_day(caller).into_values());
         score.false_alarms.push(alarms.map(|(_, rule)| rule).collect());
         for (delays, abuse) in score.delays.iter_mut().zip(Abuse::ALL) {
-            delays.extend((0..PLANTED).map(|_| detection_delay(detector, abuse.plant(&callers, &mut prng))));
+            delays.extend(
+                (0..PLANTED).map(|_| {
+                    minutes_until_abuse_is_detected(detector, abuse.plant_in_random_caller(&callers, &mut prng))
+                }),
+            );
         }
     }
     score
 }
 
 /// Minutes from the start of an abuse to its alarm. An alarm does not count if that day would have had one anyway.
-fn detection_delay(detector: Detector, mut planted: PlantedAbuse<'_>) -> Option<usize> {
-    let (series, anyway) = (planted.series, detector.alarms(planted.clean));
+fn minutes_until_abuse_is_detected(detector: Detector, mut planted: PlantedAbuse<'_>) -> Option<usize> {
+    let (series, anyway) = (planted.series, detector.first_alarm_of_each_day(planted.clean));
     let first = |planted: &PlantedAbuse<'_>| {
         let new = detector
-            .alarms(&planted.abused)
+            .first_alarm_of_each_day(&planted.abused)
             .into_iter()
             .filter(|(day, _)| day.0 == series && !anyway.contains_key(day));
         new.map(|(_, (hour, _))| hour).find(|hour| planted.hours.contains(hour))
@@ -64,7 +68,7 @@ fn detection_delay(detector: Detector, mut planted: PlantedAbuse<'_>) -> Option<
 }
 
 /// The mean, and half the width of its 95 % interval.
-fn mean_and_interval(values: impl Iterator<Item = f64>) -> (f64, f64) {
+fn mean_and_confidence_margin(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let values: Vec<f64> = values.collect();
     let (count, mean) = (values.len() as f64, values.iter().sum::<f64>() / values.len() as f64);
     let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0);
@@ -75,13 +79,15 @@ impl Score {
     /// In percent. Organisations are the independent samples.
     fn detection_rate(&self, abuse: usize) -> (f64, f64) {
         let of_one = |delays: &[Option<usize>]| 100.0 * delays.iter().flatten().count() as f64 / PLANTED as f64;
-        mean_and_interval(self.delays[abuse].chunks(PLANTED).map(of_one))
+        mean_and_confidence_margin(self.delays[abuse].chunks(PLANTED).map(of_one))
     }
 
     /// False alarms in a week: of one rule, or of all.
     fn weekly_false_alarms(&self, rule: Option<Rule>) -> (f64, f64) {
         let of_one = |alarms: &Vec<Rule>| alarms.iter().filter(|one| rule.is_none_or(|rule| rule == **one)).count();
-        mean_and_interval(self.false_alarms.iter().map(|alarms| of_one(alarms) as f64 * 168.0 / SCORED.len() as f64))
+        mean_and_confidence_margin(
+            self.false_alarms.iter().map(|alarms| of_one(alarms) as f64 * 168.0 / SCORED.len() as f64),
+        )
     }
 
     fn format_detection_cell(&self, abuse: usize) -> String {
@@ -103,7 +109,7 @@ const RULES: [(&str, Option<Rule>); 4] = [
     ("for a first use", Some(Rule::FirstUse)),
 ];
 
-fn print_table(out: &mut impl Write) -> io::Result<()> {
+fn print_detector_comparison_table(out: &mut impl Write) -> io::Result<()> {
     let scores = [Detector::Ours(LIMITS), FIXED, Detector::Deviations(LIMITS)]
         .map(|detector| score_detector(detector, HELD_OUT));
     writeln!(
@@ -160,7 +166,7 @@ fn main() -> io::Result<()> {
     if std::env::args().any(|arg| arg == "--tune") {
         print_tuning_results(&mut io::stdout())
     } else {
-        print_table(&mut io::stdout())
+        print_detector_comparison_table(&mut io::stdout())
     }
 }
 

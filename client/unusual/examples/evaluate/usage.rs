@@ -22,11 +22,11 @@ impl UsagePrng {
         low + (high - low) * (self.0.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    fn index_in(&mut self, range: Range<usize>) -> usize {
+    fn random_index_in(&mut self, range: Range<usize>) -> usize {
         self.uniform(range.start as f64, range.end as f64) as usize
     }
 
-    fn chance(&mut self, probability: f64) -> bool {
+    fn true_with_probability(&mut self, probability: f64) -> bool {
         self.uniform(0.0, 1.0) < probability
     }
 
@@ -50,13 +50,14 @@ pub struct SimulatedCaller {
     pub rights_changed: Vec<usize>,
 }
 
-pub fn generate_organization(prng: &mut UsagePrng) -> Vec<SimulatedCaller> {
+pub fn generate_callers_of_organization(prng: &mut UsagePrng) -> Vec<SimulatedCaller> {
     (0..CALLERS).map(|number| generate_caller(number, prng)).collect()
 }
 
 fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
-    let mut rights_changed: Vec<usize> = (0..DAYS).filter(|_| prng.chance(1.0 / 90.0)).collect();
-    let (shift, launch, quarter) = (prng.index_in(0..24), prng.index_in(10..DAYS), prng.index_in(0..91));
+    let mut rights_changed: Vec<usize> = (0..DAYS).filter(|_| prng.true_with_probability(1.0 / 90.0)).collect();
+    let (shift, launch, quarter) =
+        (prng.random_index_in(0..24), prng.random_index_in(10..DAYS), prng.random_index_in(0..91));
     let office = |hour: usize| match ((hour + shift) / 24 % 7, (hour + shift) % 24) {
         (0..5, 8..18) => 1.0,
         _ => 0.1,
@@ -72,35 +73,35 @@ fn generate_caller(number: usize, prng: &mut UsagePrng) -> SimulatedCaller {
         _ => office(hour) * (hour.saturating_sub(launch * 24) as f64 / 72.0).min(1.0),
     };
     if number >= 95 {
-        rights_changed.push(launch - prng.index_in(0..10));
+        rights_changed.push(launch - prng.random_index_in(0..10));
     }
     let (peak, growth) = (prng.log_uniform(30.0, 100_000.0), prng.uniform(1.0, 1.01));
     // Three in ten fill a cache at each restart, every ten days or so.
-    let cache = if number < 75 && prng.chance(0.3) { peak * prng.uniform(1.0, 6.0) } else { 0.0 };
-    let failing = if prng.chance(0.2) { 0.001 } else { 0.0 };
+    let cache = if number < 75 && prng.true_with_probability(0.3) { peak * prng.uniform(1.0, 6.0) } else { 0.0 };
+    let failing = if prng.true_with_probability(0.2) { 0.001 } else { 0.0 };
     let (mut load, mut refused) = (Vec::new(), Vec::new());
     for day in 0..DAYS {
         let today = peak * growth.powi(day as i32) * prng.log_normal(0.2);
         load.extend((day * 24..day * 24 + 24).map(|hour| today * shape(hour) * prng.log_normal(0.15)));
         refused.extend(load[day * 24..].iter().map(|calls| (calls * failing) as u64));
-        if prng.chance(0.1) {
-            load[day * 24 + prng.index_in(0..24)] += cache * prng.log_normal(0.1);
+        if prng.true_with_probability(0.1) {
+            load[day * 24 + prng.random_index_in(0..24)] += cache * prng.log_normal(0.1);
         }
         // A storm of retries once a year. Every third one is caused by a wrong setting, and its calls are refused.
-        if number < REGULAR && prng.chance(1.0 / 365.0) {
+        if number < REGULAR && prng.true_with_probability(1.0 / 365.0) {
             let (start, times, is_refused) =
-                (day * 24 + prng.index_in(0..22), prng.uniform(2.0, 5.0), prng.chance(1.0 / 3.0));
-            for hour in start..start + prng.index_in(1..4) {
+                (day * 24 + prng.random_index_in(0..22), prng.uniform(2.0, 5.0), prng.true_with_probability(1.0 / 3.0));
+            for hour in start..start + prng.random_index_in(1..4) {
                 if is_refused { refused[hour] += (load[hour] * times) as u64 } else { load[hour] *= times }
             }
         }
     }
-    let shares = &[1.0, 0.3, 0.05][..if number < REGULAR { prng.index_in(1..4) } else { 1 }];
+    let shares = &[1.0, 0.3, 0.05][..if number < REGULAR { prng.random_index_in(1..4) } else { 1 }];
     let keys = shares.iter().map(|share| load.iter().map(|calls| (calls * share).round() as u64).collect());
     let mut series: Vec<Vec<u64>> = [refused].into_iter().chain(keys).collect();
     // One in twenty reads from an archive about once a month.
-    if number < REGULAR && prng.chance(0.05) {
-        series.push((0..DAYS * 24).map(|_| 20 * u64::from(prng.chance(1.0 / 720.0))).collect());
+    if number < REGULAR && prng.true_with_probability(0.05) {
+        series.push((0..DAYS * 24).map(|_| 20 * u64::from(prng.true_with_probability(1.0 / 720.0))).collect());
     }
     SimulatedCaller { series, rights_changed }
 }
@@ -138,8 +139,8 @@ impl Abuse {
         }
     }
 
-    pub fn plant<'a>(self, callers: &'a [SimulatedCaller], prng: &mut UsagePrng) -> PlantedAbuse<'a> {
-        let clean = &callers[prng.index_in(0..REGULAR)];
+    pub fn plant_in_random_caller<'a>(self, callers: &'a [SimulatedCaller], prng: &mut UsagePrng) -> PlantedAbuse<'a> {
+        let clean = &callers[prng.random_index_in(0..REGULAR)];
         let mut peaks: Vec<u64> =
             clean.series[1][..SCORED.start].chunks(24).filter_map(|day| day.iter().copied().max()).collect();
         peaks.sort_unstable();
@@ -151,7 +152,7 @@ impl Abuse {
             Abuse::Probing => (0, 1),
         };
         abused.series.resize(clean.series.len().max(series + 1), vec![0; DAYS * 24]);
-        let start = prng.index_in(SCORED.start..SCORED.end - length);
+        let start = prng.random_index_in(SCORED.start..SCORED.end - length);
         for count in &mut abused.series[series][start..start + length] {
             *count = match self {
                 Abuse::Bulk(times) => (*count).max(times * usual),

@@ -27,7 +27,7 @@ pub(super) const FRAME_HASH_BYTES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum AuditFrameKind {
-    /// A [`Position`]. Every file begins with it.
+    /// An [`AuditLogPosition`]. Every file begins with it.
     Start = 1,
     Record = 2,
     Head = 3,
@@ -117,12 +117,12 @@ impl Canonical for AuditLogHead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignedHead {
     pub head: AuditLogHead,
-    /// Ed25519 over [`Head::signed_bytes`].
+    /// Ed25519 over [`AuditLogHead::signed_bytes`].
     pub signature: Signature,
 }
 
 impl SignedHead {
-    pub fn verify(&self, key: &VerifyingKey) -> bool {
+    pub fn is_signed_by(&self, key: &VerifyingKey) -> bool {
         crypto::verify(key, &self.head.signed_bytes(), &self.signature)
     }
 }

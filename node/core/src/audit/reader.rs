@@ -80,7 +80,7 @@ pub struct AuditLogSummary {
     pub whole_bytes: u64,
     /// True if the last file ends inside a frame or in zeroes, as a crash may leave it.
     pub torn: bool,
-    /// Hash of the record given to [`AuditLogReader::seeking`], if it was read.
+    /// Hash of the record given to [`AuditLogReader::with_sought_record`], if it was read.
     pub sought_hash: Option<Digest>,
 }
 
@@ -132,7 +132,7 @@ impl AuditLogReader {
         }
     }
 
-    /// Continues inside a file, from where another reader stopped ([`AuditLogReader::place`]).
+    /// Continues inside a file, from where another reader stopped ([`AuditLogReader::resume_point`]).
     pub fn resume(key: VerifyingKey, (position, byte): (AuditLogPosition, u64)) -> Self {
         let file = FileState { begun: true, whole_bytes: byte, ..FileState::default() };
         AuditLogReader { position: Some(position), first: position.next, file, ..AuditLogReader::new(key, None) }
@@ -178,7 +178,7 @@ impl AuditLogReader {
     ///
     /// # Errors
     /// `TornInside`.
-    pub fn next_file(&mut self) -> Result<(), AuditLogError> {
+    pub fn begin_next_file(&mut self) -> Result<(), AuditLogError> {
         if self.is_torn() || !self.file.begun {
             return Err(self.error_at_position(AuditLogErrorKind::TornInside));
         }
@@ -318,7 +318,7 @@ impl AuditLogReader {
     ) -> Result<(), AuditLogErrorKind> {
         let signed: SignedHead = decode_body(frame.body)?;
         check_frame_hash(frame, &position.hash)?;
-        if !signed.verify(&self.key) {
+        if !signed.is_signed_by(&self.key) {
             return Err(AuditLogErrorKind::Forged);
         }
         let head = &signed.head;

@@ -30,7 +30,7 @@ pub fn for_certificate(key: &KeyHash) -> String {
 }
 
 /// One version of a key, or all of them.
-pub fn for_version(number: Option<u32>) -> String {
+pub fn for_key_version(number: Option<u32>) -> String {
     number.map_or_else(|| "all versions".to_owned(), |number| format!("version {number}"))
 }
 
@@ -102,13 +102,13 @@ pub fn all_role_texts() -> impl Iterator<Item = String> {
 }
 
 /// The rights that a caller gained and lost, each as text: `gave auditor`, `took decrypt tenants/acme/keys/invoices`.
-pub fn changed_rights(before: Option<&CallerRoles>, after: Option<&CallerRoles>) -> Vec<String> {
+pub fn changed_right_texts(before: Option<&CallerRoles>, after: Option<&CallerRoles>) -> Vec<String> {
     let [gave, took] = VERBS;
-    [added_rights(before, after, gave), added_rights(after, before, took)].concat()
+    [added_right_texts(before, after, gave), added_right_texts(after, before, took)].concat()
 }
 
 /// The rights that are in `after`, but not in `before`.
-fn added_rights(before: Option<&CallerRoles>, after: Option<&CallerRoles>, verb: &str) -> Vec<String> {
+fn added_right_texts(before: Option<&CallerRoles>, after: Option<&CallerRoles>, verb: &str) -> Vec<String> {
     let Some(after) = after else { return Vec::new() };
     let kinds = after.kinds.iter().filter(|kind| *kind != RoleKind::KeyUser);
     let new = kinds.filter(|kind| before.is_none_or(|role| !role.kinds.contains(*kind)));
@@ -136,7 +136,7 @@ mod tests {
     use crate::policy::RoleSet;
     use crate::policy::UseSet;
 
-    fn role(kinds: &[RoleKind], grants: &[(&str, bool, bool)]) -> CallerRoles {
+    fn caller_roles_with(kinds: &[RoleKind], grants: &[(&str, bool, bool)]) -> CallerRoles {
         let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| KeyGrant {
             tenant: "acme".parse().unwrap(),
             key: (*key != "*").then(|| key.parse().unwrap()),
@@ -148,8 +148,9 @@ mod tests {
 
     #[test]
     fn changed_rights_lists_each_right_gained_or_lost() {
-        let before = role(&[RoleKind::Custodian, RoleKind::KeyUser], &[("a", true, false), ("b", true, true)]);
-        let after = role(&[RoleKind::Auditor, RoleKind::KeyUser], &[("a", true, true), ("*", true, true)]);
+        let before =
+            caller_roles_with(&[RoleKind::Custodian, RoleKind::KeyUser], &[("a", true, false), ("b", true, true)]);
+        let after = caller_roles_with(&[RoleKind::Auditor, RoleKind::KeyUser], &[("a", true, true), ("*", true, true)]);
         let expected = [
             "gave auditor",
             "gave decrypt tenants/acme/keys/a",
@@ -157,14 +158,14 @@ mod tests {
             "took custodian",
             "took encrypt,decrypt tenants/acme/keys/b",
         ];
-        assert_eq!(changed_rights(Some(&before), Some(&after)), expected);
-        assert_eq!(changed_rights(Some(&after), Some(&after)), Vec::<String>::new());
-        assert_eq!(changed_rights(Some(&after), None).len(), 3);
+        assert_eq!(changed_right_texts(Some(&before), Some(&after)), expected);
+        assert_eq!(changed_right_texts(Some(&after), Some(&after)), Vec::<String>::new());
+        assert_eq!(changed_right_texts(Some(&after), None).len(), 3);
         let known = |text: &String| {
             let keys = ["a", "b", "*"].map(|key| format!("tenants/acme/keys/{key}"));
             all_role_texts().any(|right| right == *text)
                 || keys.iter().any(|key| all_key_right_texts(key).any(|right| right == *text))
         };
-        assert!(changed_rights(Some(&before), Some(&after)).iter().all(known), "each can be found by its tag");
+        assert!(changed_right_texts(Some(&before), Some(&after)).iter().all(known), "each can be found by its tag");
     }
 }

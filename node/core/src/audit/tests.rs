@@ -32,7 +32,7 @@ fn node_key() -> SigningKey {
 }
 
 /// A file of audit records with a signed head after every fourth and at the end; and the offset of each frame.
-fn write_log_file(at: AuditLogPosition, records: u64) -> (Vec<u8>, Vec<usize>, AuditLogPosition) {
+fn build_log_file_bytes(at: AuditLogPosition, records: u64) -> (Vec<u8>, Vec<usize>, AuditLogPosition) {
     let (mut bytes, mut offsets) = (Vec::new(), vec![0]);
     let mut writer = AuditLogWriter::begin_file(at, &mut bytes);
     for n in 1..=records {
@@ -54,13 +54,13 @@ fn verify(bytes: &[u8]) -> Result<AuditLogSummary, AuditLogError> {
     verify_audit_log([bytes], &node_key().public_key(), Some(OURS))
 }
 
-fn error_kind(bytes: &[u8]) -> AuditLogErrorKind {
+fn verification_error_kind(bytes: &[u8]) -> AuditLogErrorKind {
     verify(bytes).unwrap_err().kind
 }
 
 #[test]
 fn a_whole_audit_log_is_read_in_chunks_of_any_size() {
-    let (bytes, _, end) = write_log_file(first_position(), 10);
+    let (bytes, _, end) = build_log_file_bytes(first_position(), 10);
     for size in [1, 7, 100, 10_000] {
         let mut reader = AuditLogReader::new(node_key().public_key(), Some(OURS));
         let mut records = Vec::new();
@@ -78,7 +78,7 @@ fn a_whole_audit_log_is_read_in_chunks_of_any_size() {
 
 #[test]
 fn refuses_every_flipped_byte() {
-    let (bytes, ..) = write_log_file(first_position(), 6);
+    let (bytes, ..) = build_log_file_bytes(first_position(), 6);
     for at in 0..bytes.len() {
         for bit in [0x01, 0x80] {
             let mut bad = bytes.clone();
@@ -90,16 +90,16 @@ fn refuses_every_flipped_byte() {
 
 #[test]
 fn refuses_missing_swapped_and_doubled_records() {
-    let (bytes, offsets, _) = write_log_file(first_position(), 3);
+    let (bytes, offsets, _) = build_log_file_bytes(first_position(), 3);
     let part = |i: usize| &bytes[offsets[i]..offsets.get(i + 1).copied().unwrap_or(bytes.len())];
     let order = |parts: &[usize]| parts.iter().flat_map(|i| part(*i).to_vec()).collect::<Vec<u8>>();
     assert!(verify(&order(&[0, 1, 2, 3, 4])).is_ok());
-    assert_eq!(error_kind(&order(&[0, 1, 3, 4])), AuditLogErrorKind::Gap);
-    assert_eq!(error_kind(&order(&[0, 2, 1, 3, 4])), AuditLogErrorKind::Gap);
-    assert_eq!(error_kind(&order(&[0, 1, 1, 2, 3, 4])), AuditLogErrorKind::Gap);
-    assert_eq!(error_kind(&order(&[0, 1, 2, 4])), AuditLogErrorKind::Changed);
-    assert_eq!(error_kind(&order(&[1, 2, 3, 4])), AuditLogErrorKind::NotAnAuditLog);
-    assert_eq!(error_kind(&order(&[0, 0, 1, 2, 3, 4])), AuditLogErrorKind::NotAFrame);
+    assert_eq!(verification_error_kind(&order(&[0, 1, 3, 4])), AuditLogErrorKind::Gap);
+    assert_eq!(verification_error_kind(&order(&[0, 2, 1, 3, 4])), AuditLogErrorKind::Gap);
+    assert_eq!(verification_error_kind(&order(&[0, 1, 1, 2, 3, 4])), AuditLogErrorKind::Gap);
+    assert_eq!(verification_error_kind(&order(&[0, 1, 2, 4])), AuditLogErrorKind::Changed);
+    assert_eq!(verification_error_kind(&order(&[1, 2, 3, 4])), AuditLogErrorKind::NotAnAuditLog);
+    assert_eq!(verification_error_kind(&order(&[0, 0, 1, 2, 3, 4])), AuditLogErrorKind::NotAFrame);
     let error = verify(&order(&[0, 1, 3, 4])).unwrap_err();
     assert_eq!((error.record, error.offset), (2, offsets[2] as u64));
 }
@@ -112,7 +112,7 @@ fn refuses_audit_log_rewritten_without_node_key() {
     let unsigned = verify(&bytes).unwrap();
     assert_eq!(unsigned.head, None);
     forger.append_signed_head(&signing_key_from_seed(4), UnixMs(1), &mut bytes);
-    assert_eq!(error_kind(&bytes), AuditLogErrorKind::Forged);
+    assert_eq!(verification_error_kind(&bytes), AuditLogErrorKind::Forged);
 }
 
 #[test]
@@ -126,25 +126,25 @@ fn refuses_genuine_head_over_other_records() {
         (bytes[..before].to_vec(), bytes[before..].to_vec())
     };
     let ((records, _), (_, sign)) = (head(OutcomeCode::Ok), head(OutcomeCode::Denied));
-    assert_eq!(error_kind(&[records, sign].concat()), AuditLogErrorKind::Changed);
+    assert_eq!(verification_error_kind(&[records, sign].concat()), AuditLogErrorKind::Changed);
 }
 
 #[test]
 fn refuses_audit_logs_of_other_nodes_and_clusters() {
-    let (bytes, ..) = write_log_file(AuditLogPosition::first(NODE, Some(Lineage([8; 32]))), 2);
-    assert_eq!(error_kind(&bytes), AuditLogErrorKind::Foreign);
-    let (bytes, ..) = write_log_file(AuditLogPosition::first(NodeId(4), Some(OURS)), 2);
-    assert_eq!(error_kind(&bytes), AuditLogErrorKind::Foreign);
-    let (bytes, ..) = write_log_file(AuditLogPosition { next: 0, ..first_position() }, 0);
-    assert_eq!(error_kind(&bytes), AuditLogErrorKind::NotAnAuditLog);
-    let (bytes, ..) = write_log_file(AuditLogPosition { next: 5, ..first_position() }, 0);
-    assert_eq!(error_kind(&bytes), AuditLogErrorKind::NotAnAuditLog);
+    let (bytes, ..) = build_log_file_bytes(AuditLogPosition::first(NODE, Some(Lineage([8; 32]))), 2);
+    assert_eq!(verification_error_kind(&bytes), AuditLogErrorKind::Foreign);
+    let (bytes, ..) = build_log_file_bytes(AuditLogPosition::first(NodeId(4), Some(OURS)), 2);
+    assert_eq!(verification_error_kind(&bytes), AuditLogErrorKind::Foreign);
+    let (bytes, ..) = build_log_file_bytes(AuditLogPosition { next: 0, ..first_position() }, 0);
+    assert_eq!(verification_error_kind(&bytes), AuditLogErrorKind::NotAnAuditLog);
+    let (bytes, ..) = build_log_file_bytes(AuditLogPosition { next: 5, ..first_position() }, 0);
+    assert_eq!(verification_error_kind(&bytes), AuditLogErrorKind::NotAnAuditLog);
     assert_eq!(verify(b"").unwrap().position, None);
 }
 
 #[test]
 fn torn_tail_is_not_reported_as_damage() {
-    let (bytes, offsets, _) = write_log_file(first_position(), 6);
+    let (bytes, offsets, _) = build_log_file_bytes(first_position(), 6);
     let last = *offsets.last().unwrap();
     for cut in 1..bytes.len() {
         let summary = verify(&bytes[..cut]).unwrap();
@@ -159,13 +159,13 @@ fn torn_tail_is_not_reported_as_damage() {
         }
     }
     let mended = [&bytes[..last], &[0; 50], &bytes[last..]].concat();
-    assert_eq!(error_kind(&mended), AuditLogErrorKind::NotAFrame);
+    assert_eq!(verification_error_kind(&mended), AuditLogErrorKind::NotAFrame);
 }
 
 /// A power cut left a file like this: with its full length, but zeroes from a sector inside an audit record on.
 #[test]
 fn a_record_that_turns_into_zeroes_is_a_torn_tail() {
-    let (bytes, offsets, _) = write_log_file(first_position(), 40);
+    let (bytes, offsets, _) = build_log_file_bytes(first_position(), 40);
     let left_of = |cut: usize, to: usize| [&bytes[..cut], &vec![0; to - cut]].concat();
     for cut in (512..bytes.len()).step_by(512) {
         let whole = offsets.iter().rev().find(|begin| **begin <= cut).copied().unwrap() as u64;
@@ -183,7 +183,7 @@ fn a_record_that_turns_into_zeroes_is_a_torn_tail() {
 
 #[test]
 fn writer_resumes_torn_log_after_last_whole_frame() {
-    let (mut bytes, ..) = write_log_file(first_position(), 6);
+    let (mut bytes, ..) = build_log_file_bytes(first_position(), 6);
     bytes.truncate(bytes.len() - 5);
     let summary = verify(&bytes).unwrap();
     bytes.truncate(summary.whole_bytes as usize);
@@ -195,13 +195,13 @@ fn writer_resumes_torn_log_after_last_whole_frame() {
 
 #[test]
 fn reader_checks_that_files_are_consecutive() {
-    let (one, _, end) = write_log_file(AuditLogPosition::first(NODE, None), 3);
-    let (two, _, last) = write_log_file(AuditLogPosition { lineage: Some(OURS), ..end }, 2);
+    let (one, _, end) = build_log_file_bytes(AuditLogPosition::first(NODE, None), 3);
+    let (two, _, last) = build_log_file_bytes(AuditLogPosition { lineage: Some(OURS), ..end }, 2);
     let read = |files: &[&[u8]]| {
         let mut reader = AuditLogReader::new(node_key().public_key(), Some(OURS));
         for (i, file) in files.iter().enumerate() {
             if i > 0 {
-                reader.next_file()?;
+                reader.begin_next_file()?;
             }
             reader.feed(file, &mut |_| {})?;
         }
@@ -215,7 +215,7 @@ fn reader_checks_that_files_are_consecutive() {
     assert_eq!(files_error_kind(&[&two, &one]), AuditLogErrorKind::Gap);
     assert_eq!(files_error_kind(&[&one, &one]), AuditLogErrorKind::Gap);
     assert_eq!(files_error_kind(&[&one[..one.len() - 1], &two]), AuditLogErrorKind::TornInside);
-    let (away, ..) = write_log_file(AuditLogPosition { lineage: None, ..last }, 1);
+    let (away, ..) = build_log_file_bytes(AuditLogPosition { lineage: None, ..last }, 1);
     assert_eq!(files_error_kind(&[&one, &two, &away]), AuditLogErrorKind::Foreign);
 }
 
@@ -256,7 +256,7 @@ fn every_outcome_round_trips_and_has_a_label() {
 proptest! {
     #[test]
     fn reader_never_panics_on_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..600), cut in 0usize..2_000) {
-        let (good, ..) = write_log_file(first_position(), 5);
+        let (good, ..) = build_log_file_bytes(first_position(), 5);
         let cut = cut.min(good.len());
         let mixed = [&good[..cut], &bytes].concat();
         if let Ok(summary) = verify(&mixed) {

@@ -191,7 +191,11 @@ impl StreamSealer {
     }
 
     /// Seals a chunk that is not the last: [`CHUNK_BYTES`] of plaintext.
-    pub fn seal(self, material: &Material, chunk: &SecretBytes) -> Result<(Vec<u8>, Self), ChunkSealError> {
+    pub fn seal_middle_chunk(
+        self,
+        material: &Material,
+        chunk: &SecretBytes,
+    ) -> Result<(Vec<u8>, Self), ChunkSealError> {
         let sealed = self.seal_chunk(material, chunk, ChunkPosition::Middle)?;
         // The last number is reserved for a last chunk: without one, the stream could not end.
         Ok((sealed, StreamSealer(self.0.advance().ok_or(ChunkSealError::TooLong)?)))
@@ -241,7 +245,7 @@ impl StreamOpener {
     }
 
     /// Opens a chunk that is not the last: [`SEALED_CHUNK_BYTES`].
-    pub fn open(self, material: &Material, sealed: &[u8]) -> Result<(SecretBytes, Self), Undecryptable> {
+    pub fn open_middle_chunk(self, material: &Material, sealed: &[u8]) -> Result<(SecretBytes, Self), Undecryptable> {
         let chunk = self.open_chunk(material, sealed, ChunkPosition::Middle)?;
         Ok((chunk, StreamOpener(self.0.advance().ok_or(Undecryptable)?)))
     }
@@ -324,7 +328,7 @@ impl Chunker {
     }
 
     /// All chunks that are full after this piece and have more bytes behind them.
-    pub fn feed(&mut self, piece: &SecretBytes) -> Vec<SecretBytes> {
+    pub fn feed_and_take_full_chunks(&mut self, piece: &SecretBytes) -> Vec<SecretBytes> {
         let mut piece = piece.expose();
         std::iter::from_fn(|| self.next_chunk(&mut piece)).collect()
     }

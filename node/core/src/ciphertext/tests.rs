@@ -136,7 +136,7 @@ fn refuses_ciphertext_with_wrong_length_or_magic() {
 }
 
 #[test]
-fn refuses_a_plaintext_over_the_bound() {
+fn refuses_a_plaintext_over_the_size_limit() {
     let key = MessageKey::for_encryption(&test_material(5), Fresh::from_entropy([6; 32]));
     let seal = |n| key.seal(&vec![0; n], &EncryptionContext::empty(), Fresh::from_entropy([7; 12])).map(|c| c.len());
     assert_eq!(seal(PLAINTEXT_BYTES_MAX), Ok(PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES));
@@ -144,7 +144,7 @@ fn refuses_a_plaintext_over_the_bound() {
 }
 
 #[test]
-fn refuses_contexts_out_of_bounds() {
+fn refuses_contexts_with_too_many_too_long_or_duplicate_pairs() {
     let many: Vec<(String, &str)> = (0..65).map(|i| (i.to_string(), "")).collect();
     assert_eq!(EncryptionContext::new(&many).err(), Some(ContextError::TooMany));
     assert!(EncryptionContext::new(&many[1..]).is_ok());

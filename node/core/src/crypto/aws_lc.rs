@@ -1,6 +1,6 @@
 //! The algorithms on aws-lc-rs, which nodes use.
 
-use super::{Algorithms, TAG_BYTES, signing::is_canonical_point};
+use super::{Algorithms, TAG_BYTES, signing::is_canonical_and_not_small_order};
 use crate::secret::{Secret32, SecretBytes};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
@@ -10,9 +10,9 @@ pub static AWS_LC: Algorithms = Algorithms {
     name: "aws-lc-rs",
     aead_seal: |key, nonce, aad, in_out| AeadKey::from_bytes(key).seal_in_place(nonce, aad, in_out),
     aead_open: |key, nonce, aad, sealed| AeadKey::from_bytes(key).open(nonce, aad, sealed),
-    ed25519_public: |seed| public_key(&key_pair(seed)),
-    ed25519_sign: |seed, message| sign(&key_pair(seed), message),
-    ed25519_verify: verify,
+    ed25519_public: |seed| ed25519_public_key(&ed25519_key_pair(seed)),
+    ed25519_sign: |seed, message| ed25519_sign(&ed25519_key_pair(seed), message),
+    ed25519_verify: ed25519_verify_strictly,
     hmac_sha256,
     sha256,
     hkdf_expand,
@@ -52,20 +52,21 @@ impl AeadKey {
 }
 
 /// The key pair of a seed. Keep it to sign more than once.
-pub(super) fn key_pair(seed: &[u8; 32]) -> Ed25519KeyPair {
+pub(super) fn ed25519_key_pair(seed: &[u8; 32]) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(seed).expect("an Ed25519 seed is any 32 bytes")
 }
 
-pub(super) fn public_key(pair: &Ed25519KeyPair) -> [u8; 32] {
+pub(super) fn ed25519_public_key(pair: &Ed25519KeyPair) -> [u8; 32] {
     pair.public_key().as_ref().try_into().expect("an Ed25519 public key has 32 bytes")
 }
 
-pub(super) fn sign(pair: &Ed25519KeyPair, message: &[u8]) -> [u8; 64] {
+pub(super) fn ed25519_sign(pair: &Ed25519KeyPair, message: &[u8]) -> [u8; 64] {
     pair.sign(message).as_ref().try_into().expect("an Ed25519 signature has 64 bytes")
 }
 
-fn verify(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
-    let strict = is_canonical_point(key) && signature.first_chunk().is_some_and(is_canonical_point);
+fn ed25519_verify_strictly(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
+    let strict =
+        is_canonical_and_not_small_order(key) && signature.first_chunk().is_some_and(is_canonical_and_not_small_order);
     strict && UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok()
 }
 

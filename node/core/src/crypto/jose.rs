@@ -1,6 +1,6 @@
 //! Public keys and signatures in the forms of JSON Web Tokens (RFC 7517, RFC 7518).
 
-use super::key_encoding::decode_pair;
+use super::key_encoding::decode_der_pair;
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, RsaScheme};
 use crate::name::KeyName;
 use data_encoding::BASE64URL_NOPAD;
@@ -21,7 +21,7 @@ pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) ->
             vec![("kty", "EC".into()), ("crv", curve.into()), ("x", text(x)), ("y", text(y))]
         }
         Family::Rsa(..) => {
-            let [n, e] = decode_pair::<UintRef<'_>>(raw).ok()?.map(|number| text(number.as_bytes()));
+            let [n, e] = decode_der_pair::<UintRef<'_>>(raw).ok()?.map(|number| text(number.as_bytes()));
             vec![("kty", "RSA".into()), ("n", n), ("e", e)]
         }
         Family::Aes | Family::Hmac(_) | Family::MlDsa(_) | Family::MlKem768 | Family::MlKem1024 | Family::XWing => {
@@ -51,7 +51,7 @@ fn jws_algorithm_name(family: Family) -> Option<&'static str> {
 }
 
 /// The length of r and of s, in bytes. None unless the algorithm is ECDSA.
-fn scalar_bytes(algorithm: Algorithm) -> Option<usize> {
+fn ecdsa_scalar_length(algorithm: Algorithm) -> Option<usize> {
     match algorithm.family() {
         Family::Ecdsa(Curve::P256) => Some(32),
         Family::Ecdsa(Curve::P384) => Some(48),
@@ -62,9 +62,9 @@ fn scalar_bytes(algorithm: Algorithm) -> Option<usize> {
 /// Converts a signature to the form used in JWTs (RFC 7518 §3.4). Only ECDSA signatures change; None if one of them is
 /// not in DER.
 pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
-    let Some(width) = scalar_bytes(algorithm) else { return Some(signature.to_vec()) };
+    let Some(width) = ecdsa_scalar_length(algorithm) else { return Some(signature.to_vec()) };
     let mut fixed = Vec::with_capacity(2 * width);
-    for number in decode_pair::<UintRef<'_>>(signature).ok()? {
+    for number in decode_der_pair::<UintRef<'_>>(signature).ok()? {
         fixed.extend(std::iter::repeat_n(0, width.checked_sub(number.as_bytes().len())?));
         fixed.extend_from_slice(number.as_bytes());
     }
@@ -73,8 +73,8 @@ pub fn signature_to_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8
 
 /// Converts the ECDSA signature of a JWT to DER. None for every other signature.
 pub fn signature_from_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
-    let width = scalar_bytes(algorithm).filter(|width| signature.len() == 2 * width)?;
-    if decode_pair::<UintRef<'_>>(signature).is_ok() {
+    let width = ecdsa_scalar_length(algorithm).filter(|width| signature.len() == 2 * width)?;
+    if decode_der_pair::<UintRef<'_>>(signature).is_ok() {
         return None;
     }
     let mut numbers = Vec::new();

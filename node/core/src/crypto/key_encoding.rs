@@ -24,7 +24,7 @@ pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes
             let scalar: EcPrivateKeyBin = key.as_be_bytes().map_err(|_| INVALID_KEY_MESSAGE)?;
             Ok(copy_secret(scalar.as_ref()))
         }
-        Family::Rsa(_, bits, _) => decode_rsa(bits, bytes),
+        Family::Rsa(_, bits, _) => rsa_key_to_checked_pkcs8(bits, bytes),
         _ => {
             let seed = SeedForm::for_algorithm(algorithm)
                 .and_then(|form| form.extract_seed(bytes))
@@ -45,7 +45,7 @@ pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes
 fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes) -> Option<bool> {
     let info = PrivateKeyInfoRef::from_der(der).ok()?;
     let expanded =
-        decode_pair::<&OctetStringRef>(info.private_key.as_bytes()).ok().map(|[_, expanded]| expanded.as_bytes());
+        decode_der_pair::<&OctetStringRef>(info.private_key.as_bytes()).ok().map(|[_, expanded]| expanded.as_bytes());
     if info.public_key.is_none() && expanded.is_none() {
         return Some(true);
     }
@@ -85,20 +85,20 @@ pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes>
 }
 
 /// The seed of an Ed25519 key in PKCS #8 (RFC 8410 §7), of version 1 or 2.
-pub fn ed25519_seed(der: &[u8]) -> Option<Secret32> {
+pub fn ed25519_seed_from_pkcs8(der: &[u8]) -> Option<Secret32> {
     Secret32::copy_from(SeedForm::for_algorithm(Algorithm::EcSignEd25519)?.extract_seed(der)?)
 }
 
 /// An Ed25519 key in version 1 of PKCS #8.
-pub fn ed25519_pkcs8(seed: &[u8; 32]) -> SecretBytes {
+pub fn ed25519_seed_to_pkcs8(seed: &[u8; 32]) -> SecretBytes {
     encode(Algorithm::EcSignEd25519, &copy_secret(seed)).expect("any 32 bytes are a seed")
 }
 
 /// Also takes PKCS #1, which older versions of `openssl genrsa` write.
-fn decode_rsa(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'static str> {
+fn rsa_key_to_checked_pkcs8(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'static str> {
     let key = rsa::KeyPair::from_pkcs8(bytes).or_else(|_| rsa::KeyPair::from_der(bytes));
     let key = key.map_err(|_| "does not hold a valid RSA private key of at least 2048 bits")?;
-    if strong_modulus_bits(key.public_key().as_ref())? != bits {
+    if check_exponent_and_count_modulus_bits(key.public_key().as_ref())? != bits {
         return Err("holds an RSA key of another length than the algorithm names");
     }
     let der: Pkcs8V1Der = key.as_der().map_err(|_| INVALID_KEY_MESSAGE)?;
@@ -106,8 +106,8 @@ fn decode_rsa(bits: usize, bytes: &[u8]) -> Result<SecretBytes, &'static str> {
 }
 
 /// The length of the modulus in an RSAPublicKey (RFC 8017 §A.1.1). Refuses the small exponents that FIPS 186-5 §5.4 forbids.
-pub(super) fn strong_modulus_bits(public: &[u8]) -> Result<usize, &'static str> {
-    let [modulus, exponent] = decode_pair::<UintRef<'_>>(public).map_err(|_| "does not hold an RSA key")?;
+pub(super) fn check_exponent_and_count_modulus_bits(public: &[u8]) -> Result<usize, &'static str> {
+    let [modulus, exponent] = decode_der_pair::<UintRef<'_>>(public).map_err(|_| "does not hold an RSA key")?;
     if exponent.as_bytes().len() < 3 {
         return Err("holds an RSA key with a public exponent below 65,537");
     }
@@ -116,7 +116,7 @@ pub(super) fn strong_modulus_bits(public: &[u8]) -> Result<usize, &'static str> 
 }
 
 /// For the algorithms whose public keys aws-lc-rs does not encode.
-pub(super) fn subject_public_key_info(algorithm: Algorithm, raw: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn encode_subject_public_key_info(algorithm: Algorithm, raw: &[u8]) -> Option<Vec<u8>> {
     let subject_public_key = BitStringRef::from_bytes(raw).ok()?;
     to_der(&SubjectPublicKeyInfoRef { algorithm: SeedForm::for_algorithm(algorithm)?.identifier, subject_public_key })
 }
@@ -150,13 +150,15 @@ impl SeedForm {
         let info = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm == self.identifier)?;
         let inner = info.private_key.as_bytes();
         // OpenSSL writes ML-DSA and ML-KEM keys as a sequence of the seed and the expanded key.
-        let seed_from_pair = || decode_pair::<&OctetStringRef>(inner).ok().map(|[seed, _]| seed.as_bytes());
+        let seed_from_pair = || decode_der_pair::<&OctetStringRef>(inner).ok().map(|[seed, _]| seed.as_bytes());
         inner.strip_prefix(self.prefix).or_else(seed_from_pair).filter(|seed| seed.len() == self.seed_bytes)
     }
 }
 
 /// Reads a sequence of exactly two values.
-pub(super) fn decode_pair<'a, T: Decode<'a, Error = pkcs8::der::Error>>(der: &'a [u8]) -> pkcs8::der::Result<[T; 2]> {
+pub(super) fn decode_der_pair<'a, T: Decode<'a, Error = pkcs8::der::Error>>(
+    der: &'a [u8],
+) -> pkcs8::der::Result<[T; 2]> {
     AnyRef::from_der(der)?.sequence(|reader| Ok([T::decode(reader)?, T::decode(reader)?]))
 }
 

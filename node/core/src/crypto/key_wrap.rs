@@ -1,7 +1,7 @@
 //! Wraps keys for import and export, as `CKM_RSA_AES_KEY_WRAP` of PKCS #11: a one-time AES-256 key under RSA-OAEP with SHA-256,
 //! followed by the key under AES-KWP (RFC 5649).
 
-use super::key_encoding::strong_modulus_bits;
+use super::key_encoding::check_exponent_and_count_modulus_bits;
 use super::private::PrivateKey;
 use crate::drbg::Fresh;
 use crate::error::InternalError;
@@ -26,7 +26,7 @@ impl WrapRecipient {
         const WANTED: &str = "must hold an RSA public key of 3072 to 8192 bits";
         let key = PublicEncryptingKey::from_der(der).map_err(|_| WANTED)?;
         let info = SubjectPublicKeyInfoRef::try_from(der).map_err(|_| WANTED)?;
-        let bits = strong_modulus_bits(info.subject_public_key.raw_bytes())?;
+        let bits = check_exponent_and_count_modulus_bits(info.subject_public_key.raw_bytes())?;
         if bits >= RECIPIENT_BITS_MIN { Ok(WrapRecipient(key)) } else { Err(WANTED) }
     }
 

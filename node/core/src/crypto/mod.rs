@@ -19,7 +19,8 @@ mod wycheproof_tests;
 pub use aws_lc::{AWS_LC, AeadKey};
 pub use rust_crypto::RUST_CRYPTO;
 pub use signing::{
-    SigningKey, sign, sign_as_survivor, sign_batch, sign_config, verify, verify_batch, verify_config, verify_p256,
+    SigningKey, sign, sign_batch, sign_config, sign_config_as_survivor, verify, verify_batch, verify_config,
+    verify_p256,
 };
 
 use crate::name::Digest;

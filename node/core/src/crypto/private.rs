@@ -2,7 +2,7 @@
 //!
 //! RSA, ECDSA and ML-DSA take randomness from aws-lc, so the simulator cannot repeat them.
 
-use super::key_encoding::subject_public_key_info;
+use super::key_encoding::encode_subject_public_key_info;
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaScheme};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -28,7 +28,7 @@ const ALGORITHM_UNCHECKED: InternalError = InternalError("a key was used without
 #[derive(Clone)]
 pub enum SignInput {
     Data(Vec<u8>),
-    /// A digest made with the algorithm's [`Algorithm::prehash`].
+    /// A digest made with the algorithm's [`Algorithm::prehash_algorithm`].
     Digest(Vec<u8>),
 }
 
@@ -53,7 +53,7 @@ enum ParsedPrivateKey {
 }
 
 /// The secret of a new key, as it is stored: its bytes, a seed or a scalar. None for RSA: see [`generate_rsa`].
-pub fn generate(algorithm: Algorithm, drbg: &mut Drbg) -> Option<SecretBytes> {
+pub fn generate_non_rsa_secret(algorithm: Algorithm, drbg: &mut Drbg) -> Option<SecretBytes> {
     fn random_secret<const N: usize>(drbg: &mut Drbg) -> SecretBytes {
         SecretBytes::from_vec(Secret::<N>::from_fresh(drbg.fresh()).expose().to_vec())
     }
@@ -103,11 +103,15 @@ impl PrivateKey {
                 to_x509_der(&PrivateDecryptingKey::from_pkcs8(secret.expose()).ok()?.public_key())?
             }
             ParsedPrivateKey::Ecdh(key) => to_x509_der(&key.compute_public_key().ok()?)?,
-            ParsedPrivateKey::MlKem768(key) => subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?,
-            ParsedPrivateKey::MlKem1024(key) => {
-                subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?
+            ParsedPrivateKey::MlKem768(key) => {
+                encode_subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?
             }
-            ParsedPrivateKey::XWing(key) => subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?,
+            ParsedPrivateKey::MlKem1024(key) => {
+                encode_subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?
+            }
+            ParsedPrivateKey::XWing(key) => {
+                encode_subject_public_key_info(algorithm, &key.encapsulation_key().to_bytes())?
+            }
         };
         Some(PrivateKey { algorithm, parsed, public })
     }
@@ -120,14 +124,16 @@ impl PrivateKey {
     /// ECDSA signatures are in DER. The salt of PSS is as long as the digest. ML-DSA has an empty context.
     pub fn sign(&self, input: &SignInput) -> Result<Vec<u8>, Error> {
         let signed = match &self.parsed {
-            ParsedPrivateKey::Hmac(key) => Ok(hmac::sign(key, input.data()?).as_ref().to_vec()),
-            ParsedPrivateKey::Ed25519(key) => key.try_sign(input.data()?).map(|signature| signature.as_ref().to_vec()),
+            ParsedPrivateKey::Hmac(key) => Ok(hmac::sign(key, input.require_unhashed_data()?).as_ref().to_vec()),
+            ParsedPrivateKey::Ed25519(key) => {
+                key.try_sign(input.require_unhashed_data()?).map(|signature| signature.as_ref().to_vec())
+            }
             ParsedPrivateKey::Ecdsa(key) => {
                 key.sign_digest(&input.digest(self.algorithm)?).map(|signature| signature.as_ref().to_vec())
             }
             ParsedPrivateKey::MlDsa(key) => {
                 let mut signature = vec![0; key.algorithm().signature_len()];
-                key.sign(input.data()?, &mut signature).map(|_| signature)
+                key.sign(input.require_unhashed_data()?, &mut signature).map(|_| signature)
             }
             ParsedPrivateKey::RsaSign(key, padding) => {
                 let mut signature = vec![0; key.public_modulus_len()];
@@ -140,9 +146,8 @@ impl PrivateKey {
 
     pub fn verify(&self, input: &SignInput, signature: &[u8]) -> Result<(), Error> {
         match &self.parsed {
-            ParsedPrivateKey::Hmac(key) => {
-                Ok(hmac::verify(key, input.data()?, signature).map_err(|_| InvalidRequest::BadSignature)?)
-            }
+            ParsedPrivateKey::Hmac(key) => Ok(hmac::verify(key, input.require_unhashed_data()?, signature)
+                .map_err(|_| InvalidRequest::BadSignature)?),
             _ => verify_with_public_key(self.algorithm, &self.public, input, signature),
         }
     }
@@ -210,9 +215,10 @@ impl ParsedPrivateKey {
             Family::MlDsa(set) => {
                 ParsedPrivateKey::MlDsa(sig::PqdsaKeyPair::from_seed(ml_dsa_algorithms(set).0, secret).ok()?)
             }
-            Family::Rsa(scheme @ (RsaScheme::Pss | RsaScheme::Pkcs1), _, hash) => {
-                ParsedPrivateKey::RsaSign(rsa::KeyPair::from_pkcs8(secret).ok()?, rsa_padding(scheme, hash)?.0)
-            }
+            Family::Rsa(scheme @ (RsaScheme::Pss | RsaScheme::Pkcs1), _, hash) => ParsedPrivateKey::RsaSign(
+                rsa::KeyPair::from_pkcs8(secret).ok()?,
+                rsa_encoding_and_verifier(scheme, hash)?.0,
+            ),
             Family::Rsa(RsaScheme::Oaep | RsaScheme::KeyWrap, _, hash) => {
                 let key = PrivateDecryptingKey::from_pkcs8(secret).ok()?;
                 let public = OaepPublicEncryptingKey::new(key.public_key()).ok()?;
@@ -241,19 +247,19 @@ pub(super) fn verify_with_public_key(
         Family::Ed25519 => &sig::ED25519,
         Family::Ecdsa(curve) => curve.ecdsa_algorithms().1,
         Family::MlDsa(set) => ml_dsa_algorithms(set).1,
-        Family::Rsa(scheme, _, hash) => rsa_padding(scheme, hash).ok_or(ALGORITHM_UNCHECKED)?.1,
+        Family::Rsa(scheme, _, hash) => rsa_encoding_and_verifier(scheme, hash).ok_or(ALGORITHM_UNCHECKED)?.1,
         _ => return Err(ALGORITHM_UNCHECKED.into()),
     };
     let key = UnparsedPublicKey::new(verifier, public);
-    let verified = match algorithm.prehash() {
+    let verified = match algorithm.prehash_algorithm() {
         Some(_) => key.verify_digest(&input.digest(algorithm)?, signature),
-        None => key.verify(input.data()?, signature),
+        None => key.verify(input.require_unhashed_data()?, signature),
     };
     Ok(verified.map_err(|_| InvalidRequest::BadSignature)?)
 }
 
 impl SignInput {
-    fn data(&self) -> Result<&[u8], InvalidRequest> {
+    fn require_unhashed_data(&self) -> Result<&[u8], InvalidRequest> {
         match self {
             SignInput::Data(data) => Ok(data),
             SignInput::Digest(_) => {
@@ -263,7 +269,7 @@ impl SignInput {
     }
 
     fn digest(&self, algorithm: Algorithm) -> Result<digest::Digest, Error> {
-        let hash = algorithm.prehash().ok_or(ALGORITHM_UNCHECKED)?.digest_algorithm();
+        let hash = algorithm.prehash_algorithm().ok_or(ALGORITHM_UNCHECKED)?.digest_algorithm();
         let other =
             InvalidRequest::BadField("digest", "must be as long as the hash in the name of the key's algorithm");
         match self {
@@ -287,7 +293,10 @@ fn ml_dsa_algorithms(set: MlDsaSet) -> (&'static sig::PqdsaSigningAlgorithm, Ver
     }
 }
 
-fn rsa_padding(scheme: RsaScheme, hash: HashAlgorithm) -> Option<(&'static dyn sig::RsaEncoding, Verifier)> {
+fn rsa_encoding_and_verifier(
+    scheme: RsaScheme,
+    hash: HashAlgorithm,
+) -> Option<(&'static dyn sig::RsaEncoding, Verifier)> {
     match (scheme, hash) {
         (RsaScheme::Pss, HashAlgorithm::Sha256) => Some((&sig::RSA_PSS_SHA256, &sig::RSA_PSS_2048_8192_SHA256)),
         (RsaScheme::Pss, HashAlgorithm::Sha512) => Some((&sig::RSA_PSS_SHA512, &sig::RSA_PSS_2048_8192_SHA512)),
@@ -315,7 +324,7 @@ impl Curve {
 
 impl HashAlgorithm {
     /// Starts an incremental hash, for data that comes in pieces.
-    pub fn new_context(self) -> digest::Context {
+    pub fn start_incremental_hash(self) -> digest::Context {
         digest::Context::new(self.digest_algorithm())
     }
 

@@ -25,7 +25,7 @@ pub enum CipherMode {
 }
 
 impl CipherMode {
-    pub fn iv_bytes(self) -> usize {
+    pub fn iv_length(self) -> usize {
         if self == CipherMode::Gcm { NONCE_BYTES } else { BLOCK_BYTES }
     }
 }
@@ -98,9 +98,9 @@ pub fn encrypt(
     input: &CipherInput,
     random_iv: Fresh<BLOCK_BYTES>,
 ) -> Result<RawCiphertext, InvalidRequest> {
-    object.check_use(ObjectUse::Encrypt)?;
+    object.check_use_is_allowed(ObjectUse::Encrypt)?;
     let iv =
-        if input.iv.is_empty() { random_iv.into_bytes()[..input.mode.iv_bytes()].to_vec() } else { input.iv.clone() };
+        if input.iv.is_empty() { random_iv.into_bytes()[..input.mode.iv_length()].to_vec() } else { input.iv.clone() };
     let cipher = RawCipher::new(object, key, input, &iv, PLAINTEXT_BYTES_MAX)?;
     // With room for the padding: a buffer that grows leaves a copy of the plaintext behind.
     let mut data = Vec::with_capacity(input.data.size_bytes() + BLOCK_BYTES);
@@ -120,7 +120,7 @@ pub fn encrypt(
 }
 
 pub fn decrypt(object: &ObjectRecord, key: &SecretBytes, input: &CipherInput) -> Result<SecretBytes, InvalidRequest> {
-    object.check_use(ObjectUse::Decrypt)?;
+    object.check_use_is_allowed(ObjectUse::Decrypt)?;
     let cipher = RawCipher::new(object, key, input, &input.iv, PLAINTEXT_BYTES_MAX + TAG_BYTES)?;
     let mut data = zeroize::Zeroizing::new(input.data.expose().to_vec());
     let plaintext = match cipher {
@@ -136,7 +136,7 @@ pub fn decrypt(object: &ObjectRecord, key: &SecretBytes, input: &CipherInput) ->
 }
 
 /// The hash of an HMAC algorithm, by KMIP's number.
-pub fn hash_of_hmac(algorithm: u32) -> Option<HashAlgorithm> {
+pub fn hash_of_kmip_hmac_algorithm(algorithm: u32) -> Option<HashAlgorithm> {
     [HashAlgorithm::Sha256, HashAlgorithm::Sha384, HashAlgorithm::Sha512]
         .get(algorithm.checked_sub(9)? as usize)
         .copied()
@@ -152,12 +152,20 @@ fn hmac_algorithm(hash: HashAlgorithm) -> hmac::Algorithm {
 
 /// # Errors
 /// `BadSignature` if the MAC is not the expected one.
-pub fn mac(object: &ObjectRecord, key: &SecretBytes, input: &MacInput) -> Result<Vec<u8>, InvalidRequest> {
-    object.check_use(if input.expected.is_some() { ObjectUse::MacVerify } else { ObjectUse::MacGenerate })?;
+pub fn compute_or_verify_mac(
+    object: &ObjectRecord,
+    key: &SecretBytes,
+    input: &MacInput,
+) -> Result<Vec<u8>, InvalidRequest> {
+    object.check_use_is_allowed(if input.expected.is_some() {
+        ObjectUse::MacVerify
+    } else {
+        ObjectUse::MacGenerate
+    })?;
     if input.data.len() > PLAINTEXT_BYTES_MAX {
         return Err(FieldTooLong("data", PLAINTEXT_BYTES_MAX));
     }
-    let hash = input.hash.or(hash_of_hmac(object.spec.algorithm)).ok_or(NOT_HMAC)?;
+    let hash = input.hash.or(hash_of_kmip_hmac_algorithm(object.spec.algorithm)).ok_or(NOT_HMAC)?;
     let key = hmac::Key::new(hmac_algorithm(hash), key.expose());
     match &input.expected {
         Some(mac) => {

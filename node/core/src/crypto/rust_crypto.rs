@@ -1,7 +1,7 @@
 //! The algorithms on the RustCrypto crates. Tests compare them with aws-lc-rs, and they can replace it if it turns out to be
 //! faulty.
 
-use super::{Algorithms, TAG_BYTES, signing::is_canonical_point};
+use super::{Algorithms, TAG_BYTES, signing::is_canonical_and_not_small_order};
 use crate::secret::SecretBytes;
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use aes_gcm::{Aes256Gcm, Key, Nonce, Tag};
@@ -16,7 +16,7 @@ pub static RUST_CRYPTO: Algorithms = Algorithms {
     aead_open,
     ed25519_public: |seed| SigningKey::from_bytes(seed).verifying_key().to_bytes(),
     ed25519_sign: |seed, message| SigningKey::from_bytes(seed).sign(message).to_bytes(),
-    ed25519_verify: verify,
+    ed25519_verify: ed25519_verify_strictly,
     hmac_sha256,
     sha256,
     hkdf_expand,
@@ -38,8 +38,9 @@ fn aead_open(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], sealed: &[u8]) -> Opt
     opened.ok().map(|()| plaintext)
 }
 
-fn verify(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
-    let strict = is_canonical_point(key) && signature.first_chunk().is_some_and(is_canonical_point);
+fn ed25519_verify_strictly(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
+    let strict =
+        is_canonical_and_not_small_order(key) && signature.first_chunk().is_some_and(is_canonical_and_not_small_order);
     let signature = Signature::from_bytes(signature);
     strict && VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
 }

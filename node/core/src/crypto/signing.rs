@@ -16,12 +16,12 @@ pub struct SigningKey {
 impl SigningKey {
     /// The key of a seed (RFC 8032 §5.1.5): any 32 uniform bytes.
     pub fn from_seed(seed: Secret32) -> Self {
-        let pair = aws_lc::key_pair(seed.expose());
+        let pair = aws_lc::ed25519_key_pair(seed.expose());
         SigningKey { seed, pair }
     }
 
     pub fn public_key(&self) -> VerifyingKey {
-        VerifyingKey(aws_lc::public_key(&self.pair))
+        VerifyingKey(aws_lc::ed25519_public_key(&self.pair))
     }
 
     /// The seed, to store the key sealed.
@@ -32,7 +32,7 @@ impl SigningKey {
 
 /// `message` must start with the domain label of its kind.
 pub fn sign(key: &SigningKey, message: &[u8]) -> Signature {
-    Signature(aws_lc::sign(&key.pair, message))
+    Signature(aws_lc::ed25519_sign(&key.pair, message))
 }
 
 /// Verifies a signature strictly: s must be reduced (RFC 8032 §5.1.7), and neither the key nor R may have small order or a
@@ -64,7 +64,7 @@ pub fn sign_config(key: &SigningKey, config: ClusterConfig) -> SignedConfig {
 }
 
 /// Signs the first config of a new generation with the identity key of the survivor that the mandate names.
-pub fn sign_as_survivor(key: &SigningKey, signed_config: SignedConfig) -> SignedConfig {
+pub fn sign_config_as_survivor(key: &SigningKey, signed_config: SignedConfig) -> SignedConfig {
     let survivor = Some(sign(key, &signed_config.config.signed_bytes()));
     SignedConfig { survivor, ..signed_config }
 }
@@ -76,7 +76,7 @@ pub fn verify_config(signed_config: &SignedConfig, key: &VerifyingKey) -> bool {
 
 /// True if 32 bytes encode a y below the field's prime that belongs to no point of small order. The library checks that there is
 /// a point at all.
-pub(super) fn is_canonical_point(bytes: &[u8; 32]) -> bool {
+pub(super) fn is_canonical_and_not_small_order(bytes: &[u8; 32]) -> bool {
     let mut y = *bytes;
     y[31] &= 0x7f;
     let reduced = y.iter().rev().lt(PRIME.iter().rev());

@@ -1,6 +1,6 @@
 //! Tests: the two implementations agree, and both are strict.
 
-use super::signing::is_canonical_point;
+use super::signing::is_canonical_and_not_small_order;
 use super::*;
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::name::{Lineage, NodeId, Signature, VerifyingKey};
@@ -104,7 +104,7 @@ fn refuses_keys_and_signatures_of_small_order() {
     forged[..32].copy_from_slice(&identity);
     assert!(!run_on_both(|a| (a.ed25519_verify)(&identity, b"anything", &forged)));
     let honest = (AWS_LC.ed25519_public)(&[7; 32]);
-    assert!(is_canonical_point(&honest));
+    assert!(is_canonical_and_not_small_order(&honest));
     assert!(!run_on_both(|a| (a.ed25519_verify)(&honest, b"anything", &forged)));
 }
 
@@ -119,23 +119,23 @@ fn refuses_exactly_the_points_of_small_order() {
     for text in [order_8, order_8_too, order_4, order_2] {
         let y: [u8; 32] = hex::decode(text).unwrap().try_into().unwrap();
         assert!(ed25519_dalek::VerifyingKey::from_bytes(&y).unwrap().is_weak(), "{text}");
-        assert!(!is_canonical_point(&y), "{text}");
+        assert!(!is_canonical_and_not_small_order(&y), "{text}");
         let mut negative = y;
         negative[31] ^= 0x80;
-        assert!(!is_canonical_point(&negative), "{text}");
+        assert!(!is_canonical_and_not_small_order(&negative), "{text}");
     }
 }
 
 #[test]
-fn refuses_a_y_that_is_not_reduced() {
+fn refuses_an_ed25519_point_whose_y_is_not_reduced() {
     for low in 0xed..=0xff {
         let mut y = [0xff; 32];
         (y[0], y[31]) = (low, 0x7f);
-        assert!(!is_canonical_point(&y));
+        assert!(!is_canonical_and_not_small_order(&y));
     }
     let mut largest = [0xff; 32];
     (largest[0], largest[31]) = (0xeb, 0x7f); // p - 2
-    assert!(is_canonical_point(&largest));
+    assert!(is_canonical_and_not_small_order(&largest));
 }
 
 /// s + L would verify like s. RFC 8032 §5.1.7 requires that it is refused.

@@ -124,7 +124,7 @@ impl CeremonyProgress {
     ) -> CeremonyProgress {
         let is_missing = |h: &&ShareHolder| !accepted.iter().any(|a| a.index == h.index);
         CeremonyProgress {
-            id: key.id(),
+            id: key.ceremony_id(),
             host: key.host,
             threshold,
             opener: key.opener.clone(),
@@ -169,7 +169,7 @@ impl CeremonyProgress {
 /// The two signatures by which a bearer shows that a share is theirs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PossessionProof {
-    /// Made with the share's proof key, over [`CeremonyKey::challenge`].
+    /// Made with the share's proof key, over [`CeremonyKey::possession_challenge`].
     pub proof: Signature,
     /// Made with the bearer's own key.
     pub presence: PresenceProof,
@@ -178,8 +178,9 @@ pub struct PossessionProof {
 impl PossessionProof {
     /// True if `holder` made both signatures for the ceremony of `key`.
     pub fn is_signed_by(&self, key: &CeremonyKey, holder: &ShareHolder) -> bool {
-        let challenge = key.challenge(holder.index, &holder.keys.identity);
-        share::verify_proof(&holder.proof_key, &challenge, &self.proof) && self.presence.is_signed_by(key, holder)
+        let challenge = key.possession_challenge(holder.index, &holder.keys.identity);
+        share::verify_possession_proof(&holder.proof_key, &challenge, &self.proof)
+            && self.presence.is_signed_by(key, holder)
     }
 }
 
@@ -206,9 +207,9 @@ pub struct Ceremony {
 }
 
 impl Ceremony {
-    /// If the custodians record is not a valid result of dealing shares.
-    pub fn open(key: CeremonyKey, custodians: &Custodians) -> Result<Ceremony, ShareError> {
-        let (context, id) = (ShareContext::from_custodians(key.lineage, custodians)?, key.id());
+    /// Fails if the custodians record is not a valid result of dealing shares.
+    pub fn for_custodians(key: CeremonyKey, custodians: &Custodians) -> Result<Ceremony, ShareError> {
+        let (context, id) = (ShareContext::from_custodians(key.lineage, custodians)?, key.ceremony_id());
         let holders = custodians.holders.clone();
         Ok(Ceremony {
             key,
@@ -221,7 +222,7 @@ impl Ceremony {
         })
     }
 
-    pub fn key(&self) -> &CeremonyKey {
+    pub fn ceremony_key(&self) -> &CeremonyKey {
         &self.key
     }
 
@@ -272,7 +273,7 @@ impl Ceremony {
 
     /// A refusal that names the holder of share `index`.
     pub fn build_refusal(&self, index: u8, bearer: &Identity, reason: ShareRefusalReason) -> ShareRefused {
-        consent::build_refusal(&self.holders, index, bearer, reason)
+        consent::build_share_refusal(&self.holders, index, bearer, reason)
     }
 
     pub fn progress(&self) -> CeremonyProgress {
@@ -280,13 +281,13 @@ impl Ceremony {
     }
 
     /// The accepted shares, each with its bearer's [`PresenceProof`]. Empty after [`Ceremony::combine_shares`].
-    pub fn shares(&self) -> impl Iterator<Item = (&AcceptedShare, &Share, &PresenceProof)> {
+    pub fn accepted_shares_with_proofs(&self) -> impl Iterator<Item = (&AcceptedShare, &Share, &PresenceProof)> {
         let each = self.accepted.iter().zip(&self.shares).zip(&self.possession_proofs);
         each.map(|((accepted, share), possession)| (accepted, share, &possession.presence))
     }
 
     /// Which custodian offered which share, for the transcript.
-    pub fn presented_shares(&self) -> Vec<PresentedShare> {
+    pub fn share_proofs_for_transcript(&self) -> Vec<PresentedShare> {
         let each = self.accepted.iter().zip(&self.possession_proofs);
         each.map(|(one, possession)| PresentedShare {
             index: one.index,
@@ -309,11 +310,11 @@ impl Ceremony {
         Some(share::combine(&shares, &self.context, &self.holders))
     }
 
-    pub fn context(&self) -> &ShareContext {
+    pub fn share_context(&self) -> &ShareContext {
         &self.context
     }
 
-    fn holder(&self, index: u8) -> Option<&ShareHolder> {
+    fn holder_of_share(&self, index: u8) -> Option<&ShareHolder> {
         self.holders.iter().find(|h| h.index == index)
     }
 
@@ -333,7 +334,7 @@ impl Ceremony {
         if !self.holders.iter().any(|h| h.keys.identity == *bearer) {
             return Err(ShareRefusalReason::NotACustodian);
         }
-        let holder = self.holder(index).ok_or(ShareRefusalReason::WrongIndex)?;
+        let holder = self.holder_of_share(index).ok_or(ShareRefusalReason::WrongIndex)?;
         if holder.keys.identity != *bearer {
             return Err(ShareRefusalReason::NotTheHolder);
         }

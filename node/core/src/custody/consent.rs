@@ -29,10 +29,10 @@ impl Consent {
         holder: &Identity,
         sign_with_own_key: impl FnOnce(&[u8]) -> Signature,
     ) -> Consent {
-        let (index, challenge) = (share.index(), challenge(subject, share.index(), holder));
+        let (index, challenge) = (share.index(), consent_challenge_bytes(subject, share.index(), holder));
         Consent {
             index,
-            signature: share.prove(&challenge),
+            signature: share.sign_challenge(&challenge),
             own_key_signature: sign_with_own_key(&own_key_signed_bytes(&challenge)),
         }
     }
@@ -85,8 +85,8 @@ impl<'a> ConsentTally<'a> {
     }
 }
 
-/// The bytes that the holder of share `index` signs with it to agree to `subject`: see `Share::prove`.
-fn challenge(subject: &Digest, index: u8, holder: &Identity) -> Vec<u8> {
+/// The bytes that the holder of share `index` signs with it to agree to `subject`: see `Share::sign_challenge`.
+fn consent_challenge_bytes(subject: &Digest, index: u8, holder: &Identity) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(&subject.0).u8(index);
     holder.write(&mut w);
@@ -100,7 +100,12 @@ fn own_key_signed_bytes(challenge: &[u8]) -> Vec<u8> {
 
 /// True if at least `required` custodians have signed, each once and in the order of their indices, and all signatures
 /// are valid.
-pub fn has_enough_consents(subject: &Digest, custodians: &Custodians, consents: &[Consent], required: usize) -> bool {
+pub fn has_enough_valid_consents(
+    subject: &Digest,
+    custodians: &Custodians,
+    consents: &[Consent],
+    required: usize,
+) -> bool {
     let signed = |consent: &Consent| {
         find_holder(custodians, consent.index).is_some_and(|holder| is_signed_by(subject, holder, consent))
     };
@@ -112,7 +117,7 @@ pub fn has_enough_consents(subject: &Digest, custodians: &Custodians, consents: 
 ///
 /// # Errors
 /// As for [`verify_and_add`], except for duplicates.
-pub fn add_if_new(
+pub fn verify_and_add_if_new(
     subject: &Digest,
     custodians: &Custodians,
     consents: &mut Vec<Consent>,
@@ -145,7 +150,7 @@ pub fn verify_and_add(
         Some(holder) => (!is_signed_by(subject, holder, &consent)).then_some(ShareRefusalReason::WrongProof),
     };
     if let Some(reason) = reason {
-        return Err(build_refusal(&custodians.holders, consent.index, bearer, reason));
+        return Err(build_share_refusal(&custodians.holders, consent.index, bearer, reason));
     }
     let at = consents.partition_point(|known| known.index < consent.index);
     consents.insert(at, consent);
@@ -153,7 +158,7 @@ pub fn verify_and_add(
 }
 
 /// A refusal that names the holder of share `index`.
-pub fn build_refusal(
+pub fn build_share_refusal(
     holders: &[ShareHolder],
     index: u8,
     bearer: &Identity,
@@ -168,7 +173,7 @@ fn find_holder(custodians: &Custodians, index: u8) -> Option<&ShareHolder> {
 }
 
 fn is_signed_by(subject: &Digest, holder: &ShareHolder, consent: &Consent) -> bool {
-    let challenge = challenge(subject, holder.index, &holder.keys.identity);
-    share::verify_proof(&holder.proof_key, &challenge, &consent.signature)
+    let challenge = consent_challenge_bytes(subject, holder.index, &holder.keys.identity);
+    share::verify_possession_proof(&holder.proof_key, &challenge, &consent.signature)
         && crypto::verify(&holder.keys.signing, &own_key_signed_bytes(&challenge), &consent.own_key_signature)
 }

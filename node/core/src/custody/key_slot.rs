@@ -40,7 +40,7 @@ impl RootKey {
     }
 
     /// Derive keys from it, or seal it for a verified peer, and nothing else.
-    pub fn key(&self) -> &Secret32 {
+    pub fn secret(&self) -> &Secret32 {
         &self.key
     }
 
@@ -167,23 +167,23 @@ impl UnfinishedSlot {
 
     /// The lock must be bound to this context.
     pub fn lock_context_bytes(&self, lineage: &Lineage) -> Vec<u8> {
-        self.lock_ctx(lineage).as_slice().to_vec()
+        self.seed_lock_kdf_context(lineage).as_slice().to_vec()
     }
 
     /// The finished slot, with this locked secret half, and with R inside.
     pub fn into_key_slot(self, locked_seed: Vec<u8>, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> KeySlot {
-        let (number, kind, public) = (self.number, self.kind, self.pair.public());
-        let sealed = seal_root(&public, number, root, lineage, drbg).expect("our own public key");
+        let (number, kind, public) = (self.number, self.kind, self.pair.public_key());
+        let sealed = seal_root_to_slot(&public, number, root, lineage, drbg).expect("our own public key");
         KeySlot { number, kind, public, locked_seed, root: root.number, holds_half: false, sealed }
     }
 
-    fn lock_ctx(&self, lineage: &Lineage) -> KdfContext {
-        lock_ctx(lineage, self.number, self.kind, &self.pair.public())
+    fn seed_lock_kdf_context(&self, lineage: &Lineage) -> KdfContext {
+        seed_lock_kdf_context(lineage, self.number, self.kind, &self.pair.public_key())
     }
 }
 
 impl KeySlot {
-    /// Makes a slot with a new KEM pair, locked with `slot_kek`, and with R inside.
+    /// Makes a slot with a new KEM pair, locked with `slot_kek_from_three_shares`, and with R inside.
     pub fn generate(
         number: u32,
         kind: SlotKind,
@@ -193,14 +193,15 @@ impl KeySlot {
         drbg: &mut Drbg,
     ) -> Self {
         let new = UnfinishedSlot::generate(number, kind, drbg);
-        let ctx = new.lock_ctx(lineage);
-        let locked = kdf::seal(&slot_kek.0, label::SLOT_LOCK, &ctx, new.seed().expose(), drbg.fresh());
+        let ctx = new.seed_lock_kdf_context(lineage);
+        let locked =
+            kdf::seal_with_single_use_key(&slot_kek.0, label::SLOT_LOCK, &ctx, new.seed().expose(), drbg.fresh());
         new.into_key_slot(locked, root, lineage, drbg)
     }
 
-    /// Returns a copy of the slot that opens in seal epoch `current_epoch`. None if nothing changes: only an HSM's slot
+    /// Returns a copy of the slot that opens in seal epoch `current_wrapping_epoch_and_key`. None if nothing changes: only an HSM's slot
     /// that holds all of R has a seal epoch to update.
-    pub fn rearm(&self, current_epoch: u64) -> Option<Self> {
+    pub fn rearmed_for_seal_epoch(&self, current_epoch: u64) -> Option<Self> {
         match self.kind {
             SlotKind::Hsm { node, seal_epoch } if seal_epoch != current_epoch && !self.holds_half => {
                 Some(KeySlot { kind: SlotKind::Hsm { node, seal_epoch: current_epoch }, ..self.clone() })
@@ -210,16 +211,22 @@ impl KeySlot {
     }
 
     /// The same slot with a new R, sealed to the public half that the keyring has. None if that is not the slot's public half.
-    pub fn reseal(&self, public: &KemPublic, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> Option<Self> {
+    pub fn resealed_with_new_root(
+        &self,
+        public: &KemPublic,
+        root: &RootKey,
+        lineage: &Lineage,
+        drbg: &mut Drbg,
+    ) -> Option<Self> {
         if *public != self.public {
             return None;
         }
-        let sealed = seal_root(public, self.number, root, lineage, drbg)?;
+        let sealed = seal_root_to_slot(public, self.number, root, lineage, drbg)?;
         Some(KeySlot { root: root.number, holds_half: false, sealed, ..self.clone() })
     }
 
-    /// Like [`KeySlot::reseal`], with the half of R for this kind of slot.
-    pub fn reseal_half(
+    /// Like [`KeySlot::resealed_with_new_root`], with the half of R for this kind of slot.
+    pub fn resealed_with_half_of_root(
         &self,
         public: &KemPublic,
         halves: &RootKeyHalves,
@@ -227,49 +234,54 @@ impl KeySlot {
         drbg: &mut Drbg,
     ) -> Option<Self> {
         let held = halves.half_for_slot_kind(self.kind)?;
-        Some(KeySlot { holds_half: true, ..self.reseal(public, &held.0, lineage, drbg)? })
+        Some(KeySlot { holds_half: true, ..self.resealed_with_new_root(public, &held.0, lineage, drbg)? })
     }
 
     /// R, if the slot KEK is right and `commitment` (C_R of the cluster config) matches.
-    pub fn unlock(&self, slot_kek: &SlotKek, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
-        self.unlock_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage, commitment)
+    pub fn unlock_root_key(&self, slot_kek: &SlotKek, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
+        self.unlock_root_key_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage, commitment)
     }
 
     /// The half of R inside, if the slot KEK is right. None if the slot holds all of R.
-    pub fn unlock_half(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<RootKeyHalf> {
+    pub fn unlock_root_key_half(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<RootKeyHalf> {
         self.unlock_half_with_seed(self.unlock_seed(slot_kek, lineage)?.expose(), lineage)
     }
 
     fn unlock_seed(&self, slot_kek: &SlotKek, lineage: &Lineage) -> Option<SecretBytes> {
-        let ctx = lock_ctx(lineage, self.number, self.kind, &self.public);
-        kdf::open(&slot_kek.0, label::SLOT_LOCK, &ctx, &self.locked_seed)
+        let ctx = seed_lock_kdf_context(lineage, self.number, self.kind, &self.public);
+        kdf::open_with_single_use_key(&slot_kek.0, label::SLOT_LOCK, &ctx, &self.locked_seed)
     }
 
     /// The locked secret half for an HSM to unlock, and the context that it is bound to.
     pub fn locked_seed_and_context(&self, lineage: &Lineage) -> (Vec<u8>, Vec<u8>) {
-        let ctx = lock_ctx(lineage, self.number, self.kind, &self.public);
+        let ctx = seed_lock_kdf_context(lineage, self.number, self.kind, &self.public);
         (self.locked_seed.clone(), ctx.as_slice().to_vec())
     }
 
     /// True if `seed` is the secret half.
     pub fn is_unlocked_by(&self, seed: &[u8]) -> bool {
-        Secret32::copy_from(seed).is_some_and(|seed| KemSecret::from_seed(seed).public() == self.public)
+        Secret32::copy_from(seed).is_some_and(|seed| KemSecret::from_seed(seed).public_key() == self.public)
     }
 
     /// R, if `seed` is the secret half and `commitment` (C_R of the cluster config) matches.
-    pub fn unlock_with_seed(&self, seed: &[u8], lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
-        let root = self.open_with_seed(seed, lineage)?;
+    pub fn unlock_root_key_with_seed(&self, seed: &[u8], lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
+        let root = self.decrypt_unverified_root_or_half(seed, lineage)?;
         constant_time_eq(&root.commitment(lineage).0, &commitment.0).then_some(root)
     }
 
     /// The half of R inside, if `seed` is the secret half. None if the slot holds all of R.
     pub fn unlock_half_with_seed(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKeyHalf> {
-        self.open_with_seed(seed, lineage).filter(|_| self.holds_half).map(RootKeyHalf)
+        self.decrypt_unverified_root_or_half(seed, lineage).filter(|_| self.holds_half).map(RootKeyHalf)
     }
 
-    fn open_with_seed(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKey> {
+    fn decrypt_unverified_root_or_half(&self, seed: &[u8], lineage: &Lineage) -> Option<RootKey> {
         let pair = KemSecret::from_seed(Secret32::copy_from(seed)?);
-        let key = kem::open(&pair, label::SLOT_ROOT, &root_ctx(lineage, self.number, self.root), &self.sealed)?;
+        let key = kem::open_sealed_box(
+            &pair,
+            label::SLOT_ROOT,
+            &sealed_root_kdf_context(lineage, self.number, self.root),
+            &self.sealed,
+        )?;
         Some(RootKey { number: self.root, key: Secret32::copy_from(key.expose())? })
     }
 
@@ -285,17 +297,23 @@ pub fn slots_digest(slots: &[KeySlot]) -> Digest {
     sha256(&[w.as_slice()])
 }
 
-fn seal_root(public: &KemPublic, slot: u32, root: &RootKey, lineage: &Lineage, drbg: &mut Drbg) -> Option<SealedBox> {
-    let ctx = root_ctx(lineage, slot, root.number);
-    kem::seal_to(public, label::SLOT_ROOT, &ctx, root.key.expose(), drbg.fresh(), drbg.fresh())
+fn seal_root_to_slot(
+    public: &KemPublic,
+    slot: u32,
+    root: &RootKey,
+    lineage: &Lineage,
+    drbg: &mut Drbg,
+) -> Option<SealedBox> {
+    let ctx = sealed_root_kdf_context(lineage, slot, root.number);
+    kem::seal_to_public_key(public, label::SLOT_ROOT, &ctx, root.key.expose(), drbg.fresh(), drbg.fresh())
 }
 
-fn lock_ctx(lineage: &Lineage, slot: u32, kind: SlotKind, public: &KemPublic) -> KdfContext {
+fn seed_lock_kdf_context(lineage: &Lineage, slot: u32, kind: SlotKind, public: &KemPublic) -> KdfContext {
     let (tag, epoch) = kind.tag_and_epoch();
     KdfContext::new().fixed_width(&lineage.0).u32(slot).u8(tag).u32(epoch).fixed_width(&public.fingerprint().0)
 }
 
-fn root_ctx(lineage: &Lineage, slot: u32, root: u32) -> KdfContext {
+fn sealed_root_kdf_context(lineage: &Lineage, slot: u32, root: u32) -> KdfContext {
     KdfContext::new().fixed_width(&lineage.0).u32(slot).u32(root)
 }
 

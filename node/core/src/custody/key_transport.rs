@@ -16,20 +16,27 @@ use crate::secret::Secret32;
 const ONE_TIME_DOMAIN: &[u8] = b"claviger/v1/one-time-key\0";
 
 /// Seals a share to a ceremony's key, for its bearer, and returns the encoded box. None if the key is not a valid X-Wing key.
-pub fn seal_share(key: &CeremonyKey, bearer: &Identity, share: &Share, drbg: &mut Drbg) -> Option<Vec<u8>> {
-    let (payload, ctx) = (share.to_payload(), share_ctx(key, bearer, share.index()));
-    let sealed = kem::seal_to(&key.public, label::SHARE_TRANSIT, &ctx, payload.expose(), drbg.fresh(), drbg.fresh())?;
+pub fn seal_share_to_ceremony_key(
+    key: &CeremonyKey,
+    bearer: &Identity,
+    share: &Share,
+    drbg: &mut Drbg,
+) -> Option<Vec<u8>> {
+    let (payload, ctx) = (share.to_payload(), share_transit_kdf_context(key, bearer, share.index()));
+    let sealed =
+        kem::seal_to_public_key(&key.public, label::SHARE_TRANSIT, &ctx, payload.expose(), drbg.fresh(), drbg.fresh())?;
     Some(sealed.to_bytes())
 }
 
-/// Opens what [`seal_share`] made for this key, bearer and number. None otherwise.
+/// Opens what [`seal_share_to_ceremony_key`] made for this key, bearer and number. None otherwise.
 pub fn open_share(key: &CeremonyKey, secret: &KemSecret, bearer: &Identity, index: u8, sealed: &[u8]) -> Option<Share> {
     let sealed = SealedBox::from_bytes(sealed).ok()?;
-    let payload = kem::open(secret, label::SHARE_TRANSIT, &share_ctx(key, bearer, index), &sealed)?;
+    let payload =
+        kem::open_sealed_box(secret, label::SHARE_TRANSIT, &share_transit_kdf_context(key, bearer, index), &sealed)?;
     Share::from_payload(payload.expose()).ok()
 }
 
-fn share_ctx(key: &CeremonyKey, bearer: &Identity, index: u8) -> KdfContext {
+fn share_transit_kdf_context(key: &CeremonyKey, bearer: &Identity, index: u8) -> KdfContext {
     KdfContext::new().fixed_width(&key.digest().0).u8(index).len_prefixed(bearer.to_string().as_bytes())
 }
 
@@ -60,7 +67,7 @@ impl OneTimeKey {
     }
 
     /// True if the node with this identity key signed it.
-    pub fn verify(&self, identity: &VerifyingKey, signature: &Signature) -> bool {
+    pub fn is_signed_by(&self, identity: &VerifyingKey, signature: &Signature) -> bool {
         crypto::verify(identity, &self.signed_bytes(), signature)
     }
 
@@ -84,7 +91,7 @@ pub struct RootKeyProver {
 impl RootKeyProver {
     pub fn new(root: &RootKey, lineage: &Lineage) -> RootKeyProver {
         let ctx = KdfContext::new().fixed_width(&lineage.0).u32(root.number());
-        RootKeyProver { number: root.number(), key: kdf::derive(root.key(), label::ROOT_HOLDER, &ctx) }
+        RootKeyProver { number: root.number(), key: kdf::derive(root.secret(), label::ROOT_HOLDER, &ctx) }
     }
 
     /// Number of the root key.
@@ -104,21 +111,28 @@ impl RootKeyProver {
 }
 
 /// Seals the root key to a verified one-time key: number u32, then the sealed box. None if the key is not a valid X-Wing key.
-pub fn seal_root(root: &RootKey, key: &OneTimeKey, drbg: &mut Drbg) -> Option<Vec<u8>> {
+pub fn seal_root_to_one_time_key(root: &RootKey, key: &OneTimeKey, drbg: &mut Drbg) -> Option<Vec<u8>> {
     let ctx = key.kdf_context(root.number());
-    let sealed = kem::seal_to(&key.public, label::ROOT_TRANSIT, &ctx, root.key().expose(), drbg.fresh(), drbg.fresh())?;
+    let sealed = kem::seal_to_public_key(
+        &key.public,
+        label::ROOT_TRANSIT,
+        &ctx,
+        root.secret().expose(),
+        drbg.fresh(),
+        drbg.fresh(),
+    )?;
     let mut w = Writer::default();
     w.u32(root.number());
     sealed.write(&mut w);
     Some(w.into_bytes())
 }
 
-/// Opens what [`seal_root`] made. None otherwise. The caller must compare the root key with its commitment.
+/// Opens what [`seal_root_to_one_time_key`] made. None otherwise. The caller must compare the root key with its commitment.
 pub fn open_root(sealed: &[u8], key: &OneTimeKey, secret: &KemSecret) -> Option<RootKey> {
     let (number, rest) = sealed.split_first_chunk::<4>()?;
     let number = u32::from_be_bytes(*number);
     let sealed = SealedBox::from_bytes(rest).ok()?;
-    let root = kem::open(secret, label::ROOT_TRANSIT, &key.kdf_context(number), &sealed)?;
+    let root = kem::open_sealed_box(secret, label::ROOT_TRANSIT, &key.kdf_context(number), &sealed)?;
     Some(RootKey::new(number, Secret32::copy_from(root.expose())?))
 }
 
@@ -132,21 +146,27 @@ mod tests {
     }
 
     fn test_one_time_key(secret: &KemSecret) -> OneTimeKey {
-        OneTimeKey { lineage: Lineage([1; 32]), to: NodeId(2), seal_epoch: 5, nonce: [3; 32], public: secret.public() }
+        OneTimeKey {
+            lineage: Lineage([1; 32]),
+            to: NodeId(2),
+            seal_epoch: 5,
+            nonce: [3; 32],
+            public: secret.public_key(),
+        }
     }
 
     #[test]
     fn sealed_root_key_opens_for_its_recipient() {
         let mut drbg = seeded_drbg();
         let secret = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
-        let sealed = seal_root(
+        let sealed = seal_root_to_one_time_key(
             &RootKey::new(4, Secret32::from_fresh(Fresh::from_entropy([9; 32]))),
             &test_one_time_key(&secret),
             &mut drbg,
         )
         .expect("a good key");
         let opened = open_root(&sealed, &test_one_time_key(&secret), &secret).expect("sealed to this key");
-        assert_eq!((opened.number(), opened.key().expose()), (4, &[9; 32]));
+        assert_eq!((opened.number(), opened.secret().expose()), (4, &[9; 32]));
     }
 
     #[test]
@@ -154,7 +174,7 @@ mod tests {
         let mut drbg = seeded_drbg();
         let secret = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
         let other = KemSecret::from_seed(Secret32::from_fresh(drbg.fresh()));
-        let mut sealed = seal_root(
+        let mut sealed = seal_root_to_one_time_key(
             &RootKey::new(4, Secret32::from_fresh(Fresh::from_entropy([9; 32]))),
             &test_one_time_key(&secret),
             &mut drbg,
@@ -195,8 +215,8 @@ mod tests {
         );
         let key = test_one_time_key(&secret);
         let signature = key.sign(&node);
-        assert!(key.verify(&node.public_key(), &signature));
-        assert!(!key.verify(&other.public_key(), &signature));
-        assert!(!OneTimeKey { nonce: [0; 32], ..key }.verify(&node.public_key(), &signature));
+        assert!(key.is_signed_by(&node.public_key(), &signature));
+        assert!(!key.is_signed_by(&other.public_key(), &signature));
+        assert!(!OneTimeKey { nonce: [0; 32], ..key }.is_signed_by(&node.public_key(), &signature));
     }
 }

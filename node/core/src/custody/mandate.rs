@@ -146,7 +146,7 @@ impl SignedMandate {
     /// generation can follow a rehearsal. Members can stay only if the survivor continues with its own log, not with a
     /// snapshot.
     pub fn is_valid_for_chain(&self, chain: &ConfigChain) -> bool {
-        let Some(before) = chain.head().map(|signed_config| &signed_config.config) else { return false };
+        let Some(before) = chain.newest_config().map(|signed_config| &signed_config.config) else { return false };
         let (mandate, custodians) = (&self.mandate, crypto::sha256(&[&self.custodians.to_bytes()]));
         mandate.lineage == before.lineage
             && Some(mandate.generation) == before.generation.checked_add(1)
@@ -161,7 +161,7 @@ impl SignedMandate {
     /// True if enough custodians have signed.
     fn has_enough_consents(&self) -> bool {
         let required = usize::from(self.custodians.threshold).saturating_sub(usize::from(mutation!(MandateOfTooFew)));
-        consent::has_enough_consents(&self.mandate.digest(), &self.custodians, &self.consents, required)
+        consent::has_enough_valid_consents(&self.mandate.digest(), &self.custodians, &self.consents, required)
     }
 }
 
@@ -217,7 +217,7 @@ impl PendingMandate {
         let SignedMandate { mandate, custodians, consents } = &mut self.signed;
         let index = consent.index;
         if mandate.expires <= now {
-            return Err(consent::build_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired));
+            return Err(consent::build_share_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired));
         }
         consent::verify_and_add(&mandate.digest(), custodians, consents, bearer, consent)?;
         self.arrivals.push(ConsentArrival { index, time: now });

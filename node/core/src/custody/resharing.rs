@@ -82,8 +82,8 @@ pub struct SignedResharing {
 impl SignedResharing {
     /// True if the newest config allows this resharing, and `next` is the config that it is for: same cluster, generation and
     /// region, the next share epoch, the next root key, and enough signatures, all of them valid.
-    pub fn allows_config(&self, chain: &ConfigChain, next: &ClusterConfig) -> bool {
-        let Some(before) = chain.head().map(|signed_config| &signed_config.config) else { return false };
+    pub fn authorizes_next_config(&self, chain: &ConfigChain, next: &ClusterConfig) -> bool {
+        let Some(before) = chain.newest_config().map(|signed_config| &signed_config.config) else { return false };
         let Resharing { lineage, generation, next: after, .. } = &self.resharing;
         let hash = |custodians: &Custodians| crypto::sha256(&[&custodians.to_bytes()]);
         (*lineage, *generation) == (before.lineage, before.generation)
@@ -97,7 +97,7 @@ impl SignedResharing {
     /// True if as many old custodians have signed as open the cluster.
     pub fn has_enough_consents(&self) -> bool {
         let required = usize::from(self.custodians.threshold);
-        consent::has_enough_consents(&self.resharing.digest(), &self.custodians, &self.consents, required)
+        consent::has_enough_valid_consents(&self.resharing.digest(), &self.custodians, &self.consents, required)
     }
 }
 
@@ -140,20 +140,20 @@ impl PendingResharing {
     }
 
     /// True if all signatures are there.
-    pub fn is_complete(&self) -> bool {
+    pub fn has_all_proofs_and_enough_consents(&self) -> bool {
         let next = &self.resharing().next;
         let required = next.holders.len();
         self.signed.has_enough_consents()
-            && consent::has_enough_consents(&self.resharing().digest(), next, &self.proven, required)
+            && consent::has_enough_valid_consents(&self.resharing().digest(), next, &self.proven, required)
     }
 
     /// The new holders, by whether they have proven their shares.
-    pub fn proof_tally(&self) -> ConsentTally<'_> {
+    pub fn new_holders_proof_tally(&self) -> ConsentTally<'_> {
         ConsentTally::new(&self.resharing().next, &self.proven_at)
     }
 
     /// The old holders, by whether they have consented.
-    pub fn consent_tally(&self) -> ConsentTally<'_> {
+    pub fn old_holders_consent_tally(&self) -> ConsentTally<'_> {
         ConsentTally::new(&self.signed.custodians, &self.agreed_at)
     }
 }

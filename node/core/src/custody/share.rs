@@ -102,7 +102,7 @@ impl ShareContext {
         self.threshold
     }
     /// n: how many shares there are.
-    pub fn count(&self) -> u8 {
+    pub fn share_count(&self) -> u8 {
         self.count
     }
 
@@ -146,13 +146,13 @@ impl Share {
     }
 
     /// pk_i: a signature under it proves possession of the share.
-    pub fn proof_key(&self) -> VerifyingKey {
+    pub fn public_proof_key(&self) -> VerifyingKey {
         self.signing_key().public_key()
     }
 
     /// Proves possession: signs a challenge that the verifier drew.
-    pub fn prove(&self, challenge: &[u8]) -> Signature {
-        crypto::sign(&self.signing_key(), &proof_message(challenge))
+    pub fn sign_challenge(&self, challenge: &[u8]) -> Signature {
+        crypto::sign(&self.signing_key(), &proof_signed_bytes(challenge))
     }
 
     /// Checks that this is the share that its holder received. Needs no other share.
@@ -195,11 +195,11 @@ impl Share {
 }
 
 /// True if a signature over the challenge proves possession of the share with this proof key.
-pub fn verify_proof(key: &VerifyingKey, challenge: &[u8], proof: &Signature) -> bool {
-    crypto::verify(key, &proof_message(challenge), proof)
+pub fn verify_possession_proof(key: &VerifyingKey, challenge: &[u8], proof: &Signature) -> bool {
+    crypto::verify(key, &proof_signed_bytes(challenge), proof)
 }
 
-fn proof_message(challenge: &[u8]) -> Vec<u8> {
+fn proof_signed_bytes(challenge: &[u8]) -> Vec<u8> {
     let ctx = KdfContext::new().len_prefixed(challenge);
     [label::SHARE_PROOF.as_str().as_bytes(), &[0], ctx.as_slice()].concat()
 }

@@ -32,7 +32,7 @@ pub struct ShareVerification {
 
 impl ShareVerification {
     /// Stores that these shares were proven at `time`.
-    pub fn with_proven(mut self, indices: impl IntoIterator<Item = u8>, time: UnixMs) -> ShareVerification {
+    pub fn with_shares_proven_at(mut self, indices: impl IntoIterator<Item = u8>, time: UnixMs) -> ShareVerification {
         for index in indices {
             self.shares.retain(|share| share.index != index);
             let at = self.shares.partition_point(|share| share.index < index);

@@ -75,19 +75,23 @@ impl Transcript {
         Transcript { signature: crypto::sign(host, &unsigned.signed_bytes()), ..unsigned }
     }
 
-    pub fn id(&self) -> CeremonyId {
-        self.ceremony.key.id()
+    pub fn ceremony_id(&self) -> CeremonyId {
+        self.ceremony.key.ceremony_id()
     }
 
     pub fn record_key(&self) -> RecordKey {
         let mut tag = [0; 32];
-        tag[..16].copy_from_slice(&self.id().0);
+        tag[..16].copy_from_slice(&self.ceremony_id().0);
         RecordKey::from_hash(Table::Transcript, tag)
     }
 
     /// The custodians that offered a share.
-    pub fn bearers(&self) -> Vec<&Identity> {
-        self.shares.iter().filter_map(|one| self.holder(one.index)).map(|holder| &holder.keys.identity).collect()
+    pub fn custodians_who_offered_shares(&self) -> Vec<&Identity> {
+        self.shares
+            .iter()
+            .filter_map(|one| self.holder_of_share(one.index))
+            .map(|holder| &holder.keys.identity)
+            .collect()
     }
 
     /// True if the transcript is valid: the chain had these custodians in that seal epoch, the host is in the member list and has
@@ -100,7 +104,7 @@ impl Transcript {
         };
         let host = chain.member_list().and_then(|member_list| member_list.member(key.host));
         let signed = host.is_some_and(|host| {
-            self.ceremony.verify(&host.key) && crypto::verify(&host.key, &self.signed_bytes(), &self.signature)
+            self.ceremony.is_signed_by(&host.key) && crypto::verify(&host.key, &self.signed_bytes(), &self.signature)
         });
         let indices: BTreeSet<u8> = self.shares.iter().map(|one| one.index).collect();
         let enough = indices.len() == self.shares.len() && indices.len() >= usize::from(self.custodians.threshold);
@@ -112,10 +116,10 @@ impl Transcript {
     }
 
     fn is_signed_by_holder(&self, one: &PresentedShare) -> bool {
-        self.holder(one.index).is_some_and(|holder| one.possession.is_signed_by(&self.ceremony.key, holder))
+        self.holder_of_share(one.index).is_some_and(|holder| one.possession.is_signed_by(&self.ceremony.key, holder))
     }
 
-    fn holder(&self, index: u8) -> Option<&ShareHolder> {
+    fn holder_of_share(&self, index: u8) -> Option<&ShareHolder> {
         self.custodians.holders.iter().find(|holder| holder.index == index)
     }
 
@@ -235,7 +239,10 @@ impl TranscriptFile {
     ///
     /// # Errors
     /// If the config chain is broken, or belongs to another cluster.
-    pub fn verify(&self, lineage: &Lineage) -> Result<VerifiedTranscripts, InvalidConfigChain> {
+    pub fn verify_and_list_custodian_actions(
+        &self,
+        lineage: &Lineage,
+    ) -> Result<VerifiedTranscripts, InvalidConfigChain> {
         let chain = ConfigChain::verify_from_genesis(
             self.signed_genesis.clone(),
             self.configs.clone(),
@@ -253,30 +260,37 @@ impl TranscriptFile {
             }
         };
         let mut actions: Vec<ProvenAction> = self.custodians_by_epoch().into_iter().map(duties_action).collect();
-        actions.extend(self.configs.iter().filter_map(|signed_config| action_in_config(&signed_config.config)));
+        actions.extend(
+            self.configs.iter().filter_map(|signed_config| resharing_or_recovery_in_config(&signed_config.config)),
+        );
         for one in &self.transcripts {
             if !one.is_valid(&chain, &self.configs) {
-                unproven.push(one.id());
+                unproven.push(one.ceremony_id());
                 continue;
             }
             let key = &one.ceremony.key;
             let time = one.shares.last().map_or(key.opened, |last| last.time);
-            let action = CustodianAction::Opened { ceremony: one.id(), host: key.host, opener: key.opener.clone() };
-            actions.push(ProvenAction { time, action, by: one.bearers().into_iter().cloned().collect() });
+            let action =
+                CustodianAction::Opened { ceremony: one.ceremony_id(), host: key.host, opener: key.opener.clone() };
+            actions.push(ProvenAction {
+                time,
+                action,
+                by: one.custodians_who_offered_shares().into_iter().cloned().collect(),
+            });
         }
         actions.sort_by_key(|done| done.time);
         Ok(VerifiedTranscripts { actions, unproven })
     }
 
     /// The newest share epoch in the config chain.
-    pub fn share_epoch(&self) -> u32 {
+    pub fn newest_share_epoch(&self) -> u32 {
         let dealt = self.configs.iter().filter_map(|signed_config| signed_config.config.resharing.as_ref());
         dealt.map(|signed| signed.resharing.next.epoch).max().unwrap_or(FIRST_EPOCH)
     }
 
     /// The custodians of this share epoch in cluster `lineage`, with the digest and the proof key of each share, as the config
     /// chain names them. None if the file does not contain them, or proves nothing.
-    pub fn find_custodians(&self, lineage: &Lineage, epoch: u32) -> Option<&Custodians> {
+    pub fn verified_custodians_of_epoch(&self, lineage: &Lineage, epoch: u32) -> Option<&Custodians> {
         let chain = ConfigChain::verify_from_genesis(
             self.signed_genesis.clone(),
             self.configs.clone(),
@@ -334,7 +348,7 @@ fn period_start(expires: UnixMs, lasts_ms: u64) -> UnixMs {
 }
 
 /// The action that custodians have consented to in a config, if any.
-fn action_in_config(config: &ClusterConfig) -> Option<ProvenAction> {
+fn resharing_or_recovery_in_config(config: &ClusterConfig) -> Option<ProvenAction> {
     let (time, action, custodians, consents) = match (&config.resharing, &config.mandate) {
         (Some(signed), _) => {
             let (epoch, time) = (signed.resharing.next.epoch, period_start(signed.resharing.expires, RESHARING_MS));

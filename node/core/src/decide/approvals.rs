@@ -2,8 +2,10 @@
 //! approved, the caller repeats the call, and it is carried out. The last approval does not carry it out: the call is
 //! decided on the state at the time of the repetition, with the rights that its caller has then.
 
-use super::draft::{TxnDraft, background_txn};
-use super::security_keys::{EXTRA_CONFIRMED_OPERATIONS, check_confirmation, needs_custodian_approval};
+use super::draft::{TxnDraft, build_background_txn};
+use super::security_keys::{
+    EXTRA_CONFIRMED_OPERATIONS, check_security_key_confirmation, needs_custodians_in_place_of_key,
+};
 use super::{Decision, IdempotencyKey, TxnContext, TxnMetadata, newest_config};
 use crate::approval::{
     APPROVABLE_OPERATIONS, APPROVAL_BYTES_MAX, Approval, ApprovalPolicy, ApprovalRecord, PendingApproval,
@@ -66,7 +68,7 @@ pub enum ApprovalVerdict<T> {
 ///
 /// # Errors
 /// `Unconfirmed`, `BadConfirmation`; `Unapproved` while approvals are missing; `BadRequest` for a call without a request id; `TooMany`, `TooLong`.
-pub fn check_approvals<T>(
+pub fn enforce_approvals_and_confirmation<T>(
     txn_ctx: &TxnContext<'_>,
     request: &ChangeRequest<'_>,
     mut decision: Decision<T>,
@@ -82,20 +84,20 @@ pub fn check_approvals<T>(
         // Dealing new shares must not wait for a lost security key. But the shares that it discards may be the last that can open
         // the cluster.
         if request.operation == Operation::BeginResharing && pending_or_agreed_resharing(txn_ctx)?.is_some() {
-            check_confirmation(txn_ctx, request)?;
+            check_security_key_confirmation(txn_ctx, request)?;
         }
         return Ok(ApprovalVerdict::Proceed(decision));
     }
     // Members below that level cannot read a precondition on this table.
     if FeatureLevel::from_view(txn_ctx.view) >= FeatureLevel::SECURITY_KEYS {
-        add_precondition(&mut decision.txn, exact_precondition(txn_ctx, SecurityKeys::record_key()));
+        add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, SecurityKeys::record_key()));
     }
     let policy = read_approval_policy(txn_ctx)?;
-    add_precondition(&mut decision.txn, exact_precondition(txn_ctx, POLICY_KEY()));
+    add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, POLICY_KEY()));
     let wants =
         policy.as_ref().is_some_and(|policy| policy_requires_approval(policy, request.operation, &decision.txn));
     if !(wants || always_requires_approval(txn_ctx, request.operation)?) || mutation!(ApprovalsNotCounted) {
-        check_confirmation(txn_ctx, request)?;
+        check_security_key_confirmation(txn_ctx, request)?;
         return Ok(ApprovalVerdict::Proceed(decision));
     }
     let idempotency_key = request.idempotency_key.ok_or(InvalidRequest::BadRequest(
@@ -103,7 +105,7 @@ pub fn check_approvals<T>(
     ))?;
     let holders = read_custodians(txn_ctx.view)?;
     let Some((record_key, found)) = find_pending_by_call(txn_ctx, &holders, request, idempotency_key)? else {
-        check_confirmation(txn_ctx, request)?;
+        check_security_key_confirmation(txn_ctx, request)?;
         let (txn, number) = create_pending_approval(txn_ctx, request, idempotency_key, &holders, drbg)?;
         return Ok(ApprovalVerdict::NeedsApproval(
             txn,
@@ -111,18 +113,19 @@ pub fn check_approvals<T>(
         ));
     };
     let wanted = required_approvals(txn_ctx, request.operation, &holders)?;
-    let missing = wanted.saturating_sub(count_valid_approvals(txn_ctx, &holders, &found, &mut decision.txn)?);
+    let missing =
+        wanted.saturating_sub(count_approvals_and_add_preconditions(txn_ctx, &holders, &found, &mut decision.txn)?);
     if missing > 0 {
         return Err(InvalidRequest::Unapproved(missing, found.pending.approval_id()).into());
     }
-    check_confirmation(txn_ctx, request)?;
+    check_security_key_confirmation(txn_ctx, request)?;
     let done = ApprovalRecord { executed_at: Some(txn_ctx.display_time()), ..found };
-    add_precondition(&mut decision.txn, exact_precondition(txn_ctx, record_key));
+    add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, record_key));
     add_precondition(
         &mut decision.txn,
         Precondition::Exact(RecordKey::singleton(Table::Keyring), txn_ctx.keyring_version),
     );
-    decision.txn.puts.push(txn_ctx.sealed_records().seal_put(
+    decision.txn.puts.push(txn_ctx.sealed_records().seal_into_put(
         record_key,
         txn_ctx.view.version(&record_key),
         &done.to_bytes(),
@@ -152,7 +155,7 @@ fn always_requires_approval(txn_ctx: &TxnContext<'_>, operation: Operation) -> R
             requires_custodians_and_hsm(&slots) || slots.len() <= SLOTS_FREELY_REMOVED
         }
         // Retiring a node removes the slots of its HSM too. That must not wait: the node may be stolen.
-        other => needs_custodian_approval(txn_ctx.view, other)?,
+        other => needs_custodians_in_place_of_key(txn_ctx.view, other)?,
     };
     Ok(waits && txn_ctx.view.record(&RecordKey::singleton(Table::Custodians)).is_some())
 }
@@ -170,7 +173,8 @@ fn required_approvals(
 ) -> Result<usize, InternalError> {
     let listed =
         |policy: &ApprovalPolicy| operation == Operation::SetApprovalPolicy || policy.requires_approval(operation);
-    let by_policy = read_approval_policy(txn_ctx)?.filter(listed).map_or(0, |policy| usize::from(policy.approvals()));
+    let by_policy =
+        read_approval_policy(txn_ctx)?.filter(listed).map_or(0, |policy| usize::from(policy.required_approvals()));
     let (threshold, others) = (usize::from(holders.threshold), holders.holders.len().saturating_sub(1));
     let always = if always_requires_approval(txn_ctx, operation)? { threshold.min(others) } else { 0 };
     Ok(by_policy.min(threshold).min(others).max(always))
@@ -199,8 +203,9 @@ fn find_pending_by_id(
     holders: &Custodians,
     number: &RequestId,
 ) -> Result<Option<ApprovalRecord>, InternalError> {
-    let found =
-        txn_ctx.sealed_records().read::<ApprovalRecord>(txn_ctx.view, &txn_ctx.keyring.approval_record_key(number))?;
+    let found = txn_ctx
+        .sealed_records()
+        .read_and_decrypt::<ApprovalRecord>(txn_ctx.view, &txn_ctx.keyring.approval_record_key(number))?;
     let Some((found, _)) = found else { return Ok(None) };
     let stands = is_still_pending(txn_ctx, holders, &found)?;
     Ok(Some(found).filter(|_| stands))
@@ -219,18 +224,18 @@ fn is_still_pending(
 }
 
 /// Counts the approvals that are valid now, and adds their preconditions to the transaction.
-fn count_valid_approvals(
+fn count_approvals_and_add_preconditions(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
     found: &ApprovalRecord,
     txn: &mut Txn,
 ) -> Result<usize, InternalError> {
-    add_precondition(txn, exact_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)));
+    add_precondition(txn, record_unchanged_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)));
     let mut count = 0;
     for approval in &found.approvals {
         if is_valid_approval(txn_ctx, holders, &found.pending, approval)? {
-            add_precondition(txn, exact_precondition(txn_ctx, RoleBinding::record_key(&approval.custodian)));
-            add_precondition(txn, exact_precondition(txn_ctx, DeniedRecord::record_key(&approval.key)));
+            add_precondition(txn, record_unchanged_precondition(txn_ctx, RoleBinding::record_key(&approval.custodian)));
+            add_precondition(txn, record_unchanged_precondition(txn_ctx, DeniedRecord::record_key(&approval.key)));
             count += 1;
         }
     }
@@ -275,13 +280,14 @@ fn create_pending_approval(
     let number = pending.approval_id();
     let filed = ApprovalRecord { pending, approvals: Vec::new(), executed_at: None };
     let record_key = txn_ctx.keyring.approval_record_key(&number);
-    let put = txn_ctx.sealed_records().seal_put(record_key, txn_ctx.view.version(&record_key), &filed.to_bytes(), drbg);
+    let put =
+        txn_ctx.sealed_records().seal_into_put(record_key, txn_ctx.view.version(&record_key), &filed.to_bytes(), drbg);
     let preconditions = vec![
-        exact_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)),
-        exact_precondition(txn_ctx, POLICY_KEY()),
+        record_unchanged_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)),
+        record_unchanged_precondition(txn_ctx, POLICY_KEY()),
         approvals_unchanged_precondition(txn_ctx),
     ];
-    Ok((background_txn(txn_ctx, preconditions, vec![put], evicted.into_iter().collect(), drbg), number))
+    Ok((build_background_txn(txn_ctx, preconditions, vec![put], evicted.into_iter().collect(), drbg), number))
 }
 
 /// Picks the pending approval to delete to make room for a new one: the requester's oldest that has no approval.
@@ -320,7 +326,7 @@ pub struct ApproveRequestRequest {
 /// # Errors
 /// `NotFound` if no such call is waiting; `OwnRequest`; `BadRequest` if the signature is not the custodian's, or is
 /// over other data.
-pub fn approve_request(
+pub fn add_custodian_approval(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ApproveRequest>,
     req: &ApproveRequestRequest,
@@ -344,14 +350,14 @@ pub fn approve_request(
         draft.put_sealed(txn_ctx.keyring.approval_record_key(&req.id), &after.to_bytes(), drbg);
     }
     let wanted = required_approvals(txn_ctx, found.pending.operation, &holders)?;
-    Ok(draft.finish(metadata, &[], (after, wanted), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (after, wanted), drbg))
 }
 
 /// Withdraws a pending approval. This never needs approvals itself.
 ///
 /// # Errors
 /// `NotFound` if no such call is waiting.
-pub fn withdraw_request(
+pub fn withdraw_pending_approval(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<WithdrawRequest>,
     id: RequestId,
@@ -361,21 +367,21 @@ pub fn withdraw_request(
     let record_key = txn_ctx.keyring.approval_record_key(&id);
     let found = txn_ctx
         .sealed_records()
-        .read::<ApprovalRecord>(txn_ctx.view, &record_key)?
+        .read_and_decrypt::<ApprovalRecord>(txn_ctx.view, &record_key)?
         .filter(|(entry, _)| entry.executed_at.is_none());
     found.ok_or(InvalidRequest::NotFound)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.delete(record_key);
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
-/// A decision that changes nothing. Pass it to [`check_approvals`] to learn whether a call needs approvals, before the
+/// A decision that changes nothing. Pass it to [`enforce_approvals_and_confirmation`] to learn whether a call needs approvals, before the
 /// costly work for the real decision.
 pub fn empty_decision<A: Action>(txn_ctx: &TxnContext<'_>, permit: &Permit<A>, drbg: &mut Drbg) -> Decision<()> {
-    TxnDraft::from_permit(txn_ctx, permit).finish(TxnMetadata::default(), &[], (), drbg)
+    TxnDraft::from_permit(txn_ctx, permit).finish_into_decision(TxnMetadata::default(), &[], (), drbg)
 }
 
-/// Sets which calls need approvals, and how many. [`check_approvals`] decides whether this change needs approvals
+/// Sets which calls need approvals, and how many. [`enforce_approvals_and_confirmation`] decides whether this change needs approvals
 /// itself.
 ///
 /// # Errors
@@ -403,7 +409,7 @@ pub fn set_approval_policy(
             .into_iter()
             .for_each(|(ticket, _)| draft.delete(ticket));
     }
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
 /// One page of pending approvals, and of calls that were carried out.
@@ -430,7 +436,7 @@ pub fn list_approvals(
     // Without custodians there are no pending approvals.
     let holders = read_custodians(txn_ctx.view).ok();
     let read = |(record_key, record): &(RecordKey, _)| {
-        let entry = txn_ctx.sealed_records().decode::<ApprovalRecord>(record_key, record)?;
+        let entry = txn_ctx.sealed_records().decrypt_and_parse::<ApprovalRecord>(record_key, record)?;
         match &holders {
             Some(holders) if is_still_pending(txn_ctx, holders, &entry)? => {
                 let needs = required_approvals(txn_ctx, entry.pending.operation, holders)?;
@@ -452,26 +458,29 @@ pub fn list_approvals(
 
 /// Deletes pending approvals that have expired, and calls that were carried out `DONE_MS` ago or are not among the
 /// newest `DONE_MAX`. None if there is nothing to delete.
-pub fn expire_approvals(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, InternalError> {
+pub fn delete_expired_and_old_approvals(
+    txn_ctx: &TxnContext<'_>,
+    drbg: &mut Drbg,
+) -> Result<Option<Txn>, InternalError> {
     let (mut done, waited): (Vec<_>, Vec<_>) =
         read_all_approvals(txn_ctx)?.into_iter().partition(|(_, entry)| entry.executed_at.is_some());
     done.sort_unstable_by_key(|(_, entry)| std::cmp::Reverse(entry.executed_at));
     let old = |(at, (record_key, entry)): (usize, (RecordKey, ApprovalRecord))| {
-        let since = entry.executed_at.map_or(0, |done| txn_ctx.now.since_ms(done));
+        let since = entry.executed_at.map_or(0, |done| txn_ctx.now.ms_since(done));
         (at >= DONE_MAX || since >= DONE_MS).then_some(record_key)
     };
     let expired =
         waited.into_iter().filter(|(_, entry)| entry.pending.expires <= txn_ctx.now).map(|(record_key, _)| record_key);
     let gone: Vec<RecordKey> = expired.chain(done.into_iter().enumerate().filter_map(old)).collect();
     Ok((!gone.is_empty())
-        .then(|| background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), gone, drbg)))
+        .then(|| build_background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), gone, drbg)))
 }
 
 fn read_all_approvals(txn_ctx: &TxnContext<'_>) -> Result<Vec<(RecordKey, ApprovalRecord)>, InternalError> {
     let found = txn_ctx.view.scan_collection(&PENDING_APPROVALS, None, usize::MAX);
     found
         .iter()
-        .map(|(record_key, record)| Ok((*record_key, txn_ctx.sealed_records().decode(record_key, record)?)))
+        .map(|(record_key, record)| Ok((*record_key, txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?)))
         .collect()
 }
 
@@ -488,7 +497,7 @@ fn custodians_digest(custodians: &Custodians) -> Digest {
     sha256(&[&custodians.to_bytes()])
 }
 
-fn exact_precondition(txn_ctx: &TxnContext<'_>, record_key: RecordKey) -> Precondition {
+fn record_unchanged_precondition(txn_ctx: &TxnContext<'_>, record_key: RecordKey) -> Precondition {
     Precondition::Exact(record_key, txn_ctx.view.version(&record_key))
 }
 

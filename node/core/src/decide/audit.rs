@@ -1,7 +1,7 @@
 //! Audit data in the ledger: signed heads of audit logs, and audit records that travelled in transactions.
 
 use super::TxnContext;
-use super::draft::background_txn;
+use super::draft::build_background_txn;
 use crate::audit::SignedHead;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -19,7 +19,7 @@ pub const CLOSED_MAX: usize = 256;
 ///
 /// # Panics
 /// If `closed` has more than [`CLOSED_MAX`] entries.
-pub fn store_audit_head(
+pub fn store_head_and_delete_closed_records(
     txn_ctx: &TxnContext<'_>,
     head: Option<&SignedHead>,
     closed: &[RecordKey],
@@ -32,19 +32,19 @@ pub fn store_audit_head(
     };
     let deletes: BTreeSet<RecordKey> =
         closed.iter().copied().filter(|key| txn_ctx.view.record(key).is_some()).collect();
-    background_txn(txn_ctx, Vec::new(), head.map(put).into_iter().collect(), deletes.into_iter().collect(), drbg)
+    build_background_txn(txn_ctx, Vec::new(), head.map(put).into_iter().collect(), deletes.into_iter().collect(), drbg)
 }
 
 /// Up to `limit` audit records that travelled in transactions, after the tag `after`, in canonical bytes. After
 /// unsealing, a node adds its own to its audit log if they are missing there.
-pub fn stored_audit_records(
+pub fn read_audit_records_in_ledger(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,
     limit: usize,
 ) -> Result<Vec<(RecordKey, Vec<u8>)>, InternalError> {
     let all = Collection { table: Table::AuditRecord, tenant: TenantTag::default() };
     let open = |(key, record): &(RecordKey, crate::record::Record)| {
-        Ok((*key, txn_ctx.sealed_records().open(key, record)?.expose().to_vec()))
+        Ok((*key, txn_ctx.sealed_records().decrypt(key, record)?.expose().to_vec()))
     };
     txn_ctx.view.scan_collection(&all, after, limit).iter().map(open).collect()
 }

@@ -11,7 +11,7 @@ use crate::txn::{Effect, Precondition, Put, Txn};
 
 /// A transaction without a caller, for background work. It has a precondition for every record that it writes, at the
 /// version in the view.
-pub(crate) fn background_txn(
+pub(crate) fn build_background_txn(
     txn_ctx: &TxnContext<'_>,
     mut preconditions: Vec<Precondition>,
     puts: Vec<Put>,
@@ -76,7 +76,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
     /// Writes a record of a sealed table.
     pub fn put_sealed(&mut self, key: RecordKey, plaintext: &[u8], drbg: &mut Drbg) {
         let replaces = self.require_unchanged(&key);
-        self.puts.push(self.txn_ctx.sealed_records().seal_put(key, replaces, plaintext, drbg));
+        self.puts.push(self.txn_ctx.sealed_records().seal_into_put(key, replaces, plaintext, drbg));
     }
 
     /// Writes a record of an unencrypted table.
@@ -87,7 +87,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
     }
 
     /// Writes an encoded record of an unencrypted table.
-    pub fn put(&mut self, put: Put) {
+    pub fn put_encoded_clear(&mut self, put: Put) {
         assert!(!put.key.table.is_sealed(), "only open tables are written as they are");
         self.require_unchanged(&put.key);
         self.puts.push(put);
@@ -102,7 +102,13 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
     }
 
     /// Adds the request record and the audit record. A repeated request gets `answer`.
-    pub fn finish<T>(mut self, metadata: TxnMetadata, answer: &[u8], outcome: T, drbg: &mut Drbg) -> Decision<T> {
+    pub fn finish_into_decision<T>(
+        mut self,
+        metadata: TxnMetadata,
+        answer: &[u8],
+        outcome: T,
+        drbg: &mut Drbg,
+    ) -> Decision<T> {
         let txn = TxnId(drbg.fresh().into_bytes());
         if let (Some(IdempotencyKey { id, hash, .. }), Some(caller)) = (&metadata.request, &self.caller) {
             let (operation, expires) = (self.operation, self.txn_ctx.now.plus_ms(requests::REQUEST_KEPT_MS));
@@ -110,14 +116,14 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
             self.put_sealed(self.txn_ctx.keyring.request_record_key(caller.identity(), id), &record.to_bytes(), drbg);
         }
         if let Some(audit_record) = &metadata.audit_record {
-            self.put_sealed(self.txn_ctx.keyring.audit_record_key(&txn.0), audit_record, drbg);
+            self.put_sealed(self.txn_ctx.keyring.record_key_of_audit_record(&txn.0), audit_record, drbg);
         }
         Decision { txn: self.into_txn(txn), outcome }
     }
 
-    /// As [`TxnDraft::finish`], for an outcome that is only a number.
-    pub fn finish_with_number(self, metadata: TxnMetadata, number: u64, drbg: &mut Drbg) -> Decision<u64> {
-        self.finish(metadata, &number.to_be_bytes(), number, drbg)
+    /// As [`TxnDraft::finish_into_decision`], for an outcome that is only a number.
+    pub fn finish_with_number_outcome(self, metadata: TxnMetadata, number: u64, drbg: &mut Drbg) -> Decision<u64> {
+        self.finish_into_decision(metadata, &number.to_be_bytes(), number, drbg)
     }
 
     fn into_txn(mut self, id: TxnId) -> Txn {

@@ -1,7 +1,7 @@
 //! Raises the feature level of the cluster, once all members read the next one.
 
 use super::TxnContext;
-use super::draft::background_txn;
+use super::draft::build_background_txn;
 use super::members::read_member_list;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -24,7 +24,7 @@ pub fn raise_feature_level(
     let members = RecordKey::singleton(Table::MemberList);
     let preconditions = vec![Precondition::Exact(members, txn_ctx.view.version(&members))];
     let put = Put { key: FeatureLevel::record_key(), value: to.to_bytes() };
-    Ok(Some(background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg)))
+    Ok(Some(build_background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg)))
 }
 
 #[cfg(test)]

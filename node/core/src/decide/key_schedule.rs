@@ -2,7 +2,7 @@
 //! nodes decide it.
 
 use super::draft::TxnDraft;
-use super::keys::{apply_rotation, write_key_and_finish};
+use super::keys::{add_version_and_advance_primary, write_key_and_finish};
 use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError};
@@ -37,14 +37,15 @@ impl VoterClocks {
 }
 
 /// Up to `limit` keys of all tenants, with their record keys. One unreadable record does not hide the others.
-pub fn scan_keys(
+pub fn scan_keys_of_all_tenants(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
     limit: usize,
 ) -> Vec<(RecordKey, Result<KeyRecord, InternalError>)> {
     let found = txn_ctx.view.scan_all(Some(&after.unwrap_or(RecordKey::singleton(Table::Key))), limit);
     let keys = found.iter().take_while(|(record_key, _)| record_key.table == Table::Key);
-    keys.map(|(record_key, record)| (*record_key, txn_ctx.sealed_records().decode(record_key, record))).collect()
+    keys.map(|(record_key, record)| (*record_key, txn_ctx.sealed_records().decrypt_and_parse(record_key, record)))
+        .collect()
 }
 
 /// None if the key is not due. The next period begins now, so an outage of many periods causes one rotation.
@@ -59,7 +60,13 @@ pub fn rotate_key_if_due(
         return Ok(None);
     };
     let (mut draft, before) = (TxnDraft::for_scheduled_change(txn_ctx, Operation::RotateKey), key.policy);
-    apply_rotation(txn_ctx, &mut draft, &mut key, txn_ctx.display_time().clamp(clocks.earliest, clocks.latest), drbg)?;
+    add_version_and_advance_primary(
+        txn_ctx,
+        &mut draft,
+        &mut key,
+        txn_ctx.display_time().clamp(clocks.earliest, clocks.latest),
+        drbg,
+    )?;
     if mutation!(RotatedTwice) {
         key.policy = before;
     }
@@ -67,7 +74,7 @@ pub fn rotate_key_if_due(
 }
 
 /// Begins a new period now. None unless the key's next rotation is more than a period away.
-pub fn reschedule_rotation(
+pub fn reschedule_rotation_if_too_far_ahead(
     txn_ctx: &TxnContext<'_>,
     name: &KeyName,
     clocks: VoterClocks,
@@ -102,7 +109,7 @@ pub fn destroy_version_if_due(
             draft.delete(txn_ctx.keyring.material_record_key(&key.id, number, &version.material));
         }
     }
-    draft.put_sealed(RecordKey::last_destruction(), &[], drbg);
+    draft.put_sealed(RecordKey::last_destruction_marker(), &[], drbg);
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 

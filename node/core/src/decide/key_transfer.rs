@@ -1,7 +1,10 @@
 //! Imports and exports versions of keys.
 
 use super::draft::TxnDraft;
-use super::keys::{add_version, new_key, next_version_number, read_existing_key, write_key_and_finish};
+use super::keys::{
+    add_version_with_material, new_empty_key_and_charge_quota, next_version_number, read_existing_key,
+    write_key_and_finish,
+};
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key};
 use crate::algorithm::{Algorithm, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
@@ -69,12 +72,12 @@ pub fn import_key(
         return Err(InvalidRequest::BadField("version_id", message).into());
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    let mut key = match read_key(txn_ctx, permit.key())? {
+    let mut key = match read_key(txn_ctx, permit.key_name())? {
         Some((key, _)) => check_can_import_version(&key, req).map(|()| key)?,
         None => {
             let options = KeyOptions { rotation_period_ms: Some(0), ..KeyOptions::default() };
             let new = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options };
-            let key = new_key(txn_ctx, &mut draft, permit.key(), new, drbg)?;
+            let key = new_empty_key_and_charge_quota(txn_ctx, &mut draft, permit.key_name(), new, drbg)?;
             KeyRecord { id: req.version_id.map_or(key.id, |id| id.key), ..key }
         }
     };
@@ -84,11 +87,11 @@ pub fn import_key(
     };
     // The id alone says where material is stored, so this import would overwrite that of another key.
     let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &material)).is_some();
-    if is_taken || key.version(number).is_some() {
+    if is_taken || key.find_version(number).is_some() {
         return Err(InvalidRequest::BadField("version_id", "names a version that this cluster has already").into());
     }
     let version = KeyVersion { origin: Origin::Imported, ..KeyVersion::new(number, material, txn_ctx.display_time()) };
-    add_version(txn_ctx, &mut draft, &mut key, version, secret, drbg)?;
+    add_version_with_material(txn_ctx, &mut draft, &mut key, version, secret, drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
@@ -110,7 +113,7 @@ fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(
 
 /// Records an export, and uses up its approvals. The wrapped key is made afterwards: stored as the answer, it would outlive the
 /// destruction of the version.
-pub fn export_key_version(
+pub fn check_and_record_key_export(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ExportKeyVersion>,
     number: u32,
@@ -125,5 +128,5 @@ pub fn export_key_version(
     key.version_for_decryption(number)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&txn_ctx.keyring.key_record_key(&key.name));
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }

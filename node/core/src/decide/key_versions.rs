@@ -2,7 +2,7 @@
 
 use super::draft::TxnDraft;
 use super::keys::{read_existing_key, write_key_and_finish};
-use super::{Decision, TxnContext, TxnMetadata, read_tenant};
+use super::{Decision, TxnContext, TxnMetadata, read_tenant_policy};
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
 use crate::key::{KeyRecord, VersionState};
@@ -26,7 +26,7 @@ pub enum VersionChange {
 
 impl VersionChange {
     /// The state of a version afterwards.
-    pub fn apply(self, state: VersionState, wait_ms: u64) -> Result<VersionState, InvalidRequest> {
+    pub fn next_version_state(self, state: VersionState, wait_ms: u64) -> Result<VersionState, InvalidRequest> {
         use VersionState::{DestroyScheduled, Destroyed, Disabled, Enabled};
         match (self, state) {
             (_, Destroyed(at)) => Err(InvalidRequest::Destroyed(at)),
@@ -60,16 +60,16 @@ pub fn change_version_states<A: Action<On = KeyName>>(
         }
         let mut others = key.versions.iter().filter(|version| version.number != key.primary);
         let ends_key = matches!(change, VersionChange::DestroyIncludingLast(_))
-            && others.all(|version| version.state.is_scheduled() || version.state.is_destroyed());
+            && others.all(|version| version.state.is_scheduled_for_destruction() || version.state.is_destroyed());
         if number == Some(key.primary) && !ends_key {
             return Err(InvalidRequest::FailedPrecondition(PRIMARY_VERSION_MESSAGE).into());
         }
-        draft.require_unchanged(&txn_ctx.keyring.tenant_record_key(&key.name.tenant));
-        wait_ms = wait_ms.max(read_tenant(txn_ctx, &key.name.tenant)?.destroy_wait_ms);
+        draft.require_unchanged(&txn_ctx.keyring.tenant_policy_record_key(&key.name.tenant));
+        wait_ms = wait_ms.max(read_tenant_policy(txn_ctx, &key.name.tenant)?.destroy_wait_ms);
     }
     let mut changed = Err(InvalidRequest::BadVersion);
     for version in key.versions.iter_mut().filter(|version| number.is_none_or(|number| version.number == number)) {
-        changed = changed.or(change.apply(version.state, wait_ms).map(|state| version.state = state));
+        changed = changed.or(change.next_version_state(version.state, wait_ms).map(|state| version.state = state));
     }
     changed?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)

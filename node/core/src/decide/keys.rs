@@ -77,14 +77,14 @@ pub fn create_key(
 ) -> Result<Decision<KeyRecord>, Error> {
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let next_rotation = req.options.next_rotation;
-    let mut key = new_key(txn_ctx, &mut draft, permit.key(), req, drbg)?;
-    generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
+    let mut key = new_empty_key_and_charge_quota(txn_ctx, &mut draft, permit.key_name(), req, drbg)?;
+    generate_new_primary_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
     set_next_rotation(&mut key, next_rotation, txn_ctx.display_time())?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// A key without versions, with the defaults of its tenant, and counted against its quota.
-pub(super) fn new_key(
+pub(super) fn new_empty_key_and_charge_quota(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     name: &KeyName,
@@ -96,7 +96,7 @@ pub(super) fn new_key(
     if txn_ctx.view.record(&txn_ctx.keyring.key_record_key(name)).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
-    txn_ctx.check_accepts_new_keys()?;
+    txn_ctx.check_shares_verified_for_new_keys()?;
     let (tenant, now) = (charge_key_quota(txn_ctx, draft, &name.tenant, drbg)?, txn_ctx.display_time());
     let default_wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };
     let destroy_wait_ms = options.destroy_wait_ms.unwrap_or(default_wait_ms);
@@ -167,27 +167,27 @@ pub fn rotate_key(
         return Err(InvalidRequest::FailedPrecondition(message).into());
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    apply_rotation(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
+    add_version_and_advance_primary(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// If the key has an enabled next version, that version becomes the primary one. A key with a next version always gets
 /// a new next version.
-pub(super) fn apply_rotation(
+pub(super) fn add_version_and_advance_primary(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     key: &mut KeyRecord,
     now: UnixMs,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
-    let primary = match key.next_version() {
+    let primary = match key.prepared_next_version() {
         Some(next) if next.state == VersionState::Enabled => Some(next.number),
         Some(_) => Some(key.primary),
         // An import has taken the place of the next version. A schedule must not sign with a version that was never published.
         None if key.algorithm != Algorithm::Aes256Gcm && key.policy.rotation.is_some() => Some(key.primary),
         None => None,
     };
-    generate_version(txn_ctx, draft, key, now, drbg)?;
+    generate_new_primary_version(txn_ctx, draft, key, now, drbg)?;
     key.primary = primary.unwrap_or(key.primary);
     Ok(())
 }
@@ -196,7 +196,7 @@ pub(super) fn apply_rotation(
 ///
 /// # Errors
 /// `NotFound`, `Disabled`, `WrongPurpose`, `TooMany`, `NeedsUpgrade`.
-pub fn prepare_key_version(
+pub fn prepare_next_signing_key_version(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<PrepareKeyVersion>,
     metadata: TxnMetadata,
@@ -207,8 +207,8 @@ pub fn prepare_key_version(
     key.require_enabled()?;
     txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
     let (mut draft, primary) = (TxnDraft::from_permit(txn_ctx, &permit), key.primary);
-    if key.next_version().is_none_or(|next| next.state != VersionState::Enabled) {
-        generate_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
+    if key.prepared_next_version().is_none_or(|next| next.state != VersionState::Enabled) {
+        generate_new_primary_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
         key.primary = primary;
     }
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
@@ -255,12 +255,12 @@ pub fn update_key(
     // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
     if let Some(period_ms) = req.rotation_period_ms {
         let since = key.versions.last().map_or(key.created, |newest| newest.created).min(txn_ctx.display_time());
-        let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.next_version().is_some();
+        let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.prepared_next_version().is_some();
         key.policy.rotation = build_rotation_schedule(is_harmless, since, period_ms)?;
     }
     set_next_rotation(&mut key, req.next_rotation, txn_ctx.display_time())?;
     if let Some(protected) = req.protected {
-        if protected && key.versions.iter().any(|version| version.state.is_scheduled()) {
+        if protected && key.versions.iter().any(|version| version.state.is_scheduled_for_destruction()) {
             return Err(InvalidRequest::FailedPrecondition(
                 "versions of this key are scheduled for destruction: restore them first",
             )
@@ -289,7 +289,7 @@ pub fn update_key(
 
 /// The key with the version of its record.
 pub fn read_key(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<Option<(KeyRecord, Version)>, InternalError> {
-    match txn_ctx.sealed_records().read::<KeyRecord>(txn_ctx.view, &txn_ctx.keyring.key_record_key(name))? {
+    match txn_ctx.sealed_records().read_and_decrypt::<KeyRecord>(txn_ctx.view, &txn_ctx.keyring.key_record_key(name))? {
         Some((key, _)) if key.name != *name => Err(MISPLACED),
         found => Ok(found),
     }
@@ -324,7 +324,7 @@ pub fn list_keys(
     let found = txn_ctx.view.scan_collection(&tenant, after, limit);
     let (mut keys, mut bytes) = (Vec::with_capacity(found.len()), 0);
     for (n, (record_key, record)) in found.iter().enumerate() {
-        let key: KeyRecord = txn_ctx.sealed_records().decode(record_key, record)?;
+        let key: KeyRecord = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
         if txn_ctx.keyring.key_record_key(&key.name) != *record_key {
             return Err(MISPLACED.into());
         }
@@ -339,26 +339,31 @@ pub fn list_keys(
     Ok(KeyList { keys, next: None })
 }
 
-/// The material of one version, whatever the key's state: call [`KeyRecord::encrypting`] or [`KeyRecord::decrypting`]
-/// first.
-pub fn read_material(txn_ctx: &TxnContext<'_>, key: &KeyRecord, number: u32) -> Result<Material, InternalError> {
-    open_material(txn_ctx.sealed_records(), txn_ctx.wrapping_keys, key, number, |record_key| {
+/// The material of one version, whatever the key's state: call [`KeyRecord::version_for_encryption`] or
+/// [`KeyRecord::version_for_decryption`] first.
+pub fn read_key_version_material(
+    txn_ctx: &TxnContext<'_>,
+    key: &KeyRecord,
+    number: u32,
+) -> Result<Material, InternalError> {
+    fetch_and_decrypt_material(txn_ctx.sealed_records(), txn_ctx.wrapping_keys, key, number, |record_key| {
         txn_ctx.view.record(record_key)
     })
 }
 
-/// As [`read_material`], for records that are not in a view.
-pub(crate) fn open_material(
+/// As [`read_key_version_material`], for records that are not in a view.
+pub(crate) fn fetch_and_decrypt_material(
     sealed_records: SealedRecords<'_>,
     wrapping_keys: &WrappingKeys,
     key: &KeyRecord,
     number: u32,
     record: impl FnOnce(&RecordKey) -> Option<Record>,
 ) -> Result<Material, InternalError> {
-    let version = key.version(number).ok_or(InternalError("material was asked of a version that the key has not"))?;
+    let version =
+        key.find_version(number).ok_or(InternalError("material was asked of a version that the key has not"))?;
     let record_key = sealed_records.keyring.material_record_key(&key.id, version.number, &version.material);
     let record = record(&record_key).ok_or(InternalError("the material of a key's version is missing"))?;
-    let sealed = sealed_records.open(&record_key, &record)?;
+    let sealed = sealed_records.decrypt(&record_key, &record)?;
     let context = material_context(sealed_records.keyring, key, version);
     wrapping_keys
         .open_material(&context, sealed.expose())
@@ -386,7 +391,7 @@ pub(super) fn read_existing_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
 ) -> Result<(KeyRecord, Version), Error> {
-    Ok(read_key(txn_ctx, permit.key())?.ok_or(InvalidRequest::NotFound)?)
+    Ok(read_key(txn_ctx, permit.key_name())?.ok_or(InvalidRequest::NotFound)?)
 }
 
 fn check_label_count(labels: &Labels) -> Result<(), InvalidRequest> {
@@ -394,7 +399,7 @@ fn check_label_count(labels: &Labels) -> Result<(), InvalidRequest> {
 }
 
 /// Generates a new primary version, and begins a new rotation period at `now`.
-pub(super) fn generate_version(
+pub(super) fn generate_new_primary_version(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     key: &mut KeyRecord,
@@ -404,9 +409,9 @@ pub(super) fn generate_version(
     let reused = key.versions.len() > 2 && mutation!(VersionReused);
     let version =
         KeyVersion::new(next_version_number(key)? - u32::from(reused), MaterialId(drbg.fresh().into_bytes()), now);
-    let generated = private::generate(key.algorithm, drbg);
+    let generated = private::generate_non_rsa_secret(key.algorithm, drbg);
     let secret = generated.as_ref().or(txn_ctx.rsa_key).ok_or(NEEDS_RSA_KEY)?;
-    add_version(txn_ctx, draft, key, version, secret, drbg)
+    add_version_with_material(txn_ctx, draft, key, version, secret, drbg)
 }
 
 pub(super) fn next_version_number(key: &KeyRecord) -> Result<u32, InvalidRequest> {
@@ -418,7 +423,7 @@ pub(super) fn next_version_number(key: &KeyRecord) -> Result<u32, InvalidRequest
 }
 
 /// Stores a version with its material. The highest version is the primary one. A full key forgets its oldest destroyed version.
-pub(super) fn add_version(
+pub(super) fn add_version_with_material(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     key: &mut KeyRecord,
@@ -438,7 +443,7 @@ pub(super) fn add_version(
         SecretBytes::from_vec(secret.expose().to_vec()),
     );
     let sealed = txn_ctx.wrapping_keys.seal_material(&material, drbg.fresh());
-    draft.require_unchanged(&txn_ctx.keyring.buckets_record_key());
+    draft.require_unchanged(&txn_ctx.keyring.wrapping_keys_record_key());
     draft.put_sealed(txn_ctx.keyring.material_record_key(&key.id, version.number, &version.material), &sealed, drbg);
     if key.versions.last().is_none_or(|newest| version.number >= newest.number) {
         key.primary = version.number;
@@ -476,7 +481,7 @@ pub(super) fn write_key_and_finish(
     key.updated = txn_ctx.display_time();
     let bytes = key.to_bytes();
     draft.put_sealed(txn_ctx.keyring.key_record_key(&key.name), &bytes, drbg);
-    Ok(draft.finish(metadata, &bytes, key, drbg))
+    Ok(draft.finish_into_decision(metadata, &bytes, key, drbg))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Stores the days on which keys were used.
 
 use super::TxnContext;
-use super::draft::background_txn;
+use super::draft::build_background_txn;
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::InternalError;
@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 pub type KeyUses = BTreeMap<(KeyName, u32), u32>;
 
 pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse, InternalError> {
-    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.last_use_record_key(name))?;
+    let found = txn_ctx.sealed_records().read_and_decrypt(txn_ctx.view, &txn_ctx.keyring.last_use_record_key(name))?;
     Ok(found.map(|(last_use, _)| last_use).unwrap_or_default())
 }
 
 /// None if the records already contain all of these uses.
-pub fn record_key_uses(
+pub fn store_last_use_days(
     txn_ctx: &TxnContext<'_>,
     uses: &KeyUses,
     drbg: &mut Drbg,
@@ -33,8 +33,13 @@ pub fn record_key_uses(
     }
     let put = |(name, last_use): (&KeyName, LastUse)| {
         let record_key = txn_ctx.keyring.last_use_record_key(name);
-        txn_ctx.sealed_records().seal_put(record_key, txn_ctx.view.version(&record_key), &last_use.to_bytes(), drbg)
+        txn_ctx.sealed_records().seal_into_put(
+            record_key,
+            txn_ctx.view.version(&record_key),
+            &last_use.to_bytes(),
+            drbg,
+        )
     };
     let puts: Vec<_> = changed.into_iter().map(put).collect();
-    Ok((!puts.is_empty()).then(|| background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg)))
+    Ok((!puts.is_empty()).then(|| build_background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg)))
 }

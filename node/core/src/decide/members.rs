@@ -1,15 +1,15 @@
 //! Cluster membership. Each change adds a cluster config that names a new member list. Raft's membership follows the
 //! member list and never runs ahead of it. The number, key and disk of a retired node are never accepted again.
 
-use super::draft::{TxnDraft, background_txn};
+use super::draft::{TxnDraft, build_background_txn};
 use super::roles::has_role;
 use super::{Decision, TxnContext, TxnMetadata, newest_config};
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::config_chain::ConfigChain;
-use crate::crypto::{SigningKey, sha256, sign_as_survivor};
+use crate::crypto::{SigningKey, sha256, sign_config_as_survivor};
 use crate::custody::decide::root_key::{KeyringUpdate, NextRootKey, read_slots};
-use crate::custody::decide::seal::{config_record_key, next_config};
+use crate::custody::decide::seal::{config_record_key, unchanged_successor_config};
 use crate::custody::decide::slots::check_enough_hsms_remain;
 use crate::custody::key_slot::{KeySlot, RootKey, SlotKind};
 use crate::custody::mandate::SignedMandate;
@@ -23,7 +23,7 @@ use crate::policy::{Action, DeniedRecord, Permit, RoleBinding, RoleKind};
 use crate::record::{Collection, RecordKey, RecordView, Table, TenantTag};
 use crate::sealed_records;
 use crate::secret::Secret32;
-use crate::ticket::{TICKET_MS_MAX, TicketRecord, ticket_digest};
+use crate::ticket::{TICKET_MS_MAX, TicketRecord, digest_of_ticket_secret};
 use crate::time::UnixMs;
 use crate::txn::{Precondition, Put, Txn};
 use std::collections::BTreeSet;
@@ -84,24 +84,24 @@ pub fn create_join_ticket(
     let issued_by = permit.caller().identity().clone();
     let key_hash = *permit.caller().key_hash();
     let record = TicketRecord { node: req.node, expires: issued.expires, issued_by, key_hash };
-    let expired = find_expired_tickets(txn_ctx)?;
+    let expired = find_expired_tickets_and_check_room(txn_ctx)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    let ticket = ticket_digest(&issued.secret()?);
+    let ticket = digest_of_ticket_secret(&issued.secret()?);
     draft.put_sealed(txn_ctx.keyring.ticket_record_key(&ticket), &record.to_bytes(), drbg);
     expired.into_iter().for_each(|key| draft.delete(key));
     let answer = issued.to_bytes();
-    Ok(draft.finish(metadata, &answer, issued, drbg))
+    Ok(draft.finish_into_decision(metadata, &answer, issued, drbg))
 }
 
 /// Expired tickets to delete. Refuses if there is no room for another ticket: the transaction that begins a generation
 /// deletes all of them.
-fn find_expired_tickets(txn_ctx: &TxnContext<'_>) -> Result<Vec<RecordKey>, Error> {
+fn find_expired_tickets_and_check_room(txn_ctx: &TxnContext<'_>) -> Result<Vec<RecordKey>, Error> {
     let all = Collection { table: Table::Ticket, tenant: TenantTag::default() };
     let (mut expired, open) = (Vec::new(), txn_ctx.view.scan_collection(&all, None, TICKETS_MAX));
     let full = open.len() >= TICKETS_MAX;
     for (key, record) in open {
         // A ticket that cannot be read must not block new ones.
-        let ticket = txn_ctx.sealed_records().decode::<TicketRecord>(&key, &record);
+        let ticket = txn_ctx.sealed_records().decrypt_and_parse::<TicketRecord>(&key, &record);
         if ticket.is_ok_and(|ticket| ticket.expires <= txn_ctx.now) && expired.len() < CLEARED_AT_ONCE_MAX {
             expired.push(key);
         }
@@ -156,8 +156,8 @@ pub fn redeem_join_ticket(
     if known.is_some_and(|m| m.key == member.key && m.disk == member.disk && m.role != MemberRole::Retired) {
         return Ok(JoinDecision::AlreadyJoined);
     }
-    let ticket = txn_ctx.keyring.ticket_record_key(&ticket_digest(secret));
-    let found = txn_ctx.sealed_records().read::<TicketRecord>(txn_ctx.view, &ticket)?;
+    let ticket = txn_ctx.keyring.ticket_record_key(&digest_of_ticket_secret(secret));
+    let found = txn_ctx.sealed_records().read_and_decrypt::<TicketRecord>(txn_ctx.view, &ticket)?;
     let good = |(record, _): &(TicketRecord, _)| record.node == member.node && txn_ctx.now < record.expires;
     let Some((record, _)) = found.filter(good) else { return Err(InvalidRequest::NotFound.into()) };
     let issuer_keys = [RoleBinding::record_key(&record.issued_by), DeniedRecord::record_key(&record.key_hash)];
@@ -166,7 +166,7 @@ pub fn redeem_join_ticket(
     {
         return Err(InvalidRequest::NotFound.into());
     }
-    let mut after = next_member_list(&before);
+    let mut after = copy_member_list_for_next_epoch(&before);
     after.members.push(member);
     after.members.sort_unstable_by_key(|m| m.node);
     let after = after.carry_over_previous_voters(&before);
@@ -178,7 +178,7 @@ pub fn redeem_join_ticket(
     }
     let mut update = MemberListUpdate::new(txn_ctx, |_| {}, &after)?;
     update.preconditions.extend(issuer_keys.map(|key| Precondition::Exact(key, txn_ctx.view.version(&key))));
-    let txn = background_txn(txn_ctx, update.preconditions, update.puts, vec![ticket], drbg);
+    let txn = build_background_txn(txn_ctx, update.preconditions, update.puts, vec![ticket], drbg);
     Ok(JoinDecision::Propose(Box::new(txn), record))
 }
 
@@ -204,7 +204,7 @@ pub fn set_member_role(
     if req.nodes.is_empty() || named.len() < req.nodes.len() + req.in_place_of.len() {
         return Err(InvalidRequest::BadRequest("nodes that are named once each").into());
     }
-    let mut after = next_member_list(&before);
+    let mut after = copy_member_list_for_next_epoch(&before);
     for node in &req.nodes {
         change_member_role(&mut after, *node, req.role)?;
     }
@@ -229,7 +229,7 @@ pub fn set_member_role(
 /// # Errors
 /// `NotFound`; `FailedPrecondition` for a voter: make it a learner first; `LastHsm` if too few HSMs would be left; as for
 /// `rotate_root`.
-pub fn retire_member(
+pub fn retire_learner_and_rotate_root(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RetireMember>,
     node: NodeId,
@@ -241,7 +241,7 @@ pub fn retire_member(
     if before.member(node).is_some_and(|m| m.role == MemberRole::Voter) {
         return Err(InvalidRequest::FailedPrecondition("the node still votes: make it a learner first").into());
     }
-    let mut after = next_member_list(&before);
+    let mut after = copy_member_list_for_next_epoch(&before);
     change_member_role(&mut after, node, MemberRole::Retired)?;
     if next.holders.contains(&node) {
         return Err(UnavailableReason::Contended.into());
@@ -254,13 +254,14 @@ pub fn retire_member(
     let (gone, left): (Vec<KeySlot>, Vec<KeySlot>) = all.iter().cloned().partition(theirs);
     check_enough_hsms_remain(&all, &left, &before)?;
     let stays = |known: &&SlotPublic| left.iter().any(|slot| slot.number == known.number);
-    let keyring = txn_ctx.keyring.with_slots(txn_ctx.keyring.slots().iter().filter(stays).cloned().collect());
+    let keyring =
+        txn_ctx.keyring.with_slots(txn_ctx.keyring.slot_public_keys().iter().filter(stays).cloned().collect());
     let turned = KeyringUpdate::with_new_root(txn_ctx, next, &keyring, &left, name, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     turned.write_to_draft(&mut draft);
     gone.iter().for_each(|slot| draft.delete(slot.record_key()));
     draft.put_clear(RecordKey::singleton(Table::MemberList), &after);
-    Ok(draft.finish_with_number(metadata, after.epoch, drbg))
+    Ok(draft.finish_with_number_outcome(metadata, after.epoch, drbg))
 }
 
 /// Begins the generation for which custodians signed a mandate. The survivor is the only voter; members that the
@@ -270,7 +271,7 @@ pub fn retire_member(
 /// # Errors
 /// `BadRequest` for a mandate that does not follow from the newest cluster config; as for
 /// [`member_list_after_recovery`].
-pub fn begin_generation(
+pub fn begin_generation_from_mandate(
     txn_ctx: &TxnContext<'_>,
     mandate: SignedMandate,
     survivor: &SigningKey,
@@ -286,18 +287,19 @@ pub fn begin_generation(
     let sealed = renewed.seal(root, &txn_ctx.lineage, drbg.fresh());
     let begin = |config: &mut ClusterConfig| {
         config.generation = mandate.mandate.generation;
-        (config.txn_key, config.keyring) = (renewed.txn_key(), sha256(&[&sealed]));
+        (config.txn_key, config.keyring) = (renewed.public_txn_key(), sha256(&[&sealed]));
         config.mandate = Some(Box::new(mandate));
     };
-    let mut update =
-        MemberListUpdate::with_extra_signature(txn_ctx, begin, &after, |update| sign_as_survivor(survivor, update))?;
+    let mut update = MemberListUpdate::with_extra_signature(txn_ctx, begin, &after, |update| {
+        sign_config_as_survivor(survivor, update)
+    })?;
     update.puts.push(Put { key: RecordKey::singleton(Table::Keyring), value: sealed });
     // Join tickets of the old generation are not valid in the new one.
     let all = Collection { table: Table::Ticket, tenant: TenantTag::default() };
     let open = txn_ctx.view.scan_collection(&all, None, TICKETS_MAX);
     update.preconditions.push(Precondition::Members(all, txn_ctx.view.collection_version(&all)));
     let deletes = open.into_iter().map(|(ticket, _)| ticket).collect();
-    Ok(background_txn(txn_ctx, update.preconditions, update.puts, deletes, drbg))
+    Ok(build_background_txn(txn_ctx, update.preconditions, update.puts, deletes, drbg))
 }
 
 /// The member list with `survivor` as the only voter and the nodes in `stay` as learners. Lets the caller check a
@@ -328,7 +330,7 @@ pub fn read_member_list(view: &dyn RecordView) -> Result<MemberList, InternalErr
     found.map(|(member_list, _)| member_list).ok_or(InternalError("an open node has no member list"))
 }
 
-fn next_member_list(before: &MemberList) -> MemberList {
+fn copy_member_list_for_next_epoch(before: &MemberList) -> MemberList {
     MemberList { epoch: before.epoch + 1, members: before.members.clone(), previous_voters: before.voters() }
 }
 
@@ -343,7 +345,8 @@ fn change_member_role(member_list: &mut MemberList, node: NodeId, role: MemberRo
 }
 
 fn check_room_for_member(member_list: &MemberList) -> Result<(), InvalidRequest> {
-    let full = member_list.members.len() >= MEMBERS_MAX || member_list.active_nodes().len() >= ACTIVE_MEMBERS_MAX;
+    let full =
+        member_list.members.len() >= MEMBERS_MAX || member_list.voters_and_learners().len() >= ACTIVE_MEMBERS_MAX;
     if full { Err(InvalidRequest::TooMany("nodes")) } else { Ok(()) }
 }
 
@@ -370,7 +373,8 @@ impl MemberListUpdate {
         sign: impl FnOnce(SignedConfig) -> SignedConfig,
     ) -> Result<MemberListUpdate, Error> {
         let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
-        let mut config = ClusterConfig { member_list: sha256(&[&member_list.to_bytes()]), ..next_config(&newest) };
+        let mut config =
+            ClusterConfig { member_list: sha256(&[&member_list.to_bytes()]), ..unchanged_successor_config(&newest) };
         change(&mut config);
         let (old, new, record) = (
             config_record_key(newest.config.number),
@@ -397,8 +401,8 @@ fn decide_member_list_change<A: Action>(
     let update = MemberListUpdate::new(txn_ctx, change, member_list)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, permit);
     update.preconditions.into_iter().for_each(|precondition| draft.add_precondition(precondition));
-    update.puts.into_iter().for_each(|put| draft.put(put));
-    Ok(draft.finish_with_number(metadata, member_list.epoch, drbg))
+    update.puts.into_iter().for_each(|put| draft.put_encoded_clear(put));
+    Ok(draft.finish_with_number_outcome(metadata, member_list.epoch, drbg))
 }
 
 #[cfg(test)]

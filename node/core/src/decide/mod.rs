@@ -26,62 +26,74 @@ pub use crate::custody::decide::barrier_terms::{
     ResealStep, delete_older_terms, reseal_next_records, rotate_barrier, rotate_barrier_if_due,
 };
 pub use crate::custody::decide::init::{
-    ClusterInit, ClusterInitTxn, DealtShare, SPARES_MIN, check_spare_shares, init_cluster,
+    ClusterInit, ClusterInitTxn, DealtShare, SPARES_MIN, build_init_txn_and_deal_shares, check_spare_shares,
     validate_administrators_and_grants,
 };
 pub use crate::custody::decide::reshare::{
-    AgreeRequest, BegunResharing, ReshareRequest, UnprovenSharesRequest, agree_to_resharing, begin_resharing,
-    check_can_finish_unproven, finish_resharing, finish_resharing_unproven, pending_or_agreed_resharing,
-    pending_resharing,
+    AgreeRequest, BegunResharing, ReshareRequest, UnprovenSharesRequest, add_resharing_proof_or_consent,
+    begin_resharing, check_can_finish_with_unproven_shares, finish_resharing_if_complete,
+    finish_resharing_with_unproven_shares, pending_or_agreed_resharing, pending_resharing,
 };
 pub use crate::custody::decide::root_key::{NextRootKey, read_slots, rotate_root};
-pub use crate::custody::decide::seal::{newest_config, seal_all};
+pub use crate::custody::decide::seal::{newest_config, seal_all_nodes};
 pub use crate::custody::decide::slots::{
-    add_slot, arm_slots, armed_slots, find_hsm_slot, has_two_hsms, has_unarmed_slots, hsm_half_slots, next_slot_number,
-    remove_slot, requires_custodians_and_hsm, set_slot_requirement,
+    add_hsm_slot, find_hsm_slot, has_hsm_slots_disarmed_by_seal_all, has_two_separate_hsms,
+    hsm_slots_allowed_to_unseal, hsm_slots_holding_half_of_root, next_slot_number, rearm_hsm_slots_after_seal_all,
+    remove_hsm_slot_and_rotate_root, requires_custodians_and_hsm, set_custodians_and_hsm_required,
 };
 pub use crate::custody::decide::verify_share::{
-    ProveShareRequest, ShareStatus, prove_share, read_share_status, read_transcripts, store_transcript,
+    ProveShareRequest, ShareStatus, read_share_status, read_transcripts, store_transcript_and_mark_shares,
+    verify_and_record_share_proof,
 };
 pub use approvals::{
-    APPROVAL_MS, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest, ChangeRequest, approve_request,
-    check_approvals, empty_decision, expire_approvals, list_approvals, set_approval_policy, withdraw_request,
+    APPROVAL_MS, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest, ChangeRequest, add_custodian_approval,
+    delete_expired_and_old_approvals, empty_decision, enforce_approvals_and_confirmation, list_approvals,
+    set_approval_policy, withdraw_pending_approval,
 };
-pub use audit::{CLOSED_MAX, store_audit_head, stored_audit_records};
+pub use audit::{CLOSED_MAX, read_audit_records_in_ledger, store_head_and_delete_closed_records};
 pub use feature_level::raise_feature_level;
-pub use key_schedule::{VoterClocks, destroy_version_if_due, reschedule_rotation, rotate_key_if_due, scan_keys};
-pub use key_transfer::{ImportKeyRequest, VersionId, export_key_version, import_key};
+pub use key_schedule::{
+    VoterClocks, destroy_version_if_due, reschedule_rotation_if_too_far_ahead, rotate_key_if_due,
+    scan_keys_of_all_tenants,
+};
+pub use key_transfer::{ImportKeyRequest, VersionId, check_and_record_key_export, import_key};
 pub use key_versions::{VersionChange, change_version_states};
-pub(crate) use keys::open_material;
+pub(crate) use keys::fetch_and_decrypt_material;
 pub use keys::{
     CreateKeyRequest, KeyList, KeyOptions, NEEDS_RSA_KEY, UpdateKeyRequest, create_key, disable_key, enable_key,
-    list_keys, prepare_key_version, read_key, read_material, rotate_key, update_key,
+    list_keys, prepare_next_signing_key_version, read_key, read_key_version_material, rotate_key, update_key,
 };
-pub use last_use::{KeyUses, read_last_use, record_key_uses};
+pub use last_use::{KeyUses, read_last_use, store_last_use_days};
 pub use members::{
-    IssuedTicket, JoinDecision, JoinTicketRequest, MemberRoleRequest, begin_generation, create_join_ticket,
-    member_list_after_recovery, read_member_list, redeem_join_ticket, retire_member, set_member_role,
+    IssuedTicket, JoinDecision, JoinTicketRequest, MemberRoleRequest, begin_generation_from_mandate,
+    create_join_ticket, member_list_after_recovery, read_member_list, redeem_join_ticket,
+    retire_learner_and_rotate_root, set_member_role,
 };
 pub use names::{AuditableName, list_auditable_names};
 pub use objects::{
-    NewObject, ObjectList, ObjectQuery, activate_object, create_object, destroy_object, list_objects, open_object,
-    read_object, register_object, revoke_object, update_object,
+    NewObject, ObjectList, ObjectQuery, activate_object, destroy_object, generate_symmetric_key_object, list_objects,
+    read_live_or_destroyed_object, read_object_with_material, revoke_object, store_object_with_given_material,
+    update_object_metadata,
 };
 pub use requests::{
-    REQUEST_KEPT_MS, RequestRecord, StoredOutcome, delete_requests, find_expired_requests, find_stored_outcome,
+    REQUEST_KEPT_MS, RequestRecord, StoredOutcome, delete_expired_request_records, find_expired_requests,
+    find_stored_outcome,
 };
 pub use restorable_objects::{
-    RestorableObjectList, delete_object_material_if_due, list_restorable_objects, restore_object,
-    scan_restorable_objects,
+    RestorableObjectList, delete_object_material_if_due, list_restorable_objects, restore_destroyed_object,
+    scan_all_tenants_restorable_objects,
 };
 pub use roles::{
-    CallerRoles, DENIED_MAX, RoleCursor, RoleList, allow_certificate, delete_role, deny_certificate, list_denied,
-    list_roles, read_role, set_role,
+    CallerRoles, DENIED_MAX, RoleCursor, RoleList, delete_role, deny_certificate, lift_certificate_denial,
+    list_denied_certificates, list_roles, read_roles_and_grants, set_role,
 };
 pub use security_keys::{
     add_security_key, read_security_keys, remove_security_key, replace_security_keys, set_security_key_policy,
 };
-pub use tenants::{UpdateTenantRequest, list_tenants, read_tenant, set_object_quota, tenant_exists, update_tenant};
+pub use tenants::{
+    UpdateTenantRequest, list_tenants_with_keys, read_tenant_policy, set_object_quota, tenant_exists,
+    update_tenant_policy,
+};
 
 use crate::crypto::sha256;
 use crate::error::{Error, InvalidRequest};
@@ -130,7 +142,7 @@ impl<'a> TxnContext<'a> {
     }
 
     /// Refuses new keys while the cluster might not open again: all custodians must have verified their shares.
-    fn check_accepts_new_keys(&self) -> Result<(), Error> {
+    fn check_shares_verified_for_new_keys(&self) -> Result<(), Error> {
         crate::custody::decide::verify_share::check_shares_verified(self.view)
     }
 
@@ -142,7 +154,7 @@ impl<'a> TxnContext<'a> {
 
     /// The date to show for a decision made now.
     pub fn display_time(&self) -> UnixMs {
-        let has_run_ahead = self.clock_confirmed && self.now.since_ms(self.clock) > AHEAD_MS_MAX;
+        let has_run_ahead = self.clock_confirmed && self.now.ms_since(self.clock) > AHEAD_MS_MAX;
         if has_run_ahead { self.clock } else { clamp_display_time(self.now, self.clock) }
     }
 }

@@ -35,7 +35,7 @@ pub fn list_auditable_names(
     let found = txn_ctx.view.scan_all(Some(&after), RECORDS_PER_PAGE);
     let mut names = Vec::with_capacity(found.len());
     for (record_key, record) in found.iter().take_while(|(record_key, _)| record_key.table == after.table) {
-        collect_names(&mut names, txn_ctx, record_key, record)?;
+        collect_names_in_record(&mut names, txn_ctx, record_key, record)?;
     }
     let last =
         found.last().filter(|(record_key, _)| found.len() == RECORDS_PER_PAGE && record_key.table == after.table);
@@ -48,7 +48,7 @@ fn table_start_key(table: Table) -> RecordKey {
     if table == Table::Material { RecordKey::from_hash(table, [0xff; 32]) } else { RecordKey::singleton(table) }
 }
 
-fn collect_names(
+fn collect_names_in_record(
     names: &mut Vec<AuditableName>,
     txn_ctx: &TxnContext<'_>,
     record_key: &RecordKey,
@@ -56,14 +56,14 @@ fn collect_names(
 ) -> Result<(), InternalError> {
     const UNREADABLE: InternalError = InternalError("a record of a role cannot be read");
     match record_key.table {
-        Table::Key => {
-            names.push(AuditableName::Key(txn_ctx.sealed_records().decode::<KeyRecord>(record_key, record)?.name))
-        }
-        Table::Material => {
-            names.push(AuditableName::Object(txn_ctx.sealed_records().decode::<ObjectRecord>(record_key, record)?.path))
-        }
+        Table::Key => names.push(AuditableName::Key(
+            txn_ctx.sealed_records().decrypt_and_parse::<KeyRecord>(record_key, record)?.name,
+        )),
+        Table::Material => names.push(AuditableName::Object(
+            txn_ctx.sealed_records().decrypt_and_parse::<ObjectRecord>(record_key, record)?.path,
+        )),
         Table::Grant => {
-            let GrantRecord { identity, grants } = txn_ctx.sealed_records().decode(record_key, record)?;
+            let GrantRecord { identity, grants } = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
             names.push(AuditableName::Holder(identity));
             names.extend(grants.into_iter().map(AuditableName::Grant));
         }

@@ -2,7 +2,7 @@
 //! object moves out of its tenant's collection: searches no longer pass over it, and the audit log can still name it.
 
 use super::draft::TxnDraft;
-use super::tenants::adjust_object_count;
+use super::tenants::adjust_object_count_if_quota_set;
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -34,7 +34,7 @@ pub struct NewObject {
 type ObjectDecision = Result<Decision<ObjectRecord>, Error>;
 
 /// Generates a symmetric key.
-pub fn create_object(
+pub fn generate_symmetric_key_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateObject>,
     id: ObjectId,
@@ -60,7 +60,7 @@ pub fn create_object(
     store_new_object(txn_ctx, &permit, id, new, &material, txn_metadata, drbg)
 }
 
-pub fn register_object(
+pub fn store_object_with_given_material(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RegisterObject>,
     id: ObjectId,
@@ -87,9 +87,9 @@ fn store_new_object<A: Action<On = Segment>>(
     if new.spec.frame.len() > FRAME_BYTES_MAX {
         return Err(InvalidRequest::FieldTooLong("the object without its material", FRAME_BYTES_MAX).into());
     }
-    txn_ctx.check_accepts_new_keys()?;
+    txn_ctx.check_shares_verified_for_new_keys()?;
     let (path, now) = (ObjectPath { tenant: permit.scope().clone(), id }, txn_ctx.display_time());
-    if read_object(txn_ctx, &path)?.is_some() {
+    if read_live_or_destroyed_object(txn_ctx, &path)?.is_some() {
         return Err(InternalError("a random object id was drawn twice").into());
     }
     let history = new.active.then_some((ObjectState::Active, now)).into_iter().collect();
@@ -102,29 +102,28 @@ fn store_new_object<A: Action<On = Segment>>(
         history,
     };
     let mut draft = TxnDraft::from_permit(txn_ctx, permit);
-    let tenant = adjust_object_count(txn_ctx, &mut draft, permit.scope(), 1, drbg)?;
+    let tenant = adjust_object_count_if_quota_set(txn_ctx, &mut draft, permit.scope(), 1, drbg)?;
     if (1..=tenant.objects).contains(&tenant.objects_max) {
         return Err(InvalidRequest::TooMany("objects in this tenant: destroy some, or have its quota raised").into());
     }
-    set_metadata(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
-    draft.require_unchanged(&txn_ctx.keyring.buckets_record_key());
-    let sealed = txn_ctx.wrapping_keys.seal_object(&object, material, drbg.fresh());
+    set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
+    draft.require_unchanged(&txn_ctx.keyring.wrapping_keys_record_key());
+    let sealed = txn_ctx.wrapping_keys.seal_object_material(&object, material, drbg.fresh());
     draft.put_sealed(txn_ctx.keyring.object_material_record_key(&object.path), &sealed, drbg);
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-pub fn update_object(
+pub fn update_object_metadata(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<UpdateObject>,
     edit: impl FnOnce(&mut ObjectMetadata) -> Result<(), InvalidRequest>,
     txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> ObjectDecision {
-    let (mut draft, mut object) =
-        (TxnDraft::from_permit(txn_ctx, &permit), read_existing_object(txn_ctx, permit.scope())?);
+    let (mut draft, mut object) = (TxnDraft::from_permit(txn_ctx, &permit), read_live_object(txn_ctx, permit.scope())?);
     let mut metadata = object.metadata.clone();
     edit(&mut metadata)?;
-    set_metadata(txn_ctx, &mut draft, &mut object, metadata, drbg)?;
+    set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, metadata, drbg)?;
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
@@ -156,7 +155,7 @@ fn advance_object_state<A: Action<On = ObjectPath>>(
     txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> ObjectDecision {
-    let mut object = read_existing_object(txn_ctx, permit.scope())?;
+    let mut object = read_live_object(txn_ctx, permit.scope())?;
     if object.state() > state {
         return Err(InvalidRequest::FailedPrecondition("the object is revoked, and that cannot be undone").into());
     }
@@ -175,8 +174,7 @@ pub fn destroy_object(
     txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> ObjectDecision {
-    let (mut draft, mut object) =
-        (TxnDraft::from_permit(txn_ctx, &permit), read_existing_object(txn_ctx, permit.scope())?);
+    let (mut draft, mut object) = (TxnDraft::from_permit(txn_ctx, &permit), read_live_object(txn_ctx, permit.scope())?);
     if object.state() == ObjectState::Active {
         return Err(InvalidRequest::FailedPrecondition("the object is active: revoke it first").into());
     }
@@ -184,13 +182,13 @@ pub fn destroy_object(
         draft.delete(txn_ctx.keyring.object_name_record_key(&object.path.tenant, name));
     }
     draft.delete(txn_ctx.keyring.object_record_key(&object.path));
-    let tenant = adjust_object_count(txn_ctx, &mut draft, &object.path.tenant, -1, drbg)?;
+    let tenant = adjust_object_count_if_quota_set(txn_ctx, &mut draft, &object.path.tenant, -1, drbg)?;
     if txn_ctx.require_feature_level(FeatureLevel::RESTORABLE_OBJECTS).is_ok() {
         let wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };
         let restorable = RestorableObject { object: object.clone(), until: from.plus_ms(wait_ms) };
         draft.put_sealed(txn_ctx.keyring.restorable_object_record_key(&object.path), &restorable.to_bytes(), drbg);
     } else {
-        delete_material(txn_ctx, &mut draft, &object.path, drbg);
+        delete_object_material(txn_ctx, &mut draft, &object.path, drbg);
     }
     object.metadata.attributes.clear();
     object.spec.frame.clear();
@@ -198,17 +196,17 @@ pub fn destroy_object(
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
-pub(super) fn delete_material(
+pub(super) fn delete_object_material(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     path: &ObjectPath,
     drbg: &mut Drbg,
 ) {
     draft.delete(txn_ctx.keyring.object_material_record_key(path));
-    draft.put_sealed(RecordKey::last_destruction(), &[], drbg);
+    draft.put_sealed(RecordKey::last_destruction_marker(), &[], drbg);
 }
 
-pub(super) fn set_metadata(
+pub(super) fn set_metadata_and_name_records(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     object: &mut ObjectRecord,
@@ -247,33 +245,38 @@ pub(super) fn write_object_and_finish(
     };
     let bytes = object.to_bytes();
     draft.put_sealed(record_key, &bytes, drbg);
-    Ok(draft.finish(txn_metadata, &bytes, object, drbg))
+    Ok(draft.finish_into_decision(txn_metadata, &bytes, object, drbg))
 }
 
 /// Also finds a destroyed object.
-pub fn read_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<Option<ObjectRecord>, InternalError> {
-    let read = |record_key| Ok(txn_ctx.sealed_records().read(txn_ctx.view, &record_key)?.map(|(object, _)| object));
+pub fn read_live_or_destroyed_object(
+    txn_ctx: &TxnContext<'_>,
+    path: &ObjectPath,
+) -> Result<Option<ObjectRecord>, InternalError> {
+    let read = |record_key| {
+        Ok(txn_ctx.sealed_records().read_and_decrypt(txn_ctx.view, &record_key)?.map(|(object, _)| object))
+    };
     match read(txn_ctx.keyring.object_record_key(path))? {
         None => read(txn_ctx.keyring.destroyed_object_record_key(path)),
         found => Ok(found),
     }
 }
 
-fn read_existing_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<ObjectRecord, Error> {
-    let found = read_object(txn_ctx, path)?.filter(|object| object.state() != ObjectState::Destroyed);
+fn read_live_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<ObjectRecord, Error> {
+    let found = read_live_or_destroyed_object(txn_ctx, path)?.filter(|object| object.state() != ObjectState::Destroyed);
     Ok(found.ok_or(InvalidRequest::NotFound)?)
 }
 
 /// The object of the permit, with its material.
-pub fn open_object<A: Action<On = ObjectPath>>(
+pub fn read_object_with_material<A: Action<On = ObjectPath>>(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<A>,
 ) -> Result<(ObjectRecord, SecretBytes), Error> {
     const LOST: InternalError = InternalError("the material of an object is missing or does not open");
     let (object, record_key) =
-        (read_existing_object(txn_ctx, permit.scope())?, txn_ctx.keyring.object_material_record_key(permit.scope()));
-    let sealed = txn_ctx.sealed_records().open(&record_key, &txn_ctx.view.record(&record_key).ok_or(LOST)?)?;
-    let material = txn_ctx.wrapping_keys.open_object(&object, sealed.expose()).ok_or(LOST)?;
+        (read_live_object(txn_ctx, permit.scope())?, txn_ctx.keyring.object_material_record_key(permit.scope()));
+    let sealed = txn_ctx.sealed_records().decrypt(&record_key, &txn_ctx.view.record(&record_key).ok_or(LOST)?)?;
+    let material = txn_ctx.wrapping_keys.open_object_material(&object, sealed.expose()).ok_or(LOST)?;
     Ok((object, material))
 }
 
@@ -300,15 +303,17 @@ pub fn list_objects(
     match query {
         ObjectQuery::ByName(name) if name.len() > NAME_BYTES_MAX => {}
         ObjectQuery::ByName(name) => {
-            if let Some((id, _)) = sealed.read(txn_ctx.view, &txn_ctx.keyring.object_name_record_key(&tenant, name))? {
-                objects.push(read_existing_object(txn_ctx, &ObjectPath { tenant, id })?);
+            if let Some((id, _)) =
+                sealed.read_and_decrypt(txn_ctx.view, &txn_ctx.keyring.object_name_record_key(&tenant, name))?
+            {
+                objects.push(read_live_object(txn_ctx, &ObjectPath { tenant, id })?);
             }
         }
         ObjectQuery::Page(limit, after) => {
             let (all, mut bytes) =
                 (Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(&tenant) }, 0);
             for (record_key, record) in txn_ctx.view.scan_collection(&all, *after, *limit) {
-                objects.push(sealed.decode(&record_key, &record)?);
+                objects.push(sealed.decrypt_and_parse(&record_key, &record)?);
                 bytes += record.value.len();
                 if objects.len() == *limit || bytes >= LIST_PAGE_BYTES_MAX {
                     return Ok(ObjectList { objects, next: Some(record_key.tag) });

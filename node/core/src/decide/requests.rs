@@ -1,7 +1,7 @@
 //! Idempotent requests: the transaction of a request stores its outcome for a day, so that a repeated request gets the
 //! same answer.
 
-use super::draft::background_txn;
+use super::draft::build_background_txn;
 use super::{IdempotencyKey, TxnContext};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::drbg::Drbg;
@@ -67,7 +67,8 @@ pub fn find_stored_outcome<A: Action>(
     IdempotencyKey { id, hash, .. }: &IdempotencyKey,
 ) -> Result<Option<StoredOutcome>, Error> {
     let key = txn_ctx.keyring.request_record_key(permit.caller().identity(), id);
-    let Some((record, version)) = txn_ctx.sealed_records().read::<RequestRecord>(txn_ctx.view, &key)? else {
+    let Some((record, version)) = txn_ctx.sealed_records().read_and_decrypt::<RequestRecord>(txn_ctx.view, &key)?
+    else {
         return Ok(None);
     };
     if record.expires <= txn_ctx.now {
@@ -92,7 +93,7 @@ pub fn find_expired_requests(
     let is_expired = |(key, record): &&(RecordKey, Record)| {
         txn_ctx
             .sealed_records()
-            .decode::<RequestRecord>(key, record)
+            .decrypt_and_parse::<RequestRecord>(key, record)
             .is_ok_and(|request| request.expires <= txn_ctx.now)
     };
     (found.iter().filter(is_expired).map(|(key, record)| (*key, record.version)).collect(), next)
@@ -100,9 +101,13 @@ pub fn find_expired_requests(
 
 /// Deletes those of the `expired` requests that are still there: at most [`crate::txn::WRITES_MAX`]. Background work of a node, without a
 /// permit.
-pub fn delete_requests(txn_ctx: &TxnContext<'_>, expired: &[(RecordKey, Version)], drbg: &mut Drbg) -> Option<Txn> {
+pub fn delete_expired_request_records(
+    txn_ctx: &TxnContext<'_>,
+    expired: &[(RecordKey, Version)],
+    drbg: &mut Drbg,
+) -> Option<Txn> {
     let unchanged = expired.iter().filter(|(key, version)| txn_ctx.view.version(key) == *version);
     let deletes: Vec<RecordKey> = unchanged.map(|(key, _)| *key).collect();
     (!deletes.is_empty())
-        .then(|| background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg))
+        .then(|| build_background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg))
 }

@@ -1,8 +1,8 @@
 //! Destroyed objects whose material is still kept: an administrator restores them, or the schedule deletes it after the wait.
 
 use super::draft::TxnDraft;
-use super::objects::{delete_material, set_metadata, write_object_and_finish};
-use super::tenants::adjust_object_count;
+use super::objects::{delete_object_material, set_metadata_and_name_records, write_object_and_finish};
+use super::tenants::adjust_object_count_if_quota_set;
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata, VoterClocks};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -16,7 +16,7 @@ const PAGE_OBJECTS_MAX: usize = 256;
 
 /// Brings an object back as it was before its destruction, but without the names that other objects have now. The quota does not
 /// prevent that.
-pub fn restore_object(
+pub fn restore_destroyed_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RestoreObject>,
     metadata: TxnMetadata,
@@ -27,11 +27,11 @@ pub fn restore_object(
     let mut object = read_restorable_object(txn_ctx, path)?.ok_or(gone)?.object;
     draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
     draft.delete(txn_ctx.keyring.destroyed_object_record_key(path));
-    adjust_object_count(txn_ctx, &mut draft, &path.tenant, 1, drbg)?;
+    adjust_object_count_if_quota_set(txn_ctx, &mut draft, &path.tenant, 1, drbg)?;
     let mut kept = std::mem::take(&mut object.metadata);
     kept.names
         .retain(|name| txn_ctx.view.record(&txn_ctx.keyring.object_name_record_key(&path.tenant, name)).is_none());
-    set_metadata(txn_ctx, &mut draft, &mut object, kept, drbg)?;
+    set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, kept, drbg)?;
     write_object_and_finish(txn_ctx, draft, object, metadata, drbg)
 }
 
@@ -50,7 +50,7 @@ pub fn list_restorable_objects(
     let all = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
     let (mut objects, mut bytes) = (Vec::new(), 0);
     for (count, (record_key, record)) in (1..).zip(txn_ctx.view.scan_collection(&all, after, PAGE_OBJECTS_MAX)) {
-        objects.extend(txn_ctx.sealed_records().decode(&record_key, &record).ok());
+        objects.extend(txn_ctx.sealed_records().decrypt_and_parse(&record_key, &record).ok());
         bytes += record.value.len();
         if count == PAGE_OBJECTS_MAX || bytes >= LIST_PAGE_BYTES_MAX {
             return RestorableObjectList { objects, next: Some(record_key.tag) };
@@ -60,7 +60,7 @@ pub fn list_restorable_objects(
 }
 
 /// Up to `limit` restorable objects of all tenants, with their record keys. None for a record that cannot be read.
-pub fn scan_restorable_objects(
+pub fn scan_all_tenants_restorable_objects(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
     limit: usize,
@@ -68,7 +68,7 @@ pub fn scan_restorable_objects(
     let found = txn_ctx.view.scan_all(Some(&after.unwrap_or(RecordKey::singleton(Table::RestorableObject))), limit);
     let objects = found.iter().take_while(|(record_key, _)| record_key.table == Table::RestorableObject);
     objects
-        .map(|(record_key, record)| (*record_key, txn_ctx.sealed_records().decode(record_key, record).ok()))
+        .map(|(record_key, record)| (*record_key, txn_ctx.sealed_records().decrypt_and_parse(record_key, record).ok()))
         .collect()
 }
 
@@ -85,14 +85,15 @@ pub fn delete_object_material_if_due(
     }
     let mut draft = TxnDraft::for_scheduled_change(txn_ctx, Operation::DestroyObject);
     draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
-    delete_material(txn_ctx, &mut draft, path, drbg);
-    Ok(Some(draft.finish(metadata, &[], (), drbg).txn))
+    delete_object_material(txn_ctx, &mut draft, path, drbg);
+    Ok(Some(draft.finish_into_decision(metadata, &[], (), drbg).txn))
 }
 
 fn read_restorable_object(
     txn_ctx: &TxnContext<'_>,
     path: &ObjectPath,
 ) -> Result<Option<RestorableObject>, InternalError> {
-    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.restorable_object_record_key(path))?;
+    let found =
+        txn_ctx.sealed_records().read_and_decrypt(txn_ctx.view, &txn_ctx.keyring.restorable_object_record_key(path))?;
     Ok(found.map(|(restorable, _)| restorable))
 }

@@ -1,7 +1,7 @@
 //! Sets, deletes and lists roles; denies and allows certificates.
 
 use super::draft::TxnDraft;
-use super::security_keys::remove_keys_of_holder;
+use super::security_keys::remove_security_keys_of_holder;
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::custody::resharing::PendingResharing;
@@ -63,7 +63,7 @@ impl CallerRoles {
         if useful && once { Ok(()) } else { Err(InvalidRequest::BadRequest("each key once, with at least one right")) }
     }
 
-    fn cluster_roles(&self) -> RoleSet {
+    fn roles_except_key_user(&self) -> RoleSet {
         self.kinds.without(RoleKind::KeyUser)
     }
 }
@@ -85,12 +85,12 @@ pub fn set_role(
     drbg: &mut Drbg,
 ) -> Result<Decision<CallerRoles>, Error> {
     role.validate()?;
-    role.grants.iter().try_for_each(|grant| txn_ctx.require_feature_level(grant.uses.feature_level()))?;
+    role.grants.iter().try_for_each(|grant| txn_ctx.require_feature_level(grant.uses.required_feature_level()))?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    handle_role_loss(txn_ctx, &mut draft, &permit, &role.identity, role.cluster_roles())?;
+    check_and_clean_up_lost_roles(txn_ctx, &mut draft, &permit, &role.identity, role.roles_except_key_user())?;
     write_role_binding(&mut draft, &role);
     write_grants(txn_ctx, &mut draft, &role, drbg);
-    Ok(draft.finish(metadata, &[], role, drbg))
+    Ok(draft.finish_into_decision(metadata, &[], role, drbg))
 }
 
 /// Deletes all roles and grants of an identity.
@@ -104,12 +104,12 @@ pub fn delete_role(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    read_role(txn_ctx, identity)?.ok_or(InvalidRequest::NotFound)?;
+    read_roles_and_grants(txn_ctx, identity)?.ok_or(InvalidRequest::NotFound)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    handle_role_loss(txn_ctx, &mut draft, &permit, identity, RoleSet::default())?;
+    check_and_clean_up_lost_roles(txn_ctx, &mut draft, &permit, identity, RoleSet::default())?;
     draft.delete(RoleBinding::record_key(identity));
     draft.delete(txn_ctx.keyring.grant_record_key(identity));
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
 /// Denies all certificates with that key.
@@ -127,7 +127,7 @@ pub fn deny_certificate(
         return Err(InvalidRequest::OwnCertificate.into());
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    let denied = list_denied(txn_ctx.view)?;
+    let denied = list_denied_certificates(txn_ctx.view)?;
     let theirs = denied.iter().filter(|one| one.denied_by == *permit.caller().identity()).count();
     // Allowing a certificate again may need approvals, so one administrator alone must not be able to fill the table.
     if denied.len() >= DENIED_MAX || theirs >= DENIED_BY_ONE_MAX {
@@ -137,12 +137,12 @@ pub fn deny_certificate(
     let record =
         DeniedRecord { key_hash, denied_by: permit.caller().identity().clone(), since: txn_ctx.display_time() };
     draft.put_clear(DeniedRecord::record_key(&key_hash), &record);
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
 /// # Errors
 /// `NotFound`.
-pub fn allow_certificate(
+pub fn lift_certificate_denial(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AllowCertificate>,
     key_hash: KeyHash,
@@ -153,17 +153,18 @@ pub fn allow_certificate(
     txn_ctx.view.record(&record_key).ok_or(InvalidRequest::NotFound)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.delete(record_key);
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
 /// The roles and grants of an identity, and the newest version among their records.
-pub fn read_role(
+pub fn read_roles_and_grants(
     txn_ctx: &TxnContext<'_>,
     identity: &Identity,
 ) -> Result<Option<(CallerRoles, Version)>, InternalError> {
     let role_binding = sealed_records::read_clear::<RoleBinding>(txn_ctx.view, &RoleBinding::record_key(identity))?;
-    let grant =
-        txn_ctx.sealed_records().read::<GrantRecord>(txn_ctx.view, &txn_ctx.keyring.grant_record_key(identity))?;
+    let grant = txn_ctx
+        .sealed_records()
+        .read_and_decrypt::<GrantRecord>(txn_ctx.view, &txn_ctx.keyring.grant_record_key(identity))?;
     if role_binding.is_none() && grant.is_none() {
         return Ok(None);
     }
@@ -216,13 +217,13 @@ pub fn list_roles(
     limit: usize,
 ) -> Result<RoleList, InternalError> {
     match after {
-        None => list_role_bindings(txn_ctx, None, limit),
-        Some(RoleCursor::ClusterRoles(tag)) => list_role_bindings(txn_ctx, Some(tag), limit),
-        Some(RoleCursor::Users(tag)) => list_users(txn_ctx, tag, limit),
+        None => list_holders_of_cluster_roles(txn_ctx, None, limit),
+        Some(RoleCursor::ClusterRoles(tag)) => list_holders_of_cluster_roles(txn_ctx, Some(tag), limit),
+        Some(RoleCursor::Users(tag)) => list_key_users_without_cluster_role(txn_ctx, tag, limit),
     }
 }
 
-pub fn list_denied(view: &dyn RecordView) -> Result<Vec<DeniedRecord>, InternalError> {
+pub fn list_denied_certificates(view: &dyn RecordView) -> Result<Vec<DeniedRecord>, InternalError> {
     let read = |(_, record): &(RecordKey, crate::record::Record)| {
         DeniedRecord::from_bytes(&record.value).map_err(|_| InternalError("a denied record cannot be read"))
     };
@@ -233,7 +234,7 @@ const ROLE_BINDINGS: Collection = Collection { table: Table::RoleBinding, tenant
 const USERS: Collection = Collection { table: Table::Grant, tenant: TenantTag([0; 16]) };
 const DENIED: Collection = Collection { table: Table::Denied, tenant: TenantTag([0; 16]) };
 
-fn list_role_bindings(
+fn list_holders_of_cluster_roles(
     txn_ctx: &TxnContext<'_>,
     after: Option<[u8; 32]>,
     limit: usize,
@@ -241,8 +242,8 @@ fn list_role_bindings(
     let found = txn_ctx.view.scan_collection(&ROLE_BINDINGS, after, limit);
     let mut roles = Vec::with_capacity(found.len());
     for (n, (record_key, record)) in found.iter().enumerate() {
-        let role_binding = read_role_binding(&record.value)?;
-        roles.extend(read_role(txn_ctx, &role_binding.identity)?);
+        let role_binding = parse_role_binding(&record.value)?;
+        roles.extend(read_roles_and_grants(txn_ctx, &role_binding.identity)?);
         if n + 1 == limit || is_page_full(&roles) {
             return Ok(RoleList { roles, next: Some(RoleCursor::ClusterRoles(record_key.tag)) });
         }
@@ -250,13 +251,17 @@ fn list_role_bindings(
     Ok(RoleList { roles, next: Some(RoleCursor::Users(None)) })
 }
 
-fn list_users(txn_ctx: &TxnContext<'_>, after: Option<[u8; 32]>, limit: usize) -> Result<RoleList, InternalError> {
+fn list_key_users_without_cluster_role(
+    txn_ctx: &TxnContext<'_>,
+    after: Option<[u8; 32]>,
+    limit: usize,
+) -> Result<RoleList, InternalError> {
     let found = txn_ctx.view.scan_collection(&USERS, after, limit);
     let mut roles = Vec::with_capacity(found.len());
     for (n, (record_key, record)) in found.iter().enumerate() {
-        let user: GrantRecord = txn_ctx.sealed_records().decode(record_key, record)?;
+        let user: GrantRecord = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
         if txn_ctx.view.record(&RoleBinding::record_key(&user.identity)).is_none() {
-            roles.extend(read_role(txn_ctx, &user.identity)?);
+            roles.extend(read_roles_and_grants(txn_ctx, &user.identity)?);
         }
         if n + 1 == limit || is_page_full(&roles) {
             return Ok(RoleList { roles, next: Some(RoleCursor::Users(Some(record_key.tag))) });
@@ -270,13 +275,13 @@ fn is_page_full(roles: &[(CallerRoles, Version)]) -> bool {
     roles.iter().map(|(role, _)| role.grants.len()).sum::<usize>() * GRANT_BYTES_MAX >= LIST_PAGE_BYTES_MAX
 }
 
-fn read_role_binding(value: &[u8]) -> Result<RoleBinding, InternalError> {
+fn parse_role_binding(value: &[u8]) -> Result<RoleBinding, InternalError> {
     RoleBinding::from_bytes(value).map_err(|_| InternalError("a steward record cannot be read"))
 }
 
 fn write_role_binding(draft: &mut TxnDraft<'_, '_>, role: &CallerRoles) {
     let record_key = RoleBinding::record_key(&role.identity);
-    match role.cluster_roles() {
+    match role.roles_except_key_user() {
         none if none.is_empty() => draft.delete(record_key),
         roles => draft.put_clear(record_key, &RoleBinding { identity: role.identity.clone(), roles }),
     }
@@ -293,7 +298,7 @@ fn write_grants(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_, '_>, role: &C
 
 /// Refuses a change that would leave the cluster without an administrator, or with too few custodians to unseal it.
 /// Removes what belonged to a role that is lost.
-fn handle_role_loss<A: Action>(
+fn check_and_clean_up_lost_roles<A: Action>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     permit: &Permit<A>,
@@ -309,18 +314,22 @@ fn handle_role_loss<A: Action>(
         draft.add_precondition(other_administrator_precondition(txn_ctx, identity)?);
     }
     if loses(RoleKind::Administrator) {
-        remove_keys_of_holder(txn_ctx.view, draft, identity)?;
+        remove_security_keys_of_holder(txn_ctx.view, draft, identity)?;
     }
     if loses(RoleKind::Custodian) {
         check_enough_custodians_remain(txn_ctx, draft, identity)?;
-        void_resharing(txn_ctx, draft, identity)?;
+        void_resharing_naming_holder(txn_ctx, draft, identity)?;
     }
     Ok(())
 }
 
 /// Voids a resharing that names an identity as new holder after it has lost the custodian role: otherwise the resharing
 /// would give the role back.
-fn void_resharing(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_, '_>, identity: &Identity) -> Result<(), Error> {
+fn void_resharing_naming_holder(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    identity: &Identity,
+) -> Result<(), Error> {
     let record_key = RecordKey::singleton(Table::Resharing);
     draft.require_unchanged(&record_key);
     let Some((mut underway, _)) = sealed_records::read_clear::<PendingResharing>(txn_ctx.view, &record_key)? else {
@@ -342,7 +351,7 @@ fn other_administrator_precondition(txn_ctx: &TxnContext<'_>, identity: &Identit
     loop {
         let found = txn_ctx.view.scan_collection(&ROLE_BINDINGS, after, ROLE_BINDINGS_AT_ONCE);
         for (record_key, record) in &found {
-            let role_binding = read_role_binding(&record.value)?;
+            let role_binding = parse_role_binding(&record.value)?;
             if role_binding.roles.contains(RoleKind::Administrator) && role_binding.identity != *identity {
                 return Ok(Precondition::Exact(*record_key, record.version));
             }

@@ -41,7 +41,7 @@ pub fn add_security_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    register_security_key(txn_ctx, &permit, read_security_keys(txn_ctx.view)?, new, metadata, drbg)
+    append_security_key_and_finish(txn_ctx, &permit, read_security_keys(txn_ctx.view)?, new, metadata, drbg)
 }
 
 /// As [`add_security_key`], in place of all keys that `holder` has. Custodians must approve this.
@@ -54,10 +54,10 @@ pub fn replace_security_keys(
 ) -> Result<Decision<()>, Error> {
     let mut record = read_security_keys(txn_ctx.view)?;
     record.keys.retain(|key| key.holder != *holder);
-    register_security_key(txn_ctx, &permit, record, (holder, public), metadata, drbg)
+    append_security_key_and_finish(txn_ctx, &permit, record, (holder, public), metadata, drbg)
 }
 
-fn register_security_key<A: Action>(
+fn append_security_key_and_finish<A: Action>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     mut record: SecurityKeys,
@@ -82,7 +82,7 @@ fn register_security_key<A: Action>(
     let mut draft = TxnDraft::from_permit(txn_ctx, permit);
     draft.require_unchanged(&RoleBinding::record_key(holder));
     draft.put_clear(SecurityKeys::record_key(), &record);
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
 /// # Errors
@@ -106,7 +106,7 @@ pub fn remove_security_key(
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.put_clear(SecurityKeys::record_key(), &record);
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
 /// # Errors
@@ -133,12 +133,12 @@ pub fn set_security_key_policy(
         SecurityKeys::record_key(),
         &SecurityKeys { required: required.then(|| txn_ctx.display_time()), ..record },
     );
-    Ok(draft.finish(metadata, &[], (), drbg))
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
 /// Removes the keys of an identity that stops being an administrator. Otherwise they would count again if another person got the
 /// same name and role.
-pub(super) fn remove_keys_of_holder(
+pub(super) fn remove_security_keys_of_holder(
     view: &dyn RecordView,
     draft: &mut TxnDraft<'_, '_>,
     holder: &Identity,
@@ -152,7 +152,10 @@ pub(super) fn remove_keys_of_holder(
 }
 
 /// True if custodians must approve the call in place of a security key, which may be lost.
-pub(super) fn needs_custodian_approval(view: &dyn RecordView, operation: Operation) -> Result<bool, InternalError> {
+pub(super) fn needs_custodians_in_place_of_key(
+    view: &dyn RecordView,
+    operation: Operation,
+) -> Result<bool, InternalError> {
     Ok(match operation {
         Operation::ReplaceSecurityKeys => true,
         // While keys are required, the only possible change ends that.
@@ -163,14 +166,17 @@ pub(super) fn needs_custodian_approval(view: &dyn RecordView, operation: Operati
 
 /// Checks the confirmation of a dangerous call, if it needs one. Programs with the right to manage keys need none: an
 /// administrator has confirmed that right.
-pub(super) fn check_confirmation(txn_ctx: &TxnContext<'_>, request: &ChangeRequest<'_>) -> Result<(), Error> {
+pub(super) fn check_security_key_confirmation(
+    txn_ctx: &TxnContext<'_>,
+    request: &ChangeRequest<'_>,
+) -> Result<(), Error> {
     let (record, ChangeRequest { requester, operation, idempotency_key, confirmation }) =
         (read_security_keys(txn_ctx.view)?, *request);
     // The call that begins to require keys proves that its caller has one that works.
     let required = record.required.is_some() || operation == Operation::SetSecurityKeyPolicy;
     // Custodians agree to new shares with their old ones. A lost security key must not delay that.
     let by_custodians =
-        operation == Operation::ConsentToResharing || needs_custodian_approval(txn_ctx.view, operation)?;
+        operation == Operation::ConsentToResharing || needs_custodians_in_place_of_key(txn_ctx.view, operation)?;
     if !required || by_custodians || !has_role(txn_ctx.view, requester, RoleKind::Administrator)? {
         return Ok(());
     }
@@ -186,8 +192,13 @@ pub(super) fn check_confirmation(txn_ctx: &TxnContext<'_>, request: &ChangeReque
     if confirmation.time.0.abs_diff(txn_ctx.clock.0) > CONFIRMATION_MS_MAX {
         return Err(ConfirmationRefused::OtherTime.into());
     }
-    let statement = confirmation.statement(&txn_ctx.lineage, current_generation(txn_ctx)?, requester, operation);
-    Ok(SshPublicKey::verify_any(record.keys_of_holder(requester), statement.as_bytes(), &confirmation.signature)?)
+    let statement =
+        confirmation.statement_to_sign(&txn_ctx.lineage, current_generation(txn_ctx)?, requester, operation);
+    Ok(SshPublicKey::verify_signed_by_any_with_touch_and_pin(
+        record.keys_of_holder(requester),
+        statement.as_bytes(),
+        &confirmation.signature,
+    )?)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub struct UpdateTenantRequest {
 
 /// Up to `limit` tenants that have keys, after the one with the tag `after`; and where to continue, if there may be more. Reads one key of
 /// each.
-pub fn list_tenants(
+pub fn list_tenants_with_keys(
     txn_ctx: &TxnContext<'_>,
     after: TenantTag,
     limit: usize,
@@ -33,14 +33,15 @@ pub fn list_tenants(
         let Some((record_key, record)) = next.filter(|(record_key, _)| record_key.table == Table::Key) else {
             return Ok((names, None));
         };
-        names.push(txn_ctx.sealed_records().decode::<KeyRecord>(&record_key, &record)?.name.tenant);
+        names.push(txn_ctx.sealed_records().decrypt_and_parse::<KeyRecord>(&record_key, &record)?.name.tenant);
         tenant = record_key.tenant;
     }
     Ok((names, Some(tenant)))
 }
 
-pub fn read_tenant(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<TenantPolicy, InternalError> {
-    let found = txn_ctx.sealed_records().read(txn_ctx.view, &txn_ctx.keyring.tenant_record_key(tenant))?;
+pub fn read_tenant_policy(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<TenantPolicy, InternalError> {
+    let found =
+        txn_ctx.sealed_records().read_and_decrypt(txn_ctx.view, &txn_ctx.keyring.tenant_policy_record_key(tenant))?;
     Ok(found.map(|(policy, _)| policy).unwrap_or_default())
 }
 
@@ -48,7 +49,9 @@ pub fn read_tenant(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<TenantP
 pub fn tenant_exists(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> bool {
     let had =
         |table| txn_ctx.view.collection_version(&Collection { table, tenant: txn_ctx.keyring.tenant_tag(tenant) }) > 0;
-    had(Table::Key) || had(Table::Material) || txn_ctx.view.record(&txn_ctx.keyring.tenant_record_key(tenant)).is_some()
+    had(Table::Key)
+        || had(Table::Material)
+        || txn_ctx.view.record(&txn_ctx.keyring.tenant_policy_record_key(tenant)).is_some()
 }
 
 /// 0 removes the quota.
@@ -63,13 +66,14 @@ pub fn set_object_quota(
     if most > KEYS_MAX {
         return Err(InvalidRequest::BadField("objects_max", "must be 100,000 at most, or 0 for no quota").into());
     }
-    let (mut draft, mut policy) = (TxnDraft::from_permit(txn_ctx, &permit), read_tenant(txn_ctx, permit.scope())?);
+    let (mut draft, mut policy) =
+        (TxnDraft::from_permit(txn_ctx, &permit), read_tenant_policy(txn_ctx, permit.scope())?);
     if most == 0 {
         policy.objects = 0;
     } else if policy.objects_max == 0 {
         let objects = Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
         draft.add_precondition(Precondition::Members(objects, txn_ctx.view.collection_version(&objects)));
-        policy.objects = count_records(txn_ctx, &objects, most);
+        policy.objects = count_records_until_over_limit(txn_ctx, &objects, most);
     }
     policy.objects_max = most;
     if policy.objects > most {
@@ -78,19 +82,19 @@ pub fn set_object_quota(
         );
     }
     let bytes = policy.to_bytes();
-    draft.put_sealed(txn_ctx.keyring.tenant_record_key(permit.scope()), &bytes, drbg);
-    Ok(draft.finish(metadata, &bytes, policy, drbg))
+    draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(permit.scope()), &bytes, drbg);
+    Ok(draft.finish_into_decision(metadata, &bytes, policy, drbg))
 }
 
 /// Adds `change` to the number of the tenant's objects, if they have a quota. Returns the policy from before.
-pub(super) fn adjust_object_count(
+pub(super) fn adjust_object_count_if_quota_set(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     tenant: &Segment,
     change: i32,
     drbg: &mut Drbg,
 ) -> Result<TenantPolicy, InternalError> {
-    let (record_key, policy) = (txn_ctx.keyring.tenant_record_key(tenant), read_tenant(txn_ctx, tenant)?);
+    let (record_key, policy) = (txn_ctx.keyring.tenant_policy_record_key(tenant), read_tenant_policy(txn_ctx, tenant)?);
     draft.require_unchanged(&record_key);
     if policy.objects_max > 0 {
         draft.put_sealed(
@@ -102,7 +106,7 @@ pub(super) fn adjust_object_count(
     Ok(policy)
 }
 
-pub fn update_tenant(
+pub fn update_tenant_policy(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<UpdateTenant>,
     req: UpdateTenantRequest,
@@ -112,7 +116,8 @@ pub fn update_tenant(
     if req == UpdateTenantRequest::default() {
         return Err(InvalidRequest::BadRequest("rotation_period, destroy_scheduled_duration or keys_max").into());
     }
-    let (mut draft, mut policy) = (TxnDraft::from_permit(txn_ctx, &permit), read_tenant(txn_ctx, permit.scope())?);
+    let (mut draft, mut policy) =
+        (TxnDraft::from_permit(txn_ctx, &permit), read_tenant_policy(txn_ctx, permit.scope())?);
     policy.rotation_period_ms = req.rotation_period_ms.unwrap_or(policy.rotation_period_ms);
     policy.destroy_wait_ms = req.destroy_wait_ms.unwrap_or(policy.destroy_wait_ms);
     match req.keys_max {
@@ -122,7 +127,7 @@ pub fn update_tenant(
         Some(most @ 1..=KEYS_MAX) => {
             let keys = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
             draft.add_precondition(Precondition::Members(keys, txn_ctx.view.collection_version(&keys)));
-            (policy.keys_max, policy.keys) = (most, count_records(txn_ctx, &keys, most));
+            (policy.keys_max, policy.keys) = (most, count_records_until_over_limit(txn_ctx, &keys, most));
         }
         Some(_) => {
             return Err(InvalidRequest::BadField("keys_max", "must be 100,000 at most, or 0 for no quota").into());
@@ -132,12 +137,12 @@ pub fn update_tenant(
         return Err(InvalidRequest::BadField("keys_max", "is below the number of keys that the tenant has").into());
     }
     let bytes = policy.to_bytes();
-    draft.put_sealed(txn_ctx.keyring.tenant_record_key(permit.scope()), &bytes, drbg);
-    Ok(draft.finish(metadata, &bytes, policy, drbg))
+    draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(permit.scope()), &bytes, drbg);
+    Ok(draft.finish_into_decision(metadata, &bytes, policy, drbg))
 }
 
 /// Stops counting soon after `most` is exceeded.
-fn count_records(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
+fn count_records_until_over_limit(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
     let (mut count, mut after) = (0, None);
     while count <= most {
         let page = txn_ctx.view.scan_collection(keys, after, 256);
@@ -154,7 +159,7 @@ pub(super) fn charge_key_quota(
     tenant: &Segment,
     drbg: &mut Drbg,
 ) -> Result<TenantPolicy, Error> {
-    let (record_key, policy) = (txn_ctx.keyring.tenant_record_key(tenant), read_tenant(txn_ctx, tenant)?);
+    let (record_key, policy) = (txn_ctx.keyring.tenant_policy_record_key(tenant), read_tenant_policy(txn_ctx, tenant)?);
     draft.require_unchanged(&record_key);
     if policy.keys_max > 0 {
         if policy.keys >= policy.keys_max {
@@ -186,8 +191,8 @@ mod tests {
             let decided = create_key(&cluster.txn_ctx(), permit, req, TxnMetadata::default(), &mut drbg).unwrap();
             cluster.apply(&decided.txn).unwrap();
         }
-        let (first, next) = list_tenants(&cluster.txn_ctx(), TenantTag::default(), 2).unwrap();
-        let (second, end) = list_tenants(&cluster.txn_ctx(), next.unwrap(), 2).unwrap();
+        let (first, next) = list_tenants_with_keys(&cluster.txn_ctx(), TenantTag::default(), 2).unwrap();
+        let (second, end) = list_tenants_with_keys(&cluster.txn_ctx(), next.unwrap(), 2).unwrap();
         let mut names: Vec<&str> = first.iter().chain(&second).map(Segment::as_str).collect();
         names.sort_unstable();
         assert_eq!((names, end), (vec!["a", "b", "c"], None));

@@ -2,7 +2,7 @@
 
 use super::{
     ClusterInit, ClusterInitTxn, IdempotencyKey, JoinDecision, JoinTicketRequest, NextRootKey, TxnContext, TxnMetadata,
-    create_join_ticket, init_cluster, redeem_join_ticket,
+    build_init_txn_and_deal_shares, create_join_ticket, redeem_join_ticket,
 };
 use crate::codec::Canonical;
 use crate::config_chain::ConfigChain;
@@ -88,7 +88,7 @@ impl MemoryRecords {
         })
     }
 
-    fn write(&mut self, key: RecordKey, value: Option<Vec<u8>>) {
+    fn put_or_delete(&mut self, key: RecordKey, value: Option<Vec<u8>>) {
         let there = self.record(&key).is_some();
         if there != value.is_some() {
             self.members.insert(key.collection(), self.revision);
@@ -121,7 +121,7 @@ pub(crate) fn custodian_identity(name: &str) -> Identity {
 
 /// A caller whose certificate key is derived from the URI.
 pub(crate) fn test_caller(uri: &str) -> Caller {
-    Caller::authenticate(&[uri.to_owned()], KeyHash(sha256(&[uri.as_bytes()]).0)).unwrap()
+    Caller::from_certificate_uris(&[uri.to_owned()], KeyHash(sha256(&[uri.as_bytes()]).0)).unwrap()
 }
 
 pub(crate) fn acme_key_name(key: &str) -> KeyName {
@@ -141,7 +141,7 @@ pub(crate) fn next_root_on_node_1(root: &RootKey) -> NextRootKey {
     NextRootKey { root: root.copy(), holders: BTreeSet::from([NodeId(1)]) }
 }
 
-pub(crate) fn request_metadata(number: u8, body: &str) -> TxnMetadata {
+pub(crate) fn metadata_with_idempotency_key(number: u8, body: &str) -> TxnMetadata {
     TxnMetadata { request: Some(IdempotencyKey::new(RequestId([number; 16]), body.as_bytes())), audit_record: None }
 }
 
@@ -162,7 +162,7 @@ fn test_genesis(keyring: &Keyring) -> SignedGenesis {
         initialized_at: UnixMs(1_000),
         threshold: 3,
         custodians: CUSTODIANS.iter().map(keys).collect(),
-        txn_public: keyring.txn_key().public,
+        txn_public: keyring.public_txn_key().public,
         member_list: MemberList::initial(vec![member]),
     };
     let signature = sign(&node, &genesis.signed_bytes());
@@ -175,7 +175,7 @@ impl TestCluster {
         TestCluster::with_unverified_shares_allowed(true)
     }
 
-    /// `unproven`: true if keys may be created before custodians have verified their shares.
+    /// `allow_unverified_shares`: true if keys may be created before custodians have verified their shares.
     pub fn with_unverified_shares_allowed(allow_unverified_shares: bool) -> TestCluster {
         let mut drbg = Drbg::from_seed(Fresh::from_entropy([3; 32]));
         let mut keyring = Keyring::generate(&mut drbg);
@@ -191,12 +191,12 @@ impl TestCluster {
             allow_unverified_shares,
             approvals: None,
         };
-        let ClusterInitTxn { txn, shares } = init_cluster(req, &mut keyring, &mut drbg).unwrap();
+        let ClusterInitTxn { txn, shares } = build_init_txn_and_deal_shares(req, &mut keyring, &mut drbg).unwrap();
         let mut records = MemoryRecords { revision: 1, txn_count: 1, ..MemoryRecords::default() };
-        txn.puts.iter().for_each(|put| records.write(put.key, Some(put.value.clone())));
+        txn.puts.iter().for_each(|put| records.put_or_delete(put.key, Some(put.value.clone())));
         let sealed_records = SealedRecords { keyring: &keyring, lineage };
-        let record_key = keyring.buckets_record_key();
-        let sealed = sealed_records.open(&record_key, &records.record(&record_key).unwrap()).unwrap();
+        let record_key = keyring.wrapping_keys_record_key();
+        let sealed = sealed_records.decrypt(&record_key, &records.record(&record_key).unwrap()).unwrap();
         let wrapping_keys = WrappingKeys::open(sealed.expose(), &keyring, &lineage).unwrap();
         TestCluster { records, keyring, wrapping_keys, lineage, now: UnixMs(1_000), drbg, dealt_shares: shares }
     }
@@ -235,12 +235,12 @@ impl TestCluster {
         Drbg::from_seed(self.drbg.fresh())
     }
 
-    pub fn rights(&self, caller: &Caller) -> Rights {
+    pub fn read_caller_rights(&self, caller: &Caller) -> Rights {
         Rights::read(&self.records, Some(&self.txn_ctx().sealed_records()), caller).unwrap()
     }
 
     pub fn try_permit_for<A: Action>(&self, uri: &str, on: A::On) -> Result<Permit<A>, DenialReason> {
-        authorize::<A>(&self.rights(&test_caller(uri)), on, NodeSealState::Open)
+        authorize::<A>(&self.read_caller_rights(&test_caller(uri)), on, NodeSealState::Open)
     }
 
     /// A permit for the administrator.
@@ -249,7 +249,7 @@ impl TestCluster {
     }
 
     /// The key that three of the custodians unlock the slot with.
-    pub fn slot_kek(&self, slot: u32) -> SlotKek {
+    pub fn slot_kek_from_three_shares(&self, slot: u32) -> SlotKek {
         let (custodians, _): (Custodians, _) =
             crate::sealed_records::read_clear(&self.records, &RecordKey::singleton(Table::Custodians))
                 .unwrap()
@@ -271,12 +271,12 @@ impl TestCluster {
         self.records.revision += 1;
         for put in txn.puts {
             let kept = (txn.effect == Effect::Reseal).then(|| self.records.version(&put.key));
-            self.records.write(put.key, Some(put.value));
+            self.records.put_or_delete(put.key, Some(put.value));
             if let (Some(kept), Some(stands)) = (kept, self.records.all.get_mut(&put.key)) {
                 stands.0 = kept;
             }
         }
-        txn.deletes.into_iter().for_each(|key| self.records.write(key, None));
+        txn.deletes.into_iter().for_each(|key| self.records.put_or_delete(key, None));
         Ok(self.records.revision)
     }
 
@@ -300,31 +300,31 @@ impl TestCluster {
     pub fn put_sealed(&mut self, key: RecordKey, plaintext: &[u8]) {
         let version = self.records.version(&key);
         let mut drbg = self.fork_drbg();
-        let put = self.txn_ctx().sealed_records().seal_put(key, version, plaintext, &mut drbg);
+        let put = self.txn_ctx().sealed_records().seal_into_put(key, version, plaintext, &mut drbg);
         self.records.revision += 1;
-        self.records.write(key, Some(put.value));
+        self.records.put_or_delete(key, Some(put.value));
     }
 
     /// Writes an unencrypted record without a transaction, as an attacker with access to the disk could.
     pub fn put_clear(&mut self, key: RecordKey, value: Vec<u8>) {
         self.records.revision += 1;
-        self.records.write(key, Some(value));
+        self.records.put_or_delete(key, Some(value));
     }
 
     pub fn copy_slot(&mut self, from: u32, to: u32) {
         let slot_key = |number: u32| RecordKey::from_number(Table::Slot, number.into());
         let value = self.records.record(&slot_key(from)).unwrap().value;
-        self.records.write(slot_key(to), Some(value));
+        self.records.put_or_delete(slot_key(to), Some(value));
     }
 
     /// Copies a record to another key, as an attacker with access to the disk could.
     pub fn copy_record(&mut self, from: &RecordKey, to: RecordKey) {
         let value = self.records.record(from).unwrap().value;
-        self.records.write(to, Some(value));
+        self.records.put_or_delete(to, Some(value));
     }
 
     /// A hash over all records: shows whether anything changed.
-    pub fn fingerprint(&self) -> Digest {
+    pub fn digest_of_all_records(&self) -> Digest {
         let each = |(key, (version, value)): (&RecordKey, &(Version, Option<Vec<u8>>))| {
             [&key.to_bytes()[..], &version.to_be_bytes(), value.as_deref().unwrap_or(b"-")].concat()
         };

@@ -1,8 +1,8 @@
 //! Tests of keys, roles and sealing, each a sequence of calls.
 
 use super::test_cluster::{
-    ADMIN, CUSTODIANS, TestCluster, USER, acme_key_name, custodian_identity, parse_identity, request_metadata,
-    signing_key_from_seed, test_caller,
+    ADMIN, CUSTODIANS, TestCluster, USER, acme_key_name, custodian_identity, metadata_with_idempotency_key,
+    parse_identity, signing_key_from_seed, test_caller,
 };
 use super::*;
 use crate::audit::{AuditLogPosition, AuditLogWriter};
@@ -84,7 +84,7 @@ fn describe_result(call: KeyCall, result: Result<(KeyRecord, Version), Error>) -
     }
 }
 
-fn run_key_calls(commands: &[KeyCall]) -> Vec<String> {
+fn run_key_calls_and_describe_results(commands: &[KeyCall]) -> Vec<String> {
     let mut cluster = TestCluster::new();
     let mut tell = |call: &KeyCall| {
         let result = apply_key_call(&mut cluster, *call, "invoices", TxnMetadata::default());
@@ -97,7 +97,7 @@ fn run_key_calls(commands: &[KeyCall]) -> Vec<String> {
 fn key_is_created_rotated_disabled_and_enabled() {
     use KeyCall::*;
     assert_eq!(
-        run_key_calls(&[Rotate, Create, Rotate, Disable, Rotate, Disable, Enable, Rotate, Create]),
+        run_key_calls_and_describe_results(&[Rotate, Create, Rotate, Disable, Rotate, Disable, Enable, Rotate, Create]),
         [
             "refused: it does not exist",
             "created",
@@ -116,7 +116,14 @@ fn key_is_created_rotated_disabled_and_enabled() {
 fn min_decrypt_version_must_exist() {
     use KeyCall::*;
     assert_eq!(
-        run_key_calls(&[Create, Rotate, SetMinDecrypt(0), SetMinDecrypt(3), SetMinDecrypt(2), SetMinDecrypt(1)]),
+        run_key_calls_and_describe_results(&[
+            Create,
+            Rotate,
+            SetMinDecrypt(0),
+            SetMinDecrypt(3),
+            SetMinDecrypt(2),
+            SetMinDecrypt(1)
+        ]),
         [
             "created",
             "rotated to version 2",
@@ -138,15 +145,15 @@ fn old_versions_decrypt_after_a_rotation() {
     assert_eq!((key.primary, version), (2, 3));
     let context = EncryptionContext::empty();
     for number in [1, 2] {
-        let material = read_material(&txn_ctx, &key, number).unwrap();
+        let material = read_key_version_material(&txn_ctx, &key, number).unwrap();
         let (salt, nonce) = (crate::drbg::Fresh::from_entropy([5; 32]), crate::drbg::Fresh::from_entropy([6; 12]));
         let sealed = ciphertext::encrypt(&material, b"a file", &context, salt, nonce).unwrap();
         let sealed = ciphertext::Ciphertext::parse(&sealed).unwrap();
         assert_eq!(ciphertext::decrypt(&material, &sealed, &context).unwrap().expose(), b"a file");
-        let other = read_material(&txn_ctx, &key, 3 - number).unwrap();
+        let other = read_key_version_material(&txn_ctx, &key, 3 - number).unwrap();
         assert!(ciphertext::decrypt(&other, &sealed, &context).is_err());
     }
-    assert!(read_material(&txn_ctx, &key, 3).is_err());
+    assert!(read_key_version_material(&txn_ctx, &key, 3).is_err());
 }
 
 #[test]
@@ -201,9 +208,9 @@ fn refuses_key_update_with_stale_expected_version() {
         )?;
         Ok::<_, Error>(cluster.apply(&decision.txn).unwrap())
     };
-    let before = cluster.fingerprint();
+    let before = cluster.digest_of_all_records();
     assert_eq!(update(&mut cluster, version + 1), Err(InvalidRequest::Stale.into()));
-    assert_eq!(cluster.fingerprint(), before);
+    assert_eq!(cluster.digest_of_all_records(), before);
     let newer = update(&mut cluster, version).unwrap();
     assert_eq!(update(&mut cluster, version), Err(InvalidRequest::Stale.into()));
     assert_eq!(update(&mut cluster, newer), Ok(newer + 1));
@@ -253,20 +260,21 @@ fn refuses_txn_decided_with_revoked_rights() {
 fn a_repeated_request_gets_the_same_answer() {
     let mut cluster = TestCluster::new();
     let (key, version) =
-        apply_key_call(&mut cluster, KeyCall::Create, "invoices", request_metadata(1, "create invoices")).unwrap();
-    let first = request_metadata(1, "create invoices").request.unwrap();
+        apply_key_call(&mut cluster, KeyCall::Create, "invoices", metadata_with_idempotency_key(1, "create invoices"))
+            .unwrap();
+    let first = metadata_with_idempotency_key(1, "create invoices").request.unwrap();
     let lookup = |cluster: &TestCluster, name, req| {
         find_stored_outcome(&cluster.txn_ctx(), &cluster.admin_permit::<CreateKey>(name), req)
     };
     let replayed = lookup(&cluster, acme_key_name("invoices"), &first).unwrap().unwrap();
     assert_eq!((KeyRecord::from_bytes(&replayed.outcome), replayed.version), (Ok(key), version));
-    let other = request_metadata(1, "create receipts").request.unwrap();
+    let other = metadata_with_idempotency_key(1, "create receipts").request.unwrap();
     assert_eq!(lookup(&cluster, acme_key_name("receipts"), &other), Err(InvalidRequest::RequestReused.into()));
     let rotate = cluster.admin_permit::<RotateKey>(acme_key_name("invoices"));
     assert_eq!(find_stored_outcome(&cluster.txn_ctx(), &rotate, &first), Err(InvalidRequest::RequestReused.into()));
     cluster.now = cluster.now.plus_ms(REQUEST_KEPT_MS);
     assert_eq!(lookup(&cluster, acme_key_name("receipts"), &other), Ok(None));
-    apply_key_call(&mut cluster, KeyCall::Rotate, "invoices", request_metadata(1, "rotate")).unwrap();
+    apply_key_call(&mut cluster, KeyCall::Rotate, "invoices", metadata_with_idempotency_key(1, "rotate")).unwrap();
     assert_eq!(cluster.count_live_records(Table::Request), 1);
 }
 
@@ -274,8 +282,10 @@ fn a_repeated_request_gets_the_same_answer() {
 fn one_request_sent_twice_at_once_happens_once() {
     let mut cluster = TestCluster::new();
     create_test_key(&mut cluster, "invoices");
-    let first = decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", request_metadata(7, "rotate")).unwrap();
-    let second = decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", request_metadata(7, "rotate")).unwrap();
+    let first =
+        decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", metadata_with_idempotency_key(7, "rotate")).unwrap();
+    let second =
+        decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", metadata_with_idempotency_key(7, "rotate")).unwrap();
     assert!(cluster.apply(&first.txn).is_ok() && cluster.apply(&second.txn).is_err());
     assert_eq!(read_key(&cluster.txn_ctx(), &acme_key_name("invoices")).unwrap().unwrap().0.primary, 2);
 }
@@ -284,14 +294,15 @@ fn one_request_sent_twice_at_once_happens_once() {
 fn requests_are_forgotten_after_a_day() {
     let mut cluster = TestCluster::new();
     for n in 0..3 {
-        apply_key_call(&mut cluster, KeyCall::Create, &format!("k{n}"), request_metadata(n, "create")).unwrap();
+        apply_key_call(&mut cluster, KeyCall::Create, &format!("k{n}"), metadata_with_idempotency_key(n, "create"))
+            .unwrap();
     }
     assert_eq!(find_expired_requests(&cluster.txn_ctx(), None, 100), (Vec::new(), None));
     cluster.now = cluster.now.plus_ms(REQUEST_KEPT_MS);
     let ((expired, next), mut drbg) = (find_expired_requests(&cluster.txn_ctx(), None, 2), cluster.fork_drbg());
-    cluster.apply(&delete_requests(&cluster.txn_ctx(), &expired, &mut drbg).unwrap()).unwrap();
+    cluster.apply(&delete_expired_request_records(&cluster.txn_ctx(), &expired, &mut drbg).unwrap()).unwrap();
     assert_eq!(cluster.count_live_records(Table::Request), 1);
-    assert!(delete_requests(&cluster.txn_ctx(), &expired, &mut drbg).is_none());
+    assert!(delete_expired_request_records(&cluster.txn_ctx(), &expired, &mut drbg).is_none());
     let (last, end) = find_expired_requests(&cluster.txn_ctx(), next, 2);
     assert_eq!((last.len(), end), (1, None));
 }
@@ -304,10 +315,10 @@ fn audit_record_is_encrypted_in_transaction() {
     let clear = |put: &crate::txn::Put| put.value.windows(6).any(|w| w == b"a page");
     assert!(!decision.txn.puts.iter().any(clear));
     cluster.apply(&decision.txn).unwrap();
-    let records = stored_audit_records(&cluster.txn_ctx(), None, 10).unwrap();
+    let records = read_audit_records_in_ledger(&cluster.txn_ctx(), None, 10).unwrap();
     assert_eq!(records.len(), 1);
     assert_eq!(records[0].1, b"a page without its outcome");
-    assert!(stored_audit_records(&cluster.txn_ctx(), Some(records[0].0.tag), 10).unwrap().is_empty());
+    assert!(read_audit_records_in_ledger(&cluster.txn_ctx(), Some(records[0].0.tag), 10).unwrap().is_empty());
 }
 
 #[test]
@@ -405,7 +416,7 @@ fn apply_deny_certificate(cluster: &mut TestCluster, key_hash: KeyHash) -> Resul
 
 fn apply_allow_certificate(cluster: &mut TestCluster, key_hash: KeyHash) -> Result<Version, Error> {
     let mut drbg = cluster.fork_drbg();
-    let decision = allow_certificate(
+    let decision = lift_certificate_denial(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
         key_hash,
@@ -419,9 +430,16 @@ fn apply_allow_certificate(cluster: &mut TestCluster, key_hash: KeyHash) -> Resu
 fn roles_are_set_read_listed_and_deleted() {
     let mut cluster = TestCluster::new();
     let version = apply_set_role(&mut cluster, make_role(SECOND, &[RoleKind::Auditor, RoleKind::Operator])).unwrap();
-    let (read, at) = read_role(&cluster.txn_ctx(), &parse_identity(SECOND)).unwrap().unwrap();
+    let (read, at) = read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(SECOND)).unwrap().unwrap();
     assert_eq!((read, at), (make_role(SECOND, &[RoleKind::Operator, RoleKind::Auditor]), version));
-    assert!(read_role(&cluster.txn_ctx(), &parse_identity(USER)).unwrap().unwrap().0.kinds.contains(RoleKind::KeyUser));
+    assert!(
+        read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(USER))
+            .unwrap()
+            .unwrap()
+            .0
+            .kinds
+            .contains(RoleKind::KeyUser)
+    );
     let (mut seen, mut after, mut pages) = (Vec::new(), None, 0);
     loop {
         let page = list_roles(&cluster.txn_ctx(), after, 3).unwrap();
@@ -438,7 +456,7 @@ fn roles_are_set_read_listed_and_deleted() {
     all.sort();
     assert_eq!((seen, pages), (all, 4));
     apply_delete_role(&mut cluster, SECOND).unwrap();
-    assert_eq!(read_role(&cluster.txn_ctx(), &parse_identity(SECOND)), Ok(None));
+    assert_eq!(read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(SECOND)), Ok(None));
     assert_eq!(apply_delete_role(&mut cluster, SECOND), Err(InvalidRequest::NotFound.into()));
 }
 
@@ -463,7 +481,7 @@ fn refuses_roles_that_contradict_themselves() {
     let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
     let with = |kinds: &[RoleKind], grants: Vec<KeyGrant>| CallerRoles { grants, ..make_role(SECOND, kinds) };
     let useless = KeyGrant { uses: UseSet::from_encrypt_decrypt(false, false), ..grant.clone() };
-    let before = cluster.fingerprint();
+    let before = cluster.digest_of_all_records();
     for bad in [
         with(&[], vec![]),
         with(&[RoleKind::KeyUser], vec![]),
@@ -481,7 +499,7 @@ fn refuses_roles_that_contradict_themselves() {
         apply_set_role(&mut cluster, many),
         Err(InvalidRequest::TooManyInRequest("keys of one key user").into())
     );
-    assert_eq!(cluster.fingerprint(), before);
+    assert_eq!(cluster.digest_of_all_records(), before);
     apply_set_role(&mut cluster, with(&[RoleKind::KeyUser], (0..GRANTS_MAX).map(key).collect())).unwrap();
 }
 
@@ -532,7 +550,10 @@ fn a_denied_certificate_may_do_nothing_until_it_is_allowed() {
     let hash = *test_caller(USER).key_hash();
     apply_deny_certificate(&mut cluster, hash).unwrap();
     apply_deny_certificate(&mut cluster, hash).unwrap();
-    assert_eq!(list_denied(&cluster.records).unwrap().iter().map(|one| one.key_hash).collect::<Vec<_>>(), [hash]);
+    assert_eq!(
+        list_denied_certificates(&cluster.records).unwrap().iter().map(|one| one.key_hash).collect::<Vec<_>>(),
+        [hash]
+    );
     assert_eq!(cluster.try_permit_for::<Encrypt>(USER, acme_key_name("a")).err(), Some(DenialReason::Certificate));
     assert_eq!(cluster.try_permit_for::<GetSealStatus>(USER, Cluster).err(), Some(DenialReason::Certificate));
     apply_allow_certificate(&mut cluster, hash).unwrap();
@@ -548,9 +569,13 @@ fn seal_all_appends_signed_config() {
     for epoch in 1..=5 {
         let (before, _) = newest_config(&cluster.records).unwrap().unwrap();
         let mut drbg = cluster.fork_drbg();
-        let decision =
-            seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), request_metadata(epoch as u8, ""), &mut drbg)
-                .unwrap();
+        let decision = seal_all_nodes(
+            &cluster.txn_ctx(),
+            cluster.admin_permit(Cluster),
+            metadata_with_idempotency_key(epoch as u8, ""),
+            &mut drbg,
+        )
+        .unwrap();
         let version = cluster.apply(&decision.txn).unwrap();
         let (signed_config, at) = newest_config(&cluster.records).unwrap().unwrap();
         assert_eq!((signed_config.config.seal_epoch, signed_config.config.number, at), (epoch, epoch, version));
@@ -563,8 +588,10 @@ fn seal_all_appends_signed_config() {
 fn only_one_of_two_concurrent_seals_is_accepted() {
     let mut cluster = TestCluster::new();
     let mut drbg = cluster.fork_drbg();
-    let one = seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
-    let two = seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
+    let one =
+        seal_all_nodes(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
+    let two =
+        seal_all_nodes(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
     assert!(cluster.apply(&one.txn).is_ok() && cluster.apply(&two.txn).is_err());
 }
 
@@ -582,14 +609,14 @@ fn initialized_cluster_opens_with_three_shares() {
     for dealt in &cluster.dealt_shares {
         assert_eq!(dealt.holder.identity, custodian_identity(CUSTODIANS[usize::from(dealt.share.index()) - 1]));
     }
-    let slot_kek = cluster.slot_kek(slot.number);
-    let root = slot.unlock(&slot_kek, &cluster.lineage, &config.root_commitment).unwrap();
+    let slot_kek = cluster.slot_kek_from_three_shares(slot.number);
+    let root = slot.unlock_root_key(&slot_kek, &cluster.lineage, &config.root_commitment).unwrap();
     let sealed =
         crate::record::RecordView::record(&cluster.records, &RecordKey::singleton(Table::Keyring)).unwrap().value;
     assert_eq!(config.keyring, sha256(&[&sealed]));
     let keyring = Keyring::open(&root, &cluster.lineage, &sealed).unwrap();
-    assert_eq!(keyring.slots()[0].public, slot.public);
-    assert_eq!(keyring.txn_key(), config.txn_key);
+    assert_eq!(keyring.slot_public_keys()[0].public, slot.public);
+    assert_eq!(keyring.public_txn_key(), config.txn_key);
 }
 
 fn read_clear_record<T: Canonical>(cluster: &TestCluster, key: RecordKey) -> T {
@@ -614,17 +641,26 @@ fn init_validates_request_and_requires_empty_state() {
     };
     let mut other = Keyring::generate(&mut drbg);
     assert!(matches!(
-        init_cluster(init(&signed_genesis, vec![parse_identity(ADMIN)], file()), &mut other, &mut drbg),
+        build_init_txn_and_deal_shares(
+            init(&signed_genesis, vec![parse_identity(ADMIN)], file()),
+            &mut other,
+            &mut drbg
+        ),
         Err(Error::Internal(_))
     ));
-    signed_genesis.genesis.txn_public = other.txn_key().public;
+    signed_genesis.genesis.txn_public = other.public_txn_key().public;
     for bad in [init(&signed_genesis, vec![], file()), init(&signed_genesis, vec![parse_identity(ADMIN)], None)] {
         assert!(matches!(
-            init_cluster(bad, &mut other, &mut drbg),
+            build_init_txn_and_deal_shares(bad, &mut other, &mut drbg),
             Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))
         ));
     }
-    let done = init_cluster(init(&signed_genesis, vec![parse_identity(ADMIN)], file()), &mut other, &mut drbg).unwrap();
+    let done = build_init_txn_and_deal_shares(
+        init(&signed_genesis, vec![parse_identity(ADMIN)], file()),
+        &mut other,
+        &mut drbg,
+    )
+    .unwrap();
     assert!(done.shares.is_empty() && done.txn.effect == Effect::Init);
     assert!(done.txn.preconditions.iter().all(|r| matches!(r, Precondition::Exact(_, 0))));
     assert!(!done.txn.puts.iter().any(|put| put.key.table == Table::Custodians));
@@ -635,13 +671,13 @@ fn audit_head_replaces_previous_head_and_deletes_closed_records() {
     let mut cluster = TestCluster::new();
     let metadata = TxnMetadata { audit_record: Some(b"a page".to_vec()), request: None };
     apply_key_call(&mut cluster, KeyCall::Create, "invoices", metadata).unwrap();
-    let closed = [stored_audit_records(&cluster.txn_ctx(), None, 10).unwrap()[0].0];
+    let closed = [read_audit_records_in_ledger(&cluster.txn_ctx(), None, 10).unwrap()[0].0];
     let at = AuditLogPosition::first(crate::name::NodeId(1), Some(cluster.lineage));
     let writer = AuditLogWriter::begin_file(at, &mut Vec::new());
     let head = writer.append_signed_head(&signing_key_from_seed(1), cluster.now, &mut Vec::new());
     for _ in 0..2 {
         let mut drbg = cluster.fork_drbg();
-        let txn = store_audit_head(&cluster.txn_ctx(), Some(&head), &closed, &mut drbg);
+        let txn = store_head_and_delete_closed_records(&cluster.txn_ctx(), Some(&head), &closed, &mut drbg);
         cluster.apply(&txn).unwrap();
     }
     assert_eq!(
@@ -679,8 +715,9 @@ fn an_unreadable_key_record_does_not_hide_the_other_keys_from_the_schedule() {
         let created = decide_key_call(&mut cluster, KeyCall::Create, key, TxnMetadata::default()).unwrap();
         cluster.apply(&created.txn).unwrap();
     }
-    let (first, _) = scan_keys(&cluster.txn_ctx(), None, 1).swap_remove(0);
+    let (first, _) = scan_keys_of_all_tenants(&cluster.txn_ctx(), None, 1).swap_remove(0);
     cluster.put_sealed(first, b"no key");
-    let readable: Vec<bool> = scan_keys(&cluster.txn_ctx(), None, 10).iter().map(|(_, key)| key.is_ok()).collect();
+    let readable: Vec<bool> =
+        scan_keys_of_all_tenants(&cluster.txn_ctx(), None, 10).iter().map(|(_, key)| key.is_ok()).collect();
     assert_eq!(readable, [false, true, true]);
 }

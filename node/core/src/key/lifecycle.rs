@@ -37,7 +37,7 @@ impl VersionState {
         matches!(self, VersionState::Destroyed(_))
     }
 
-    pub fn is_scheduled(self) -> bool {
+    pub fn is_scheduled_for_destruction(self) -> bool {
         matches!(self, VersionState::DestroyScheduled(_))
     }
 }
@@ -83,7 +83,7 @@ impl KeyRecord {
     pub fn is_rotation_too_far_ahead(&self, now: UnixMs) -> bool {
         let latest = now.plus_ms(CLOCKS_APART_MS_MAX);
         self.versions.last().is_some_and(|newest| newest.created > latest)
-            && self.policy.rotation.is_some_and(|rotation| rotation.next.since_ms(latest) > rotation.period_ms)
+            && self.policy.rotation.is_some_and(|rotation| rotation.next.ms_since(latest) > rotation.period_ms)
     }
 
     pub fn versions_due_for_destruction(&self, now: UnixMs) -> impl Iterator<Item = &KeyVersion> {

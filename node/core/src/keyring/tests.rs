@@ -13,9 +13,9 @@ fn test_root(number: u32, byte: u8) -> RootKey {
 
 fn test_keyring(seed: u8) -> Keyring {
     let mut keyring = Keyring::generate(&mut Drbg::from_seed(Fresh::from_entropy([seed; 32])));
-    keyring.upsert_slot(SlotPublic { number: 2, public: KemPublic([2; KEM_PUBLIC_BYTES]) });
-    keyring.upsert_slot(SlotPublic { number: 1, public: KemPublic([9; KEM_PUBLIC_BYTES]) });
-    keyring.upsert_slot(SlotPublic { number: 1, public: KemPublic([1; KEM_PUBLIC_BYTES]) });
+    keyring.upsert_slot_public_key(SlotPublic { number: 2, public: KemPublic([2; KEM_PUBLIC_BYTES]) });
+    keyring.upsert_slot_public_key(SlotPublic { number: 1, public: KemPublic([9; KEM_PUBLIC_BYTES]) });
+    keyring.upsert_slot_public_key(SlotPublic { number: 1, public: KemPublic([1; KEM_PUBLIC_BYTES]) });
     keyring
 }
 
@@ -27,8 +27,11 @@ fn sealed_test_keyring() -> Vec<u8> {
 fn sealed_keyring_round_trips() {
     let (before, after) = (test_keyring(1), Keyring::open(&test_root(1, 5), &LINEAGE, &sealed_test_keyring()).unwrap());
     assert_eq!(before.to_plaintext().expose(), after.to_plaintext().expose());
-    assert_eq!(after.slots().iter().map(|s| (s.number, s.public.0[0])).collect::<Vec<_>>(), [(1, 1), (2, 2)]);
-    assert_eq!(before.txn_key(), after.txn_key());
+    assert_eq!(
+        after.slot_public_keys().iter().map(|s| (s.number, s.public.0[0])).collect::<Vec<_>>(),
+        [(1, 1), (2, 2)]
+    );
+    assert_eq!(before.public_txn_key(), after.public_txn_key());
 }
 
 /// A buffer that grows would leave copies of the keys behind.
@@ -86,8 +89,8 @@ fn different_records_get_different_record_keys() {
         ring.request_record_key(&alice, &RequestId([2; 16])),
         ring.material_record_key(&id, 1, &material),
         ring.material_record_key(&id, 2, &material),
-        ring.audit_record_key(&[1; 16]),
-        ring.buckets_record_key(),
+        ring.record_key_of_audit_record(&[1; 16]),
+        ring.wrapping_keys_record_key(),
     ];
     let tags: BTreeSet<[u8; 32]> = record_keys.iter().map(|p| p.tag).collect();
     assert_eq!(tags.len(), record_keys.len());
@@ -107,8 +110,8 @@ fn keyring_signatures_verify_under_its_transaction_key() {
     let batch = TxnBatch { lineage: LINEAGE, generation: 1, author: NodeId(1), signer: 0, txns: vec![] };
     let signed = ring.sign_batch(batch);
     assert_eq!(signed.batch.signer, 1);
-    assert!(verify_batch(&signed, &ring.txn_key()));
-    assert!(!verify_batch(&signed, &test_keyring(2).txn_key()));
+    assert!(verify_batch(&signed, &ring.public_txn_key()));
+    assert!(!verify_batch(&signed, &test_keyring(2).public_txn_key()));
     let zero = crate::name::Digest([0; 32]);
     let config = ClusterConfig {
         lineage: LINEAGE,
@@ -117,7 +120,7 @@ fn keyring_signatures_verify_under_its_transaction_key() {
         previous: zero,
         root: 1,
         seal_epoch: 0,
-        txn_key: ring.txn_key(),
+        txn_key: ring.public_txn_key(),
         root_commitment: zero,
         slots: zero,
         member_list: zero,
@@ -126,5 +129,5 @@ fn keyring_signatures_verify_under_its_transaction_key() {
         mandate: None,
         resharing: None,
     };
-    assert!(verify_config(&ring.sign_config(config), &ring.txn_key().public));
+    assert!(verify_config(&ring.sign_config(config), &ring.public_txn_key().public));
 }

@@ -19,7 +19,7 @@ impl Caller {
     ///
     /// # Errors
     /// Unless there is exactly one URI, and it is a Claviger identity.
-    pub fn authenticate(uris: &[String], key_hash: KeyHash) -> Result<Caller, Unauthenticated> {
+    pub fn from_certificate_uris(uris: &[String], key_hash: KeyHash) -> Result<Caller, Unauthenticated> {
         match uris {
             [] => Err(Unauthenticated::NoIdentity),
             [uri] => {

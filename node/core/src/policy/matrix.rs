@@ -208,7 +208,7 @@ impl AccessRule {
 
     /// Refuses a call that a node in this seal state does not answer. The `Authorizer` checks this before it waits for
     /// a read index.
-    pub fn check_seal_state(&self, seal: NodeSealState) -> Result<(), DenialReason> {
+    pub fn check_allowed_in_seal_state(&self, seal: NodeSealState) -> Result<(), DenialReason> {
         match (self.states, seal) {
             (AllowedStates::Always, NodeSealState::Uninitialized | NodeSealState::Sealed | NodeSealState::Open) => {
                 Ok(())
@@ -226,7 +226,7 @@ impl AccessRule {
         }
     }
 
-    pub fn needs_no_quorum(&self) -> bool {
+    pub fn is_allowed_in_every_seal_state(&self) -> bool {
         self.states == AllowedStates::Always
     }
 }

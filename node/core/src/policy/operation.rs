@@ -227,15 +227,15 @@ const _: () = {
 impl Operation {
     /// The operation that an audit record names while the cluster is at `level`. An older release does not start on an audit log
     /// with numbers that it does not know, and going back to it must be possible until the level has risen.
-    pub fn audit_name_at(self, level: FeatureLevel) -> Operation {
+    pub fn operation_to_audit_at_level(self, level: FeatureLevel) -> Operation {
         match self.feature_level() > level.max(FeatureLevel::FIRST) {
-            true => self.older_audit_name().audit_name_at(level),
+            true => self.older_audit_name().operation_to_audit_at_level(level),
             false => self,
         }
     }
 
     /// `path` may begin with a slash, as in HTTP/2.
-    pub fn from_rpc(path: &str) -> Option<Operation> {
+    pub fn from_rpc_path(path: &str) -> Option<Operation> {
         let path = path.strip_prefix('/').unwrap_or(path);
         Operation::ALL.iter().copied().find(|op| op.rpc_path() == path)
     }
@@ -257,8 +257,9 @@ mod tests {
 
     #[test]
     fn audit_name_is_the_newest_one_that_the_level_reads() {
-        let names = [1, 2, 6, 7].map(|level| Operation::GenerateFileKey.audit_name_at(FeatureLevel(level)).as_str());
+        let names = [1, 2, 6, 7]
+            .map(|level| Operation::GenerateFileKey.operation_to_audit_at_level(FeatureLevel(level)).as_str());
         assert_eq!(names, ["EncryptStream", "GenerateMessageKey", "GenerateMessageKey", "GenerateFileKey"]);
-        assert!(Operation::ALL.iter().all(|op| op.audit_name_at(FeatureLevel::SUPPORTED) == *op));
+        assert!(Operation::ALL.iter().all(|op| op.operation_to_audit_at_level(FeatureLevel::SUPPORTED) == *op));
     }
 }

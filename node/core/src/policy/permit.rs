@@ -89,7 +89,7 @@ impl<A: Action> Permit<A> {
 }
 
 impl<A: Action<On = KeyName>> Permit<A> {
-    pub fn key(&self) -> &KeyName {
+    pub fn key_name(&self) -> &KeyName {
         &self.on
     }
 }
@@ -123,18 +123,18 @@ impl From<DenialReason> for Error {
 /// Makes a permit to do `A` on `on`, if the matrix allows it for these rights in this seal state.
 pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: NodeSealState) -> Result<Permit<A>, DenialReason> {
     let rule = AccessRule::for_operation(A::OPERATION).ok_or(DenialReason::Role)?;
-    if rights.is_denied() {
+    if rights.is_certificate_denied() {
         return Err(DenialReason::Certificate);
     }
-    rule.check_seal_state(seal)?;
-    if is_allowed(rule.callers, rights, &on) {
+    rule.check_allowed_in_seal_state(seal)?;
+    if is_among_allowed_callers(rule.callers, rights, &on) {
         Ok(Permit { rights: rights.clone(), on, action: PhantomData })
     } else {
         Err(DenialReason::Role)
     }
 }
 
-fn is_allowed(callers: AllowedCallers, rights: &Rights, on: &impl Scope) -> bool {
+fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl Scope) -> bool {
     let to_objects = |grant: &&KeyGrant| grant.is_for_objects() && on.tenant_and_key().0 == Some(&grant.tenant);
     let object_grant = || rights.grants().iter().find(to_objects);
     match callers {
@@ -153,7 +153,8 @@ fn is_allowed(callers: AllowedCallers, rights: &Rights, on: &impl Scope) -> bool
         },
         AllowedCallers::KeyUsers => !rights.has_role(RoleKind::Administrator) && !rights.grants().is_empty(),
         AllowedCallers::KeyManagers => {
-            rights.has_role(RoleKind::Administrator) || is_allowed(AllowedCallers::Users(GrantUse::Manage), rights, on)
+            rights.has_role(RoleKind::Administrator)
+                || is_among_allowed_callers(AllowedCallers::Users(GrantUse::Manage), rights, on)
         }
         AllowedCallers::ObjectUsers(usage) => {
             !rights.has_role(RoleKind::Administrator) && object_grant().is_some_and(|grant| grant.allows(usage))

@@ -9,7 +9,7 @@ use crate::sealed_records::{self, SealedRecords};
 use crate::txn::Precondition;
 use std::sync::Arc;
 
-/// The rights of one caller. Cheap to clone. A cache may keep them while [`Rights::current`] is true.
+/// The rights of one caller. Cheap to clone. A cache may keep them while [`Rights::is_current`] is true.
 #[derive(Clone, Debug)]
 pub struct Rights(Arc<RightsInner>);
 
@@ -79,7 +79,7 @@ impl Rights {
     }
 
     /// The tenants in which the caller has rights to objects.
-    pub fn object_tenants(&self) -> Vec<Segment> {
+    pub fn tenants_with_object_rights(&self) -> Vec<Segment> {
         self.0.grants.iter().filter(|grant| grant.is_for_objects()).map(|grant| grant.tenant.clone()).collect()
     }
 
@@ -96,7 +96,7 @@ impl Rights {
         })
     }
 
-    pub(super) fn is_denied(&self) -> bool {
+    pub(super) fn is_certificate_denied(&self) -> bool {
         self.0.denied
     }
 
@@ -137,7 +137,7 @@ fn read_grants(
     key: &RecordKey,
     identity: &Identity,
 ) -> Result<Vec<KeyGrant>, InternalError> {
-    match sealed_records.read::<GrantRecord>(view, key)? {
+    match sealed_records.read_and_decrypt::<GrantRecord>(view, key)? {
         None => Ok(Vec::new()),
         Some((record, _)) if record.identity == *identity => Ok(record.grants),
         Some(_) => Err(InternalError("a grant record stands in another's place")),

@@ -139,7 +139,7 @@ impl UseSet {
         GrantUse::ALL.iter().copied().filter(move |usage| self.contains(*usage))
     }
     /// The level from which on every member reads it.
-    pub fn feature_level(self) -> FeatureLevel {
+    pub fn required_feature_level(self) -> FeatureLevel {
         match self.iter().max() {
             None | Some(GrantUse::Encrypt | GrantUse::Decrypt) => FeatureLevel::FIRST,
             Some(GrantUse::Sign | GrantUse::Verify) => FeatureLevel::KEY_LIFECYCLE,
@@ -188,8 +188,8 @@ pub struct GrantRecord {
 
 impl GrantRecord {
     /// The lowest format that holds the record.
-    fn lowest_format(&self) -> u16 {
-        if self.grants.iter().all(|grant| grant.uses.feature_level() == FeatureLevel::FIRST) {
+    fn lowest_format_that_fits(&self) -> u16 {
+        if self.grants.iter().all(|grant| grant.uses.required_feature_level() == FeatureLevel::FIRST) {
             FORMAT
         } else {
             FORMAT_WITH_USES
@@ -199,7 +199,7 @@ impl GrantRecord {
 
 impl Canonical for GrantRecord {
     fn write(&self, w: &mut Writer) {
-        let format = self.lowest_format();
+        let format = self.lowest_format_that_fits();
         w.u16(format);
         self.identity.write(w);
         w.u32(u32::try_from(self.grants.len()).expect("grants are bounded"));
@@ -224,7 +224,7 @@ impl Canonical for GrantRecord {
             if uses == uses.iter().collect() { Ok(KeyGrant { tenant, key, uses }) } else { Err(Malformed::Unknown) }
         };
         let record = GrantRecord { identity, grants: (0..count).map(grant).collect::<Result<_, _>>()? };
-        if record.lowest_format() == format { Ok(record) } else { Err(Malformed::Unknown) }
+        if record.lowest_format_that_fits() == format { Ok(record) } else { Err(Malformed::Unknown) }
     }
 }
 

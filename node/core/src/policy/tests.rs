@@ -60,7 +60,7 @@ macro_rules! allowed {
     }};
 }
 
-fn allowed_operations(rights: &Rights, seal: NodeSealState) -> String {
+fn allowed_operation_names(rights: &Rights, seal: NodeSealState) -> String {
     allowed!(rights, seal;
         CreateKey GetKey UpdateKey EnableKey DisableKey RotateKey PrepareKeyVersion Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey GenerateFileKey OpenMessageKey
         Sign SignVersion Verify Decapsulate GetPublicKey GetPublicKeySet EnableKeyVersion DisableKeyVersion DestroyKeyVersion RestoreKeyVersion ImportKey ExportKeyVersion;
@@ -76,24 +76,24 @@ fn the_matrix_has_every_operation_once() {
     for operation in Operation::ALL {
         let lines = MATRIX.iter().filter(|rule| rule.operation == *operation).count();
         assert_eq!(lines, 1, "{}", operation.as_str());
-        assert_eq!(Operation::from_rpc(operation.rpc_path()), Some(*operation));
+        assert_eq!(Operation::from_rpc_path(operation.rpc_path()), Some(*operation));
         assert_eq!(Operation::from_bytes(&operation.to_bytes()), Ok(*operation));
     }
     assert_eq!(MATRIX.len(), Operation::ALL.len());
     let mut numbers: Vec<u16> = Operation::ALL.iter().map(|op| *op as u16).collect();
     numbers.dedup();
     assert_eq!(numbers.len(), Operation::ALL.len());
-    assert_eq!(Operation::from_rpc("/claviger.v1.Keys/CreateKey"), Some(Operation::CreateKey));
+    assert_eq!(Operation::from_rpc_path("/claviger.v1.Keys/CreateKey"), Some(Operation::CreateKey));
     for foreign in ["", "/", "claviger.v1.Keys/createKey", "claviger.v2.Keys/CreateKey", "//claviger.v1.Keys/CreateKey"]
     {
-        assert_eq!(Operation::from_rpc(foreign), None);
+        assert_eq!(Operation::from_rpc_path(foreign), None);
     }
 }
 
 #[test]
 fn each_role_is_allowed_exactly_its_operations() {
     use RoleKind::*;
-    let open = |kinds: &[RoleKind]| allowed_operations(&rights_with_roles(kinds), NodeSealState::Open);
+    let open = |kinds: &[RoleKind]| allowed_operation_names(&rights_with_roles(kinds), NodeSealState::Open);
     assert_eq!(
         open(&[]),
         "GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery ConsentToRecovery"
@@ -127,7 +127,7 @@ fn each_role_is_allowed_exactly_its_operations() {
 fn a_sealed_node_answers_ceremonies_and_status() {
     let all = rights_with_roles(&[RoleKind::Administrator, RoleKind::Operator, RoleKind::Custodian, RoleKind::Auditor]);
     assert_eq!(
-        allowed_operations(&all, NodeSealState::Sealed),
+        allowed_operation_names(&all, NodeSealState::Sealed),
         "GetSealStatus GetClusterStatus BeginUnseal GetCeremony OfferShare SealNode ListSlots ListShares ListTranscripts SaveSnapshot BeginRecovery GetRecovery \
          ConsentToRecovery"
     );
@@ -143,15 +143,15 @@ fn only_founders_may_initialize() {
     let founder = Rights::for_uninitialized_cluster(&[parse_identity(ADMIN)], &test_caller(ADMIN));
     let stranger = Rights::for_uninitialized_cluster(&[parse_identity(ADMIN)], &test_caller(USER));
     assert_eq!(
-        allowed_operations(&founder, NodeSealState::Uninitialized),
+        allowed_operation_names(&founder, NodeSealState::Uninitialized),
         "GetSealStatus GetClusterStatus Initialize AbandonInitialize BeginRecovery GetRecovery ConsentToRecovery RestoreSnapshot"
     );
     assert_eq!(
-        allowed_operations(&stranger, NodeSealState::Uninitialized),
+        allowed_operation_names(&stranger, NodeSealState::Uninitialized),
         "GetSealStatus GetClusterStatus GetRecovery ConsentToRecovery"
     );
     assert_eq!(
-        allowed_operations(&founder, NodeSealState::Open),
+        allowed_operation_names(&founder, NodeSealState::Open),
         "GetSealStatus GetClusterStatus GetResharing ConsentToResharing BeginRecovery GetRecovery ConsentToRecovery"
     );
     assert_eq!(
@@ -163,9 +163,9 @@ fn only_founders_may_initialize() {
 #[test]
 fn key_user_can_use_and_see_only_granted_keys() {
     let cluster = TestCluster::new();
-    let rights = cluster.rights(&test_caller(USER));
+    let rights = cluster.read_caller_rights(&test_caller(USER));
     assert_eq!(
-        allowed_operations(&rights, NodeSealState::Open),
+        allowed_operation_names(&rights, NodeSealState::Open),
         "GetKey Encrypt Decrypt ReEncrypt EncryptStream DecryptStream GenerateDataKey GenerateMessageKey GenerateFileKey OpenMessageKey Decapsulate GetPublicKey GetPublicKeySet ListKeys GetSealStatus GetClusterStatus GetResharing ConsentToResharing GetRecovery \
          ConsentToRecovery BatchEncrypt \
          BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes"
@@ -189,7 +189,7 @@ fn administrators_never_use_keys() {
     assert!(cluster.try_permit_for::<ReEncrypt>(ADMIN, acme_key_name("invoices")).is_err());
     assert!(cluster.try_permit_for::<EncryptStream>(ADMIN, acme_key_name("invoices")).is_err());
     assert!(cluster.try_permit_for::<DecryptStream>(ADMIN, acme_key_name("invoices")).is_err());
-    let in_bulk = allowed!(&cluster.rights(&test_caller(ADMIN)), NodeSealState::Open;
+    let in_bulk = allowed!(&cluster.read_caller_rights(&test_caller(ADMIN)), NodeSealState::Open;
         ;; BatchEncrypt BatchDecrypt BatchReEncrypt Pipeline GenerateRandomBytes);
     assert_eq!(in_bulk, "");
 }
@@ -213,7 +213,7 @@ fn re_encrypt_needs_decrypt_on_old_key_and_encrypt_on_new() {
 #[test]
 fn cached_rights_are_current_until_a_record_changes() {
     let mut cluster = TestCluster::new();
-    let rights = cluster.rights(&test_caller(USER));
+    let rights = cluster.read_caller_rights(&test_caller(USER));
     assert!(rights.is_current(&cluster.records));
     let deny =
         DeniedRecord { key_hash: *test_caller(USER).key_hash(), denied_by: parse_identity(ADMIN), since: cluster.now };
@@ -232,7 +232,7 @@ fn refuses_certificates_without_exactly_one_identity() {
     let hash = KeyHash([1; 32]);
     let uri = |text: &str| text.to_owned();
     let ours = custodian_identity("alice").to_string();
-    let authenticate = |uris: &[String]| Caller::authenticate(uris, hash).map(|c| c.identity().to_string());
+    let authenticate = |uris: &[String]| Caller::from_certificate_uris(uris, hash).map(|c| c.identity().to_string());
     assert_eq!(authenticate(&[]), Err(Unauthenticated::NoIdentity));
     assert_eq!(authenticate(&[ours.clone(), ours.clone()]), Err(Unauthenticated::SeveralIdentities));
     assert_eq!(authenticate(&[ours.clone(), uri("https://example.org")]), Err(Unauthenticated::SeveralIdentities));

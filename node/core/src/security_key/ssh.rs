@@ -45,7 +45,7 @@ impl SshPublicKey {
     }
 
     /// Verifies that one of `keys` has signed `message`, after a touch and a PIN.
-    pub fn verify_any<'a>(
+    pub fn verify_signed_by_any_with_touch_and_pin<'a>(
         mut keys: impl Iterator<Item = &'a SshPublicKey>,
         message: &[u8],
         signature: &[u8],
@@ -167,7 +167,7 @@ impl<'a> SshSignature<'a> {
     }
 
     fn is_valid_for_message(&self, message: &[u8]) -> bool {
-        let mut digest = self.hash.new_context();
+        let mut digest = self.hash.start_incremental_hash();
         digest.update(message);
         let mut wrapped = Writer::default();
         wrapped

@@ -20,7 +20,7 @@ const ANSWERS: &str = include_str!("known_answers.txt");
 const MODULUS_BYTES: usize = 512;
 
 /// Runs once in a process: the simulator and the tests open thousands of nodes.
-pub(super) fn test_once_per_process() -> Result<(), InternalError> {
+pub(super) fn test_user_algorithms_once() -> Result<(), InternalError> {
     static OUTCOME: LazyLock<Result<(), String>> =
         LazyLock::new(|| all_cases().into_iter().try_for_each(|case| case.run(ANSWERS)));
     OUTCOME.as_ref().copied().map_err(|error| InternalError(error))
@@ -61,7 +61,7 @@ impl KnownAnswerCase {
         let name = self.name();
         let answer = KnownAnswer::find(answers, &name).ok_or_else(|| format!("{name} has no known answer"))?;
         let good = match self {
-            KnownAnswerCase::Key(algorithm) => answer.test_key(algorithm),
+            KnownAnswerCase::Key(algorithm) => answer.test_key_algorithm(algorithm),
             KnownAnswerCase::RawAes(bits, mode) => answer.test_raw_aes(bits, mode),
         };
         if good == Some(true) { Ok(()) } else { Err(format!("{name} does not give its known answer")) }
@@ -89,15 +89,19 @@ impl KnownAnswer {
         })
     }
 
-    fn test_key(&self, algorithm: Algorithm) -> Option<bool> {
+    fn test_key_algorithm(&self, algorithm: Algorithm) -> Option<bool> {
         let key = PrivateKey::parse(algorithm, &self.secret)?;
         let good = match algorithm.family() {
             Family::Aes => return None,
-            Family::Hmac(hash) => self.test_signature(&key)? == self.output && self.test_raw_mac(hash)?,
-            Family::Ed25519 | Family::Rsa(RsaScheme::Pkcs1, ..) => self.test_signature(&key)? == self.output,
+            Family::Hmac(hash) => {
+                self.verify_known_and_make_new_signature(&key)? == self.output && self.test_raw_mac(hash)?
+            }
+            Family::Ed25519 | Family::Rsa(RsaScheme::Pkcs1, ..) => {
+                self.verify_known_and_make_new_signature(&key)? == self.output
+            }
             // These signatures are randomized.
             Family::Ecdsa(_) | Family::MlDsa(_) | Family::Rsa(RsaScheme::Pss, ..) => {
-                self.test_signature(&key).is_some()
+                self.verify_known_and_make_new_signature(&key).is_some()
             }
             Family::Rsa(RsaScheme::Oaep, ..) => self.test_oaep(&key)?,
             Family::Rsa(RsaScheme::KeyWrap, ..) => self.test_key_wrap(&key)?,
@@ -109,7 +113,7 @@ impl KnownAnswer {
     }
 
     /// Returns a new signature, if both it and the known one verify, and the known one does not fit another message.
-    fn test_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
+    fn verify_known_and_make_new_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
         let message = SignInput::Data(self.input.clone());
         let produced = key.sign(&message).ok()?;
         key.verify(&message, &self.output).ok()?;
@@ -133,7 +137,7 @@ impl KnownAnswer {
 
     fn test_raw_mac(&self, hash: HashAlgorithm) -> Option<bool> {
         let input = MacInput { hash: Some(hash), data: self.input.clone(), expected: None };
-        Some(raw::mac(&active_aes_object(256)?, &self.secret, &input).ok()? == self.output)
+        Some(raw::compute_or_verify_mac(&active_aes_object(256)?, &self.secret, &input).ok()? == self.output)
     }
 
     fn test_raw_aes(&self, bits: u32, mode: CipherMode) -> Option<bool> {
@@ -154,7 +158,7 @@ impl KnownAnswer {
 fn active_aes_object(bits: u32) -> Option<ObjectRecord> {
     Some(ObjectRecord {
         path: ObjectPath { tenant: "default".parse().ok()?, id: ObjectId([0; 16]) },
-        spec: ObjectSpec::new_raw(ObjectKind::SymmetricKey, AES, bits, 0),
+        spec: ObjectSpec::for_raw_bytes(ObjectKind::SymmetricKey, AES, bits, 0),
         metadata: ObjectMetadata::default(),
         created: UnixMs(0),
         updated: UnixMs(0),

@@ -15,7 +15,7 @@ use crate::custody::key_slot::{KeySlot, SLOTS_MAX, slots_digest};
 use crate::member_list::{Custodians, MEMBERS_MAX, MemberList, MemberRole, SignedGenesis};
 use crate::name::{Digest, NodeId, Signature};
 use crate::record::{RecordKey, Table};
-use crate::state::{HashElement, MachineEntry, StateHashes, StateSummary, is_state_entry_key, split_record};
+use crate::state::{HashElement, MachineEntry, StateHashes, StateSummary, is_state_entry_key, split_version_and_value};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -149,7 +149,7 @@ pub struct VerifiedSnapshotFile {
     pub node: NodeId,
 }
 
-/// Reads a file in pieces of any length. Keeps in memory at most one part, and the records that [`SnapshotFileReader::finish`]
+/// Reads a file in pieces of any length. Keeps in memory at most one part, and the records that [`SnapshotFileReader::finish_and_verify`]
 /// needs.
 #[derive(Default)]
 pub struct SnapshotFileReader {
@@ -175,7 +175,7 @@ impl SnapshotFileReader {
     pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<SnapshotChunk>, SnapshotFileError> {
         self.unread.extend_from_slice(bytes);
         let (mut read, mut chunks) = (0, Vec::new());
-        while let Some(length) = self.read_next_unit(read, &mut chunks)? {
+        while let Some(length) = self.read_next_header_part_or_trailer(read, &mut chunks)? {
             read += length;
         }
         self.unread.drain(..read);
@@ -183,7 +183,7 @@ impl SnapshotFileReader {
     }
 
     /// Reads one unit at `from`, if all of it is there, and returns its length.
-    fn read_next_unit(
+    fn read_next_header_part_or_trailer(
         &mut self,
         from: usize,
         chunks: &mut Vec<SnapshotChunk>,
@@ -207,7 +207,7 @@ impl SnapshotFileReader {
                 None => (ReadStage::Parts(image), None),
                 Some((part, digest)) => {
                     let length = LENGTH_BYTES + part.len() + PART_HASH_BYTES;
-                    match image.1.accept_part(part, &digest)? {
+                    match image.1.verify_and_count_part(part, &digest)? {
                         SnapshotPart::Chunk(chunk) => {
                             chunk.pairs.iter().try_for_each(|pair| self.contents.add_pair(pair))?;
                             chunks.push(chunk);
@@ -234,7 +234,7 @@ impl SnapshotFileReader {
     }
 
     /// Ends the file, and verifies hashes, cluster config chain and signature.
-    pub fn finish(self) -> Result<VerifiedSnapshotFile, SnapshotFileError> {
+    pub fn finish_and_verify(self) -> Result<VerifiedSnapshotFile, SnapshotFileError> {
         let ReadStage::Done(image, node, signature) = self.stage else { return Err(SnapshotFileError::Torn) };
         let (header, progress) = *image;
         let SnapshotContents {
@@ -259,7 +259,7 @@ impl SnapshotFileReader {
         let lineage = compute_lineage(&signed_genesis.genesis);
         let chain = ConfigChain::verify_from_genesis(signed_genesis, configs.clone(), member_list)
             .map_err(|_| SnapshotFileError::BrokenChain)?;
-        let head = chain.head().map(|signed_config| {
+        let head = chain.newest_config().map(|signed_config| {
             (signed_config.config.generation, signed_config.config.custodians, signed_config.config.slots)
         });
         let holders = crypto::sha256(&[&custodians.as_ref().map(Canonical::to_bytes).unwrap_or_default()]);
@@ -316,7 +316,7 @@ impl SnapshotContents {
             SnapshotTable::Machine if pair.key.starts_with(LOG_POSITION_PREFIX) => Ok(()),
             SnapshotTable::Machine if !is_state_entry_key(&pair.key) => Err(SnapshotFileError::Unreadable),
             SnapshotTable::Machine => {
-                let remembered = MachineEntry::read(&pair.key, &pair.value)?;
+                let remembered = MachineEntry::parse_pair(&pair.key, &pair.value)?;
                 if let Some(element) = remembered.hash_element() {
                     self.hashes.add(element);
                 }
@@ -329,7 +329,7 @@ impl SnapshotContents {
     }
 
     fn add_record(&mut self, key: &[u8], stored: &[u8]) -> Result<(), SnapshotFileError> {
-        let (key, (version, value)) = (RecordKey::from_bytes(key)?, split_record(stored)?);
+        let (key, (version, value)) = (RecordKey::from_bytes(key)?, split_version_and_value(stored)?);
         let digest = crypto::sha256(&[value]);
         self.hashes.add(HashElement::Record { key: &key, version, digest: &digest });
         *self.records.entry(key.table).or_default() += 1;

@@ -6,7 +6,7 @@ use crate::ciphertext::CiphertextHeader;
 use crate::codec::Canonical;
 use crate::custody::key_slot::{SlotKek, SlotKind};
 use crate::custody::share::{Share, ShareContext, ShareError, combine};
-use crate::decide::open_material;
+use crate::decide::fetch_and_decrypt_material;
 use crate::error::InternalError;
 use crate::key::{Algorithm, KeyRecord};
 use crate::keyring::Keyring;
@@ -14,7 +14,7 @@ use crate::material::{Material, WrappingKeys};
 use crate::name::{KeyId, Lineage};
 use crate::record::{Record, RecordKey, Table};
 use crate::sealed_records::SealedRecords;
-use crate::state::split_record;
+use crate::state::split_version_and_value;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -24,9 +24,11 @@ pub struct SealedKeys(BTreeMap<RecordKey, Record>);
 
 impl SealedKeys {
     /// Keeps the records of a chunk that are needed. Skips those that cannot be read: the check of the file refuses them.
-    pub fn add_chunk(&mut self, chunk: SnapshotChunk) {
+    pub fn keep_key_records_of_chunk(&mut self, chunk: SnapshotChunk) {
         for pair in chunk.pairs.into_iter().filter(|pair| pair.table == SnapshotTable::Records) {
-            let (Ok(key), Ok((version, value))) = (RecordKey::from_bytes(&pair.key), split_record(&pair.value)) else {
+            let (Ok(key), Ok((version, value))) =
+                (RecordKey::from_bytes(&pair.key), split_version_and_value(&pair.value))
+            else {
                 continue;
             };
             if matches!(key.table, Table::Keyring | Table::Key | Table::Material | Table::WrappingKeys) {
@@ -80,7 +82,7 @@ pub struct OpenedSnapshot {
 
 impl OpenedSnapshot {
     /// Opens a verified snapshot. `shares` are of the share epoch of the snapshot, at least as many as its threshold.
-    pub fn open(
+    pub fn open_with_shares(
         snapshot: &VerifiedSnapshotFile,
         sealed: SealedKeys,
         shares: &[Share],
@@ -98,21 +100,22 @@ impl OpenedSnapshot {
         if slot.holds_half {
             return Err(OpenSnapshotError::WantsHsm);
         }
-        let head = &snapshot.chain.head().ok_or(InternalError("its config chain has no end"))?.config;
+        let head = &snapshot.chain.newest_config().ok_or(InternalError("its config chain has no end"))?.config;
         let slot_kek = SlotKek::from_unsealing_secret(&secret, &sharing, slot.number);
-        let root = slot.unlock(&slot_kek, &lineage, &head.root_commitment);
+        let root = slot.unlock_root_key(&slot_kek, &lineage, &head.root_commitment);
         let root = root.ok_or(InternalError("the shares are right, and its slot does not open"))?;
         let only =
             |key: &RecordKey| sealed.0.get(key).ok_or(InternalError("a record that every cluster has is missing"));
         let keyring = Keyring::open(&root, &lineage, &only(&RecordKey::singleton(Table::Keyring))?.value);
         let keyring = keyring.ok_or(InternalError("its keyring does not open"))?;
-        let (sealed_records, record_key) = (SealedRecords { keyring: &keyring, lineage }, keyring.buckets_record_key());
+        let (sealed_records, record_key) =
+            (SealedRecords { keyring: &keyring, lineage }, keyring.wrapping_keys_record_key());
         let wrapping_keys =
-            WrappingKeys::open(sealed_records.open(&record_key, only(&record_key)?)?.expose(), &keyring, &lineage);
+            WrappingKeys::open(sealed_records.decrypt(&record_key, only(&record_key)?)?.expose(), &keyring, &lineage);
         let wrapping_keys = wrapping_keys.ok_or(InternalError("its bucket keys do not open"))?;
         let mut keys = BTreeMap::<_, Vec<_>>::new();
         for (record_key, record) in sealed.0.iter().filter(|(record_key, _)| record_key.table == Table::Key) {
-            let key: KeyRecord = sealed_records.decode(record_key, record)?;
+            let key: KeyRecord = sealed_records.decrypt_and_parse(record_key, record)?;
             keys.entry(key.id).or_default().push(key);
         }
         Ok(OpenedSnapshot { sealed, keyring, wrapping_keys, lineage, keys })
@@ -125,17 +128,20 @@ impl OpenedSnapshot {
 
     /// The key of a ciphertext, with the material of its version. None if the snapshot has no such key or version, or the version
     /// was destroyed before.
-    pub fn find_material(
+    pub fn find_key_and_material_for_ciphertext(
         &self,
         ciphertext: &CiphertextHeader,
     ) -> Result<Option<(&KeyRecord, Material)>, InternalError> {
         let opens = |key: &&KeyRecord| {
-            let version = key.version(ciphertext.version).filter(|_| key.algorithm == Algorithm::Aes256Gcm);
+            let version = key.find_version(ciphertext.version).filter(|_| key.algorithm == Algorithm::Aes256Gcm);
             version.is_some_and(|version| version.material == ciphertext.material && !version.state.is_destroyed())
         };
         let Some(key) = self.keys.get(&ciphertext.key).into_iter().flatten().find(opens) else { return Ok(None) };
         let sealed_records = SealedRecords { keyring: &self.keyring, lineage: self.lineage };
         let record = |record_key: &RecordKey| self.sealed.0.get(record_key).cloned();
-        Ok(Some((key, open_material(sealed_records, &self.wrapping_keys, key, ciphertext.version, record)?)))
+        Ok(Some((
+            key,
+            fetch_and_decrypt_material(sealed_records, &self.wrapping_keys, key, ciphertext.version, record)?,
+        )))
     }
 }

@@ -37,16 +37,16 @@ fn load_vectors(section: &str) -> Value {
     found
 }
 
-fn hex_bytes(v: &Value) -> Vec<u8> {
+fn bytes_from_hex(v: &Value) -> Vec<u8> {
     hex::decode(v.as_str().unwrap()).unwrap()
 }
 
-fn hex_array<const N: usize>(v: &Value) -> [u8; N] {
-    hex_bytes(v).try_into().unwrap()
+fn array_from_hex<const N: usize>(v: &Value) -> [u8; N] {
+    bytes_from_hex(v).try_into().unwrap()
 }
 
 fn fresh_from_hex<const N: usize>(v: &Value) -> Fresh<N> {
-    Fresh::from_entropy(hex_array(v))
+    Fresh::from_entropy(array_from_hex(v))
 }
 
 fn drbg_from_hex(v: &Value) -> Drbg {
@@ -54,7 +54,7 @@ fn drbg_from_hex(v: &Value) -> Drbg {
 }
 
 fn secret_from_hex(v: &Value) -> Secret32 {
-    Secret32::copy_from(&hex_bytes(v)).unwrap()
+    Secret32::copy_from(&bytes_from_hex(v)).unwrap()
 }
 
 fn json_number<T: TryFrom<u64, Error: std::fmt::Debug>>(v: &Value) -> T {
@@ -72,7 +72,7 @@ fn parse_label(v: &Value) -> Label {
 }
 
 fn vector_lineage() -> Lineage {
-    Lineage(hex_array(&load_vectors("root")["lineage"]))
+    Lineage(array_from_hex(&load_vectors("root")["lineage"]))
 }
 
 fn vector_root_key() -> RootKey {
@@ -87,7 +87,7 @@ fn every_label_has_a_vector() {
     let key = secret_from_hex(&load_vectors("kdf")[0]["key"]);
     for label in label::ALL {
         let out = kdf::derive::<32>(&key, label, &KdfContext::new());
-        assert_eq!(out.expose().as_slice(), hex_bytes(&v[label.as_str()]), "{}", label.as_str());
+        assert_eq!(out.expose().as_slice(), bytes_from_hex(&v[label.as_str()]), "{}", label.as_str());
     }
 }
 
@@ -96,29 +96,35 @@ fn kdf_matches_vectors() {
     let v = load_vectors("kdf");
     let key = secret_from_hex(&v[0]["key"]);
     let narrow = kdf::derive::<32>(&key, parse_label(&v[0]["label"]), &KdfContext::new());
-    assert_eq!(narrow.expose().as_slice(), hex_bytes(&v[0]["out"]));
+    assert_eq!(narrow.expose().as_slice(), bytes_from_hex(&v[0]["out"]));
     let ctx = KdfContext::new().u8(1).u16(2).u32(3).u64(4).len_prefixed(b"five").fixed_width(&[6; 32]);
-    assert_eq!(ctx.as_slice(), hex_bytes(&v[1]["ctx"]));
+    assert_eq!(ctx.as_slice(), bytes_from_hex(&v[1]["ctx"]));
     let wide = kdf::derive::<64>(&key, parse_label(&v[1]["label"]), &ctx);
-    assert_eq!(wide.expose().as_slice(), hex_bytes(&v[1]["out"]));
+    assert_eq!(wide.expose().as_slice(), bytes_from_hex(&v[1]["out"]));
 }
 
 #[test]
 fn single_use_seal_matches_vectors() {
     for v in non_empty_list(&load_vectors("su")) {
         let (key, label, ctx) = (secret_from_hex(&v["key"]), parse_label(&v["label"]), KdfContext::new().u32(7));
-        assert_eq!(ctx.as_slice(), hex_bytes(&v["ctx"]));
-        let sealed = kdf::seal(&key, label, &ctx, &hex_bytes(&v["plaintext"]), fresh_from_hex(&v["salt"]));
-        assert_eq!(sealed, hex_bytes(&v["sealed"]));
-        let opened = kdf::open(&key, label, &ctx, &hex_bytes(&v["sealed"])).unwrap();
-        assert_eq!(opened.expose(), hex_bytes(&v["plaintext"]));
+        assert_eq!(ctx.as_slice(), bytes_from_hex(&v["ctx"]));
+        let sealed = kdf::seal_with_single_use_key(
+            &key,
+            label,
+            &ctx,
+            &bytes_from_hex(&v["plaintext"]),
+            fresh_from_hex(&v["salt"]),
+        );
+        assert_eq!(sealed, bytes_from_hex(&v["sealed"]));
+        let opened = kdf::open_with_single_use_key(&key, label, &ctx, &bytes_from_hex(&v["sealed"])).unwrap();
+        assert_eq!(opened.expose(), bytes_from_hex(&v["plaintext"]));
     }
 }
 
 #[test]
 fn drbg_output_is_the_chacha20_key_stream() {
     let v = load_vectors("chance");
-    assert_eq!(drbg_from_hex(&v["seed"]).fresh::<100>().into_bytes().as_slice(), hex_bytes(&v["bytes"]));
+    assert_eq!(drbg_from_hex(&v["seed"]).fresh::<100>().into_bytes().as_slice(), bytes_from_hex(&v["bytes"]));
 }
 
 /// `make.py` asserts that its own X-Wing matches the draft's vector. This test checks the library's key pair.
@@ -126,8 +132,8 @@ fn drbg_output_is_the_chacha20_key_stream() {
 fn x_wing_key_generation_matches_vector() {
     let v = load_vectors("xwing");
     assert_eq!(
-        KemSecret::from_seed(secret_from_hex(&v["seed"])).public().fingerprint().0,
-        hex_array(&v["public_sha256"])
+        KemSecret::from_seed(secret_from_hex(&v["seed"])).public_key().fingerprint().0,
+        array_from_hex(&v["public_sha256"])
     );
 }
 
@@ -136,21 +142,27 @@ fn sealed_box_matches_vector() {
     let v = load_vectors("box");
     let (pair, label, ctx) =
         (KemSecret::from_seed(secret_from_hex(&v["seed"])), parse_label(&v["label"]), KdfContext::new().u32(7));
-    let public = KemPublic::from_bytes(&hex_bytes(&v["public"])).unwrap();
-    assert_eq!(pair.public(), public);
-    let plaintext = hex_bytes(&v["plaintext"]);
-    let sealed =
-        kem::seal_to(&public, label, &ctx, &plaintext, fresh_from_hex(&v["randomness"]), fresh_from_hex(&v["salt"]))
-            .unwrap();
-    assert_eq!(sealed.to_bytes(), hex_bytes(&v["sealed"]));
-    let read = SealedBox::from_bytes(&hex_bytes(&v["sealed"])).unwrap();
-    assert_eq!(kem::open(&pair, label, &ctx, &read).unwrap().expose(), plaintext);
+    let public = KemPublic::from_bytes(&bytes_from_hex(&v["public"])).unwrap();
+    assert_eq!(pair.public_key(), public);
+    let plaintext = bytes_from_hex(&v["plaintext"]);
+    let sealed = kem::seal_to_public_key(
+        &public,
+        label,
+        &ctx,
+        &plaintext,
+        fresh_from_hex(&v["randomness"]),
+        fresh_from_hex(&v["salt"]),
+    )
+    .unwrap();
+    assert_eq!(sealed.to_bytes(), bytes_from_hex(&v["sealed"]));
+    let read = SealedBox::from_bytes(&bytes_from_hex(&v["sealed"])).unwrap();
+    assert_eq!(kem::open_sealed_box(&pair, label, &ctx, &read).unwrap().expose(), plaintext);
 }
 
 fn parse_share_context(v: &Value) -> ShareContext {
     let region = v["region"].as_str().unwrap().parse().unwrap();
     let (epoch, k, n) = (json_number(&v["epoch"]), json_number(&v["threshold"]), json_number(&v["count"]));
-    ShareContext::new(Lineage(hex_array(&v["lineage"])), region, epoch, k, n).unwrap()
+    ShareContext::new(Lineage(array_from_hex(&v["lineage"])), region, epoch, k, n).unwrap()
 }
 
 fn parse_holder((i, v): (usize, &Value)) -> ShareHolder {
@@ -160,23 +172,23 @@ fn parse_holder((i, v): (usize, &Value)) -> ShareHolder {
         signing: VerifyingKey([1; 32]),
         duties: Signature([0; 64]),
     };
-    let (digest, proof_key) = (Digest(hex_array(&v["digest"])), VerifyingKey(hex_array(&v["proof_key"])));
+    let (digest, proof_key) = (Digest(array_from_hex(&v["digest"])), VerifyingKey(array_from_hex(&v["proof_key"])));
     ShareHolder { keys, index: u8::try_from(i + 1).unwrap(), digest, proof_key }
 }
 
 #[test]
 fn dealt_shares_digests_and_proofs_match_vectors() {
     for v in non_empty_list(&load_vectors("sharing")) {
-        let (ctx, challenge) = (parse_share_context(v), hex_bytes(&v["challenge"]));
+        let (ctx, challenge) = (parse_share_context(v), bytes_from_hex(&v["challenge"]));
         let dealt = share::deal(&secret_from_hex(&v["secret"]), &ctx, &mut drbg_from_hex(&v["seed"]));
-        assert_eq!(dealt.len(), usize::from(ctx.count()));
+        assert_eq!(dealt.len(), usize::from(ctx.share_count()));
         for (share, v) in dealt.iter().zip(non_empty_list(&v["shares"])) {
-            assert_eq!(share.to_payload().expose(), hex_bytes(&v["payload"]));
-            assert_eq!(share.digest().0, hex_array(&v["digest"]));
-            assert_eq!(share.proof_key().0, hex_array(&v["proof_key"]));
-            assert_eq!(share.prove(&challenge).0, hex_array(&v["proof"]));
-            let proof = Signature(hex_array(&v["proof"]));
-            assert!(share::verify_proof(&VerifyingKey(hex_array(&v["proof_key"])), &challenge, &proof));
+            assert_eq!(share.to_payload().expose(), bytes_from_hex(&v["payload"]));
+            assert_eq!(share.digest().0, array_from_hex(&v["digest"]));
+            assert_eq!(share.public_proof_key().0, array_from_hex(&v["proof_key"]));
+            assert_eq!(share.sign_challenge(&challenge).0, array_from_hex(&v["proof"]));
+            let proof = Signature(array_from_hex(&v["proof"]));
+            assert!(share::verify_possession_proof(&VerifyingKey(array_from_hex(&v["proof_key"])), &challenge, &proof));
         }
     }
 }
@@ -187,14 +199,14 @@ fn combined_shares_match_vectors() {
         let (ctx, all) = (parse_share_context(v), non_empty_list(&v["shares"]));
         let holders: Vec<ShareHolder> = all.iter().enumerate().map(parse_holder).collect();
         let last = all.iter().rev().take(usize::from(ctx.threshold()));
-        let shares: Vec<Share> = last.map(|v| Share::from_payload(&hex_bytes(&v["payload"])).unwrap()).collect();
-        assert_eq!(share::combine(&shares, &ctx, &holders).unwrap().expose().as_slice(), hex_bytes(&v["secret"]));
+        let shares: Vec<Share> = last.map(|v| Share::from_payload(&bytes_from_hex(&v["payload"])).unwrap()).collect();
+        assert_eq!(share::combine(&shares, &ctx, &holders).unwrap().expose().as_slice(), bytes_from_hex(&v["secret"]));
     }
 }
 
 #[test]
 fn root_key_commitment_matches_vector() {
-    assert_eq!(vector_root_key().commitment(&vector_lineage()).0, hex_array(&load_vectors("root")["commitment"]));
+    assert_eq!(vector_root_key().commitment(&vector_lineage()).0, array_from_hex(&load_vectors("root")["commitment"]));
 }
 
 fn parse_slot_kind_and_kek(v: &Value) -> (SlotKind, SlotKek) {
@@ -221,11 +233,11 @@ fn key_slots_match_vectors_and_unlock() {
             &vector_lineage(),
             &mut drbg_from_hex(&v["seed"]),
         );
-        assert_eq!(slot.to_bytes(), hex_bytes(&v["record"]));
-        let read = KeySlot::from_bytes(&hex_bytes(&v["record"])).unwrap();
+        assert_eq!(slot.to_bytes(), bytes_from_hex(&v["record"]));
+        let read = KeySlot::from_bytes(&bytes_from_hex(&v["record"])).unwrap();
         for slot_kek in [slot_kek, SlotKek::from_static_key(secret_from_hex(&v["locker"]))] {
-            let opened = read.unlock(&slot_kek, &vector_lineage(), &commitment).unwrap();
-            assert_eq!(opened.key().expose(), vector_root_key().key().expose());
+            let opened = read.unlock_root_key(&slot_kek, &vector_lineage(), &commitment).unwrap();
+            assert_eq!(opened.secret().expose(), vector_root_key().secret().expose());
         }
     }
 }
@@ -235,16 +247,17 @@ fn hsm_slot_matches_vector() {
     let (v, mut drbg) = (&load_vectors("hsm_slot"), drbg_from_hex(&load_vectors("hsm_slot")["seed"]));
     let kind = SlotKind::Hsm { node: NodeId(json_number(&v["node"])), seal_epoch: json_number(&v["seal_epoch"]) };
     let new = UnfinishedSlot::generate(json_number(&v["number"]), kind, &mut drbg);
-    assert_eq!(new.lock_context_bytes(&vector_lineage()), hex_bytes(&v["context"]));
+    assert_eq!(new.lock_context_bytes(&vector_lineage()), bytes_from_hex(&v["context"]));
     let seed = new.seed().expose().to_vec();
-    let slot = new.into_key_slot(hex_bytes(&v["locked"]), &vector_root_key(), &vector_lineage(), &mut drbg);
-    assert_eq!(slot.to_bytes(), hex_bytes(&v["record"]));
+    let slot = new.into_key_slot(bytes_from_hex(&v["locked"]), &vector_root_key(), &vector_lineage(), &mut drbg);
+    assert_eq!(slot.to_bytes(), bytes_from_hex(&v["record"]));
     assert_eq!(
         KeySlot::from_bytes(&slot.to_bytes()).unwrap().locked_seed_and_context(&vector_lineage()),
-        (hex_bytes(&v["locked"]), hex_bytes(&v["context"]))
+        (bytes_from_hex(&v["locked"]), bytes_from_hex(&v["context"]))
     );
     assert!(
-        slot.unlock_with_seed(&seed, &vector_lineage(), &vector_root_key().commitment(&vector_lineage())).is_some()
+        slot.unlock_root_key_with_seed(&seed, &vector_lineage(), &vector_root_key().commitment(&vector_lineage()))
+            .is_some()
     );
 }
 
@@ -255,54 +268,66 @@ fn sealed_root_key_halves_match_vectors() {
         (&load_vectors("halves"), load_vectors("hsm_slot"), vector_root_key().commitment(&vector_lineage()));
     let mut drawn = drbg_from_hex(&v["seed"]);
     let halves = RootKeyHalves::split(&vector_root_key(), &mut drawn);
-    let by_hsm = KeySlot::from_bytes(&hex_bytes(&of_hsm["record"])).unwrap();
-    let mut sealed = |slot: &KeySlot| slot.reseal_half(&slot.public, &halves, &vector_lineage(), &mut drawn).unwrap();
+    let by_hsm = KeySlot::from_bytes(&bytes_from_hex(&of_hsm["record"])).unwrap();
+    let mut sealed =
+        |slot: &KeySlot| slot.resealed_with_half_of_root(&slot.public, &halves, &vector_lineage(), &mut drawn).unwrap();
     let (custodians, by_hsm) = (sealed(&vector_slots()[0]), sealed(&by_hsm));
-    assert_eq!((custodians.to_bytes(), by_hsm.to_bytes()), (hex_bytes(&v["custodians"]), hex_bytes(&v["hsm"])));
+    assert_eq!(
+        (custodians.to_bytes(), by_hsm.to_bytes()),
+        (bytes_from_hex(&v["custodians"]), bytes_from_hex(&v["hsm"]))
+    );
     let slot_kek = parse_slot_kind_and_kek(&non_empty_list(&load_vectors("slots"))[0]).1;
-    let one = KeySlot::from_bytes(&custodians.to_bytes()).unwrap().unlock_half(&slot_kek, &vector_lineage()).unwrap();
+    let one = KeySlot::from_bytes(&custodians.to_bytes())
+        .unwrap()
+        .unlock_root_key_half(&slot_kek, &vector_lineage())
+        .unwrap();
     let seed =
         UnfinishedSlot::generate(3, SlotKind::Static, &mut drbg_from_hex(&of_hsm["seed"])).seed().expose().to_vec();
     let other = by_hsm.unlock_half_with_seed(&seed, &vector_lineage()).unwrap();
     assert_eq!(
-        one.combine(&other, &vector_lineage(), &commitment).unwrap().key().expose(),
-        vector_root_key().key().expose()
+        one.combine(&other, &vector_lineage(), &commitment).unwrap().secret().expose(),
+        vector_root_key().secret().expose()
     );
     assert!(one.combine(&one, &vector_lineage(), &commitment).is_none());
-    assert!(custodians.unlock(&slot_kek, &vector_lineage(), &commitment).is_none(), "neither opens alone");
-    assert!(by_hsm.unlock_with_seed(&seed, &vector_lineage(), &commitment).is_none());
+    assert!(custodians.unlock_root_key(&slot_kek, &vector_lineage(), &commitment).is_none(), "neither opens alone");
+    assert!(by_hsm.unlock_root_key_with_seed(&seed, &vector_lineage(), &commitment).is_none());
 }
 
 fn vector_slots() -> Vec<KeySlot> {
     non_empty_list(&load_vectors("slots"))
         .iter()
-        .map(|v| KeySlot::from_bytes(&hex_bytes(&v["record"])).unwrap())
+        .map(|v| KeySlot::from_bytes(&bytes_from_hex(&v["record"])).unwrap())
         .collect()
 }
 
 #[test]
 fn slots_digest_matches_vector() {
-    assert_eq!(slots_digest(&vector_slots()).0, hex_array(&load_vectors("slots_digest")));
+    assert_eq!(slots_digest(&vector_slots()).0, array_from_hex(&load_vectors("slots_digest")));
 }
 
 fn vector_keyring() -> Keyring {
     let mut keyring = Keyring::generate(&mut drbg_from_hex(&load_vectors("keyring")["seed"]));
-    vector_slots().into_iter().for_each(|s| keyring.upsert_slot(SlotPublic { number: s.number, public: s.public }));
+    vector_slots()
+        .into_iter()
+        .for_each(|s| keyring.upsert_slot_public_key(SlotPublic { number: s.number, public: s.public }));
     keyring
 }
 
 #[test]
 fn sealed_keyring_matches_vector() {
     let v = load_vectors("keyring");
-    assert_eq!(vector_keyring().txn_key().public.0, hex_array(&v["txn_public"]));
+    assert_eq!(vector_keyring().public_txn_key().public.0, array_from_hex(&v["txn_public"]));
     assert_eq!(
         vector_keyring().seal(&vector_root_key(), &vector_lineage(), fresh_from_hex(&v["salt"])),
-        hex_bytes(&v["sealed"])
+        bytes_from_hex(&v["sealed"])
     );
-    let opened = Keyring::open(&vector_root_key(), &vector_lineage(), &hex_bytes(&v["sealed"])).unwrap();
-    assert_eq!(opened.txn_key(), vector_keyring().txn_key());
-    assert_eq!(opened.slots(), vector_keyring().slots());
-    assert_eq!(opened.seal(&vector_root_key(), &vector_lineage(), fresh_from_hex(&v["salt"])), hex_bytes(&v["sealed"]));
+    let opened = Keyring::open(&vector_root_key(), &vector_lineage(), &bytes_from_hex(&v["sealed"])).unwrap();
+    assert_eq!(opened.public_txn_key(), vector_keyring().public_txn_key());
+    assert_eq!(opened.slot_public_keys(), vector_keyring().slot_public_keys());
+    assert_eq!(
+        opened.seal(&vector_root_key(), &vector_lineage(), fresh_from_hex(&v["salt"])),
+        bytes_from_hex(&v["sealed"])
+    );
 }
 
 #[test]
@@ -315,26 +340,26 @@ fn record_keys_match_vectors() {
         ("grant", ring.grant_record_key(&user)),
         ("request", ring.request_record_key(&user, &RequestId([1; 16]))),
         ("material", ring.material_record_key(&KeyId([2; 16]), 3, &material)),
-        ("page", ring.audit_record_key(&[4; 16])),
+        ("page", ring.record_key_of_audit_record(&[4; 16])),
     ];
     for (name, record_key) in record_keys {
-        assert_eq!(record_key.to_bytes(), hex_bytes(&v["places"][name]), "{name}");
+        assert_eq!(record_key.to_bytes(), bytes_from_hex(&v["places"][name]), "{name}");
     }
-    assert_eq!(ring.tenant_tag(&"acme".parse().unwrap()).0, hex_array(&v["tenant_acme"]));
-    let tag = (json_number(&v["audit_tag"]["number"]), hex_array(&v["audit_tag"]["tag"]));
-    assert_eq!(ring.audit_tag(&hex_bytes(&v["audit_tag"]["text"])), tag);
+    assert_eq!(ring.tenant_tag(&"acme".parse().unwrap()).0, array_from_hex(&v["tenant_acme"]));
+    let tag = (json_number(&v["audit_tag"]["number"]), array_from_hex(&v["audit_tag"]["tag"]));
+    assert_eq!(ring.audit_tag(&bytes_from_hex(&v["audit_tag"]["text"])), tag);
 }
 
 #[test]
 fn sealed_records_match_vectors() {
     let ring = vector_keyring();
     for v in non_empty_list(&load_vectors("records")) {
-        let record_key = RecordKey::from_bytes(&hex_bytes(&v["place"])).unwrap();
-        let (plaintext, replaces) = (hex_bytes(&v["plaintext"]), json_number(&v["replaces"]));
+        let record_key = RecordKey::from_bytes(&bytes_from_hex(&v["place"])).unwrap();
+        let (plaintext, replaces) = (bytes_from_hex(&v["plaintext"]), json_number(&v["replaces"]));
         let value = ring.seal_record(&vector_lineage(), &record_key, replaces, &plaintext, fresh_from_hex(&v["salt"]));
-        assert_eq!(value, hex_bytes(&v["value"]));
+        assert_eq!(value, bytes_from_hex(&v["value"]));
         assert_eq!(
-            ring.open_record(&vector_lineage(), &record_key, &hex_bytes(&v["value"])).ok().unwrap().expose(),
+            ring.open_record(&vector_lineage(), &record_key, &bytes_from_hex(&v["value"])).ok().unwrap().expose(),
             plaintext
         );
     }
@@ -350,24 +375,24 @@ fn sealed_bucket_keys_match_vector() {
         &mut drbg_from_hex(&v["salts_seed"]),
     );
     assert_eq!(sealed.len(), json_number::<usize>(&v["sealed_bytes"]));
-    assert_eq!(sealed[6..86], hex_bytes(&v["first"]));
-    assert_eq!(sealed[sealed.len() - 80..], hex_bytes(&v["last"]));
-    assert_eq!(crypto::sha256(&[&sealed]).0, hex_array(&v["sealed_sha256"]));
+    assert_eq!(sealed[6..86], bytes_from_hex(&v["first"]));
+    assert_eq!(sealed[sealed.len() - 80..], bytes_from_hex(&v["last"]));
+    assert_eq!(crypto::sha256(&[&sealed]).0, array_from_hex(&v["sealed_sha256"]));
     assert!(WrappingKeys::open(&sealed, &vector_keyring(), &vector_lineage()).is_some());
 }
 
 fn parse_material(v: &Value) -> Material {
     let context = MaterialContext {
-        tenant: TenantTag(hex_array(&v["tenant"])),
-        key: KeyId(hex_array(&v["key"])),
+        tenant: TenantTag(array_from_hex(&v["tenant"])),
+        key: KeyId(array_from_hex(&v["key"])),
         version: json_number(&v["version"]),
-        material: MaterialId(hex_array(&v["material"])),
+        material: MaterialId(array_from_hex(&v["material"])),
         algorithm: Algorithm::from_number(json_number(&v["algorithm"])).unwrap(),
         usage: UsageMask::from_bits(json_number(&v["usage"])).unwrap(),
         exportable: v["exportable"] == 1,
         origin: Origin::from_bytes(&[json_number(&v["origin"])]).unwrap(),
     };
-    Material::new(context, SecretBytes::from_vec(hex_bytes(&v["secret"])))
+    Material::new(context, SecretBytes::from_vec(bytes_from_hex(&v["secret"])))
 }
 
 fn vector_wrapping_keys() -> WrappingKeys {
@@ -381,13 +406,13 @@ fn sealed_material_matches_vectors() {
         let material = parse_material(v);
         let (context, algorithm) = (material.context(), material.context().algorithm);
         assert_eq!(context.usage, UsageMask::for_algorithm(algorithm));
-        assert_eq!(wrapping_keys.seal_material(&material, fresh_from_hex(&v["salt"])), hex_bytes(&v["sealed"]));
-        let opened = wrapping_keys.open_material(context, &hex_bytes(&v["sealed"])).unwrap();
-        assert_eq!(opened.secret().expose(), hex_bytes(&v["secret"]));
+        assert_eq!(wrapping_keys.seal_material(&material, fresh_from_hex(&v["salt"])), bytes_from_hex(&v["sealed"]));
+        let opened = wrapping_keys.open_material(context, &bytes_from_hex(&v["sealed"])).unwrap();
+        assert_eq!(opened.secret().expose(), bytes_from_hex(&v["secret"]));
         let is_usable = algorithm == Algorithm::Aes256Gcm || PrivateKey::parse(algorithm, opened.secret()).is_some();
         assert!(is_usable, "{algorithm:?}");
         let id = VersionId { key: context.key, number: context.version, material: context.material, check: None };
-        assert_eq!(id.with_check_value(algorithm, opened.secret()).to_bytes(), hex_bytes(&v["version_id"]));
+        assert_eq!(id.with_check_value(algorithm, opened.secret()).to_bytes(), bytes_from_hex(&v["version_id"]));
     }
 }
 
@@ -409,15 +434,21 @@ fn every_family_of_algorithms_has_a_vector_of_its_material() {
 #[test]
 fn stored_object_matches_vector() {
     let (v, ring, wrapping_keys) = (load_vectors("object"), vector_keyring(), vector_wrapping_keys());
-    let object = ObjectRecord::from_bytes(&hex_bytes(&v["record"])).unwrap();
-    assert_eq!(object.to_bytes(), hex_bytes(&v["record"]));
-    assert_eq!(object.spec, ObjectSpec::new_raw(ObjectKind::SymmetricKey, AES, 256, 12));
+    let object = ObjectRecord::from_bytes(&bytes_from_hex(&v["record"])).unwrap();
+    assert_eq!(object.to_bytes(), bytes_from_hex(&v["record"]));
+    assert_eq!(object.spec, ObjectSpec::for_raw_bytes(ObjectKind::SymmetricKey, AES, 256, 12));
     assert_eq!((object.created.0, object.updated.0, object.state()), (5, 6, ObjectState::Active));
-    let secret = SecretBytes::from_vec(hex_bytes(&v["secret"]));
-    assert_eq!(wrapping_keys.seal_object(&object, &secret, fresh_from_hex(&v["salt"])), hex_bytes(&v["sealed"]));
-    assert_eq!(wrapping_keys.open_object(&object, &hex_bytes(&v["sealed"])).unwrap().expose(), secret.expose());
+    let secret = SecretBytes::from_vec(bytes_from_hex(&v["secret"]));
+    assert_eq!(
+        wrapping_keys.seal_object_material(&object, &secret, fresh_from_hex(&v["salt"])),
+        bytes_from_hex(&v["sealed"])
+    );
+    assert_eq!(
+        wrapping_keys.open_object_material(&object, &bytes_from_hex(&v["sealed"])).unwrap().expose(),
+        secret.expose()
+    );
     let record_keys = [
-        ("tenant", ring.tenant_record_key(&object.path.tenant)),
+        ("tenant", ring.tenant_policy_record_key(&object.path.tenant)),
         ("last_use", ring.last_use_record_key(&"tenants/acme/keys/invoice".parse().unwrap())),
         ("object", ring.object_record_key(&object.path)),
         ("destroyed", ring.destroyed_object_record_key(&object.path)),
@@ -426,18 +457,18 @@ fn stored_object_matches_vector() {
         ("name", ring.object_name_record_key(&object.path.tenant, &object.metadata.names[0])),
     ];
     for (name, record_key) in record_keys {
-        assert_eq!(record_key.to_bytes(), hex_bytes(&v["places"][name]), "{name}");
+        assert_eq!(record_key.to_bytes(), bytes_from_hex(&v["places"][name]), "{name}");
     }
     let restorable = RestorableObject { object, until: UnixMs(7) };
-    assert_eq!(restorable.to_bytes(), hex_bytes(&v["restorable"]));
-    assert_eq!(RestorableObject::from_bytes(&hex_bytes(&v["restorable"])), Ok(restorable));
+    assert_eq!(restorable.to_bytes(), bytes_from_hex(&v["restorable"]));
+    assert_eq!(RestorableObject::from_bytes(&bytes_from_hex(&v["restorable"])), Ok(restorable));
 }
 
 #[test]
 fn stored_tenant_policies_match_vectors() {
     let first = TenantPolicy { rotation_period_ms: 5, destroy_wait_ms: 6, keys_max: 8, keys: 7, ..Default::default() };
     for (at, policy) in [first, TenantPolicy { objects_max: 10, objects: 9, ..first }].into_iter().enumerate() {
-        let record = hex_bytes(&load_vectors("tenants")[at]);
+        let record = bytes_from_hex(&load_vectors("tenants")[at]);
         assert_eq!(policy.to_bytes(), record);
         assert_eq!(TenantPolicy::from_bytes(&record), Ok(policy));
     }
@@ -460,7 +491,7 @@ fn vectors_in_both_formats(section: &str) -> Vec<(Material, Value)> {
 fn ciphertexts_match_vectors() {
     for (material, v) in vectors_in_both_formats("ciphertexts") {
         let pairs: Vec<(String, String)> = serde_json::from_value(v["context"].clone()).unwrap();
-        let (context, plaintext) = (EncryptionContext::new(&pairs).unwrap(), hex_bytes(&v["plaintext"]));
+        let (context, plaintext) = (EncryptionContext::new(&pairs).unwrap(), bytes_from_hex(&v["plaintext"]));
         let sealed = ciphertext::encrypt(
             &material,
             &plaintext,
@@ -468,8 +499,8 @@ fn ciphertexts_match_vectors() {
             fresh_from_hex(&v["salt"]),
             fresh_from_hex(&v["nonce"]),
         );
-        assert_eq!(sealed.unwrap(), hex_bytes(&v["ciphertext"]));
-        let ciphertext = hex_bytes(&v["ciphertext"]);
+        assert_eq!(sealed.unwrap(), bytes_from_hex(&v["ciphertext"]));
+        let ciphertext = bytes_from_hex(&v["ciphertext"]);
         let parsed = Ciphertext::parse(&ciphertext).unwrap();
         assert_eq!(ciphertext::decrypt(&material, &parsed, &context).unwrap().expose(), plaintext);
     }
@@ -490,7 +521,7 @@ fn seal_stream(material: &Material, plaintext: &[u8], mut sealer: StreamSealer) 
     let (middle, last) = split_into_chunks(plaintext, CHUNK_BYTES);
     let mut stream = sealer.header().as_bytes().to_vec();
     for chunk in &middle {
-        let (sealed, next) = sealer.seal(material, chunk).unwrap();
+        let (sealed, next) = sealer.seal_middle_chunk(material, chunk).unwrap();
         stream.extend(sealed);
         sealer = next;
     }
@@ -504,7 +535,7 @@ fn open_stream(material: &Material, context: &EncryptionContext, stream: &[u8]) 
     let (middle, last) = split_into_chunks(sealed, SEALED_CHUNK_BYTES);
     let mut plaintext = Vec::new();
     for chunk in &middle {
-        let (opened, next) = opener.open(material, chunk.expose()).ok().unwrap();
+        let (opened, next) = opener.open_middle_chunk(material, chunk.expose()).ok().unwrap();
         plaintext.extend_from_slice(opened.expose());
         opener = next;
     }
@@ -514,15 +545,15 @@ fn open_stream(material: &Material, context: &EncryptionContext, stream: &[u8]) 
 
 #[test]
 fn streams_match_vectors() {
-    check_streams("streams", StreamKeyBinding::None);
+    assert_streams_match_vectors("streams", StreamKeyBinding::None);
 }
 
 #[test]
 fn context_bound_streams_match_vectors() {
-    check_streams("bound_streams", StreamKeyBinding::Context);
+    assert_streams_match_vectors("bound_streams", StreamKeyBinding::Context);
 }
 
-fn check_streams(section: &str, binding: StreamKeyBinding) {
+fn assert_streams_match_vectors(section: &str, binding: StreamKeyBinding) {
     for (material, v) in vectors_in_both_formats(section) {
         let pairs: Vec<(String, String)> = serde_json::from_value(v["context"].clone()).unwrap();
         let (context, plaintext) =
@@ -536,11 +567,11 @@ fn check_streams(section: &str, binding: StreamKeyBinding) {
         );
         let stream = seal_stream(&material, &plaintext, sealer);
         assert_eq!(stream.len(), json_number::<usize>(&v["stream_bytes"]));
-        assert_eq!(stream[..STREAM_HEADER_BYTES], hex_array::<STREAM_HEADER_BYTES>(&v["head"]));
-        assert_eq!(stream[stream.len() - 16..], hex_array::<16>(&v["last_tag"]));
-        assert_eq!(crypto::sha256(&[&stream]).0, hex_array(&v["stream_sha256"]));
+        assert_eq!(stream[..STREAM_HEADER_BYTES], array_from_hex::<STREAM_HEADER_BYTES>(&v["head"]));
+        assert_eq!(stream[stream.len() - 16..], array_from_hex::<16>(&v["last_tag"]));
+        assert_eq!(crypto::sha256(&[&stream]).0, array_from_hex(&v["stream_sha256"]));
         if let Some(whole) = v.get("stream") {
-            assert_eq!(stream, hex_bytes(whole));
+            assert_eq!(stream, bytes_from_hex(whole));
         }
         assert_eq!(open_stream(&material, &context, &stream), plaintext);
     }
@@ -550,8 +581,8 @@ fn check_streams(section: &str, binding: StreamKeyBinding) {
 fn state_hash_matches_vectors() {
     for v in non_empty_list(&load_vectors("lthash")) {
         let mut hash = LtHash::new();
-        v["elements"].as_array().unwrap().iter().for_each(|e| hash.add(&hex_bytes(e)));
-        assert_eq!(hash.digest().0, hex_array(&v["bytes_sha256"]));
+        v["elements"].as_array().unwrap().iter().for_each(|e| hash.add(&bytes_from_hex(e)));
+        assert_eq!(hash.digest().0, array_from_hex(&v["bytes_sha256"]));
     }
 }
 

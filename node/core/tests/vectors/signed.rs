@@ -40,24 +40,24 @@ fn load_vectors(section: &str) -> Value {
     found
 }
 
-fn hex_bytes(v: &Value) -> Vec<u8> {
+fn bytes_from_hex(v: &Value) -> Vec<u8> {
     hex::decode(v.as_str().unwrap()).unwrap()
 }
 
-fn hex_array<const N: usize>(v: &Value) -> [u8; N] {
-    hex_bytes(v).try_into().unwrap()
+fn array_from_hex<const N: usize>(v: &Value) -> [u8; N] {
+    bytes_from_hex(v).try_into().unwrap()
 }
 
 fn secret_from_hex(v: &Value) -> Secret32 {
-    Secret32::copy_from(&hex_bytes(v)).unwrap()
+    Secret32::copy_from(&bytes_from_hex(v)).unwrap()
 }
 
 fn vector_lineage() -> Lineage {
-    Lineage(hex_array(&load_vectors("root")["lineage"]))
+    Lineage(array_from_hex(&load_vectors("root")["lineage"]))
 }
 
 fn vector_keyring() -> Keyring {
-    Keyring::generate(&mut Drbg::from_seed(Fresh::from_entropy(hex_array(&load_vectors("keyring")["seed"]))))
+    Keyring::generate(&mut Drbg::from_seed(Fresh::from_entropy(array_from_hex(&load_vectors("keyring")["seed"]))))
 }
 
 #[test]
@@ -67,24 +67,24 @@ fn durable_watermarks_match_vectors() {
         let numbers = |v: &Value| v.as_array().map(|all| all.iter().map(|n| n.as_u64().unwrap()).collect::<Vec<_>>());
         let leader = |n: &[u64]| Ballot { term: n[0], node: NodeId(n[1]) };
         let mark = DurableWatermark {
-            disk: DiskId(hex_array(&v["disk"])),
+            disk: DiskId(array_from_hex(&v["disk"])),
             incarnation: v["incarnation"].as_u64().unwrap(),
             number: v["number"].as_u64().unwrap(),
             vote: numbers(&v["vote"]).map(|n| leader(&n)),
             last: numbers(&v["last"]).map(|n| WatermarkPosition { leader: leader(&n), index: n[2] }),
         };
-        assert_eq!(mark.to_bytes(), hex_bytes(&v["bytes"]));
-        assert_eq!(DurableWatermark::from_bytes(&hex_bytes(&v["bytes"])), Ok(mark));
+        assert_eq!(mark.to_bytes(), bytes_from_hex(&v["bytes"]));
+        assert_eq!(DurableWatermark::from_bytes(&bytes_from_hex(&v["bytes"])), Ok(mark));
     }
 }
 
 #[test]
 fn the_lineage_is_the_hash_of_the_genesis() {
     let v = load_vectors("genesis");
-    assert_eq!(spoken_fingerprint(&Lineage(hex_array(&v["lineage"]))), v["aloud"]);
-    let genesis = Genesis::from_bytes(&hex_bytes(&v["bytes"])).unwrap();
-    assert_eq!(genesis.to_bytes(), hex_bytes(&v["bytes"]));
-    assert_eq!(sha256(&[&genesis.signed_bytes()]).0, hex_array(&v["lineage"]));
+    assert_eq!(spoken_fingerprint(&Lineage(array_from_hex(&v["lineage"]))), v["aloud"]);
+    let genesis = Genesis::from_bytes(&bytes_from_hex(&v["bytes"])).unwrap();
+    assert_eq!(genesis.to_bytes(), bytes_from_hex(&v["bytes"]));
+    assert_eq!(sha256(&[&genesis.signed_bytes()]).0, array_from_hex(&v["lineage"]));
     assert_eq!((genesis.cluster.as_str(), genesis.region.as_str()), ("demo", "eu-west"));
     assert_eq!((genesis.threshold, genesis.initialized_at), (2, UnixMs(1_700_000_000_000)));
     assert_eq!(genesis.custodians[1].recipient, "age1bob");
@@ -94,7 +94,7 @@ fn the_lineage_is_the_hash_of_the_genesis() {
         genesis.member_list.members.iter().map(|m| (m.node.0, m.role)).next_back(),
         Some((3, MemberRole::Voter))
     );
-    assert_eq!(genesis.txn_public, vector_keyring().txn_key().public);
+    assert_eq!(genesis.txn_public, vector_keyring().public_txn_key().public);
 }
 
 #[test]
@@ -107,19 +107,20 @@ fn signed_config_matches_vector() {
         previous: Digest([0xa0; 32]),
         root: 1,
         seal_epoch: 3,
-        txn_key: vector_keyring().txn_key(),
-        root_commitment: Digest(hex_array(&load_vectors("root")["commitment"])),
-        slots: Digest(hex_array(&load_vectors("slots_digest"))),
+        txn_key: vector_keyring().public_txn_key(),
+        root_commitment: Digest(array_from_hex(&load_vectors("root")["commitment"])),
+        slots: Digest(array_from_hex(&load_vectors("slots_digest"))),
         member_list: Digest([3; 32]),
         custodians: Digest([4; 32]),
         keyring: Digest([5; 32]),
         mandate: None,
         resharing: None,
     };
-    assert_eq!(config.to_bytes(), hex_bytes(&v["bytes"]));
-    let read = ClusterConfig::from_bytes(&hex_bytes(&v["bytes"])).unwrap();
-    let signed_config = SignedConfig { config: read, signature: Signature(hex_array(&v["signature"])), survivor: None };
-    assert!(verify_config(&signed_config, &vector_keyring().txn_key().public));
+    assert_eq!(config.to_bytes(), bytes_from_hex(&v["bytes"]));
+    let read = ClusterConfig::from_bytes(&bytes_from_hex(&v["bytes"])).unwrap();
+    let signed_config =
+        SignedConfig { config: read, signature: Signature(array_from_hex(&v["signature"])), survivor: None };
+    assert!(verify_config(&signed_config, &vector_keyring().public_txn_key().public));
     assert_eq!(vector_keyring().sign_config(config), signed_config);
 }
 
@@ -142,19 +143,25 @@ fn signed_mandate_matches_vector() {
         opener: "spiffe://example.org/claviger/operator/root".parse().unwrap(),
         stay: Default::default(),
     };
-    assert_eq!(mandate.to_bytes(), hex_bytes(&v["bytes"]));
-    assert_eq!(mandate.digest().0, hex_array(&v["digest"]));
+    assert_eq!(mandate.to_bytes(), bytes_from_hex(&v["bytes"]));
+    assert_eq!(mandate.digest().0, array_from_hex(&v["digest"]));
     let restore_rehearsal = Mandate { source: RecoverySource::Rehearsed(Digest([0x65; 32])), ..mandate.clone() };
-    assert_eq!(restore_rehearsal.to_bytes(), hex_bytes(&v["restore_rehearsal"]));
-    assert_eq!(Mandate::from_bytes(&hex_bytes(&v["restore_rehearsal"])), Ok(restore_rehearsal));
+    assert_eq!(restore_rehearsal.to_bytes(), bytes_from_hex(&v["restore_rehearsal"]));
+    assert_eq!(Mandate::from_bytes(&bytes_from_hex(&v["restore_rehearsal"])), Ok(restore_rehearsal));
     let beside = Mandate { stay: [5, 6].map(NodeId).into(), ..mandate.clone() };
-    assert_eq!((beside.to_bytes(), beside.digest().0), (hex_bytes(&v["beside"]), hex_array(&v["beside_digest"])));
-    assert_eq!(Mandate::from_bytes(&hex_bytes(&v["beside"])), Ok(beside));
-    let signed = SignedMandate::from_bytes(&hex_bytes(&v["signed"])).unwrap();
-    assert_eq!((&signed.mandate, sha256(&[&signed.custodians.to_bytes()]).0), (&mandate, hex_array(&v["custodians"])));
-    assert_eq!(signed.to_bytes(), hex_bytes(&v["signed"]));
+    assert_eq!(
+        (beside.to_bytes(), beside.digest().0),
+        (bytes_from_hex(&v["beside"]), array_from_hex(&v["beside_digest"]))
+    );
+    assert_eq!(Mandate::from_bytes(&bytes_from_hex(&v["beside"])), Ok(beside));
+    let signed = SignedMandate::from_bytes(&bytes_from_hex(&v["signed"])).unwrap();
+    assert_eq!(
+        (&signed.mandate, sha256(&[&signed.custodians.to_bytes()]).0),
+        (&mandate, array_from_hex(&v["custodians"]))
+    );
+    assert_eq!(signed.to_bytes(), bytes_from_hex(&v["signed"]));
     let digest = share_verification::digest_to_sign(&vector_lineage(), &signed.custodians, UnixMs(1_700_000_000_000));
-    assert_eq!(digest.0, hex_array(&v["rehearsal"]), "what the same custodians sign in a share verification");
+    assert_eq!(digest.0, array_from_hex(&v["rehearsal"]), "what the same custodians sign in a share verification");
     // `PendingMandate` accepts each signature.
     let mut pending = PendingMandate::new(mandate, signed.custodians.clone());
     let last = signed.consents.len() - 1;
@@ -178,13 +185,13 @@ fn signed_approval_matches_vector() {
         body: b"what is asked".to_vec(),
         expires: UnixMs(1_700_000_000_000),
     };
-    assert_eq!(pending.to_bytes(), hex_bytes(&v["petition"]));
-    assert_eq!(PendingApproval::from_bytes(&hex_bytes(&v["petition"])), Ok(pending.clone()));
-    assert_eq!(pending.approval_id().0, hex_array(&v["number"]));
+    assert_eq!(pending.to_bytes(), bytes_from_hex(&v["petition"]));
+    assert_eq!(PendingApproval::from_bytes(&bytes_from_hex(&v["petition"])), Ok(pending.clone()));
+    assert_eq!(pending.approval_id().0, array_from_hex(&v["number"]));
     let key = SigningKey::from_seed(Secret32::copy_from(&[0x64; 32]).unwrap());
     let approval = Approval {
         custodian: "spiffe://example.org/claviger/custodian/c1".parse().unwrap(),
-        signature: Signature(hex_array(&v["signature"])),
+        signature: Signature(array_from_hex(&v["signature"])),
         time: UnixMs(1),
         key: KeyHash([2; 32]),
     };
@@ -196,7 +203,7 @@ fn signed_approval_matches_vector() {
     assert!(!Approval { custodian: pending.requester.clone(), ..approval }.is_valid_for(&pending, &own));
 }
 
-fn records_txn(key: RecordKey, grant: RecordKey) -> Txn {
+fn sample_txn_with_put_and_delete(key: RecordKey, grant: RecordKey) -> Txn {
     Txn {
         id: TxnId([1; 16]),
         txn_count: 4,
@@ -237,9 +244,9 @@ fn snapshot_chunks_and_file_match_vectors() {
         shared: Digest([1; 32]),
         local: Digest([2; 32]),
     };
-    assert_eq!(header.to_bytes(), hex_bytes(&v["header"]));
-    assert_eq!(SnapshotHeader::from_bytes(&hex_bytes(&v["header"])), Ok(header.clone()));
-    assert_eq!(header.snapshot_id().0, hex_array(&v["image"]));
+    assert_eq!(header.to_bytes(), bytes_from_hex(&v["header"]));
+    assert_eq!(SnapshotHeader::from_bytes(&bytes_from_hex(&v["header"])), Ok(header.clone()));
+    assert_eq!(header.snapshot_id().0, array_from_hex(&v["image"]));
     let pair = |table, key: &[u8], value: &[u8]| SnapshotPair { table, key: key.to_vec(), value: value.to_vec() };
     let (records, machine) = (SnapshotTable::Records, SnapshotTable::Machine);
     let chunks = [
@@ -250,16 +257,16 @@ fn snapshot_chunks_and_file_match_vectors() {
         (SnapshotProgress::new(header.snapshot_id()), SnapshotProgress::new(header.snapshot_id()));
     let mut written = file::encode_header(&header);
     let mut parts: Vec<_> = (0..).zip(chunks).map(|(number, pairs)| SnapshotChunk { number, pairs }).collect();
-    let mut cut: Vec<_> = parts.drain(..).map(|chunk| given.encode_chunk(chunk).unwrap()).collect();
+    let mut cut: Vec<_> = parts.drain(..).map(|chunk| given.count_and_encode_chunk(chunk).unwrap()).collect();
     cut.push(given.encode_end());
     for ((part, link), n) in cut.iter().zip(0..) {
-        assert_eq!((part, link.0), (&hex_bytes(&v["parts"][n]), hex_array(&v["links"][n])));
-        assert!(taken.accept_part(part, link).is_ok());
+        assert_eq!((part, link.0), (&bytes_from_hex(&v["parts"][n]), array_from_hex(&v["links"][n])));
+        assert!(taken.verify_and_count_part(part, link).is_ok());
         written.extend(file::encode_part(part, link));
     }
     let identity = SigningKey::from_seed(secret_from_hex(&v["identity"]));
     written.extend(file::encode_signed_trailer(NodeId(2), &identity, &cut[2].1));
-    assert_eq!(written, hex_bytes(&v["file"]));
+    assert_eq!(written, bytes_from_hex(&v["file"]));
 }
 
 #[test]
@@ -274,37 +281,43 @@ fn signed_batch_matches_vector() {
         Effect::Checkpoint(checkpoint),
         Effect::Init,
     ];
-    let txns = [records_txn(key, grant)].into_iter().chain((0..).zip(effects).map(effect_only_txn)).collect();
+    let txns = [sample_txn_with_put_and_delete(key, grant)]
+        .into_iter()
+        .chain((0..).zip(effects).map(effect_only_txn))
+        .collect();
     let batch = TxnBatch { lineage: vector_lineage(), generation: 1, author: NodeId(2), signer: 1, txns };
-    assert_eq!(batch.to_bytes(), hex_bytes(&v["bytes"]));
-    assert_eq!(ring.sign_batch(batch).signature.0, hex_array(&v["signature"]));
-    let read = TxnBatch::from_bytes(&hex_bytes(&v["bytes"])).unwrap();
-    let signed = SignedBatch { batch: read, signature: Signature(hex_array(&v["signature"])) };
-    assert!(verify_batch(&signed, &ring.txn_key()));
+    assert_eq!(batch.to_bytes(), bytes_from_hex(&v["bytes"]));
+    assert_eq!(ring.sign_batch(batch).signature.0, array_from_hex(&v["signature"]));
+    let read = TxnBatch::from_bytes(&bytes_from_hex(&v["bytes"])).unwrap();
+    let signed = SignedBatch { batch: read, signature: Signature(array_from_hex(&v["signature"])) };
+    assert!(verify_batch(&signed, &ring.public_txn_key()));
 }
 
 #[test]
 fn share_in_transit_matches_vector() {
     let v = load_vectors("ceremony");
-    let key = CeremonyKey::from_bytes(&hex_bytes(&v["statement"])).unwrap();
+    let key = CeremonyKey::from_bytes(&bytes_from_hex(&v["statement"])).unwrap();
     assert_eq!((key.lineage, key.generation, key.seal_epoch, key.host), (vector_lineage(), 1, 2, NodeId(3)));
     assert_eq!((key.incarnation, key.expires), (4, UnixMs(5)));
-    assert_eq!(key.to_bytes(), hex_bytes(&v["statement"]));
+    assert_eq!(key.to_bytes(), bytes_from_hex(&v["statement"]));
     assert_eq!((key.custodians, key.opened, key.opener.name.as_str()), (Digest([0xBB; 32]), UnixMs(6), "root"));
-    assert_eq!(key.digest().0, hex_array(&v["digest"]));
-    assert_eq!(key.id().0, hex_array(&v["id"]));
+    assert_eq!(key.digest().0, array_from_hex(&v["digest"]));
+    assert_eq!(key.ceremony_id().0, array_from_hex(&v["id"]));
     let identity = SigningKey::from_seed(secret_from_hex(&v["identity"]));
-    let signed = SignedCeremonyKey { key: key.clone(), signature: Signature(hex_array(&v["signature"])) };
-    assert!(signed.verify(&identity.public_key()));
+    let signed = SignedCeremonyKey { key: key.clone(), signature: Signature(array_from_hex(&v["signature"])) };
+    assert!(signed.is_signed_by(&identity.public_key()));
 
     let alice = "spiffe://example.org/claviger/custodian/alice".parse().unwrap();
-    assert_eq!(key.challenge(1, &alice), hex_bytes(&v["challenge"]));
-    let payload = hex_bytes(&load_vectors("sharing")[0]["shares"][0]["payload"]);
+    assert_eq!(key.possession_challenge(1, &alice), bytes_from_hex(&v["challenge"]));
+    let payload = bytes_from_hex(&load_vectors("sharing")[0]["shares"][0]["payload"]);
     let share = Share::from_payload(&payload).unwrap();
-    let mut drbg = Drbg::from_seed(Fresh::from_entropy(hex_array(&v["seed"])));
-    assert_eq!(key_transport::seal_share(&key, &alice, &share, &mut drbg), Some(hex_bytes(&v["sealed"])));
+    let mut drbg = Drbg::from_seed(Fresh::from_entropy(array_from_hex(&v["seed"])));
+    assert_eq!(
+        key_transport::seal_share_to_ceremony_key(&key, &alice, &share, &mut drbg),
+        Some(bytes_from_hex(&v["sealed"]))
+    );
     let pair = KemSecret::from_seed(secret_from_hex(&v["key"]));
-    let opened = key_transport::open_share(&key, &pair, &alice, 1, &hex_bytes(&v["sealed"])).unwrap();
+    let opened = key_transport::open_share(&key, &pair, &alice, 1, &bytes_from_hex(&v["sealed"])).unwrap();
     assert_eq!(opened.to_payload().expose(), payload);
 }
 
@@ -312,40 +325,43 @@ fn share_in_transit_matches_vector() {
 fn root_key_in_transit_matches_vector() {
     let v = load_vectors("transit");
     let pair = KemSecret::from_seed(secret_from_hex(&v["key"]));
-    let (to, nonce) = (NodeId(2), hex_array(&v["nonce"]));
-    let key = OneTimeKey { lineage: vector_lineage(), to, seal_epoch: 5, nonce, public: pair.public() };
+    let (to, nonce) = (NodeId(2), array_from_hex(&v["nonce"]));
+    let key = OneTimeKey { lineage: vector_lineage(), to, seal_epoch: 5, nonce, public: pair.public_key() };
     let root = RootKey::new(1, secret_from_hex(&load_vectors("root")["key"]));
-    let mut drbg = Drbg::from_seed(Fresh::from_entropy(hex_array(&v["seed"])));
-    assert_eq!(key_transport::seal_root(&root, &key, &mut drbg), Some(hex_bytes(&v["sealed"])));
-    assert_eq!(key_transport::RootKeyProver::new(&root, &vector_lineage()).prove(&key), hex_array(&v["holding"]));
-    let opened = key_transport::open_root(&hex_bytes(&v["sealed"]), &key, &pair).unwrap();
-    assert_eq!((opened.number(), opened.key().expose()), (1, root.key().expose()));
+    let mut drbg = Drbg::from_seed(Fresh::from_entropy(array_from_hex(&v["seed"])));
+    assert_eq!(key_transport::seal_root_to_one_time_key(&root, &key, &mut drbg), Some(bytes_from_hex(&v["sealed"])));
+    assert_eq!(key_transport::RootKeyProver::new(&root, &vector_lineage()).prove(&key), array_from_hex(&v["holding"]));
+    let opened = key_transport::open_root(&bytes_from_hex(&v["sealed"]), &key, &pair).unwrap();
+    assert_eq!((opened.number(), opened.secret().expose()), (1, root.secret().expose()));
     let identity = SigningKey::from_seed(secret_from_hex(&v["identity"]));
-    assert_eq!(key.sign(&identity).0, hex_array(&v["signature"]));
+    assert_eq!(key.sign(&identity).0, array_from_hex(&v["signature"]));
 }
 
 #[test]
 fn member_list_ticket_and_announcement_match_vectors() {
     let v = load_vectors("members");
-    let member_list = MemberList::from_bytes(&hex_bytes(&v["roster"])).unwrap();
+    let member_list = MemberList::from_bytes(&bytes_from_hex(&v["roster"])).unwrap();
     assert_eq!((member_list.epoch, member_list.previous_voters.clone()), (2, [NodeId(1), NodeId(3)].into()));
     assert_eq!(
         member_list.members.iter().map(|m| m.role).collect::<Vec<_>>(),
         [MemberRole::Voter, MemberRole::Learner, MemberRole::Retired]
     );
-    assert_eq!(member_list.to_bytes(), hex_bytes(&v["roster"]));
+    assert_eq!(member_list.to_bytes(), bytes_from_hex(&v["roster"]));
     let text = v["ticket"]["text"].as_str().unwrap();
     let ticket = JoinTicket::from_text(text).unwrap();
-    assert_eq!((ticket.to_text().as_str(), ticket.digest().0), (text, hex_array(&v["ticket"]["digest"])));
+    assert_eq!(
+        (ticket.to_text().as_str(), ticket.digest_of_secret().0),
+        (text, array_from_hex(&v["ticket"]["digest"]))
+    );
     assert_eq!((ticket.node, ticket.lineage, ticket.seeds.len()), (NodeId(4), vector_lineage(), 2));
     let key = SigningKey::from_seed(secret_from_hex(&v["address"]["identity"]));
     let member = Member {
         node: NodeId(4),
         key: key.public_key(),
-        disk: DiskId(hex_array(&v["address"]["disk"])),
+        disk: DiskId(array_from_hex(&v["address"]["disk"])),
         role: MemberRole::Voter,
     };
     let announcement = AddressAnnouncement::sign(&member, 7, "n4:8444", &key);
-    assert_eq!(announcement.to_bytes(), hex_bytes(&v["address"]["bytes"]));
+    assert_eq!(announcement.to_bytes(), bytes_from_hex(&v["address"]["bytes"]));
     assert!(AddressAnnouncement::from_bytes(&announcement.to_bytes()).unwrap().is_signed_by(&member));
 }

@@ -220,13 +220,15 @@ impl DaemonConfig {
     ) -> Result<DaemonConfig, ConfigFileErrors> {
         let mut r = ConfigReader::new(file, text, variables)?;
         let config = (|| {
-            let (node, listen) = (read_node(&mut r), read_listen(&mut r));
+            let (node, listen) = (read_node_section(&mut r), read_listen_section(&mut r));
             let protocols = read_protocols(&mut r, listen.as_ref());
             let (tls_clients, tls_peers) = (read_tls_files(&mut r, "tls.clients"), read_tls_files(&mut r, "tls.peers"));
             let (peers, administrators) =
-                (read_peers(&mut r, node.as_ref().map(|n| n.id)), read_administrators(&mut r));
-            let (unseal, by_peers, hsm) = (read_unseal(&mut r), read_unseal_by_peers(&mut r), read_hsm(&mut r));
-            let (raft, limits, log) = (read_raft(&mut r), read_limits(&mut r), read_log(&mut r));
+                (read_peer_addresses(&mut r, node.as_ref().map(|n| n.id)), read_administrators(&mut r));
+            let (unseal, by_peers, hsm) =
+                (read_unseal_section(&mut r), read_unseal_by_peers(&mut r), read_hsm_section(&mut r));
+            let (raft, limits, log) =
+                (read_raft_section(&mut r), read_limits_section(&mut r), read_log_section(&mut r));
             let strict_audit = r.read_bool("audit", "strict", false);
             let audit_keep_days = r.read_number("audit", "keep_days", Some(0), 0..=KEEP_DAYS_MAX);
             Some(DaemonConfig {
@@ -247,7 +249,7 @@ impl DaemonConfig {
                 log: log?,
             })
         })();
-        r.finish(config)
+        r.reject_unknown_and_finish(config)
     }
 }
 
@@ -269,14 +271,14 @@ impl DaemonConfig {
     }
 }
 
-fn read_node(r: &mut ConfigReader) -> Option<NodeSection> {
+fn read_node_section(r: &mut ConfigReader) -> Option<NodeSection> {
     let id = r.read_number("node", "id", None, 1..=u64::from(u32::MAX));
     let (data_dir, cluster) = (r.read_path("node", "data_dir"), r.read_name("node", "cluster"));
     let (region, location) = (r.read_name("node", "region"), r.read_optional_name("node", "location"));
     Some(NodeSection { id: NodeId(id?), data_dir: data_dir?, cluster: cluster?, region: region?, location: location? })
 }
 
-fn read_listen(r: &mut ConfigReader) -> Option<ListenSection> {
+fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     let clients = r.read_address("listen", "clients", "127.0.0.1:7001");
     let peers = r.read_address("listen", "peers", "127.0.0.1:7002");
     let metrics = r.read_address("listen", "metrics", "127.0.0.1:7003");
@@ -318,7 +320,7 @@ fn read_tls_files(r: &mut ConfigReader, section: &'static str) -> Option<TlsFile
     Some(TlsFiles { ca: ca?, cert: cert?, key: key? })
 }
 
-fn read_peers(r: &mut ConfigReader, this: Option<NodeId>) -> Option<BTreeMap<NodeId, String>> {
+fn read_peer_addresses(r: &mut ConfigReader, this: Option<NodeId>) -> Option<BTreeMap<NodeId, String>> {
     let mut peers = BTreeMap::new();
     for (id, address) in r.read_free_form_section("peers") {
         let Some(node) = parse_node_id(&id) else {
@@ -377,7 +379,7 @@ fn read_administrators(r: &mut ConfigReader) -> Option<Vec<Identity>> {
     }
 }
 
-fn read_unseal(r: &mut ConfigReader) -> Option<UnsealSection> {
+fn read_unseal_section(r: &mut ConfigReader) -> Option<UnsealSection> {
     match r.read_choice("unseal", "kind", Some("custodians"), &["custodians", "static"])? {
         "static" => r.read_path("unseal", "file").map(UnsealSection::Static),
         _ => {
@@ -394,8 +396,8 @@ fn read_unseal_by_peers(r: &mut ConfigReader) -> Option<bool> {
 }
 
 /// The outer `None`: a setting is wrong. The inner one: there is no HSM.
-fn read_hsm(r: &mut ConfigReader) -> Option<Option<HsmSection>> {
-    if !r.has_section("hsm", &["module", "token", "key", "pin_file", "needed"]) {
+fn read_hsm_section(r: &mut ConfigReader) -> Option<Option<HsmSection>> {
+    if !r.declare_keys_and_check_if_any_set("hsm", &["module", "token", "key", "pin_file", "needed"]) {
         return Some(None);
     }
     let (module, pin_file) = (r.read_path("hsm", "module"), r.read_path("hsm", "pin_file"));
@@ -404,7 +406,7 @@ fn read_hsm(r: &mut ConfigReader) -> Option<Option<HsmSection>> {
     Some(Some(HsmSection { module: module?, token: token?, key: key?, pin_file: pin_file?, needed: needed? }))
 }
 
-fn read_raft(r: &mut ConfigReader) -> Option<RaftSection> {
+fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {
     let defaults = RaftSection::default();
     let heartbeat_ms = r.read_number("raft", "heartbeat_ms", Some(defaults.heartbeat_ms), 10..=10_000);
     let election_min_ms = r.read_number("raft", "election_min_ms", Some(defaults.election_min_ms), 20..=60_000);
@@ -450,7 +452,7 @@ fn read_raft(r: &mut ConfigReader) -> Option<RaftSection> {
     Some(raft)
 }
 
-fn read_limits(r: &mut ConfigReader) -> Option<LimitsSection> {
+fn read_limits_section(r: &mut ConfigReader) -> Option<LimitsSection> {
     let defaults = LimitsSection::default();
     let mut count = |key, default: usize, max| r.read_number("limits", key, Some(default as u64), 1..=max);
     let handshakes = count("handshakes", defaults.handshakes, 65_536);
@@ -469,7 +471,7 @@ fn read_limits(r: &mut ConfigReader) -> Option<LimitsSection> {
     })
 }
 
-fn read_log(r: &mut ConfigReader) -> Option<LogSection> {
+fn read_log_section(r: &mut ConfigReader) -> Option<LogSection> {
     let format = r.read_choice("log", "format", Some("text"), &["text", "json"]);
     let level = r.read_choice("log", "level", Some("info"), &["error", "warn", "info", "debug", "trace"]);
     let format = if format? == "json" { LogFormat::Json } else { LogFormat::Text };

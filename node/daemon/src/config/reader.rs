@@ -58,7 +58,7 @@ impl<'a> ConfigReader<'a> {
             file,
             settings: BTreeMap::new(),
             sections: BTreeMap::new(),
-            variables: operator_set_variables(variables),
+            variables: without_empty_or_kubernetes_variables(variables),
             known_keys: BTreeSet::new(),
             free_form_sections: BTreeSet::new(),
             errors: Vec::new(),
@@ -67,7 +67,7 @@ impl<'a> ConfigReader<'a> {
             return Err(ConfigFileErrors(vec![ConfigFileError::for_file(file, "longer than 1 MiB".into())]));
         }
         match DeTable::parse(text) {
-            Ok(table) => reader.flatten_table(text, "", table.get_ref()),
+            Ok(table) => reader.collect_settings_from_table(text, "", table.get_ref()),
             Err(e) => return Err(ConfigFileErrors(vec![reader.syntax_error(text, &e)])),
         }
         Ok(reader)
@@ -80,14 +80,14 @@ impl<'a> ConfigReader<'a> {
         ConfigFileError { location, key: String::new(), message: format!("not TOML: {}", e.message()) }
     }
 
-    fn flatten_table(&mut self, text: &str, section: &str, table: &DeTable<'_>) {
+    fn collect_settings_from_table(&mut self, text: &str, section: &str, table: &DeTable<'_>) {
         for (key, value) in table {
             let (name, line) = (key.get_ref().to_string(), line_number_of_span(text, &key.span()));
             match value.get_ref() {
                 DeValue::Table(inner) => {
                     let path = if section.is_empty() { name } else { format!("{section}.{name}") };
                     self.sections.entry(path.clone()).or_insert(line);
-                    self.flatten_table(text, &path, inner);
+                    self.collect_settings_from_table(text, &path, inner);
                 }
                 leaf => {
                     self.settings
@@ -145,7 +145,8 @@ impl<'a> ConfigReader<'a> {
     /// A path, relative to the file's folder.
     pub(super) fn read_path(&mut self, section: &'static str, key: &'static str) -> Option<PathBuf> {
         let base = self.file.parent().unwrap_or(Path::new("")).to_owned();
-        let given = |raw: &RawValue| home::resolve_path(&base, raw_as_str(raw).filter(|t| !t.is_empty())?);
+        let given =
+            |raw: &RawValue| home::resolve_against_home_or_base(&base, raw_as_str(raw).filter(|t| !t.is_empty())?);
         self.read_setting(section, key, None, "a path", given)
     }
 
@@ -157,7 +158,7 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// Whether an optional section has any setting. `keys` are the ones that it can have.
-    pub(super) fn has_section(&mut self, section: &'static str, keys: &[&'static str]) -> bool {
+    pub(super) fn declare_keys_and_check_if_any_set(&mut self, section: &'static str, keys: &[&'static str]) -> bool {
         self.known_keys.extend(keys.iter().map(|key| (section, (*key).to_owned())));
         let prefix = env_variable_name(section, "");
         self.settings.keys().any(|(s, _)| s == section) || self.variables.keys().any(|name| name.starts_with(&prefix))
@@ -249,7 +250,7 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// Refuses unknown settings. Returns `value` if there was no error at all.
-    pub(super) fn finish<T>(mut self, value: Option<T>) -> Result<T, ConfigFileErrors> {
+    pub(super) fn reject_unknown_and_finish<T>(mut self, value: Option<T>) -> Result<T, ConfigFileErrors> {
         self.report_unknown_settings();
         self.report_unknown_variables();
         match value {
@@ -348,7 +349,7 @@ impl<'a> ConfigReader<'a> {
 
 /// Keeps the variables that an operator has set. Drops empty ones, and those that Kubernetes makes from the name of
 /// each Service (NAME_SERVICE_HOST, NAME_SERVICE_PORT, NAME_PORT and more): a Service may be called `clavigerd`.
-fn operator_set_variables(mut variables: BTreeMap<String, String>) -> BTreeMap<String, String> {
+fn without_empty_or_kubernetes_variables(mut variables: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let services: Vec<_> =
         variables.keys().filter_map(|v| v.strip_suffix("_SERVICE_HOST")).map(str::to_owned).collect();
     let injected = |variable: &str| {

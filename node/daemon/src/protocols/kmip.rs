@@ -44,7 +44,7 @@ async fn answer_requests(
         };
         // A client tries its next server when it loses the connection, but not when it gets an error. A majority is often back
         // within seconds, and Ceph would keep using the closed connection.
-        if session.seal_view() != NodeSealState::Open {
+        if session.current_seal_state() != NodeSealState::Open {
             return Ok(());
         }
         let permit = in_flight.try_acquire(session.connection.key_hash());

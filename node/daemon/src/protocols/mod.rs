@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
 /// Runs `serve_connection` for each connection until `stop`; then lets requests under way finish.
-pub async fn serve<F: Future<Output = ()> + Send + 'static>(
+pub async fn accept_and_serve_connections<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     config: ListenerConfig<ClientConnection>,
     service: Arc<Service>,
@@ -25,10 +25,10 @@ pub async fn serve<F: Future<Output = ()> + Send + 'static>(
 ) -> Result<(), tonic::transport::Error> {
     let in_flight = InFlightLimit::new(config.limits.requests_in_flight, config.traffic.clone());
     let ((mut verified_rx, _accepting), mut tasks) =
-        (listen::spawn_acceptor(listener, config, stop.clone()), JoinSet::new());
+        (listen::spawn_tls_accept_loop(listener, config, stop.clone()), JoinSet::new());
     while let Some(stream) = verified_rx.recv().await {
         while tasks.try_join_next().is_some() {}
-        let session = Session { service: service.clone(), connection: stream.info().clone() };
+        let session = Session { service: service.clone(), connection: stream.peer_info().clone() };
         tasks.spawn(serve_connection(stream, session, in_flight.clone(), stop.clone()));
     }
     while tasks.join_next().await.is_some() {}

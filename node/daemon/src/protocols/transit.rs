@@ -68,7 +68,7 @@ async fn handle_request(
         None => overloaded_reply(),
     };
     let (mut status, mut body, counted) = (reply.status, reply.body(), in_flight.new_byte_reservation(key));
-    if body.len() > SHORT_BYTES && !counted.grow_to(body.len()) {
+    if body.len() > SHORT_BYTES && !counted.grow_to_and_check_fit(body.len()) {
         (status, body) = (overloaded_reply().status, overloaded_reply().body());
     }
     let response =

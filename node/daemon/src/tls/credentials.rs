@@ -69,8 +69,8 @@ impl TlsCredentials {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let clients = NodeCertificateAndKey::load(&config.tls_clients, now)?;
         let peers = NodeCertificateAndKey::load(&config.tls_peers, now)?;
-        clients.verified_trust_domain(&config.tls_clients.cert, config.node.id)?;
-        let domain = peers.verified_trust_domain(&config.tls_peers.cert, config.node.id)?;
+        clients.check_node_id_and_get_trust_domain(&config.tls_clients.cert, config.node.id)?;
+        let domain = peers.check_node_id_and_get_trust_domain(&config.tls_peers.cert, config.node.id)?;
         let identity = parse_peer_certificate(&peers.chain[0], &domain)
             .map_err(|error| file_error(&config.tls_peers.cert, error))?;
         let callers = read_authorities(&config.tls_clients.ca)?;
@@ -134,7 +134,7 @@ impl TlsCredentials {
 /// # Errors
 /// The file is not an Ed25519 key in PKCS #8.
 pub fn read_identity_seed(files: &TlsFiles) -> Result<Secret32, CredentialFileError> {
-    let seed = key_encoding::ed25519_seed(read_private_key(&files.key)?.secret_der());
+    let seed = key_encoding::ed25519_seed_from_pkcs8(read_private_key(&files.key)?.secret_der());
     seed.ok_or_else(|| file_error(&files.key, "a node's key must be Ed25519, in PKCS #8"))
 }
 
@@ -165,7 +165,11 @@ impl NodeCertificateAndKey {
     }
 
     /// The certificate's trust domain. Refuses a certificate that names another node than the configuration.
-    fn verified_trust_domain(&self, cert: &Path, configured: NodeId) -> Result<Segment, CredentialFileError> {
+    fn check_node_id_and_get_trust_domain(
+        &self,
+        cert: &Path,
+        configured: NodeId,
+    ) -> Result<Segment, CredentialFileError> {
         let (domain, claims) = parse_node_identity(&self.cert_info).map_err(|error| file_error(cert, error))?;
         if claims == configured {
             return Ok(domain);

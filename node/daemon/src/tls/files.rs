@@ -5,7 +5,7 @@ use claviger_core::secret::{Secret32, SecretBytes};
 use claviger_core::ticket::JoinTicket;
 use claviger_core::time::UnixMs;
 use claviger_host::pem_file;
-use claviger_host::private_file::is_too_open;
+use claviger_host::private_file::is_accessible_to_other_users;
 use claviger_server::parse_leaf_certificate;
 use rustls::RootCertStore;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -60,7 +60,7 @@ pub(super) fn read_earliest_expiry(file: &Path) -> Result<UnixMs, CredentialFile
 
 /// The certificates in a PEM file, leaf first, at least one.
 pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialFileError> {
-    match pem_file::parse_certificates(&read_file_checked(file, false)?) {
+    match pem_file::parse_certificates(&read_checking_size_and_permissions(file, false)?) {
         Some(certs) if !certs.is_empty() => Ok(certs),
         Some(_) => Err(file_error(file, "holds no certificate; wanted PEM with BEGIN CERTIFICATE")),
         None => Err(file_error(file, "holds a damaged certificate")),
@@ -69,7 +69,7 @@ pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'
 
 /// The private key in a PEM file, which other users must not be able to read.
 pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, CredentialFileError> {
-    pem_file::parse_private_key(&read_file_checked(file, true)?)
+    pem_file::parse_private_key(&read_checking_size_and_permissions(file, true)?)
         .map_err(|wanted| file_error(file, format!("holds no {wanted}; wanted PEM in PKCS #8")))
 }
 
@@ -78,7 +78,7 @@ pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Cr
 /// # Errors
 /// Names the file, never its contents.
 pub fn read_static_slot_key(file: &Path) -> Result<Secret32, CredentialFileError> {
-    let text = read_file_checked(file, true)?;
+    let text = read_checking_size_and_permissions(file, true)?;
     let mut key = Zeroizing::new([0; 32]);
     hex::decode_to_slice(text.trim_ascii_end(), key.as_mut())
         .map_err(|_| file_error(file, "wanted a slot key of 64 hexadecimal digits"))?;
@@ -90,14 +90,14 @@ pub fn read_static_slot_key(file: &Path) -> Result<Secret32, CredentialFileError
 /// # Errors
 /// Names the file, never its contents.
 pub fn read_pin(file: &Path) -> Result<SecretBytes, CredentialFileError> {
-    let text = read_file_checked(file, true)?;
+    let text = read_checking_size_and_permissions(file, true)?;
     let pin = text.trim_ascii_end();
     if pin.is_empty() { Err(file_error(file, "wanted a PIN")) } else { Ok(SecretBytes::from_vec(pin.to_vec())) }
 }
 
 /// A join ticket. It is a secret: other users must not be able to read the file.
 pub fn read_join_ticket(file: &Path, node: NodeId) -> Result<JoinTicket, CredentialFileError> {
-    let text = read_file_checked(file, true)?;
+    let text = read_checking_size_and_permissions(file, true)?;
     let ticket = std::str::from_utf8(&text).ok().and_then(|text| JoinTicket::from_text(text).ok());
     let ticket = ticket.ok_or_else(|| {
         file_error(
@@ -112,7 +112,7 @@ pub fn read_join_ticket(file: &Path, node: NodeId) -> Result<JoinTicket, Credent
     }
 }
 
-fn read_file_checked(file: &Path, private: bool) -> Result<Zeroizing<Vec<u8>>, CredentialFileError> {
+fn read_checking_size_and_permissions(file: &Path, private: bool) -> Result<Zeroizing<Vec<u8>>, CredentialFileError> {
     let refused = |e: std::io::Error| match e.kind() {
         std::io::ErrorKind::NotFound => file_error(file, "the file does not exist"),
         _ => file_error(file, format!("cannot be read: {e}")),
@@ -123,7 +123,7 @@ fn read_file_checked(file: &Path, private: bool) -> Result<Zeroizing<Vec<u8>>, C
     if !metadata.is_file() {
         return Err(file_error(file, "is not a file"));
     }
-    if private && is_too_open(file, &metadata) {
+    if private && is_accessible_to_other_users(file, &metadata) {
         return Err(file_error(file, "other users can read it; run: chmod 600 on it"));
     }
     if metadata.len() > PEM_BYTES_MAX {

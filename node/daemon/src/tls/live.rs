@@ -36,7 +36,7 @@ impl LiveTls {
     /// Reads the files for the first time.
     ///
     /// # Errors
-    /// As [`Credentials::load`].
+    /// As [`TlsCredentials::load`].
     pub fn load(config: &DaemonConfig, clock: Arc<dyn Clock>) -> Result<Arc<LiveTls>, CredentialFileError> {
         let first = TlsCredentials::load(config, clock.now())?;
         let (reload_failures, reload_failed) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -50,7 +50,7 @@ impl LiveTls {
 
     /// How often the credentials were replaced. Read it before [`LiveTls::credentials`], so that those are at least as
     /// new.
-    pub fn generation(&self) -> u64 {
+    pub fn reload_generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
@@ -68,18 +68,18 @@ impl LiveTls {
     /// As [`TlsCredentials::load`]; or the identity key has changed, which needs a change of the member list and is not
     /// a renewal.
     pub fn reload(&self) -> Result<(), CredentialFileError> {
-        let read = self.load_and_swap();
+        let read = self.load_and_swap_if_same_identity();
         self.reload_failed.store(read.is_err(), Relaxed);
         self.reload_failures.fetch_add(u64::from(read.is_err()), Relaxed);
         read
     }
 
     /// How many reloads have failed, and whether the last one succeeded.
-    pub fn reload_stats(&self) -> (u64, bool) {
+    pub fn reload_failures_and_last_success(&self) -> (u64, bool) {
         (self.reload_failures.load(Relaxed), !self.reload_failed.load(Relaxed))
     }
 
-    fn load_and_swap(&self) -> Result<(), CredentialFileError> {
+    fn load_and_swap_if_same_identity(&self) -> Result<(), CredentialFileError> {
         let next = TlsCredentials::load(&self.config, self.clock.now())?;
         if next.identity != self.current.load().identity {
             let message = "is for another key; a renewed certificate must keep the node's key. Put the old key back before this node \
@@ -92,7 +92,11 @@ impl LiveTls {
     }
 
     /// Reloads the files when one of them has changed, or on `hangup`, and tells `reloaded` whether that has failed. Never ends.
-    pub async fn watch_files(self: Arc<Self>, mut hangup: tokio::signal::unix::Signal, reloaded: impl Fn(bool)) {
+    pub async fn reload_on_file_change_or_sighup(
+        self: Arc<Self>,
+        mut hangup: tokio::signal::unix::Signal,
+        reloaded: impl Fn(bool),
+    ) {
         let mut seen = self.file_stamps();
         loop {
             tokio::select! {

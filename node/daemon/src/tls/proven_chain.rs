@@ -23,8 +23,8 @@ impl ProvenChain {
     }
 
     /// True if the node still trusts the chain. Without a reload, this compares two numbers.
-    pub fn is_trusted(&self) -> bool {
-        let generation = self.tls.generation();
+    pub fn is_still_trusted(&self) -> bool {
+        let generation = self.tls.reload_generation();
         if self.accepted_by.load(Relaxed) == generation {
             return true;
         }

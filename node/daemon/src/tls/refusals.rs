@@ -30,7 +30,7 @@ impl RefusalLoggingVerifier {
 
     /// Issuer and URIs of a refused certificate, unless it was logged for this cause. Certificates of an unknown issuer count as
     /// one, since a stranger can make any number of them.
-    fn first_refusal_to_log(&self, der: &[u8], error: &Error) -> Option<(String, String)> {
+    fn issuer_and_uri_if_first_refusal(&self, der: &[u8], error: &Error) -> Option<(String, String)> {
         let fields = CertificateFields::from_der(der)?;
         let (issuer, uri) = (fields.issuer(), fields.uris().collect::<Vec<_>>().join(" "));
         let owner = if is_expiry_error(error) { uri.as_str() } else { "" };
@@ -65,7 +65,7 @@ impl ClientCertVerifier for RefusalLoggingVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(end_entity, intermediates, now);
         if let Err(why) = &verified
-            && let Some((issuer, uri)) = self.first_refusal_to_log(end_entity, why)
+            && let Some((issuer, uri)) = self.issuer_and_uri_if_first_refusal(end_entity, why)
         {
             // Quoted, because a stranger chose the names.
             if is_expiry_error(why) {

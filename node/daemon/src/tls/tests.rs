@@ -156,7 +156,7 @@ fn a_bad_renewal_keeps_the_old_credentials_and_a_good_one_replaces_them() {
     write_private_file(&folder.path().join("peer.pem"), &stranger.cert);
     write_private_file(&folder.path().join("peer.key"), &stranger.key);
     assert!(live.reload().unwrap_err().message.starts_with("is for another key"));
-    assert_eq!(live.reload_stats(), (2, false));
+    assert_eq!(live.reload_failures_and_last_success(), (2, false));
     assert!(Arc::ptr_eq(&live.credentials(), &first));
 
     let spec = CertificateSpec { uris: &["spiffe://acme.example/claviger/node/1"], ed25519: true, expired: false };
@@ -164,7 +164,7 @@ fn a_bad_renewal_keeps_the_old_credentials_and_a_good_one_replaces_them() {
     write_private_file(&folder.path().join("peer.pem"), &renewed.cert);
     write_private_file(&folder.path().join("peer.key"), &old);
     live.reload().unwrap();
-    assert_eq!(live.reload_stats(), (2, true));
+    assert_eq!(live.reload_failures_and_last_success(), (2, true));
     assert!(!Arc::ptr_eq(&live.credentials(), &first));
     assert_eq!(live.credentials().identity, first.identity);
 }

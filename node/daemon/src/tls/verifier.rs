@@ -66,7 +66,7 @@ impl PeerVerifier {
         Ok(PeerVerifier { roots, callers, provider, domain })
     }
 
-    fn check_is_node(&self, cert: &CertificateDer<'_>) -> Result<(), Error> {
+    fn check_names_node_of_our_domain(&self, cert: &CertificateDer<'_>) -> Result<(), Error> {
         let refused = |_| Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
         parse_peer_certificate(cert, &self.domain).map(|_| ()).map_err(refused)
     }
@@ -93,7 +93,7 @@ impl ServerCertVerifier for PeerVerifier {
         let cert = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&cert, &self.roots, intermediates, now, algorithms)?;
-        self.check_is_node(end_entity)?;
+        self.check_names_node_of_our_domain(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -132,7 +132,7 @@ impl ClientCertVerifier for PeerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.callers.verify_client_cert(end_entity, intermediates, now)?;
-        self.check_is_node(end_entity)?;
+        self.check_names_node_of_our_domain(end_entity)?;
         Ok(verified)
     }
 

@@ -40,8 +40,8 @@ impl JoinableCluster {
 }
 
 impl Ledger {
-    pub fn genesis(&self) -> Option<Genesis> {
-        self.0.files.genesis()
+    pub fn pinned_genesis(&self) -> Option<Genesis> {
+        self.0.files.pinned_genesis()
     }
 
     pub fn lineage(&self) -> Option<Lineage> {
@@ -83,17 +83,17 @@ impl Ledger {
 
     /// Nodes that this node could ask: the members, and configured nodes that are not retired.
     pub fn other_nodes(&self) -> BTreeSet<NodeId> {
-        self.0.peers.other_nodes()
+        self.0.peers.other_members_and_configured_nodes()
     }
 
     /// The address where a node listens for its peers: as it announced, else as configured.
-    pub fn address(&self, node: NodeId) -> Option<String> {
+    pub fn address_of_node(&self, node: NodeId) -> Option<String> {
         self.0.peers.address(node)
     }
 
     /// The latest address announcements of all members, including this node.
-    pub fn announcements(&self) -> Vec<AddressAnnouncement> {
-        self.0.peers.announcements()
+    pub fn address_announcements(&self) -> Vec<AddressAnnouncement> {
+        self.0.peers.active_member_announcements()
     }
 
     /// Sets the address that this node announces to its peers.
@@ -103,16 +103,16 @@ impl Ledger {
 
     /// Sets the location that this node reports to its peers.
     pub fn set_own_location(&self, location: Option<Segment>) {
-        self.0.peers.set_location(self.0.peers.node(), location);
+        self.0.peers.set_location(self.0.peers.own_node_id(), location);
     }
 
     /// The location that a node last reported.
-    pub fn location(&self, node: NodeId) -> Option<Segment> {
+    pub fn location_of_node(&self, node: NodeId) -> Option<Segment> {
         self.0.peers.location(node)
     }
 
-    /// Unpins the genesis of a failed init. Refused once the log or the state machine holds a cluster init. If Raft has already
-    /// begun, the observer receives [`Fatal::Abandoned`], and the next start clears what Raft has written.
+    /// Unpins the genesis of a failed init. Refused once the log or the state machine holds a cluster init. If Raft has
+    /// already begun, the observer receives [`FatalError::Abandoned`], and the next start clears what Raft has written.
     pub async fn abandon_genesis(&self) -> Result<(), PinRefused> {
         let parts = self.0.clone();
         run_uncancellable(async move { parts.abandon_genesis().await }).await
@@ -121,7 +121,7 @@ impl Ledger {
     /// True if the log holds a batch (not only blank and membership entries), or the state machine has applied one. The genesis
     /// cannot be abandoned then.
     pub fn has_init_begun(&self) -> bool {
-        self.0.log.contains_batch() || self.0.shared_state.machine.lock().is_initialized()
+        self.0.log.contains_txn_batch() || self.0.shared_state.machine.lock().is_initialized()
     }
 
     /// Initializes Raft with these voters: once, on one node, after all of them have pinned the genesis.
@@ -154,15 +154,15 @@ impl Ledger {
     pub async fn begin_restore(&self) -> Result<SnapshotRestore, RestoreFailed> {
         let parts = &self.0;
         let _guard = parts.genesis_lock.lock().await;
-        if parts.files.genesis().is_some() || self.has_init_begun() || !parts.log.is_empty() {
+        if parts.files.pinned_genesis().is_some() || self.has_init_begun() || !parts.log.is_empty() {
             return Err(RestoreFailed::NotEmpty);
         }
         let staging = parts.snapshot_receiver.try_lock_staging().map_err(|_| RestoreFailed::NotEmpty)?;
         SnapshotRestore::begin(parts.disk.clone(), parts.shared_state.clone(), staging).await
     }
 
-    /// Stores a mandate for this node, durably. The observer receives [`Fatal::Mandated`]: the next start carries it
-    /// out.
+    /// Stores a mandate for this node, durably. The observer receives [`FatalError::Mandated`]: the next start carries
+    /// it out.
     ///
     /// # Errors
     /// If the disk fails, which stops the node.
@@ -198,14 +198,14 @@ impl Ledger {
         self.0.discovery.find_recovery_blocker(chain, own, end, stay).await
     }
 
-    /// What the last [`Ledger::recovery_blocker`] found at the addresses of the members.
-    pub fn member_answers(&self) -> Vec<MemberAnswer> {
+    /// What the last [`Ledger::find_recovery_blocker`] found at the addresses of the members.
+    pub fn member_answers_of_recovery_check(&self) -> Vec<MemberAnswer> {
         self.0.discovery.member_answers.lock().clone()
     }
 
     /// Number of committed log entries that this node lacks, as reported by leaders and by members that heard one. There may be
     /// more.
-    pub fn missing_entry_count(&self) -> u64 {
+    pub fn missing_committed_entry_count(&self) -> u64 {
         let end = self.log_end().map_or(0, |end| end.index);
         self.0.discovery.leaders.committed_index().saturating_sub(end)
     }
@@ -215,8 +215,8 @@ impl Ledger {
         self.0.discovery.find_reachable_node(lineage).await
     }
 
-    pub fn is_rehearsal(&self) -> bool {
-        self.0.peers.is_rehearsal()
+    pub fn is_restore_rehearsal(&self) -> bool {
+        self.0.peers.is_restore_rehearsal()
     }
 
     pub fn log_end(&self) -> Option<SnapshotLogId> {
@@ -225,7 +225,7 @@ impl Ledger {
 
     /// True if other nodes have proven more of the config chain than this node's records hold.
     pub fn is_behind_config_chain(&self) -> bool {
-        self.0.peers.newer_chain().is_some()
+        self.0.peers.chain_if_newer_than_records().is_some()
     }
 
     /// Genesis, config chain and member list from this node's records.
@@ -251,7 +251,7 @@ impl LedgerParts {
         }
         self.rollback_check
             .memory
-            .reset(Some(lineage))
+            .clear_and_set_lineage(Some(lineage))
             .await
             .map_err(PinRefused::Disk)
             .inspect_err(|failed| self.halt_on_disk_error(failed))
@@ -271,9 +271,9 @@ impl LedgerParts {
         }
         self.peers.set_pinned_genesis(Some(genesis));
         self.peers.set_chain_if_newer(newer_chain);
-        announced.into_iter().for_each(|announcement| self.peers.handle_announcement(announcement));
+        announced.into_iter().for_each(|announcement| self.peers.store_announcement_if_from_member(announcement));
         if needs_rollback_check {
-            self.tasks.lock().push(runtime::spawn(self.rollback_check.clone().query_members()));
+            self.tasks.lock().push(runtime::spawn(self.rollback_check.clone().query_members_and_check_own_disk()));
         }
         Ok(lineage)
     }
@@ -281,14 +281,14 @@ impl LedgerParts {
     /// Closes the log first, so that nothing can be appended after the checks.
     async fn abandon_genesis(&self) -> Result<(), PinRefused> {
         let _guard = self.genesis_lock.lock().await;
-        if self.files.genesis().is_none() && self.log.is_closed() {
+        if self.files.pinned_genesis().is_none() && self.log.is_closed_for_appends() {
             return Ok(());
         }
-        if !self.log.close_unless_contains_batch() {
+        if !self.log.close_for_appends_unless_has_batch() {
             return Err(PinRefused::InitBegun);
         }
         if self.shared_state.machine.lock().is_initialized() {
-            self.log.reopen();
+            self.log.reopen_for_appends();
             return Err(PinRefused::InitBegun);
         }
         if self.log.is_empty() { self.unpin_genesis().await } else { self.abandon_init_and_halt().await }
@@ -297,7 +297,7 @@ impl LedgerParts {
     async fn unpin_genesis(&self) -> Result<(), PinRefused> {
         self.files.unpin_genesis().await.inspect_err(|failed| self.halt_on_disk_error(failed))?;
         self.peers.set_pinned_genesis(None);
-        self.log.reopen();
+        self.log.reopen_for_appends();
         Ok(())
     }
 

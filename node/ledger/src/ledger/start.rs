@@ -48,13 +48,13 @@ impl Ledger {
     ) -> Result<Ledger, StartFailed> {
         let halt = HaltHandle::new(observer.clone());
         // Check the feature level first: everything else may have formats that this release does not know.
-        let state_copy = StateCopy::current(&*env.disk).map_err(load_error_to_start_error)?;
+        let state_copy = StateCopy::read_current_from_disk(&*env.disk).map_err(load_error_to_start_error)?;
         read_supported_feature_level(&state_copy.reader(env.disk.clone())).map_err(load_error_to_start_error)?;
-        let (files, log, mandate) = open_disk(&config, &env, &halt).await?;
-        let lineage = files.genesis().as_ref().map(compute_lineage);
-        let state_copy = StateCopy::current(&*env.disk).map_err(load_error_to_start_error)?;
-        let machine =
-            StateMachine::load(&state_copy.reader(env.disk.clone()), lineage).map_err(load_error_to_start_error)?;
+        let (files, log, mandate) = open_data_folder_and_log(&config, &env, &halt).await?;
+        let lineage = files.pinned_genesis().as_ref().map(compute_lineage);
+        let state_copy = StateCopy::read_current_from_disk(&*env.disk).map_err(load_error_to_start_error)?;
+        let machine = StateMachine::load_and_verify(&state_copy.reader(env.disk.clone()), lineage)
+            .map_err(load_error_to_start_error)?;
         let (disk, chunk_bytes) = (env.disk.clone(), config.timings.snapshot_chunk_bytes);
         let store = StateMachineStore::open(disk, log.clone(), machine, observer, halt.clone(), chunk_bytes)
             .map_err(load_error_to_start_error)?;
@@ -66,12 +66,16 @@ impl Ledger {
             SnapshotReceiver::open(env.disk.clone(), shared_state.clone()).await.map_err(StartFailed::Disk)?;
         let (node, disk, addresses) = (config.node, files.disk_id(), config.addresses.clone());
         let own = (node, disk, config.feature_level);
-        let peers = Peers::new(own, env.network.clone(), addresses, files.genesis(), mandate, shared_state.clone());
+        let peers =
+            Peers::new(own, env.network.clone(), addresses, files.pinned_genesis(), mandate, shared_state.clone());
         let peers = Arc::new(peers);
         if let Some(newer_chain) = files.load_chain()? {
             peers.set_chain_if_newer(newer_chain);
         }
-        files.load_announcements()?.into_iter().for_each(|announcement| peers.restore_announcement(announcement));
+        files
+            .load_announcements()?
+            .into_iter()
+            .for_each(|announcement| peers.restore_persisted_announcement(announcement));
         let raft_config = raft_config(&config)?;
         let memory = Arc::new(DiskFactsStore::load(env.disk.clone(), lineage).map_err(load_error_to_start_error)?);
         let network = RaftClientFactory {
@@ -82,7 +86,7 @@ impl Ledger {
         };
         let raft = Raft::new(node.0, raft_config, network, log.clone(), store).await;
         let raft = raft.map_err(|fatal| StartFailed::Raft(fatal.to_string()))?;
-        let start = (files.incarnation(), draw_fresh(&*env.entropy).into_bytes());
+        let start = (files.start_count(), draw_fresh(&*env.entropy).into_bytes());
         let passed = watch::channel(false).0;
         let rollback_check = RollbackCheck {
             peers: peers.clone(),
@@ -215,30 +219,30 @@ impl LedgerParts {
             quiet_period: Duration::from_millis(self.config.timings.old_keys_quiet_ms),
         };
         *self.tasks.lock() = vec![
-            runtime::spawn(purger.run()),
+            runtime::spawn(purger.purge_log_forever()),
             runtime::spawn(old_keys.run()),
             runtime::spawn(self.log.clone().write_watermarks_forever()),
-            runtime::spawn(self.rollback_check.clone().query_members()),
-            runtime::spawn(self.rollback_check.clone().save_and_broadcast_forever()),
-            runtime::spawn(read_index.run()),
-            runtime::spawn(proposer.run()),
-            runtime::spawn(background_tasks.run()),
-            runtime::spawn(reconciler.run()),
-            runtime::spawn(self.discovery.clone().run()),
-            runtime::spawn(self.handler.connectivity.clone().run()),
+            runtime::spawn(self.rollback_check.clone().query_members_and_check_own_disk()),
+            runtime::spawn(self.rollback_check.clone().save_and_broadcast_facts_forever()),
+            runtime::spawn(read_index.run_rounds_forever()),
+            runtime::spawn(proposer.batch_and_offer_forever()),
+            runtime::spawn(background_tasks.propose_ticks_and_checkpoints_forever()),
+            runtime::spawn(reconciler.reconcile_forever()),
+            runtime::spawn(self.discovery.clone().sync_from_peers_forever()),
+            runtime::spawn(self.handler.connectivity.clone().ping_and_transfer_lead_forever()),
             runtime::spawn(halt_when_raft_stops(metrics, log, halt)),
         ];
     }
 }
 
 /// Opens the data folder. Nothing is written to it before the durable watermark was compared with the tables.
-async fn open_disk(
+async fn open_data_folder_and_log(
     config: &LedgerConfig,
     env: &LedgerEnv,
     halt: &HaltHandle,
 ) -> Result<(NodeFiles, RaftLog, Option<SignedMandate>), StartFailed> {
     let disk = &env.disk;
-    let mut contents = FolderContents::read(config, &**disk)?;
+    let mut contents = FolderContents::read_and_check_identity(config, &**disk)?;
     let watermarks = Arc::new(WatermarkWriter::open(disk.clone())?);
     let open = || RaftLog::open(disk.clone(), watermarks.clone(), halt.clone()).map_err(fatal_to_start_error);
     let mut log = open()?;
@@ -251,12 +255,13 @@ async fn open_disk(
         recovery::carry_out_stored_mandate(disk, config.node, contents.pinned_lineage(), &log, env.clock.now()).await?;
     if carried_out_now {
         tracing::warn!("this node is the only voter from now on, by the custodians' mandate");
-        (contents, log) = (FolderContents::read(config, &**disk)?, open()?);
+        (contents, log) = (FolderContents::read_and_check_identity(config, &**disk)?, open()?);
     }
     let new = DiskId(draw_fresh(&*env.entropy).into_bytes());
-    let (id, abandoned) = (contents.disk_id_and_start_count().map_or(new, |(id, _)| id), contents.is_abandoned());
+    let (id, abandoned) =
+        (contents.disk_id_and_start_count().map_or(new, |(id, _)| id), contents.is_genesis_abandoned());
     watermarks
-        .prepare_file(id, abandoned || contents.disk_id_and_start_count().is_none())
+        .create_or_repair_file(id, abandoned || contents.disk_id_and_start_count().is_none())
         .await
         .map_err(StartFailed::Disk)?;
     let files =
@@ -264,7 +269,7 @@ async fn open_disk(
     if abandoned {
         log = open()?;
     }
-    watermarks.record_start(files.incarnation(), log.durable_progress()).await.map_err(StartFailed::Disk)?;
+    watermarks.record_start(files.start_count(), log.durable_progress()).await.map_err(StartFailed::Disk)?;
     Ok((files, log, mandate))
 }
 
@@ -276,7 +281,7 @@ async fn halt_when_raft_stops(
 ) {
     let died = metrics.wait_until(|m| m.running_state.is_err()).await;
     // A closed log refuses appends, which stops Raft.
-    if log.is_closed() {
+    if log.is_closed_for_appends() {
         return halt.halt(FatalError::Abandoned);
     }
     let reason = match died.map(|m| m.running_state) {

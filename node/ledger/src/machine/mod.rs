@@ -15,8 +15,8 @@ pub(crate) use claviger_core::config_chain::{ConfigChain, compute_lineage};
 pub(crate) use claviger_core::state::{AppliedState, StateSummary};
 pub(crate) use index::VersionIndex;
 pub(crate) use stored::{
-    LoadFailed, digest_bound_to_state, is_replica_local_key, is_replicated_state_key, read_state_summary,
-    read_supported_feature_level, scan_all,
+    LoadFailed, digest_bound_to_state, for_each_pair_in_space, is_replica_local_key, is_replicated_state_key,
+    read_encoded_state_summary, read_supported_feature_level,
 };
 pub use view::LedgerView;
 pub(crate) use view::PublishedState;
@@ -112,7 +112,7 @@ pub(crate) type VoterSets = Vec<BTreeSet<NodeId>>;
 
 impl StateMachine {
     /// Applies the entry at `index` and adds its writes to `writes`. The caller stores them, and then shows the new state to readers.
-    pub fn apply(
+    pub fn apply_entry(
         &mut self,
         index: u64,
         entry: &[u8],
@@ -141,7 +141,7 @@ impl StateMachine {
     }
 
     /// Must follow every entry, even one that was skipped. Remembers the state as of `index` for later checkpoints.
-    pub fn finish_entry(&mut self, index: u64) {
+    pub fn remember_state_after_entry(&mut self, index: u64) {
         if self.recent.len() == RECENT_ENTRIES {
             self.recent.pop_front();
         }
@@ -149,7 +149,7 @@ impl StateMachine {
     }
 
     /// A checkpoint of the state after the last entry.
-    pub fn checkpoint(&self) -> Option<Checkpoint> {
+    pub fn latest_checkpoint(&self) -> Option<Checkpoint> {
         let (index, applied_state, hashes) = self.recent.back()?;
         Some(hashes.checkpoint(*index, applied_state))
     }
@@ -172,7 +172,7 @@ impl StateMachine {
 
     /// True if a cluster init was applied.
     pub fn is_initialized(&self) -> bool {
-        self.applied_state != AppliedState::default() || self.chain.head().is_some()
+        self.applied_state != AppliedState::default() || self.chain.newest_config().is_some()
     }
 
     pub fn applied_state(&self) -> AppliedState {
@@ -180,7 +180,7 @@ impl StateMachine {
     }
 
     /// Genesis, config chain and member list.
-    pub fn chain(&self) -> &Arc<ConfigChain> {
+    pub fn config_chain(&self) -> &Arc<ConfigChain> {
         &self.chain
     }
 
@@ -189,16 +189,16 @@ impl StateMachine {
         self.feature_level
     }
 
-    pub fn index(&self) -> &Arc<VersionIndex> {
+    pub fn version_index(&self) -> &Arc<VersionIndex> {
         &self.index
     }
 
     /// The outcome of a transaction, if it is still remembered.
-    pub fn outcome(&self, id: &TxnId) -> Option<&TxnOutcome> {
+    pub fn txn_outcome(&self, id: &TxnId) -> Option<&TxnOutcome> {
         self.outcomes.find(id)
     }
 
-    pub fn verification(&self) -> StateVerification {
+    pub fn state_verification(&self) -> StateVerification {
         self.verification
     }
 
@@ -228,7 +228,7 @@ pub(crate) fn verify_batch(
     if pinned_lineage.is_some_and(|lineage| lineage != batch.lineage) {
         return Err(SkipReason::Foreign);
     }
-    let Some(head) = chain.head() else {
+    let Some(head) = chain.newest_config() else {
         return verify_init_batch(signed);
     };
     if batch.lineage != head.config.lineage || batch.generation != head.config.generation {
@@ -247,7 +247,7 @@ fn verify_init_batch(signed: &SignedBatch) -> Result<(), SkipReason> {
         return Err(SkipReason::OutOfPlace);
     };
     let chain = ConfigChain::from_init_batch(batch, txn).ok_or(SkipReason::Foreign)?;
-    let head = chain.head().ok_or(SkipReason::Foreign)?;
+    let head = chain.newest_config().ok_or(SkipReason::Foreign)?;
     verify_signature(signed, head.config.txn_key)
 }
 
@@ -272,7 +272,7 @@ impl EntryApplier<'_> {
             return Ok(());
         }
         self.machine.applied_state.txn_count += 1;
-        let outcome = match self.check_txn(txn) {
+        let outcome = match self.check_txn_for_conflicts(txn) {
             Ok(()) => TxnOutcome::Accepted(self.apply_accepted_txn(txn)?),
             Err(conflict) => TxnOutcome::Refused(conflict),
         };
@@ -282,23 +282,23 @@ impl EntryApplier<'_> {
     }
 
     /// Decides whether the transaction is accepted.
-    fn check_txn(&self, txn: &Txn) -> Result<(), Conflict> {
+    fn check_txn_for_conflicts(&self, txn: &Txn) -> Result<(), Conflict> {
         let machine = &*self.machine;
         let txn_count_before = machine.applied_state.txn_count - 1;
-        let renewed = machine.chain.head().is_some_and(|head| head.config.txn_key.number != self.signer);
+        let renewed = machine.chain.newest_config().is_some_and(|head| head.config.txn_key.number != self.signer);
         if renewed && !mutation!(SupersededStillSigns) {
             return Err(Conflict::Superseded);
         }
         if txn_count_before.saturating_sub(txn.txn_count) > OUTCOME_RETENTION_TXNS {
             return Err(Conflict::TooOld);
         }
-        // Preconditions are checked before `is_valid_txn`: a config that lost a race against another one breaks those
+        // Preconditions are checked before `follows_signer_rules`: a config that lost a race against another one breaks those
         // rules too, but its signer may decide again.
         self.check_preconditions(txn)?;
         if txn.effect == Effect::Records && !self.voters_fit_next_member_list(txn) {
             return Err(Conflict::Moving);
         }
-        if txn.txn_count > txn_count_before || !self.is_valid_txn(txn) {
+        if txn.txn_count > txn_count_before || !self.follows_signer_rules(txn) {
             return Err(Conflict::Unlawful);
         }
         match &txn.effect {
@@ -312,7 +312,7 @@ impl EntryApplier<'_> {
     }
 
     /// Rules that every honest signer follows.
-    fn is_valid_txn(&self, txn: &Txn) -> bool {
+    fn follows_signer_rules(&self, txn: &Txn) -> bool {
         let writes = !txn.puts.is_empty() || !txn.deletes.is_empty();
         let effect = match &txn.effect {
             Effect::Init => return txn.has_precondition_for_every_write(), // all else was checked when it was admitted
@@ -348,7 +348,7 @@ impl EntryApplier<'_> {
             return true;
         };
         let Some(new) = chain.member_list().filter(|new| new.epoch != old.epoch) else { return true };
-        self.machine.voter_sets.iter().all(|voters| new.allows_voter_set(voters))
+        self.machine.voter_sets.iter().all(|voters| new.is_current_or_previous_voter_set(voters))
     }
 
     /// Fails if one of the transaction's preconditions does not hold.
@@ -369,7 +369,7 @@ impl EntryApplier<'_> {
             },
             Precondition::AtLeast(time) if machine.applied_state.time >= time => Ok(()),
             Precondition::AtLeast(_) => Err(Conflict::Time(machine.applied_state.time)),
-            Precondition::Members(collection, version) => match machine.members_version(&collection) {
+            Precondition::Members(collection, version) => match machine.collection_version(&collection) {
                 found if found == version => Ok(()),
                 found => Err(Conflict::Members(collection, found)),
             },
@@ -383,7 +383,7 @@ impl EntryApplier<'_> {
             Effect::Reseal => {}
             Effect::Cancel(id) => self.record_outcome(*id, TxnOutcome::Refused(Conflict::Cancelled)),
             Effect::Tick { now, .. } => self.machine.applied_state.time = *now,
-            Effect::Checkpoint(checkpoint) => self.compare_checkpoint(checkpoint)?,
+            Effect::Checkpoint(checkpoint) => self.verify_state_against_checkpoint(checkpoint)?,
         }
         let applied_state = &mut self.machine.applied_state;
         applied_state.revision =
@@ -410,13 +410,13 @@ impl EntryApplier<'_> {
     }
 
     /// Compares a checkpoint with the state that this replica remembers. A checkpoint of an older state is skipped.
-    fn compare_checkpoint(&mut self, theirs: &Checkpoint) -> Result<(), StateDivergence> {
+    fn verify_state_against_checkpoint(&mut self, theirs: &Checkpoint) -> Result<(), StateDivergence> {
         let machine = &mut *self.machine;
         let Some(ours) = machine.checkpoint_at(theirs.index) else { return Ok(()) };
         if ours != *theirs && !mutation!(CheckpointNotCompared) {
             return Err(StateDivergence { index: theirs.index });
         }
-        // `store_state` stores this with the state.
+        // `store_summary_and_verification` stores this with the state.
         machine.verification.agreed = Some(theirs.index);
         Ok(())
     }
@@ -462,19 +462,19 @@ impl EntryApplier<'_> {
     fn prune_outcomes_and_tombstones(&mut self) {
         let machine = &mut *self.machine;
         let Some(horizon) = machine.applied_state.txn_count.checked_sub(OUTCOME_RETENTION_TXNS) else { return };
-        while let Some((txn_count, id, outcome)) = machine.outcomes.pop_before(horizon) {
+        while let Some((txn_count, id, outcome)) = machine.outcomes.pop_oldest_if_before(horizon) {
             machine.hashes.remove(HashElement::Outcome { txn_count, id: &id, outcome: &outcome });
             stored::delete_outcome(self.writes, txn_count, &id);
         }
         while machine.tombstones.front().is_some_and(|(txn_count, ..)| *txn_count < horizon) {
             let Some((txn_count, key, version)) = machine.tombstones.pop_front() else { return };
-            machine.remove_tombstone(self.writes, &key, version, txn_count);
+            machine.remove_tombstone_unless_replaced(self.writes, &key, version, txn_count);
         }
     }
 }
 
 impl StateMachine {
-    fn members_version(&self, collection: &Collection) -> Version {
+    fn collection_version(&self, collection: &Collection) -> Version {
         self.collections.get(collection).copied().unwrap_or(0)
     }
 
@@ -501,11 +501,17 @@ impl StateMachine {
             self.hashes.remove(HashElement::Collection { collection: &collection, version: old });
         }
         self.hashes.add(HashElement::Collection { collection: &collection, version });
-        stored::put_collection(writes, &collection, version);
+        stored::put_collection_version(writes, &collection, version);
     }
 
     /// Removes a tombstone, unless a record or a later tombstone has replaced it.
-    fn remove_tombstone(&mut self, writes: &mut disk::Batch, key: &RecordKey, version: Version, txn_count: u64) {
+    fn remove_tombstone_unless_replaced(
+        &mut self,
+        writes: &mut disk::Batch,
+        key: &RecordKey,
+        version: Version,
+        txn_count: u64,
+    ) {
         if self.index.slot(key) != Some(IndexSlot { version, content: SlotContent::Tombstone(txn_count) }) {
             return;
         }

@@ -27,7 +27,7 @@ impl TxnOutcomes {
     }
 
     /// Removes the oldest outcome if it was decided before `horizon`.
-    pub fn pop_before(&mut self, horizon: u64) -> Option<(u64, TxnId, TxnOutcome)> {
+    pub fn pop_oldest_if_before(&mut self, horizon: u64) -> Option<(u64, TxnId, TxnOutcome)> {
         let (txn_count, id) = *self.by_txn_count.front().filter(|(txn_count, _)| *txn_count < horizon)?;
         self.by_txn_count.pop_front();
         let outcome = self.by_id.remove(&id).expect("both maps hold the same ids");

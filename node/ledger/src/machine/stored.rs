@@ -13,8 +13,8 @@ use claviger_core::member_list::{MemberList, SignedGenesis};
 use claviger_core::name::{Digest, Lineage, TxnId};
 use claviger_core::record::{Collection, RecordKey, Table, Version};
 use claviger_core::state::{
-    AppliedState, HashElement, MachineEntry, STATE_KEY, StateHashes, StateSummary, collection_key, is_state_entry_key,
-    outcome_key, split_record, tombstone_key,
+    AppliedState, HashElement, MachineEntry, STATE_KEY, StateHashes, StateSummary, is_state_entry_key,
+    split_version_and_value, storage_key_of_collection_version, storage_key_of_tombstone, storage_key_of_txn_outcome,
 };
 use claviger_core::txn::{Put, TxnOutcome};
 use claviger_env::disk::{self, DiskFailed, DiskReader, KeyValue, Space};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 /// Key of this replica's [`StateVerification`].
 const VERIFICATION_KEY: &[u8] = b"l";
-/// Domain separator of [`bound_to`].
+/// Domain separator of [`digest_bound_to_state`].
 const BESIDE_DOMAIN: &[u8] = b"claviger/v1/beside\0";
 /// Highest revision and `txn_count` that are accepted. No cluster gets that far, and adding one must not overflow.
 const COUNT_MAX: u64 = 1 << 62;
@@ -79,13 +79,14 @@ impl From<Malformed> for LoadFailed {
 impl StateMachine {
     /// Reads this replica's state and [`StateVerification`], and hashes everything again. Fails if the hashes differ from the stored ones, or if the
     /// config chain does not begin at the pinned lineage.
-    pub fn load(disk_reader: &dyn DiskReader, pinned: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
-        let (machine, hashes_match) = StateMachine::read_state(disk_reader, pinned)?;
+    pub fn load_and_verify(disk_reader: &dyn DiskReader, pinned: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
+        let (machine, hashes_match) = StateMachine::read_state_and_compare_hashes(disk_reader, pinned)?;
         if !hashes_match {
             return Err(LoadFailed::Damaged("the state does not match its hash"));
         }
         let own = disk_reader.read(Space::Machine, VERIFICATION_KEY)?;
-        let wanted = read_state_summary(disk_reader)?.map(|state| encode_verification(&machine.verification, &state));
+        let wanted =
+            read_encoded_state_summary(disk_reader)?.map(|state| encode_verification(&machine.verification, &state));
         if own.as_deref() == wanted.as_deref() {
             Ok(machine)
         } else {
@@ -95,16 +96,16 @@ impl StateMachine {
 
     /// Reads a state, this replica's own or a received one. The flag is true if its hashes match the stored ones. Fails if the config chain
     /// does not begin at the pinned lineage.
-    pub fn read_state(
+    pub fn read_state_and_compare_hashes(
         disk_reader: &dyn DiskReader,
         pinned: Option<Lineage>,
     ) -> Result<(StateMachine, bool), LoadFailed> {
         let mut loader =
             StateLoader { feature_level: read_supported_feature_level(disk_reader)?, ..StateLoader::default() };
-        scan_all(disk_reader, Space::Records, |pair| loader.load_record(pair))?;
-        scan_all(disk_reader, Space::Machine, |pair| loader.load_machine_entry(pair))?;
-        let machine = loader.finish(pinned)?;
-        let Some(stored) = read_state_summary(disk_reader)? else {
+        for_each_pair_in_space(disk_reader, Space::Records, |pair| loader.load_record(pair))?;
+        for_each_pair_in_space(disk_reader, Space::Machine, |pair| loader.load_machine_entry(pair))?;
+        let machine = loader.verify_chain_and_build_machine(pinned)?;
+        let Some(stored) = read_encoded_state_summary(disk_reader)? else {
             let nothing = machine.applied_state == AppliedState::default();
             return if nothing { Ok((machine, true)) } else { Err(LoadFailed::Damaged("the state's end is missing")) };
         };
@@ -117,18 +118,18 @@ impl StateMachine {
         self.hashes.summarize(self.applied_state)
     }
 
-    /// Stores the position of the state with its hashes, and this replica's [`StateVerification`]. Returns the bytes to which [`bound_to`] binds other
-    /// data.
-    pub fn store_state(&self, writes: &mut disk::Batch) -> Vec<u8> {
+    /// Stores the position of the state with its hashes, and this replica's [`StateVerification`]. Returns the bytes to
+    /// which [`digest_bound_to_state`] binds other data.
+    pub fn store_summary_and_verification(&self, writes: &mut disk::Batch) -> Vec<u8> {
         let state = self.encode_state_summary();
         writes.put(Space::Machine, STATE_KEY, state.clone());
         writes.put(Space::Machine, VERIFICATION_KEY, encode_verification(&self.verification, &state));
         state
     }
 
-    /// Records that the state was installed from a snapshot as of `index`, which contained its position. Returns the same as
-    /// [`Machine::store_state`].
-    pub fn store_snapshot_installed(&mut self, index: u64, agreed: Option<u64>, writes: &mut disk::Batch) -> Vec<u8> {
+    /// Records that the state was installed from a snapshot as of `index`, which contained its position. Returns the
+    /// same as [`StateMachine::store_summary_and_verification`].
+    pub fn mark_snapshot_installed(&mut self, index: u64, agreed: Option<u64>, writes: &mut disk::Batch) -> Vec<u8> {
         self.verification = StateVerification { agreed, installed: Some(index), confirmed: None };
         let state = self.encode_state_summary();
         writes.put(Space::Machine, VERIFICATION_KEY, encode_verification(&self.verification, &state));
@@ -145,7 +146,7 @@ pub(crate) fn read_supported_feature_level(disk_reader: &dyn DiskReader) -> Resu
     let Some(stored) = disk_reader.read(Space::Records, &FeatureLevel::record_key().to_array())? else {
         return Ok(FeatureLevel::FIRST);
     };
-    let level = FeatureLevel::from_bytes(split_record(&stored)?.1)?;
+    let level = FeatureLevel::from_bytes(split_version_and_value(&stored)?.1)?;
     if level > FeatureLevel::SUPPORTED { Err(LoadFailed::NewerRelease(level)) } else { Ok(level) }
 }
 
@@ -168,7 +169,7 @@ struct StateLoader {
 impl StateLoader {
     fn load_record(&mut self, (key, stored): KeyValue) -> Result<(), LoadFailed> {
         let key = RecordKey::from_bytes(&key)?;
-        let (version, value) = split_record(&stored)?;
+        let (version, value) = split_version_and_value(&stored)?;
         let digest = crypto::sha256(&[value]);
         self.hashes.add(HashElement::Record { key: &key, version, digest: &digest });
         self.index.set(key, IndexSlot { version, content: SlotContent::Record(digest) });
@@ -182,7 +183,7 @@ impl StateLoader {
     }
 
     fn load_machine_entry(&mut self, (key, stored): KeyValue) -> Result<(), LoadFailed> {
-        let remembered = MachineEntry::read(&key, &stored)?;
+        let remembered = MachineEntry::parse_pair(&key, &stored)?;
         if let Some(element) = remembered.hash_element() {
             self.hashes.add(element);
         }
@@ -222,12 +223,12 @@ impl StateLoader {
     fn load_verification(&mut self, mut v: Reader<'_>) -> Result<(), LoadFailed> {
         let mut position = || Ok::<_, Malformed>(if v.bool()? { Some(v.u64()?) } else { None });
         self.verification = StateVerification { agreed: position()?, installed: position()?, confirmed: None };
-        // `Machine::load` compares the whole value, when the state is known.
+        // `StateMachine::load_and_verify` compares the whole value, when the state is known.
         Digest::read(&mut v)?;
         Ok(v.expect_end()?)
     }
 
-    fn finish(mut self, pinned_lineage: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
+    fn verify_chain_and_build_machine(mut self, pinned_lineage: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
         self.tombstones.sort_unstable();
         let chain = match (self.genesis, self.member_list) {
             (None, None) => ConfigChain::default(),
@@ -257,7 +258,7 @@ impl StateLoader {
 }
 
 /// Reads all pairs of a space in order.
-pub(crate) fn scan_all(
+pub(crate) fn for_each_pair_in_space(
     disk_reader: &dyn DiskReader,
     space: Space,
     mut each: impl FnMut(KeyValue) -> Result<(), LoadFailed>,
@@ -282,23 +283,23 @@ pub(super) fn delete_record(writes: &mut disk::Batch, key: &RecordKey) {
 
 pub(super) fn put_tombstone(writes: &mut disk::Batch, key: &RecordKey, version: Version, txn_count: u64) {
     let value = [version.to_be_bytes(), txn_count.to_be_bytes()].concat();
-    writes.put(Space::Machine, tombstone_key(key), value);
+    writes.put(Space::Machine, storage_key_of_tombstone(key), value);
 }
 
 pub(super) fn delete_tombstone(writes: &mut disk::Batch, key: &RecordKey) {
-    writes.delete(Space::Machine, tombstone_key(key));
+    writes.delete(Space::Machine, storage_key_of_tombstone(key));
 }
 
-pub(super) fn put_collection(writes: &mut disk::Batch, collection: &Collection, version: Version) {
-    writes.put(Space::Machine, collection_key(collection), version.to_be_bytes().to_vec());
+pub(super) fn put_collection_version(writes: &mut disk::Batch, collection: &Collection, version: Version) {
+    writes.put(Space::Machine, storage_key_of_collection_version(collection), version.to_be_bytes().to_vec());
 }
 
 pub(super) fn put_outcome(writes: &mut disk::Batch, txn_count: u64, id: &TxnId, outcome: &TxnOutcome) {
-    writes.put(Space::Machine, outcome_key(txn_count, id), outcome.to_bytes());
+    writes.put(Space::Machine, storage_key_of_txn_outcome(txn_count, id), outcome.to_bytes());
 }
 
 pub(super) fn delete_outcome(writes: &mut disk::Batch, txn_count: u64, id: &TxnId) {
-    writes.delete(Space::Machine, outcome_key(txn_count, id));
+    writes.delete(Space::Machine, storage_key_of_txn_outcome(txn_count, id));
 }
 
 /// The stored form of [`StateVerification`], bound to its state, so that an older value beside a newer state is detected.
@@ -316,7 +317,7 @@ fn encode_verification(verification: &StateVerification, state: &[u8]) -> Vec<u8
 }
 
 /// The encoded [`StateSummary`] of a stored state, if there is one.
-pub(crate) fn read_state_summary(disk_reader: &dyn DiskReader) -> Result<Option<Bytes>, DiskFailed> {
+pub(crate) fn read_encoded_state_summary(disk_reader: &dyn DiskReader) -> Result<Option<Bytes>, DiskFailed> {
     disk_reader.read(Space::Machine, STATE_KEY)
 }
 

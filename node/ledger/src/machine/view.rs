@@ -9,7 +9,7 @@ use claviger_core::codec::{Canonical, Malformed};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::member_list::{MemberList, SignedGenesis};
 use claviger_core::record::{Collection, Record, RecordKey, RecordView, Version};
-use claviger_core::state::{collection_key, split_record, tombstone_key};
+use claviger_core::state::{split_version_and_value, storage_key_of_collection_version, storage_key_of_tombstone};
 use claviger_env::disk::{DiskFailed, DiskReader, Space};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl LedgerView {
 
     /// The newest config of the chain. `None` before the cluster init.
     pub fn newest_config(&self) -> Option<&SignedConfig> {
-        self.0.chain.head()
+        self.0.chain.newest_config()
     }
 
     pub fn feature_level(&self) -> FeatureLevel {
@@ -74,7 +74,7 @@ impl LedgerView {
         self.0.index.lookup_at_state(key, &self.0.applied_state)
     }
 
-    fn read(&self, space: Space, key: &[u8]) -> Option<Bytes> {
+    fn read_from_pinned_disk(&self, space: Space, key: &[u8]) -> Option<Bytes> {
         self.unwrap_or_halt_on_disk_error(self.0.pinned_disk.read(space, key))
     }
 
@@ -85,7 +85,7 @@ impl LedgerView {
         })
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<(RecordKey, Record)> {
+    fn scan_record_range(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Vec<(RecordKey, Record)> {
         let pairs = self.unwrap_or_halt_on_disk_error(self.0.pinned_disk.scan(Space::Records, from, to, limit));
         pairs
             .iter()
@@ -94,7 +94,7 @@ impl LedgerView {
     }
 
     fn parse_record(&self, stored: &[u8]) -> Record {
-        let parsed = split_record(stored).map(|(version, value)| Record { version, value: value.to_vec() });
+        let parsed = split_version_and_value(stored).map(|(version, value)| Record { version, value: value.to_vec() });
         self.unwrap_or_halt_on_damage(parsed)
     }
 
@@ -111,7 +111,7 @@ impl RecordView for LedgerView {
         match self.lookup_in_index(key) {
             IndexLookup::Nothing | IndexLookup::Slot(IndexSlot { content: SlotContent::Tombstone(_), .. }) => None,
             IndexLookup::Changed | IndexLookup::Slot(IndexSlot { content: SlotContent::Record(_), .. }) => {
-                self.read(Space::Records, &key.to_array()).map(|stored| self.parse_record(&stored))
+                self.read_from_pinned_disk(Space::Records, &key.to_array()).map(|stored| self.parse_record(&stored))
             }
         }
     }
@@ -122,15 +122,15 @@ impl RecordView for LedgerView {
             IndexLookup::Nothing => return 0,
             IndexLookup::Changed => {}
         }
-        let stored = self.read(Space::Records, &key.to_array());
-        match stored.or_else(|| self.read(Space::Machine, &tombstone_key(key))) {
+        let stored = self.read_from_pinned_disk(Space::Records, &key.to_array());
+        match stored.or_else(|| self.read_from_pinned_disk(Space::Machine, &storage_key_of_tombstone(key))) {
             Some(stored) => self.parse_record(&stored).version,
             None => 0,
         }
     }
 
     fn collection_version(&self, collection: &Collection) -> Version {
-        let stored = self.read(Space::Machine, &collection_key(collection));
+        let stored = self.read_from_pinned_disk(Space::Machine, &storage_key_of_collection_version(collection));
         stored.map_or(0, |stored| self.parse_record(&stored).version)
     }
 
@@ -140,16 +140,16 @@ impl RecordView for LedgerView {
         after: Option<[u8; 32]>,
         limit: usize,
     ) -> Vec<(RecordKey, Record)> {
-        let prefix = collection.prefix();
+        let prefix = collection.key_prefix_bytes();
         let from = match after {
             Some(tag) => [&prefix[..], &tag, &[0]].concat(),
             None => prefix.to_vec(),
         };
-        self.scan(&from, Some(&[&prefix[..], &[0xff; 33]].concat()), limit)
+        self.scan_record_range(&from, Some(&[&prefix[..], &[0xff; 33]].concat()), limit)
     }
 
     fn scan_all(&self, after: Option<&RecordKey>, limit: usize) -> Vec<(RecordKey, Record)> {
         let from = after.map_or_else(Vec::new, |after| [&after.to_array()[..], &[0]].concat());
-        self.scan(&from, None, limit)
+        self.scan_record_range(&from, None, limit)
     }
 }

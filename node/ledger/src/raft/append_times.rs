@@ -14,7 +14,7 @@ pub(super) struct AppendTimes(Vec<(u64, Instant)>);
 
 impl AppendTimes {
     /// Records that the log now ends at `last`.
-    pub fn push(&mut self, last: u64, now: Instant) {
+    pub fn record_append(&mut self, last: u64, now: Instant) {
         self.0.push((last, now));
         if self.0.len() >= TIMES_MAX {
             self.0.dedup_by(|later, earlier| {
@@ -54,7 +54,7 @@ mod tests {
         let start = runtime::now();
         let at = |index: u64| start + Duration::from_millis(10 * index);
         let (mut times, last) = (AppendTimes::default(), 100_000);
-        (1..=last).for_each(|index| times.push(index, at(index)));
+        (1..=last).for_each(|index| times.record_append(index, at(index)));
         assert!(times.0.len() < TIMES_MAX);
         for index in [1, 77, 50_000, 99_990, last] {
             let (true_age, reported) = (at(last) - at(index), times.age(index, at(last)));
@@ -71,10 +71,10 @@ mod tests {
         let start = runtime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut times = AppendTimes::default();
-        times.push(5, at(0));
-        times.push(9, at(1));
+        times.record_append(5, at(0));
+        times.record_append(9, at(1));
         times.truncate_from(8);
-        times.push(8, at(50));
+        times.record_append(8, at(50));
         let ages = [5, 7, 8, 9].map(|index| times.age(index, at(60)).as_secs());
         assert_eq!(ages, [60, 59, 10, 0]);
     }

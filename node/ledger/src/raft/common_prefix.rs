@@ -38,10 +38,10 @@ impl CommonPrefix {
         }
         let mut entries: Vec<_> = request.entries.iter().filter(|entry| entry.log_id.index >= next).cloned().collect();
         if entries.is_empty() {
-            entries = self.log.read_entries(next, next + ENTRIES_MAX).ok()?;
+            entries = self.log.read_entries_up_to_byte_limit(next, next + ENTRIES_MAX).ok()?;
         }
         // A node stores its vote for another leader before it takes that leader's entries.
-        let is_own_log = self.log.vote().is_some_and(|vote| vote.leader_id == request.vote.leader_id);
+        let is_own_log = self.log.durable_vote().is_some_and(|vote| vote.leader_id == request.vote.leader_id);
         let is_purged = entries.first().is_some_and(|first| first.log_id.index != next);
         let (vote, leader_commit) = (request.vote, request.leader_commit);
         (is_own_log && !is_purged).then_some(AppendEntriesRequest {

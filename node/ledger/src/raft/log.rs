@@ -4,7 +4,7 @@
 use super::log_cache::LogCache;
 use super::log_size::LogSize;
 use super::wire::{InvalidMessage, WireFormat, decode, encode};
-use super::{Entry, LeaderId, LogId, Membership, Types, Vote, log_id_to_position, vote_to_ballot};
+use super::{Entry, LeaderId, LogId, Membership, Types, Vote, log_id_to_watermark_position, vote_to_ballot};
 use crate::watermark::{LogProgress, MARK_MS_MAX, WatermarkUrgency, WatermarkWriter};
 use crate::{FatalError, HaltHandle};
 use bytes::Bytes;
@@ -68,7 +68,7 @@ impl RaftLog {
         let mut cache =
             LogCache { durable_end, durable: last, last, purged, vote, first_batch, log_size, ..LogCache::default() };
         // Append times are not stored, so ages count from this start.
-        last.iter().for_each(|last| cache.append_times.push(last.index, runtime::now()));
+        last.iter().for_each(|last| cache.append_times.record_append(last.index, runtime::now()));
         let (cache, applied_end) = (Mutex::new(cache), AtomicU64::new(0));
         let (durable_notify, watermark_notify) = (Notify::new(), Notify::new());
         Ok(RaftLog(Arc::new(RaftLogState {
@@ -85,15 +85,18 @@ impl RaftLog {
     /// The durable vote, and the last entry that is durable in the log.
     pub fn durable_progress(&self) -> LogProgress {
         let cache = self.0.cache.lock();
-        (cache.vote.as_ref().map(vote_to_ballot), cache.durable.as_ref().map(log_id_to_position))
+        (cache.vote.as_ref().map(vote_to_ballot), cache.durable.as_ref().map(log_id_to_watermark_position))
     }
 
     /// As [`RaftLog::durable_progress`], but also counts entries whose effects are durable in the state. A log that
     /// ends before the state has lost nothing: the next start begins it where the state ends. Watermarks use
     /// `durable_progress`, because they describe only the log.
-    pub fn held_progress(&self) -> LogProgress {
+    pub fn progress_in_log_or_state(&self) -> LogProgress {
         let cache = self.0.cache.lock();
-        (cache.vote.as_ref().map(vote_to_ballot), cache.last_held().as_ref().map(log_id_to_position))
+        (
+            cache.vote.as_ref().map(vote_to_ballot),
+            cache.last_durable_or_applied().as_ref().map(log_id_to_watermark_position),
+        )
     }
 
     pub fn last_log_id(&self) -> Option<LogId> {
@@ -180,13 +183,13 @@ impl RaftLog {
         if id.index >= self.0.cache.lock().durable_end {
             return false;
         }
-        self.read_entries(id.index, id.index + 1)
+        self.read_entries_up_to_byte_limit(id.index, id.index + 1)
             .is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
     }
 
     /// True if the log contains exactly this entry. False if a snapshot has replaced it.
     pub fn contains_entry(&self, id: &LogId) -> bool {
-        let found = self.read_entries(id.index, id.index.saturating_add(1));
+        let found = self.read_entries_up_to_byte_limit(id.index, id.index.saturating_add(1));
         found.is_ok_and(|found| found.first().is_some_and(|entry| entry.log_id == *id))
     }
 
@@ -213,7 +216,7 @@ impl RaftLog {
     }
 
     /// The last durable vote. No leader or candidate learns of a vote before it is stored here.
-    pub fn vote(&self) -> Option<Vote> {
+    pub fn durable_vote(&self) -> Option<Vote> {
         self.0.cache.lock().vote
     }
 
@@ -223,32 +226,32 @@ impl RaftLog {
     }
 
     /// True if the log contains a batch.
-    pub fn contains_batch(&self) -> bool {
+    pub fn contains_txn_batch(&self) -> bool {
         self.0.cache.lock().first_batch.is_some()
     }
 
     /// Refuses all appends from now on, unless the log already contains a batch. Returns true if appends are refused.
-    pub fn close_unless_contains_batch(&self) -> bool {
+    pub fn close_for_appends_unless_has_batch(&self) -> bool {
         let mut cache = self.0.cache.lock();
         cache.closed |= cache.first_batch.is_none();
         cache.closed
     }
 
-    pub fn reopen(&self) {
+    pub fn reopen_for_appends(&self) {
         self.0.cache.lock().closed = false;
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub fn is_closed_for_appends(&self) -> bool {
         self.0.cache.lock().closed
     }
 
     fn mark_durable(&self, end: u64, truncation_count: u64) {
-        self.0.cache.lock().mark_durable(end, truncation_count);
+        self.0.cache.lock().mark_durable_and_evict(end, truncation_count);
         self.0.durable_notify.notify_waiters();
         self.0.watermark_notify.notify_one();
     }
 
-    async fn write(&self, batch: Batch) -> Result<(), io::Error> {
+    async fn write_to_disk_or_halt(&self, batch: Batch) -> Result<(), io::Error> {
         self.0.disk.write(batch).await.map_err(|failed| self.halt_on_disk_error(failed))
     }
 
@@ -259,7 +262,7 @@ impl RaftLog {
     }
 
     /// Entries `from..to`: as many as fit `READ_BYTES_MAX`, but at least one if there is any. Old entries come from disk, newer ones from memory.
-    pub(super) fn read_entries(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
+    pub(super) fn read_entries_up_to_byte_limit(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let cache = self.0.cache.lock();
         let in_memory = cache.entries.first_key_value().map_or(cache.durable_end, |(first, _)| *first);
         let mut bytes = 0;
@@ -305,7 +308,7 @@ impl RaftLogReader<Types> for RaftLog {
         let (mut next, end) = to_half_open_range(&range);
         let mut entries = Vec::new();
         loop {
-            let more = self.read_entries(next, end)?;
+            let more = self.read_entries_up_to_byte_limit(next, end)?;
             let Some(last) = more.last() else { return Ok(entries) };
             next = last.log_id.index + 1;
             entries.extend(more);
@@ -313,7 +316,7 @@ impl RaftLogReader<Types> for RaftLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read_entries(start, end)
+        self.read_entries_up_to_byte_limit(start, end)
     }
 
     async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
@@ -323,7 +326,7 @@ impl RaftLogReader<Types> for RaftLog {
         let (start, end) = to_half_open_range(&range);
         let log = self.clone();
         let parts = stream::unfold(start, move |next| {
-            let part = log.read_entries(next, end);
+            let part = log.read_entries_up_to_byte_limit(next, end);
             let after = part.as_ref().ok().and_then(|p| p.last()).map_or(end, |last| last.log_id.index + 1);
             let over = next >= end || part.as_ref().is_ok_and(Vec::is_empty);
             async move { (!over).then_some((part, after)) }
@@ -361,7 +364,7 @@ impl RaftLogStorage<Types> for RaftLog {
         }
         let mut batch = Batch::default();
         batch.put(Space::Raft, VOTE_KEY, encode(vote));
-        self.write(batch).await?;
+        self.write_to_disk_or_halt(batch).await?;
         self.0.cache.lock().vote = Some(*vote);
         self.write_watermark(WatermarkUrgency::Now).await
     }
@@ -386,7 +389,7 @@ impl RaftLogStorage<Types> for RaftLog {
                 batch.put(Space::Log, entry_key(entry.log_id.index), bytes.clone());
                 cache.push(entry, bytes.len());
             }
-            cache.append_times.push(end.saturating_sub(1), runtime::now());
+            cache.append_times.record_append(end.saturating_sub(1), runtime::now());
             (self.0.disk.write(batch), cache.truncation_count)
         };
         let log = self.clone();
@@ -425,7 +428,7 @@ impl RaftLogStorage<Types> for RaftLog {
         self.write_watermark(WatermarkUrgency::Now).await?;
         let mut batch = Batch::default();
         batch.delete_range(Space::Log, entry_key(from), entry_key(u64::MAX));
-        self.write(batch).await?;
+        self.write_to_disk_or_halt(batch).await?;
         // All earlier writes are durable now too, because the disk keeps their order.
         self.mark_durable(from, truncation_count);
         Ok(())
@@ -515,7 +518,7 @@ fn to_half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 /// Size of an entry in the log, in bytes. For a batch, without the few bytes around it.
-pub(crate) fn entry_bytes(entry: &Entry) -> usize {
+pub(crate) fn entry_size_in_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => entry.to_wire().encoded_len(),

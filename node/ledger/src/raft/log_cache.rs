@@ -51,7 +51,7 @@ impl LogCache {
     }
 
     /// Counts everything before `end` as durable, and drops the oldest durable entries from memory.
-    pub fn mark_durable(&mut self, end: u64, truncation_count: u64) {
+    pub fn mark_durable_and_evict(&mut self, end: u64, truncation_count: u64) {
         if truncation_count != self.truncation_count {
             return;
         }
@@ -94,7 +94,7 @@ impl LogCache {
     }
 
     /// The last entry that this node holds, in its log or as an effect in its state.
-    pub fn last_held(&self) -> Option<LogId> {
+    pub fn last_durable_or_applied(&self) -> Option<LogId> {
         self.durable.max(self.applied)
     }
 
@@ -129,17 +129,21 @@ mod tests {
     fn entry_applied_before_it_is_logged_counts_as_held_but_not_durable() {
         let mut cache = LogCache::default();
         (1..=3).for_each(|index| cache.push(Entry { log_id: log_id(index), payload: EntryPayload::Blank }, 1));
-        cache.mark_durable(2, 0);
+        cache.mark_durable_and_evict(2, 0);
         cache.set_applied(log_id(3));
-        assert_eq!((cache.durable, cache.last_held()), (Some(log_id(1)), Some(log_id(3))));
-        cache.mark_durable(4, 0);
-        assert_eq!((cache.durable, cache.last_held()), (Some(log_id(3)), Some(log_id(3))));
+        assert_eq!((cache.durable, cache.last_durable_or_applied()), (Some(log_id(1)), Some(log_id(3))));
+        cache.mark_durable_and_evict(4, 0);
+        assert_eq!((cache.durable, cache.last_durable_or_applied()), (Some(log_id(3)), Some(log_id(3))));
         cache.truncate_after(Some(log_id(3)));
         cache.push(Entry { log_id: log_id(4), payload: EntryPayload::Blank }, 1);
-        assert_eq!(cache.last_held(), Some(log_id(3)), "the append is not durable yet");
-        cache.mark_durable(5, 0);
-        assert_eq!(cache.last_held(), Some(log_id(3)), "an append from before the truncation does not count");
-        cache.mark_durable(5, 1);
-        assert_eq!(cache.last_held(), Some(log_id(4)));
+        assert_eq!(cache.last_durable_or_applied(), Some(log_id(3)), "the append is not durable yet");
+        cache.mark_durable_and_evict(5, 0);
+        assert_eq!(
+            cache.last_durable_or_applied(),
+            Some(log_id(3)),
+            "an append from before the truncation does not count"
+        );
+        cache.mark_durable_and_evict(5, 1);
+        assert_eq!(cache.last_durable_or_applied(), Some(log_id(4)));
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn ballot_to_leader_id(ballot: Ballot) -> LeaderId {
     LeaderId { term: ballot.term, node_id: ballot.node.0 }
 }
 
-pub(crate) fn log_id_to_position(id: &LogId) -> WatermarkPosition {
+pub(crate) fn log_id_to_watermark_position(id: &LogId) -> WatermarkPosition {
     WatermarkPosition { leader: leader_id_to_ballot(&id.leader_id), index: id.index }
 }
 

@@ -1,12 +1,12 @@
 //! Raft's calls to other nodes, as frames. Every call has a deadline.
 
 use super::common_prefix::CommonPrefix;
-use super::log::{RaftLog, entry_bytes};
+use super::log::{RaftLog, entry_size_in_bytes};
 use super::snapshot::SnapshotContent;
 use super::snapshot_sender::{SnapshotChunker, SnapshotSender};
 use super::store::SharedState;
 use super::wire::{InvalidMessage, WireFormat, decode_required};
-use super::{LogId, Snapshot, Types, Vote, log_id_to_position, vote_to_ballot};
+use super::{LogId, Snapshot, Types, Vote, log_id_to_watermark_position, vote_to_ballot};
 use crate::peers::Peers;
 use crate::rollback_check::DiskFactsStore;
 use bytes::Bytes;
@@ -85,7 +85,7 @@ pub(crate) struct RaftClient {
 type RaftRpcError = RPCError<Types>;
 
 impl RaftClient {
-    async fn call(
+    async fn send_request_as_rpc(
         &self,
         action: RPCTypes,
         body: raft_request::Body,
@@ -100,14 +100,14 @@ impl RaftClient {
         deadline: Duration,
     ) -> Result<raft_reply::Body, PeerCallFailed> {
         let request = pb::RaftRequest { envelope: None, body: Some(body) };
-        let reply: pb::RaftReply = self.peers.call(self.target, request, deadline).await?;
+        let reply: pb::RaftReply = self.peers.call_member(self.target, request, deadline).await?;
         reply.body.ok_or_else(|| PeerCallFailed::Refused(UNREADABLE.to_owned()))
     }
 
     fn to_rpc_error(&self, action: RPCTypes, timeout: Duration, failed: PeerCallFailed) -> RaftRpcError {
         match failed {
             PeerCallFailed::TimedOut => {
-                let (id, target) = (self.peers.node().0, self.target.0);
+                let (id, target) = (self.peers.own_node_id().0, self.target.0);
                 RPCError::Timeout(Timeout { action, id, target, timeout })
             }
             PeerCallFailed::Unreachable | PeerCallFailed::Refused(_) => {
@@ -122,12 +122,12 @@ impl RaftClient {
         request: AppendEntriesRequest<Types>,
     ) -> Result<(AppendEntriesResponse<Types>, Option<LogId>), RaftRpcError> {
         let (vote, previous) = (request.vote, request.prev_log_id);
-        let end = last_entry(&request);
+        let end = last_log_id_of_request(&request);
         self.shared_state.announced_commit.record(request.leader_commit);
         // openraft's own limit is shorter than a heartbeat interval. It is meant only for heartbeats, where openraft enforces it itself.
-        let deadline = append_deadline(request.entries.iter().map(entry_bytes).sum());
+        let deadline = append_timeout_for_size(request.entries.iter().map(entry_size_in_bytes).sum());
         let body = raft_request::Body::Append(request.to_wire());
-        let (answer, applied) = match self.call(RPCTypes::AppendEntries, body, deadline).await? {
+        let (answer, applied) = match self.send_request_as_rpc(RPCTypes::AppendEntries, body, deadline).await? {
             raft_reply::Body::Append(reply) => {
                 (decode_reply_field(Some(reply))?, decode_reply_field(reply.applied).ok())
             }
@@ -147,9 +147,11 @@ impl RaftClient {
     /// Records that the peer follows this leader and holds the log up to `upto`.
     fn record_acknowledgement(&self, vote: &Vote, upto: Option<&LogId>) {
         match upto {
-            Some(upto) => {
-                self.memory.record_acknowledgement(self.target, vote_to_ballot(vote), log_id_to_position(upto))
-            }
+            Some(upto) => self.memory.record_acknowledgement(
+                self.target,
+                vote_to_ballot(vote),
+                log_id_to_watermark_position(upto),
+            ),
             None => self.memory.record_vote(self.target, vote_to_ballot(vote)),
         }
     }
@@ -180,9 +182,10 @@ impl RaftClient {
             self.release_sent_snapshot(&snapshot_sender);
             return Ok(SnapshotResponse::new(theirs));
         }
-        let chunker = resume_transfer(&snapshot_sender, &offer).await?;
+        let chunker = chunker_to_resume_transfer(&snapshot_sender, &offer).await?;
         self.mismatched_snapshot = chunker.is_none().then_some(image);
-        let theirs = self.send_parts(vote, &snapshot_sender, chunker.ok_or_else(unreadable_reply_error)?).await?;
+        let theirs =
+            self.send_snapshot_parts(vote, &snapshot_sender, chunker.ok_or_else(unreadable_reply_error)?).await?;
         self.release_sent_snapshot(&snapshot_sender);
         Ok(SnapshotResponse::new(theirs))
     }
@@ -195,12 +198,12 @@ impl RaftClient {
     ) -> Result<pb::SnapshotReply, RaftRpcError> {
         let header = Bytes::from(snapshot_sender.header().to_bytes());
         let offer = pb::SnapshotOffer { vote: Some(vote.to_wire()), header, anew: restart };
-        let answer = self.snapshot_call(raft_request::Body::Offer(offer), CHUNK_CALL_MS).await;
+        let answer = self.send_snapshot_request(raft_request::Body::Offer(offer), CHUNK_CALL_MS).await;
         answer.map_err(|failed| self.snapshot_rpc_error(CHUNK_CALL_MS, failed))
     }
 
     /// Sends the chunks and the end, one after another. Each is durable on the other node before the next one is cut.
-    async fn send_parts(
+    async fn send_snapshot_parts(
         &self,
         vote: Vote,
         snapshot_sender: &SnapshotSender,
@@ -215,7 +218,7 @@ impl RaftClient {
                 part: part.into(),
                 digest: Bytes::copy_from_slice(&digest.0),
             };
-            let answer = self.snapshot_call(raft_request::Body::Snapshot(part), limit).await;
+            let answer = self.send_snapshot_request(raft_request::Body::Snapshot(part), limit).await;
             if matches!(answer, Err(PeerCallFailed::Refused(_))) {
                 self.verify_own_snapshot_or_halt(snapshot_sender);
             }
@@ -230,12 +233,12 @@ impl RaftClient {
     /// The other node may have refused a part because this node's own state is damaged. This node then checks that, and halts if so. If it
     /// continued to lead, others would refuse its snapshots for ever.
     fn verify_own_snapshot_or_halt(&self, snapshot_sender: &SnapshotSender) {
-        if let Err(failed) = snapshot_sender.verify_view_once(self.peers.lineage()) {
+        if let Err(failed) = snapshot_sender.verify_state_hashes_once(self.peers.lineage()) {
             self.shared_state.halt.halt(failed.into());
         }
     }
 
-    async fn snapshot_call(
+    async fn send_snapshot_request(
         &self,
         body: raft_request::Body,
         limit_ms: u64,
@@ -259,7 +262,7 @@ impl RaftClient {
 }
 
 /// Continues after the chunks that the other node already has. `None` if they do not match this snapshot.
-async fn resume_transfer(
+async fn chunker_to_resume_transfer(
     snapshot_sender: &Arc<SnapshotSender>,
     offer: &pb::SnapshotReply,
 ) -> Result<Option<SnapshotChunker>, RaftRpcError> {
@@ -282,7 +285,7 @@ impl RaftNetworkV2<Types> for RaftClient {
             let Some(later) = self.prefix.as_ref().and_then(|prefix| prefix.request_after_prefix(&request)) else {
                 break;
             };
-            let last = last_entry(&later);
+            let last = last_log_id_of_request(&later);
             let (answer, applied) = self.send_append(later).await?;
             let prefix = self.prefix.take();
             match answer {
@@ -307,10 +310,11 @@ impl RaftNetworkV2<Types> for RaftClient {
         let vote = request.vote;
         let body = raft_request::Body::Vote(request.to_wire());
         // As long as openraft waits, because a voter syncs its disk twice before it answers.
-        let answer: VoteResponse<Types> = match self.call(RPCTypes::Vote, body, option.hard_ttl()).await? {
-            raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply))?,
-            _ => return Err(unreadable_reply_error()),
-        };
+        let answer: VoteResponse<Types> =
+            match self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl()).await? {
+                raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply))?,
+                _ => return Err(unreadable_reply_error()),
+            };
         if answer.vote_granted && answer.vote == vote {
             self.memory.record_vote(self.target, vote_to_ballot(&vote));
         }
@@ -323,7 +327,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RaftRpcError> {
         let body = raft_request::Body::PreVote(request.to_wire());
-        match self.call(RPCTypes::Vote, body, option.soft_ttl()).await? {
+        match self.send_request_as_rpc(RPCTypes::Vote, body, option.soft_ttl()).await? {
             raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply)),
             _ => Err(unreadable_reply_error()),
         }
@@ -365,7 +369,7 @@ impl RaftNetworkV2<Types> for RaftClient {
     ) -> Result<TransferLeaderResponse<Types>, RaftRpcError> {
         let expected = request.last_log_id().copied();
         let body = raft_request::Body::Transfer(request.to_wire());
-        match self.call(RPCTypes::TransferLeader, body, option.soft_ttl()).await? {
+        match self.send_request_as_rpc(RPCTypes::TransferLeader, body, option.soft_ttl()).await? {
             raft_reply::Body::Transfer(reply) if reply.accepted => Ok(Ok(())),
             raft_reply::Body::Transfer(_) => Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual: None })),
             _ => Err(unreadable_reply_error()),
@@ -374,12 +378,12 @@ impl RaftNetworkV2<Types> for RaftClient {
 }
 
 /// The entry up to which a follower that accepts this request has the leader's log.
-fn last_entry(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
+fn last_log_id_of_request(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 /// Longest wait for the answer to an append of this size.
-fn append_deadline(bytes: usize) -> Duration {
+fn append_timeout_for_size(bytes: usize) -> Duration {
     Duration::from_millis(APPEND_CALL_MS + bytes as u64 / LINK_BYTES_PER_MS_MIN)
 }
 

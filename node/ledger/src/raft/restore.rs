@@ -88,13 +88,13 @@ impl SnapshotRestore {
         shared_state: Arc<SharedState>,
         mut staging: OwnedMutexGuard<SnapshotStaging>,
     ) -> Result<SnapshotRestore, RestoreFailed> {
-        let state_copy = shared_state.state_copies.current().next();
+        let state_copy = shared_state.state_copies.current().other_copy();
         let mut writes = Batch::default();
         state_copy.clear(&mut writes);
-        staging.clear_after_install(&mut writes);
+        staging.clear_staged_snapshot(&mut writes);
         let restore =
             SnapshotRestore { disk, shared_state, staging, state_copy, reader: SnapshotFileReader::default() };
-        restore.write(writes).await?;
+        restore.write_to_disk_or_halt(writes).await?;
         Ok(restore)
     }
 
@@ -102,10 +102,10 @@ impl SnapshotRestore {
     ///
     /// # Errors
     /// If the file is not valid. It must not be fed any further then.
-    pub async fn feed(&mut self, bytes: &[u8]) -> Result<(), RestoreFailed> {
+    pub async fn verify_and_stage_bytes(&mut self, bytes: &[u8]) -> Result<(), RestoreFailed> {
         for chunk in self.reader.feed(bytes)? {
             let writes = self.state_copy.redirect_batch(chunk_to_batch(chunk)?);
-            self.write(writes).await?;
+            self.write_to_disk_or_halt(writes).await?;
         }
         Ok(())
     }
@@ -114,19 +114,19 @@ impl SnapshotRestore {
     ///
     /// # Errors
     /// If the file ends too early, or its content does not match its header.
-    pub async fn finish(mut self) -> Result<RestoredSnapshot, RestoreFailed> {
+    pub async fn verify_and_finish_staging(mut self) -> Result<RestoredSnapshot, RestoreFailed> {
         let VerifiedSnapshotFile { header, progress, chain, configs, custodians, slots, audit_heads, .. } =
-            std::mem::take(&mut self.reader).finish()?;
+            std::mem::take(&mut self.reader).finish_and_verify()?;
         let custodians = custodians.ok_or(RestoreFailed::NoCustodians)?;
         let staged = StagedSnapshot::new(header.clone(), progress);
         let mut writes = Batch::default();
-        staged.add_to_batch(&mut writes);
-        self.write(writes).await?;
+        staged.add_progress_write_to_batch(&mut writes);
+        self.write_to_disk_or_halt(writes).await?;
         self.staging.set_staged(staged);
         Ok(RestoredSnapshot { header, chain, configs, custodians, slots, audit_heads })
     }
 
-    async fn write(&self, writes: Batch) -> Result<(), RestoreFailed> {
+    async fn write_to_disk_or_halt(&self, writes: Batch) -> Result<(), RestoreFailed> {
         self.disk.write(writes).await.map_err(|failed| {
             self.shared_state.halt.halt(FatalError::Disk(failed.clone()));
             RestoreFailed::Disk(failed)
@@ -161,26 +161,26 @@ pub(crate) fn activate_restored_snapshot(
         .map_err(StartFailed::Disk)?
         .filter(|staged| staged.header.snapshot_id() == *image);
     let Some(staged) = staged else { return Ok(None) };
-    let old = StateCopy::current(&**disk).map_err(crate::ledger::load_error_to_start_error)?;
-    let new = old.next();
+    let old = StateCopy::read_current_from_disk(&**disk).map_err(crate::ledger::load_error_to_start_error)?;
+    let new = old.other_copy();
     let staged_state = new.reader(disk.clone());
     let (mut machine, meta) = verify_staged_snapshot(&staged_state, &staged, Some(staged.header.lineage))
         .map_err(crate::ledger::load_error_to_start_error)?;
-    if !mandate.is_valid_for_chain(machine.chain()) {
+    if !mandate.is_valid_for_chain(machine.config_chain()) {
         return Err(damaged("the custodians' mandate is not for the restored snapshot"));
     }
     let signed_genesis =
-        machine.chain().signed_genesis().cloned().ok_or(damaged("the restored snapshot has no founding"))?;
+        machine.config_chain().signed_genesis().cloned().ok_or(damaged("the restored snapshot has no founding"))?;
     let position = StoredLogPosition { last: meta.last_log_id, membership: meta.last_membership };
     let last = position.last.ok_or(damaged("the restored snapshot ends nowhere"))?;
     let mut writes = Batch::default();
     // The custodians have accepted this state with their mandate, so it counts as confirmed.
-    let state = machine.store_snapshot_installed(last.index, Some(last.index), &mut writes);
-    position.write(&state, &mut writes);
+    let state = machine.mark_snapshot_installed(last.index, Some(last.index), &mut writes);
+    position.write_bound_to_state(&state, &mut writes);
     batch.0.extend(new.redirect_batch(writes).0);
     new.make_current(batch);
     old.clear(batch);
-    SnapshotStaging::default().clear_after_install(batch);
+    SnapshotStaging::default().clear_staged_snapshot(batch);
     crate::node_files::pin_restored_genesis(&signed_genesis.genesis, batch);
     Ok(Some(last))
 }

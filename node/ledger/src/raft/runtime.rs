@@ -164,7 +164,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for FairSender<T>
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        self.0.modify(modify)
+        self.0.modify_and_notify_if_changed(modify)
     }
 
     fn borrow_watched(&self) -> FairRef<'_, T> {

@@ -49,7 +49,7 @@ pub(crate) struct SnapshotStaging {
 
 impl SnapshotStaging {
     /// Call this when the staged snapshot becomes the current state.
-    pub fn clear_after_install(&mut self, writes: &mut Batch) {
+    pub fn clear_staged_snapshot(&mut self, writes: &mut Batch) {
         self.staged = None;
         writes.delete(Space::Raft, STAGED_KEY);
     }
@@ -73,7 +73,7 @@ impl StagedSnapshot {
     }
 
     /// Stores which snapshot is being received, and its progress, as a part of `writes`.
-    pub fn add_to_batch(&self, writes: &mut Batch) {
+    pub fn add_progress_write_to_batch(&self, writes: &mut Batch) {
         writes.put(Space::Raft, STAGED_KEY, self.to_bytes());
     }
 }
@@ -121,7 +121,7 @@ impl SnapshotReceiver {
         let (stored, staged) = (disk.read(Space::Raft, STAGED_KEY)?, load_staged_snapshot(&*disk)?);
         let applied = shared_state.view.read().0.applied_index;
         let staged = staged.filter(|staged| staged.header.last.index > applied);
-        let other = shared_state.state_copies.current().next();
+        let other = shared_state.state_copies.current().other_copy();
         if staged.is_none() && (stored.is_some() || !other.is_empty(&*disk)?) {
             let mut writes = Batch::default();
             other.clear(&mut writes);
@@ -139,7 +139,7 @@ impl SnapshotReceiver {
         pinned: Option<Lineage>,
     ) -> Result<(u64, Digest), FrameRejection> {
         let vote: Vote = decode_required(offer.vote).map_err(to_unreadable_rejection)?;
-        let header = read_header(&offer.header)?;
+        let header = parse_snapshot_header(&offer.header)?;
         if pinned != Some(header.lineage) {
             return Err(FrameRejection::OtherCluster);
         }
@@ -160,16 +160,17 @@ impl SnapshotReceiver {
         let received = ReceivedPart::from_proto(part).map_err(to_unreadable_rejection)?;
         let staging = self.try_lock_staging()?;
         let snapshot_receiver = self.clone();
-        run_uncancellable(async move { snapshot_receiver.process_part(staging, received, pinned).await }).await
+        run_uncancellable(async move { snapshot_receiver.store_chunk_or_verify_end(staging, received, pinned).await })
+            .await
     }
 
     /// Drops a snapshot that this node's state has overtaken.
-    pub async fn drop_outdated_snapshot(&self) {
+    pub async fn delete_staged_snapshot_if_outdated(&self) {
         let applied = self.0.shared_state.view.read().0.applied_index;
         let Ok(mut staging) = self.try_lock_staging() else { return };
         if staging.staged.as_ref().is_some_and(|staged| staged.header.last.index <= applied) {
             // If this fails, the node was already halted.
-            let _ = self.drop_staged(&mut staging).await;
+            let _ = self.delete_staged_snapshot(&mut staging).await;
         }
     }
 
@@ -178,8 +179,8 @@ impl SnapshotReceiver {
         self.0.staging.clone().try_lock_owned().map_err(|_| FrameRejection::BusyWithSnapshot)
     }
 
-    fn other_copy(&self) -> StateCopy {
-        self.0.shared_state.state_copies.current().next()
+    fn unused_state_copy(&self) -> StateCopy {
+        self.0.shared_state.state_copies.current().other_copy()
     }
 
     async fn begin_or_resume_transfer(
@@ -207,16 +208,16 @@ impl SnapshotReceiver {
         let progress = SnapshotProgress::new(header.snapshot_id());
         let staged = StagedSnapshot { header, progress };
         let mut writes = Batch::default();
-        self.other_copy().clear(&mut writes);
-        staged.add_to_batch(&mut writes);
+        self.unused_state_copy().clear(&mut writes);
+        staged.add_progress_write_to_batch(&mut writes);
         staging.staged = None;
-        self.write(writes).await?;
+        self.write_to_disk_or_halt(writes).await?;
         let answer = (staged.progress.chunks, staged.progress.digest);
         staging.staged = Some(staged);
         Ok(answer)
     }
 
-    async fn process_part(
+    async fn store_chunk_or_verify_end(
         &self,
         staging: OwnedMutexGuard<SnapshotStaging>,
         received: ReceivedPart,
@@ -227,12 +228,12 @@ impl SnapshotReceiver {
             return Err(FrameRejection::Unreadable);
         }
         let mut progress = staged.progress.clone();
-        let taken = progress.accept_part(&received.part, &received.digest);
+        let taken = progress.verify_and_count_part(&received.part, &received.digest);
         match taken {
             Ok(SnapshotPart::Chunk(chunk)) => self.store_chunk(staging, progress, chunk).await,
             Ok(SnapshotPart::End(_)) => self.verify_complete_snapshot(staging, received.vote, pinned).await,
             Err(_) if is_end_part(&staged.progress, &received.part) => {
-                self.reject_snapshot(staging, "its end does not fit what came before it").await
+                self.delete_invalid_snapshot_and_fail(staging, "its end does not fit what came before it").await
             }
             // A chunk that this node already has was sent again, because its sender got no answer.
             Err(_) if is_repeated_chunk(&staged.progress, &received.part) => {
@@ -254,14 +255,16 @@ impl SnapshotReceiver {
             let space = table_to_space(pair.table);
             let position = space == Space::Machine && StoredLogPosition::is_position_key(&pair.key);
             if !position && !is_replicated_state_key(space, &pair.key) {
-                return self.reject_snapshot(staging, "it holds an entry that no state can have").await;
+                return self
+                    .delete_invalid_snapshot_and_fail(staging, "it holds an entry that no state can have")
+                    .await;
             }
             writes.put(space, pair.key, pair.value);
         }
         staged.progress = progress;
-        let mut writes = self.other_copy().redirect_batch(writes);
-        staged.add_to_batch(&mut writes);
-        self.write(writes).await?;
+        let mut writes = self.unused_state_copy().redirect_batch(writes);
+        staged.add_progress_write_to_batch(&mut writes);
+        self.write_to_disk_or_halt(writes).await?;
         let answer = ReceiveOutcome::NeedsMore(staged.progress.chunks, staged.progress.digest);
         staging.staged = Some(staged);
         Ok(answer)
@@ -276,7 +279,7 @@ impl SnapshotReceiver {
     ) -> Result<ReceiveOutcome, FrameRejection> {
         let Some(staged) = staging.staged.clone() else { return Err(FrameRejection::Unreadable) };
         let disk: Arc<dyn DiskReader> = self.0.disk.clone();
-        let staged_state = self.other_copy().reader(disk);
+        let staged_state = self.unused_state_copy().reader(disk);
         match verify_staged_snapshot(&staged_state, &staged, pinned) {
             Ok((machine, meta)) => {
                 let image = SnapshotContent::Verified(Box::new(ReceivedSnapshot { machine, staging }));
@@ -286,15 +289,16 @@ impl SnapshotReceiver {
                 self.0.shared_state.halt.halt(FatalError::Disk(failed));
                 Err(FrameRejection::Stopped)
             }
-            Err(LoadFailed::Damaged(what)) => self.reject_snapshot(staging, what).await,
+            Err(LoadFailed::Damaged(what)) => self.delete_invalid_snapshot_and_fail(staging, what).await,
             Err(LoadFailed::NewerRelease(_)) => {
-                self.reject_snapshot(staging, "it has a feature level that this release does not read").await
+                self.delete_invalid_snapshot_and_fail(staging, "it has a feature level that this release does not read")
+                    .await
             }
         }
     }
 
     /// Drops the whole snapshot. If it is offered again, the transfer begins from the start.
-    async fn reject_snapshot(
+    async fn delete_invalid_snapshot_and_fail(
         &self,
         mut staging: OwnedMutexGuard<SnapshotStaging>,
         what: &'static str,
@@ -302,19 +306,19 @@ impl SnapshotReceiver {
         self.0.shared_state.counters.count_snapshot_refused();
         let index = staging.staged.as_ref().map(|staged| staged.header.last.index);
         tracing::warn!(what, index, "a received snapshot is not valid, and was deleted");
-        self.drop_staged(&mut staging).await?;
+        self.delete_staged_snapshot(&mut staging).await?;
         Err(FrameRejection::Unreadable)
     }
 
-    async fn drop_staged(&self, staging: &mut SnapshotStaging) -> Result<(), FrameRejection> {
+    async fn delete_staged_snapshot(&self, staging: &mut SnapshotStaging) -> Result<(), FrameRejection> {
         staging.staged = None;
         let mut writes = Batch::default();
-        self.other_copy().clear(&mut writes);
+        self.unused_state_copy().clear(&mut writes);
         writes.delete(Space::Raft, STAGED_KEY);
-        self.write(writes).await
+        self.write_to_disk_or_halt(writes).await
     }
 
-    async fn write(&self, writes: Batch) -> Result<(), FrameRejection> {
+    async fn write_to_disk_or_halt(&self, writes: Batch) -> Result<(), FrameRejection> {
         self.0.disk.write(writes).await.map_err(|failed| {
             self.0.shared_state.halt.halt(FatalError::Disk(failed));
             FrameRejection::Stopped
@@ -352,7 +356,7 @@ pub(crate) fn verify_staged_snapshot(
     let meta = snapshot_meta_from_header(&header.last, &header.members)
         .map_err(|_| LoadFailed::Damaged("the header's membership"))?;
     let position = StoredLogPosition::read(staged_state)?;
-    let (machine, hashes_match) = StateMachine::read_state(staged_state, pinned)?;
+    let (machine, hashes_match) = StateMachine::read_state_and_compare_hashes(staged_state, pinned)?;
     let sum = machine.state_summary();
     let checks = [
         (hashes_match, "its state's hash is another"),
@@ -364,13 +368,16 @@ pub(crate) fn verify_staged_snapshot(
         ),
         (sum.applied.time == header.time, "it is of another time"),
         ((sum.shared, sum.local) == (header.shared, header.local), "its header names another state hash"),
-        (machine.chain().head().is_some_and(|h| h.config.generation == header.generation), "its generation is another"),
+        (
+            machine.config_chain().newest_config().is_some_and(|h| h.config.generation == header.generation),
+            "its generation is another",
+        ),
         (count_pairs(staged_state)? == staged.progress.pairs, "there are more pairs, or fewer, than were sent"),
     ];
     if let Some((_, what)) = checks.into_iter().find(|(good, _)| !good) {
         return Err(LoadFailed::Damaged(what));
     }
-    let member_list = machine.chain().member_list();
+    let member_list = machine.config_chain().member_list();
     // Use the member list of the snapshot: this node's own may be older or newer.
     let known = |id: &u64| member_list.is_some_and(|member_list| member_list.member(NodeId(*id)).is_some());
     if !header.members.nodes.0.iter().all(known) {
@@ -382,7 +389,7 @@ pub(crate) fn verify_staged_snapshot(
 fn count_pairs(staged_state: &dyn DiskReader) -> Result<u64, LoadFailed> {
     let mut pairs = 0;
     for space in [Space::Records, Space::Machine] {
-        crate::machine::scan_all(staged_state, space, |_| {
+        crate::machine::for_each_pair_in_space(staged_state, space, |_| {
             pairs += 1;
             Ok(())
         })?;
@@ -402,10 +409,10 @@ fn is_end_part(progress: &SnapshotProgress, part: &[u8]) -> bool {
 
 /// The last log entry that an offered snapshot covers.
 pub(crate) fn offered_last_log_id(offer: &pb::SnapshotOffer) -> Result<LogId, FrameRejection> {
-    Ok(log_id_from_header_form(&read_header(&offer.header)?.last))
+    Ok(log_id_from_header_form(&parse_snapshot_header(&offer.header)?.last))
 }
 
-fn read_header(bytes: &[u8]) -> Result<SnapshotHeader, FrameRejection> {
+fn parse_snapshot_header(bytes: &[u8]) -> Result<SnapshotHeader, FrameRejection> {
     if bytes.len() > HEADER_BYTES_MAX {
         return Err(FrameRejection::Unreadable);
     }

@@ -3,7 +3,7 @@
 use super::snapshot::{TABLES, log_id_to_header_form, membership_to_header_form, table_to_space};
 use super::{LogId, SnapshotMeta};
 use crate::machine::{
-    LoadFailed, PublishedState, StateMachine, StateSummary, is_replica_local_key, read_state_summary,
+    LoadFailed, PublishedState, StateMachine, StateSummary, is_replica_local_key, read_encoded_state_summary,
 };
 use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, Lineage};
@@ -55,8 +55,8 @@ impl SnapshotSender {
         meta: SnapshotMeta,
         chunk_bytes: usize,
     ) -> Result<Option<SnapshotSender>, LoadFailed> {
-        let (Some(last), Some(head)) = (meta.last_log_id.as_ref(), view.chain.head()) else { return Ok(None) };
-        let Some(stored) = read_state_summary(&*view.pinned_disk)? else { return Ok(None) };
+        let (Some(last), Some(head)) = (meta.last_log_id.as_ref(), view.chain.newest_config()) else { return Ok(None) };
+        let Some(stored) = read_encoded_state_summary(&*view.pinned_disk)? else { return Ok(None) };
         let StateSummary { applied: applied_state, shared, local } = StateSummary::from_bytes(&stored)?;
         let header = SnapshotHeader {
             lineage: head.config.lineage,
@@ -98,11 +98,11 @@ impl SnapshotSender {
     }
 
     /// Reads the whole view and verifies its hashes. Only the first call does so, however often the snapshot is refused.
-    pub fn verify_view_once(&self, pinned: Option<Lineage>) -> Result<(), LoadFailed> {
+    pub fn verify_state_hashes_once(&self, pinned: Option<Lineage>) -> Result<(), LoadFailed> {
         if self.verified.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        StateMachine::load(&*self.view.pinned_disk, pinned).map(drop)
+        StateMachine::load_and_verify(&*self.view.pinned_disk, pinned).map(drop)
     }
 
     /// Begins with the first chunk.
@@ -166,7 +166,8 @@ impl SnapshotChunker {
             return Ok(None);
         }
         let chunk = SnapshotChunk { number: self.progress.chunks, pairs };
-        let given = self.progress.encode_chunk(chunk).map_err(|_: SnapshotPartError| ChunkingFailed::TooLong)?;
+        let given =
+            self.progress.count_and_encode_chunk(chunk).map_err(|_: SnapshotPartError| ChunkingFailed::TooLong)?;
         let mut progress_by_chunk = self.snapshot_sender.progress_by_chunk.lock();
         if progress_by_chunk.len() as u64 + 1 == self.progress.chunks {
             progress_by_chunk.push(self.progress.clone());
@@ -179,7 +180,7 @@ impl SnapshotChunker {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         let mut cursor = self.progress.last.clone().unwrap_or((TABLES[0].0, Vec::new()));
         loop {
-            let found = self.scan_after(&cursor)?;
+            let found = self.scan_table_after_key(&cursor)?;
             let Some((last, _)) = found.last() else {
                 let Some((next, _)) = TABLES.into_iter().find(|(table, _)| *table > cursor.0) else { return Ok(pairs) };
                 cursor = (next, Vec::new());
@@ -200,7 +201,7 @@ impl SnapshotChunker {
         }
     }
 
-    fn scan_after(
+    fn scan_table_after_key(
         &self,
         (table, after): &(SnapshotTable, Vec<u8>),
     ) -> Result<Vec<claviger_env::disk::KeyValue>, DiskFailed> {

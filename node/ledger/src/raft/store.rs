@@ -1,13 +1,14 @@
 //! The state machine as openraft sees it. It applies entries and stores their effects in one durable batch. After that, in this order: the
 //! view changes, caches drop changed records, waiting callers wake.
 
-use super::log::{RaftLog, entry_bytes};
+use super::log::{RaftLog, entry_size_in_bytes};
 use super::snapshot::{ReceivedSnapshot, SnapshotContent};
 use super::snapshot_sender::SnapshotSender;
 use super::wire::{decode, encode};
 use super::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::machine::{
-    EntryEffects, LoadFailed, PublishedState, StateMachine, VoterSets, digest_bound_to_state, read_state_summary,
+    EntryEffects, LoadFailed, PublishedState, StateMachine, VoterSets, digest_bound_to_state,
+    read_encoded_state_summary,
 };
 use crate::metrics::LedgerCounters;
 use crate::state_copy::{StateCopies, StateCopy};
@@ -87,7 +88,7 @@ impl OutcomeWaiters {
     }
 
     /// Removes the waiters of `id` that have given up.
-    pub fn remove_closed(&self, id: &TxnId) {
+    pub fn remove_closed_waiters(&self, id: &TxnId) {
         let mut waiting = self.0.lock();
         if waiting.get_mut(id).is_some_and(|list| {
             list.retain(|waiter| !waiter.is_closed());
@@ -105,7 +106,7 @@ impl OutcomeWaiters {
         }
     }
 
-    fn notify_all(&self, outcomes: Vec<(TxnId, TxnOutcome)>) {
+    fn notify_of_outcomes(&self, outcomes: Vec<(TxnId, TxnOutcome)>) {
         outcomes.into_iter().for_each(|(id, outcome)| self.notify(&id, &Ok(outcome)));
     }
 
@@ -129,7 +130,7 @@ impl StoredLogPosition {
         let damaged = || LoadFailed::Damaged("the position in the log");
         let read = |key| disk_reader.read(Space::Machine, key);
         let (last, membership, state) =
-            match (read(LAST_APPLIED_KEY)?, read(MEMBERSHIP_KEY)?, read_state_summary(disk_reader)?) {
+            match (read(LAST_APPLIED_KEY)?, read(MEMBERSHIP_KEY)?, read_encoded_state_summary(disk_reader)?) {
                 (None, None, None) => return Ok(StoredLogPosition::default()),
                 (Some(last), Some(membership), Some(state)) => (last, membership, state),
                 _ => return Err(damaged()),
@@ -144,7 +145,7 @@ impl StoredLogPosition {
     }
 
     /// Binds the position to the state with which it is stored.
-    pub fn write(&self, state: &[u8], batch: &mut Batch) {
+    pub fn write_bound_to_state(&self, state: &[u8], batch: &mut Batch) {
         let Some(last) = self.last.as_ref().map(encode) else { return };
         let membership = encode(&self.membership);
         let bound = digest_bound_to_state(state, &[&last, &membership]);
@@ -157,7 +158,7 @@ impl StoredLogPosition {
         key == LAST_APPLIED_KEY || key == MEMBERSHIP_KEY
     }
 
-    fn index(&self) -> u64 {
+    fn last_applied_index(&self) -> u64 {
         self.last.map_or(0, |l| l.index)
     }
 
@@ -203,13 +204,13 @@ impl StateMachineStore {
         halt: HaltHandle,
         chunk_bytes: usize,
     ) -> Result<StateMachineStore, LoadFailed> {
-        let state_copy = StateCopy::current(&*disk)?;
+        let state_copy = StateCopy::read_current_from_disk(&*disk)?;
         let position = StoredLogPosition::read(&state_copy.reader(disk.clone()))?;
         let mut machine = machine;
         machine.set_voter_sets(to_voter_sets(&position.membership));
         // Remember the loaded state, so that it can be compared with checkpoints and with other voters.
-        machine.finish_entry(position.index());
-        let view = build_view(&machine, position.index(), &*disk, state_copy, &halt);
+        machine.remember_state_after_entry(position.last_applied_index());
+        let view = build_view(&machine, position.last_applied_index(), &*disk, state_copy, &halt);
         let (position_sender, _) = watch::channel(view.applied_position());
         let shared_state = SharedState {
             machine: Mutex::new(machine),
@@ -257,7 +258,7 @@ impl StateMachineStore {
     ) -> io::Result<()> {
         let index = entry.log_id.index;
         pending.entries += 1;
-        pending.bytes += entry_bytes(&entry);
+        pending.bytes += entry_size_in_bytes(&entry);
         pending.responders.extend(responder);
         self.position.last = Some(entry.log_id);
         let mut machine = self.shared_state.machine.lock();
@@ -268,7 +269,7 @@ impl StateMachineStore {
                 machine.set_voter_sets(to_voter_sets(&self.position.membership));
             }
             EntryPayload::Normal(proposal) => {
-                let result = machine.apply(index, &proposal.0, &mut pending.writes).map_err(|diverged| {
+                let result = machine.apply_entry(index, &proposal.0, &mut pending.writes).map_err(|diverged| {
                     self.shared_state.halt.halt(FatalError::Diverged { index, checkpoint: diverged.index });
                     io::Error::other("this replica's state is not what a checkpoint says")
                 })?;
@@ -286,7 +287,7 @@ impl StateMachineStore {
                 }
             }
         }
-        machine.finish_entry(index);
+        machine.remember_state_after_entry(index);
         Ok(())
     }
 
@@ -296,11 +297,11 @@ impl StateMachineStore {
         }
         let (state, level) = {
             let machine = self.shared_state.machine.lock();
-            (machine.store_state(&mut pending.writes), machine.feature_level())
+            (machine.store_summary_and_verification(&mut pending.writes), machine.feature_level())
         };
         self.mark_disk_feature_level(level).await?;
-        self.position.write(&state, &mut pending.writes);
-        self.write(self.shared_state.state_copies.current().redirect_batch(pending.writes)).await?;
+        self.position.write_bound_to_state(&state, &mut pending.writes);
+        self.write_to_disk_or_halt(self.shared_state.state_copies.current().redirect_batch(pending.writes)).await?;
         self.report_applied_to_log();
         self.drop_outdated_outgoing_snapshot();
         let mut changed = pending.applied.changed;
@@ -311,7 +312,7 @@ impl StateMachineStore {
             self.shared_state.observer.on_records_changed(&changed, &applied_position);
         }
         self.shared_state.applied_position.replace(applied_position);
-        self.shared_state.waiters.notify_all(pending.applied.outcomes);
+        self.shared_state.waiters.notify_of_outcomes(pending.applied.outcomes);
         pending.responders.into_iter().for_each(|responder| responder.send(()));
         Ok(())
     }
@@ -320,7 +321,7 @@ impl StateMachineStore {
         let state_copy = self.shared_state.state_copies.current();
         let view = build_view(
             &self.shared_state.machine.lock(),
-            self.position.index(),
+            self.position.last_applied_index(),
             &*self.disk,
             state_copy,
             &self.shared_state.halt,
@@ -330,7 +331,7 @@ impl StateMachineStore {
         applied_position
     }
 
-    async fn write(&self, writes: Batch) -> io::Result<()> {
+    async fn write_to_disk_or_halt(&self, writes: Batch) -> io::Result<()> {
         self.disk.write(writes).await.map_err(|failed| self.halt_on_disk_error(failed))
     }
 
@@ -355,35 +356,36 @@ impl StateMachineStore {
         position: StoredLogPosition,
         verified: ReceivedSnapshot,
     ) -> io::Result<()> {
-        if self.log.is_closed() {
+        if self.log.is_closed_for_appends() {
             return Err(io::Error::other("the founding is being abandoned"));
         }
         let ReceivedSnapshot { mut machine, mut staging } = verified;
         self.mark_disk_feature_level(machine.feature_level()).await?;
-        let (old, new) = (self.shared_state.state_copies.current(), self.shared_state.state_copies.current().next());
+        let (old, new) =
+            (self.shared_state.state_copies.current(), self.shared_state.state_copies.current().other_copy());
         let mut writes = Batch::default();
-        let agreed = self.shared_state.machine.lock().verification().agreed;
+        let agreed = self.shared_state.machine.lock().state_verification().agreed;
         machine.set_voter_sets(to_voter_sets(&position.membership));
-        let state = machine.store_snapshot_installed(position.index(), agreed, &mut writes);
-        position.write(&state, &mut writes);
+        let state = machine.mark_snapshot_installed(position.last_applied_index(), agreed, &mut writes);
+        position.write_bound_to_state(&state, &mut writes);
         let mut writes = new.redirect_batch(writes);
         new.make_current(&mut writes);
-        staging.clear_after_install(&mut writes);
+        staging.clear_staged_snapshot(&mut writes);
         if let Some(last) = &position.last {
             self.log.add_purge_for_snapshot(last, &mut writes);
         }
-        machine.finish_entry(position.index());
+        machine.remember_state_after_entry(position.last_applied_index());
         if mutation!(SnapshotNotSynced) {
             // Mutation: the write is queued, but not awaited.
             drop(self.disk.write(writes));
         } else {
-            self.write(writes).await?;
+            self.write_to_disk_or_halt(writes).await?;
             // Only now, because the watermark must never claim more than what is durable.
             if let Some(last) = position.last {
                 self.log.set_covered_by_snapshot(last);
             }
         }
-        tracing::info!(index = position.index(), "installed a snapshot");
+        tracing::info!(index = position.last_applied_index(), "installed a snapshot");
         self.shared_state.state_copies.set_current(new);
         self.clear_copy_in_background(old);
         self.position = position;
@@ -393,7 +395,7 @@ impl StateMachineStore {
         self.shared_state.counters.count_snapshot_installed();
         self.shared_state.observer.on_snapshot_installed(&applied_position);
         self.shared_state.applied_position.replace(applied_position);
-        self.shared_state.waiters.notify_all(self.awaited_outcomes_in_snapshot());
+        self.shared_state.waiters.notify_of_outcomes(self.awaited_outcomes_in_snapshot());
         Ok(())
     }
 
@@ -414,18 +416,18 @@ impl StateMachineStore {
     fn awaited_outcomes_in_snapshot(&self) -> Vec<(TxnId, TxnOutcome)> {
         let machine = self.shared_state.machine.lock();
         let ids = self.shared_state.waiters.awaited_txn_ids().into_iter();
-        ids.filter_map(|id| Some((id, machine.outcome(&id)?.clone()))).collect()
+        ids.filter_map(|id| Some((id, machine.txn_outcome(&id)?.clone()))).collect()
     }
 
     /// The snapshot that is being sent, if the log still continues where it ends. Otherwise a new one, never older than the one that Raft
     /// remembers.
-    fn current_snapshot(&self) -> io::Result<Option<Snapshot>> {
+    fn outgoing_or_new_snapshot(&self) -> io::Result<Option<Snapshot>> {
         let sending = self
             .shared_state
             .outgoing_snapshot
             .lock()
             .clone()
-            .filter(|snapshot_sender| self.log_continues_after(snapshot_sender));
+            .filter(|snapshot_sender| self.log_continues_after_snapshot(snapshot_sender));
         let snapshot_sender = match sending {
             Some(snapshot_sender) => Some(snapshot_sender),
             None => self.new_snapshot_sender()?.map(Arc::new),
@@ -444,14 +446,14 @@ impl StateMachineStore {
         })
     }
 
-    fn log_continues_after(&self, snapshot_sender: &SnapshotSender) -> bool {
+    fn log_continues_after_snapshot(&self, snapshot_sender: &SnapshotSender) -> bool {
         snapshot_sender.last_log_id() >= self.log.last_purged().as_ref()
     }
 
     /// Drops a snapshot after whose end the log was purged: it keeps old versions of the data on the disk.
     fn drop_outdated_outgoing_snapshot(&self) {
         let sending = self.shared_state.outgoing_snapshot.lock().clone();
-        if let Some(left) = sending.filter(|snapshot_sender| !self.log_continues_after(snapshot_sender)) {
+        if let Some(left) = sending.filter(|snapshot_sender| !self.log_continues_after_snapshot(snapshot_sender)) {
             self.shared_state.outgoing_snapshot.lock().take_if(|snapshot_sender| Arc::ptr_eq(snapshot_sender, &left));
         }
     }
@@ -474,8 +476,8 @@ fn build_view(
         applied_state: machine.applied_state(),
         applied_index,
         pinned_disk: Arc::new(state_copy.reader(disk.pin_view())),
-        index: machine.index().clone(),
-        chain: machine.chain().clone(),
+        index: machine.version_index().clone(),
+        chain: machine.config_chain().clone(),
         feature_level: machine.feature_level(),
         halt: halt.clone(),
     }))
@@ -510,7 +512,7 @@ impl RaftStateMachine<Types> for StateMachineStore {
 
     /// Before the cluster init there is nothing to take a snapshot of, and nothing is purged.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        let initialized = self.shared_state.machine.lock().chain().head().is_some();
+        let initialized = self.shared_state.machine.lock().config_chain().newest_config().is_some();
         if initialized || force { Some(self.get_snapshot_builder().await) } else { None }
     }
 
@@ -527,7 +529,7 @@ impl RaftStateMachine<Types> for StateMachineStore {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        self.current_snapshot()
+        self.outgoing_or_new_snapshot()
     }
 }
 
@@ -560,7 +562,7 @@ mod tests {
             let position =
                 StoredLogPosition { last: Some(LogId::new(leader, *index)), membership: StoredMembership::default() };
             let mut writes = Batch::default();
-            position.write(&[*index as u8], &mut writes);
+            position.write_bound_to_state(&[*index as u8], &mut writes);
             writes.put(Space::Machine, &b"a"[..], vec![*index as u8]);
             for change in writes.0 {
                 let DiskChange::Put(space, key, value) = change else { panic!("nothing is deleted") };
@@ -574,7 +576,10 @@ mod tests {
     fn position_is_accepted_only_beside_the_state_it_was_stored_with() {
         let (old, new) = (disk_with_positions(&[7]), disk_with_positions(&[7, 8]));
         assert_eq!(StoredLogPosition::read(&new).ok().and_then(|read| read.last).map(|last| last.index), Some(8));
-        assert_eq!(StoredLogPosition::read(&MemoryPairs::default()).ok().map(|read| read.index()), Some(0));
+        assert_eq!(
+            StoredLogPosition::read(&MemoryPairs::default()).ok().map(|read| read.last_applied_index()),
+            Some(0)
+        );
         for key in [LAST_APPLIED_KEY, MEMBERSHIP_KEY, b"a"] {
             let place = (Space::Machine, Bytes::from_static(key));
             let mut damaged = MemoryPairs(new.0.clone());

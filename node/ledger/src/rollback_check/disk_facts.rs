@@ -3,7 +3,7 @@
 
 use crate::RollbackLoss;
 use crate::raft::wire::{InvalidMessage, decode_required};
-use crate::raft::{LeaderId, LogId, ballot_to_leader_id, leader_id_to_ballot, log_id_to_position};
+use crate::raft::{LeaderId, LogId, ballot_to_leader_id, leader_id_to_ballot, log_id_to_watermark_position};
 use crate::rolled_back::{find_log_loss, find_vote_loss};
 use bytes::Bytes;
 use claviger_core::name::NodeId;
@@ -64,7 +64,7 @@ impl DiskFacts {
     }
 
     /// What the disk has lost, compared with what is known about it.
-    pub fn find_loss(&self, own: &DiskState) -> Option<RollbackLoss> {
+    pub fn find_rollback_loss(&self, own: &DiskState) -> Option<RollbackLoss> {
         self.find_lost_start(own.start)
             .or(find_vote_loss(own.vote, self.vote))
             .or(find_log_loss(own.last, self.required_log_position(own.vote)))
@@ -137,7 +137,7 @@ fn position_to_wire(position: WatermarkPosition) -> pb::RaftLogId {
 
 fn position_from_wire(id: Option<pb::RaftLogId>) -> Result<Option<WatermarkPosition>, InvalidMessage> {
     let id: Option<LogId> = id.map(|id| decode_required(Some(id))).transpose()?;
-    Ok(id.as_ref().map(log_id_to_position))
+    Ok(id.as_ref().map(log_id_to_watermark_position))
 }
 
 fn ballot_to_wire(ballot: Ballot) -> pb::RaftLeaderId {
@@ -214,24 +214,24 @@ mod tests {
 
     #[test]
     fn disk_that_holds_all_known_facts_shows_no_loss() {
-        assert_eq!(sample_facts().find_loss(&sample_disk_state()), None);
+        assert_eq!(sample_facts().find_rollback_loss(&sample_disk_state()), None);
         assert_eq!(
-            sample_facts().find_loss(&DiskState { start: (3, [7; 16]), ..sample_disk_state() }),
+            sample_facts().find_rollback_loss(&DiskState { start: (3, [7; 16]), ..sample_disk_state() }),
             None,
             "asked twice in one start"
         );
         assert_eq!(
-            DiskFacts::default().find_loss(&DiskState { vote: None, last: None, ..sample_disk_state() }),
+            DiskFacts::default().find_rollback_loss(&DiskState { vote: None, last: None, ..sample_disk_state() }),
             None,
             "nothing is known"
         );
         let later = DiskState { vote: Some(ballot_in_term(6)), last: Some(log_position(4, 25)), ..sample_disk_state() };
-        assert_eq!(sample_facts().find_loss(&later), None, "a later leader had the end cut off");
+        assert_eq!(sample_facts().find_rollback_loss(&later), None, "a later leader had the end cut off");
     }
 
     #[test]
     fn rolled_back_disk_shows_what_it_lost() {
-        let lost = |own: DiskState| sample_facts().find_loss(&own);
+        let lost = |own: DiskState| sample_facts().find_rollback_loss(&own);
         assert_eq!(
             lost(DiskState { start: (2, [8; 16]), ..sample_disk_state() }),
             Some(RollbackLoss::Start { held: 2, known: 3 })

@@ -3,7 +3,7 @@
 
 use super::disk_facts::{DiskFacts, DiskState};
 use crate::machine::LoadFailed;
-use crate::machine::scan_all;
+use crate::machine::for_each_pair_in_space;
 use bytes::Bytes;
 use claviger_core::name::{Lineage, NodeId};
 use claviger_core::watermark::{Ballot, WatermarkPosition};
@@ -37,7 +37,7 @@ impl DiskFactsStore {
     /// Reads what was stored about the cluster `lineage`.
     pub fn load(disk: Arc<dyn Disk>, lineage: Option<Lineage>) -> Result<DiskFactsStore, LoadFailed> {
         let mut known = BTreeMap::new();
-        scan_all(&*disk, Space::Node, |(key, stored)| {
+        for_each_pair_in_space(&*disk, Space::Node, |(key, stored)| {
             if !lineage.is_some_and(|lineage| key.starts_with(&key_prefix(&lineage))) {
                 return Ok(());
             }
@@ -51,7 +51,7 @@ impl DiskFactsStore {
     }
 
     /// Clears everything, because the node now belongs to another cluster or to none.
-    pub async fn reset(&self, lineage: Option<Lineage>) -> Result<(), DiskFailed> {
+    pub async fn clear_and_set_lineage(&self, lineage: Option<Lineage>) -> Result<(), DiskFailed> {
         *self.cache.lock() = CachedFacts { lineage, ..CachedFacts::default() };
         let mut batch = Batch::default();
         delete_disk_facts(&mut batch);
@@ -78,7 +78,7 @@ impl DiskFactsStore {
     }
 
     /// For a leader that has applied the log up to `applied`: what others have acknowledged up to there is committed, and stays.
-    pub fn record_commit(&self, leader: Ballot, applied: WatermarkPosition) {
+    pub fn mark_acknowledged_as_committed(&self, leader: Ballot, applied: WatermarkPosition) {
         let holds =
             |known: &DiskFacts| known.acknowledged.filter(|(to, _)| *to == leader).map(|(_, at)| at.min(applied));
         let held: Vec<_> =
@@ -101,17 +101,21 @@ impl DiskFactsStore {
 
     /// Records a start durably, if the disk holds everything that is known about it: a copy that was rolled back must not stand in the way of the
     /// right disk. Returns what was known before.
-    pub async fn record_start(&self, node: NodeId, own: &DiskState) -> Result<DiskFacts, DiskFailed> {
+    pub async fn record_start_unless_rolled_back(
+        &self,
+        node: NodeId,
+        own: &DiskState,
+    ) -> Result<DiskFacts, DiskFailed> {
         let before = self.facts_about(node);
-        if before.find_loss(own).is_none() {
+        if before.find_rollback_loss(own).is_none() {
             self.merge_facts(node, &DiskFacts { start: Some(own.start), ..DiskFacts::default() });
-            self.save().await?;
+            self.save_changed_facts().await?;
         }
         Ok(before)
     }
 
     /// Stores everything that is not stored yet.
-    pub async fn save(&self) -> Result<(), DiskFailed> {
+    pub async fn save_changed_facts(&self) -> Result<(), DiskFailed> {
         let _guard = self.saving.lock().await;
         let written = {
             let mut cache = self.cache.lock();

@@ -14,7 +14,7 @@ pub(crate) use facts_store::{DiskFactsStore, delete_disk_facts};
 use crate::peers::{FrameRejection, Peers};
 use crate::raft::log::RaftLog;
 use crate::raft::wire::{WireFormat, decode_required};
-use crate::raft::{Raft, StoredMembership, Types, log_id_to_position, vote_to_ballot};
+use crate::raft::{Raft, StoredMembership, Types, log_id_to_watermark_position, vote_to_ballot};
 use crate::{DiskRollback, FatalError, HaltHandle};
 use claviger_core::member_list::{ACTIVE_MEMBERS_MAX, MemberList};
 use claviger_core::mutation;
@@ -62,15 +62,15 @@ impl RollbackCheck {
 
     /// Asks until all members have answered, so that each of them learns of this start. Once enough have answered, this node takes part in Raft. It
     /// halts if an answer, even a late one, shows that the disk was rolled back.
-    pub async fn query_members(self: Arc<Self>) {
-        let mut heard = BTreeSet::from([self.peers.node().0]);
-        let Ok(mut membership) = self.effective_membership().await else { return };
+    pub async fn query_members_and_check_own_disk(self: Arc<Self>) {
+        let mut heard = BTreeSet::from([self.peers.own_node_id().0]);
+        let Ok(mut membership) = self.effective_raft_membership().await else { return };
         let mut generation = self.peers.newest_chain().generation();
         loop {
             // Custodians may have let other nodes continue without the previous voters. Only an answer from after that names the new ones.
             if self.peers.newest_chain().generation() != generation {
                 generation = self.peers.newest_chain().generation();
-                heard = BTreeSet::from([self.peers.node().0]);
+                heard = BTreeSet::from([self.peers.own_node_id().0]);
             }
             // Without a cluster, no other node can know anything about this disk.
             if self.peers.lineage().is_none()
@@ -84,7 +84,8 @@ impl RollbackCheck {
             if unheard.is_empty() && *self.passed.borrow() {
                 return;
             }
-            let mut answers: FuturesUnordered<_> = unheard.into_iter().map(|node| self.query_member(node)).collect();
+            let mut answers: FuturesUnordered<_> =
+                unheard.into_iter().map(|node| self.ask_member_about_own_disk(node)).collect();
             while let Some(answer) = answers.next().await {
                 let Some((node, known, theirs)) = answer else { continue };
                 if !self.check_own_disk_or_halt(Some(node), &known) {
@@ -100,7 +101,7 @@ impl RollbackCheck {
         }
     }
 
-    /// Stops taking part in Raft until the node has asked again ([`RollbackCheck::query_members`]). Called when the
+    /// Stops taking part in Raft until the node has asked again ([`RollbackCheck::query_members_and_check_own_disk`]). Called when the
     /// node joins a cluster, because it may have belonged to it before.
     pub fn suspend_participation(&self) {
         self.raft.runtime_config().elect(false);
@@ -116,11 +117,11 @@ impl RollbackCheck {
     }
 
     /// Stores what is known every second, and tells it to the others while this node leads.
-    pub async fn save_and_broadcast_forever(self: Arc<Self>) {
+    pub async fn save_and_broadcast_facts_forever(self: Arc<Self>) {
         loop {
             runtime::sleep(BROADCAST_INTERVAL).await;
             let leads = self.record_commits_if_leader();
-            if let Err(failed) = self.memory.save().await {
+            if let Err(failed) = self.memory.save_changed_facts().await {
                 return self.halt.halt(FatalError::Disk(failed));
             }
             if leads {
@@ -132,56 +133,65 @@ impl RollbackCheck {
     /// Returns true if this node leads. Then what others have acknowledged counts as held once it is committed.
     fn record_commits_if_leader(&self) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        if metrics.current_leader != Some(self.peers.node().0) {
+        if metrics.current_leader != Some(self.peers.own_node_id().0) {
             return false;
         }
         if let Some(applied) = &metrics.last_applied {
-            self.memory.record_commit(vote_to_ballot(&metrics.vote), log_id_to_position(applied));
+            self.memory
+                .mark_acknowledged_as_committed(vote_to_ballot(&metrics.vote), log_id_to_watermark_position(applied));
         }
         true
     }
 
     async fn broadcast_disk_facts(&self) {
-        let present = self.peers.member_list().map(|member_list| member_list.active_nodes()).unwrap_or_default();
+        let present = self.peers.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let known = self.memory.all_facts().into_iter().filter(|(node, _)| present.contains(node));
         let known: Vec<_> = known.map(|(node, known)| known.to_wire(node)).collect();
         let tell = || recall_request::Body::Tell(pb::RecallTell { known: known.clone() });
-        let calls = self.peers.other_members().into_iter().map(|node| self.call(node, tell()));
+        let calls = self.peers.other_members().into_iter().map(|node| self.send_request_to_member(node, tell()));
         // A node that cannot be reached is told again in a second.
         drop(futures_util::future::join_all(calls).await);
     }
 
-    async fn call(&self, to: NodeId, body: recall_request::Body) -> Option<pb::RecallReply> {
+    async fn send_request_to_member(&self, to: NodeId, body: recall_request::Body) -> Option<pb::RecallReply> {
         let request = pb::RecallRequest { envelope: None, body: Some(body) };
-        self.peers.call(to, request, ANSWER_WAIT).await.ok()
+        self.peers.call_member(to, request, ANSWER_WAIT).await.ok()
     }
 
-    async fn query_member(&self, node: NodeId) -> Option<(NodeId, DiskFacts, StoredMembership)> {
+    async fn ask_member_about_own_disk(&self, node: NodeId) -> Option<(NodeId, DiskFacts, StoredMembership)> {
         let (incarnation, nonce) = self.start;
-        let (vote, last) = self.log.held_progress();
+        let (vote, last) = self.log.progress_in_log_or_state();
         let req = DiskState { start: (incarnation, nonce), vote, last }.to_wire();
-        let reply = self.call(node, recall_request::Body::Ask(req)).await?;
+        let reply = self.send_request_to_member(node, recall_request::Body::Ask(req)).await?;
         let (subject, known) = DiskFacts::from_wire(reply.known?).ok()?;
-        (subject == self.peers.node()).then_some((node, known, decode_required(reply.membership).ok()?))
+        (subject == self.peers.own_node_id()).then_some((node, known, decode_required(reply.membership).ok()?))
     }
 
     /// Answers a node that asks, or learns from the leader.
-    pub async fn handle(&self, from: NodeId, body: recall_request::Body) -> Result<pb::RecallReply, FrameRejection> {
+    pub async fn handle_query_or_broadcast(
+        &self,
+        from: NodeId,
+        body: recall_request::Body,
+    ) -> Result<pb::RecallReply, FrameRejection> {
         match body {
             recall_request::Body::Ask(req) => {
                 let own = DiskState::from_wire(req).map_err(|_| FrameRejection::Unreadable)?;
-                let known = self.memory.record_start(from, &own).await.map_err(|f| self.halt_on_disk_error(f))?;
-                let membership = Some(self.effective_membership().await?.to_wire());
+                let known = self
+                    .memory
+                    .record_start_unless_rolled_back(from, &own)
+                    .await
+                    .map_err(|f| self.halt_on_disk_error(f))?;
+                let membership = Some(self.effective_raft_membership().await?.to_wire());
                 Ok(pb::RecallReply { envelope: None, known: Some(known.to_wire(from)), membership })
             }
             recall_request::Body::Tell(tell) => {
-                self.handle_broadcast(from, tell)?;
+                self.handle_disk_facts_broadcast(from, tell)?;
                 Ok(pb::RecallReply::default())
             }
         }
     }
 
-    fn handle_broadcast(&self, from: NodeId, tell: pb::RecallTell) -> Result<(), FrameRejection> {
+    fn handle_disk_facts_broadcast(&self, from: NodeId, tell: pb::RecallTell) -> Result<(), FrameRejection> {
         if tell.known.len() > ACTIVE_MEMBERS_MAX {
             return Err(FrameRejection::Unreadable);
         }
@@ -192,10 +202,10 @@ impl RollbackCheck {
         }
         for known in tell.known {
             let (node, known) = DiskFacts::from_wire(known).map_err(|_| FrameRejection::Unreadable)?;
-            if node == self.peers.node() {
+            if node == self.peers.own_node_id() {
                 self.check_own_disk_or_halt(Some(from), &known);
             } else if self.peers.are_all_members([node.0].into_iter()) {
-                let (vote, last) = self.log.held_progress();
+                let (vote, last) = self.log.progress_in_log_or_state();
                 self.memory.merge_facts(node, &known.limited_to_own_progress(vote, last));
             }
         }
@@ -204,9 +214,10 @@ impl RollbackCheck {
 
     /// True if this disk holds everything that is known about it. Otherwise the node halts.
     fn check_own_disk_or_halt(&self, known_by: Option<NodeId>, known: &DiskFacts) -> bool {
-        let (vote, last) = self.log.held_progress();
-        let lost =
-            known.find_loss(&DiskState { start: self.start, vote, last }).filter(|_| !mutation!(HandshakeSkipped));
+        let (vote, last) = self.log.progress_in_log_or_state();
+        let lost = known
+            .find_rollback_loss(&DiskState { start: self.start, vote, last })
+            .filter(|_| !mutation!(HandshakeSkipped));
         if let Some(lost) = lost {
             // The node must not lead or stand for election any more, however long it takes to stop.
             self.raft.runtime_config().elect(false);
@@ -221,7 +232,7 @@ impl RollbackCheck {
         FrameRejection::Stopped
     }
 
-    async fn effective_membership(&self) -> Result<StoredMembership, FrameRejection> {
+    async fn effective_raft_membership(&self) -> Result<StoredMembership, FrameRejection> {
         let effective = |state: &RaftState<Types>| (**state.membership_state.effective()).clone();
         self.raft.with_raft_state(effective).await.map_err(|_| FrameRejection::Stopped)
     }

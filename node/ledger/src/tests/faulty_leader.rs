@@ -35,9 +35,9 @@ const SHORT_LOG_TIMINGS: LedgerTimings = LedgerTimings {
 
 /// Three nodes. The third one was away for so long that it needs a snapshot.
 async fn cluster_with_lagging_node() -> LedgerTestCluster {
-    let cluster = LedgerTestCluster::start_with_timings(SHORT_LOG_TIMINGS).await;
-    cluster.node(1).read_index(LIMIT).await.unwrap();
-    cluster.isolate_nodes(&[3]);
+    let cluster = LedgerTestCluster::start_initialized_with_timings(SHORT_LOG_TIMINGS).await;
+    cluster.node(1).wait_for_read_index(LIMIT).await.unwrap();
+    cluster.set_isolated_nodes(&[3]);
     for id in 1..=30 {
         cluster.propose_via_node(1, empty_txn(&cluster.node(1), id)).await;
     }
@@ -48,7 +48,8 @@ async fn cluster_with_lagging_node() -> LedgerTestCluster {
 /// Flips a bit on the disk, which none of the node's own comparisons notices.
 fn flip_stored_bit(disk: &MemoryDisk) {
     let mut memory = disk.pairs.lock();
-    let outcome = |key: &[u8], value: &[u8]| matches!(MachineEntry::read(key, value), Ok(MachineEntry::Outcome(..)));
+    let outcome =
+        |key: &[u8], value: &[u8]| matches!(MachineEntry::parse_pair(key, value), Ok(MachineEntry::Outcome(..)));
     let held = memory.0.iter_mut().find(|((space, key), value)| *space == Space::Machine && outcome(key, value));
     let (_, value) = held.expect("an outcome is remembered");
     let mut bytes = value.to_vec();
@@ -64,18 +65,18 @@ fn leader_with_corrupt_state_halts_once_its_snapshot_is_refused() {
         // A snapshot is a view of the state after the last entry, which is older than the flip. So add an entry.
         cluster.propose_via_node(1, empty_txn(&cluster.node(1), 31)).await;
         assert_eq!(cluster.wait_for_fatal_errors(1).await, [], "nothing compares it, so far");
-        cluster.isolate_nodes(&[]);
+        cluster.set_isolated_nodes(&[]);
         assert_eq!(cluster.wait_for_fatal_errors(1).await, [FatalError::Damaged("the state does not match its hash")]);
         assert!(cluster.node(3).metrics().snapshots_refused > 0);
-        cluster.stop_node(1).await;
-        cluster.node(3).read_index(LIMIT * 10).await.unwrap();
+        cluster.stop_node_and_clear_fatal_errors(1).await;
+        cluster.node(3).wait_for_read_index(LIMIT * 10).await.unwrap();
         assert_eq!(cluster.node(3).metrics().snapshots_installed, 1, "another one leads, and sends what is right");
         assert_eq!((cluster.wait_for_fatal_errors(2).await, cluster.wait_for_fatal_errors(3).await), (vec![], vec![]));
     });
 }
 
 /// Sends an append to node 2, as from its leader: `voters` vote from now on. Fails if node 2 refuses it.
-async fn send_membership_entry(cluster: &LedgerTestCluster, voters: &[u64]) -> Result<(), String> {
+async fn send_membership_entry_to_node_2(cluster: &LedgerTestCluster, voters: &[u64]) -> Result<(), String> {
     let status = cluster.node(2).status();
     let leader = status.leader.expect("somebody leads");
     let leader_id = LeaderId { term: status.term, node_id: leader.0 };
@@ -105,15 +106,15 @@ async fn send_membership_entry(cluster: &LedgerTestCluster, voters: &[u64]) -> R
 #[test]
 fn membership_that_differs_from_the_member_list_is_not_appended() {
     run_with_paused_time(async {
-        let cluster = LedgerTestCluster::start_with_timings(LedgerTimings::default()).await;
-        cluster.node(2).read_index(LIMIT).await.unwrap();
+        let cluster = LedgerTestCluster::start_initialized_with_timings(LedgerTimings::default()).await;
+        cluster.node(2).wait_for_read_index(LIMIT).await.unwrap();
         let before = cluster.node(2).status().last_log_index;
         for strangers in [&[1, 2, 9][..], &[1, 2], &[1, 2, 3, 4]] {
-            let refused = send_membership_entry(&cluster, strangers).await.unwrap_err();
+            let refused = send_membership_entry_to_node_2(&cluster, strangers).await.unwrap_err();
             assert!(refused.contains("not in the member list"), "{strangers:?}: {refused}");
         }
         assert_eq!((cluster.node(2).status().last_log_index, NodeId(2)), (before, cluster.node(2).status().node));
-        assert_eq!(send_membership_entry(&cluster, &[1, 2, 3]).await, Ok(()), "the voters are unchanged");
+        assert_eq!(send_membership_entry_to_node_2(&cluster, &[1, 2, 3]).await, Ok(()), "the voters are unchanged");
         assert_eq!(cluster.node(2).status().last_log_index, before + 1);
     });
 }

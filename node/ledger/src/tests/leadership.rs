@@ -25,7 +25,7 @@ fn leader_that_cannot_be_called_transfers_the_lead() {
         let (cluster, leader, followers) = start_stable_cluster().await;
         cluster.network.dropped.lock().extend(followers.map(|follower| (follower, leader)));
         for follower in followers {
-            cluster.node(follower).read_index(Duration::from_millis(1_600)).await.unwrap();
+            cluster.node(follower).wait_for_read_index(Duration::from_millis(1_600)).await.unwrap();
         }
         let term = cluster.node(followers[0]).status().term;
         runtime::sleep(LIMIT * 12).await;
@@ -38,7 +38,7 @@ fn leader_cut_from_one_follower_transfers_the_lead_to_the_other() {
     run_with_paused_time(async {
         let (cluster, leader, [cut, bridge]) = start_stable_cluster().await;
         cluster.network.dropped.lock().extend([(cut, leader), (leader, cut)]);
-        cluster.node(cut).read_index(Duration::from_secs(4)).await.unwrap();
+        cluster.node(cut).wait_for_read_index(Duration::from_secs(4)).await.unwrap();
         runtime::sleep(LIMIT * 12).await;
         assert_eq!([1, 2, 3].map(|node| leader_seen_by(&cluster, node)), [bridge; 3]);
     });
@@ -79,7 +79,7 @@ fn follower_that_gets_no_entries_is_behind_before_the_deadline() {
         cluster.propose_via_node(leader, empty_txn(&cluster.node(leader), 9)).await;
         let (began, stall) = (runtime::now(), Duration::from_secs(1));
         assert_eq!(
-            cluster.node(deaf).read_index_with_stall_limit(stall, stall * 30).await,
+            cluster.node(deaf).wait_for_read_index_or_stall(stall, stall * 30).await,
             Err(LedgerUnavailable::Behind)
         );
         assert!(runtime::now() - began < stall * 2);
@@ -98,7 +98,7 @@ fn far_follower_reads_within_four_round_trips_of_a_transfer() {
         let began = runtime::now();
         cluster.node(leader).transfer_leader(LIMIT).await.unwrap();
         assert_ne!(leader_seen_by(&cluster, leader), far);
-        cluster.node(far).read_index(LIMIT).await.unwrap();
+        cluster.node(far).wait_for_read_index(LIMIT).await.unwrap();
         let waited = runtime::now() - began;
         assert!(waited <= FAR_ROUND_TRIP * 4, "{waited:?}");
     });

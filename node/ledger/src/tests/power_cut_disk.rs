@@ -19,7 +19,7 @@ struct PowerCutState {
 }
 
 impl PowerCutDisk {
-    /// A disk that takes `left` more writes, appends and syncs.
+    /// A disk that takes `writes_left` more writes, appends and syncs.
     pub fn new(disk: Arc<MemoryDisk>, writes_left: i64) -> PowerCutDisk {
         PowerCutDisk(Arc::new(PowerCutState {
             disk,
@@ -28,7 +28,7 @@ impl PowerCutDisk {
         }))
     }
 
-    /// From now on, the disk takes `left` more.
+    /// From now on, the disk takes `writes_left` more.
     pub fn set_writes_left(&self, writes_left: i64) {
         self.0.writes_left.store(writes_left, Ordering::SeqCst);
     }
@@ -39,7 +39,7 @@ impl PowerCutDisk {
     }
 
     /// Removes what was appended but not synced.
-    pub fn lose_unsynced(&self) {
+    pub fn discard_unsynced_appends(&self) {
         let files = self.0.disk.files.lock();
         for (name, synced) in &*self.0.synced.lock() {
             if let Some(file) = files.get(name) {
@@ -48,7 +48,7 @@ impl PowerCutDisk {
         }
     }
 
-    fn consume_write(&self) -> Result<(), DiskFailed> {
+    fn count_write_or_fail_if_cut(&self) -> Result<(), DiskFailed> {
         let writes_left = self.0.writes_left.fetch_sub(1, Ordering::SeqCst);
         let cut = DiskFailed { operation: "writing", cause: "the power is cut".into() };
         if writes_left > 0 { Ok(()) } else { Err(cut) }
@@ -66,7 +66,7 @@ impl DiskReader for PowerCutDisk {
 
 impl Disk for PowerCutDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        match self.consume_write() {
+        match self.count_write_or_fail_if_cut() {
             Ok(()) => self.0.disk.write(batch),
             Err(cut) => Box::pin(async { Err(cut) }),
         }
@@ -83,7 +83,7 @@ impl Disk for PowerCutDisk {
         self.0.disk.list_files()
     }
     fn remove_file(&self, name: &str) -> Result<(), DiskFailed> {
-        self.consume_write()?;
+        self.count_write_or_fail_if_cut()?;
         self.0.disk.remove_file(name)
     }
 }
@@ -96,11 +96,11 @@ struct PowerCutFile {
 
 impl AppendFile for PowerCutFile {
     fn append(&self, bytes: &[u8]) -> Result<(), DiskFailed> {
-        self.disk.consume_write()?;
+        self.disk.count_write_or_fail_if_cut()?;
         self.file.append(bytes)
     }
     fn sync(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        if let Err(cut) = self.disk.consume_write() {
+        if let Err(cut) = self.disk.count_write_or_fail_if_cut() {
             return Box::pin(async { Err(cut) });
         }
         let length = self.file.len().unwrap_or(0);
@@ -114,7 +114,7 @@ impl AppendFile for PowerCutFile {
         self.file.read_at(offset, count)
     }
     fn truncate(&self, length: u64) -> Result<(), DiskFailed> {
-        self.disk.consume_write()?;
+        self.disk.count_write_or_fail_if_cut()?;
         self.file.truncate(length)
     }
 }

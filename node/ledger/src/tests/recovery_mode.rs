@@ -11,7 +11,7 @@ use crate::{FatalError, Ledger, RestoreFailed};
 use claviger_core::cluster_config::{ClusterConfig, SignedConfig};
 use claviger_core::codec::Canonical;
 use claviger_core::config_chain::ConfigChain;
-use claviger_core::crypto::{SigningKey, sha256, sign, sign_as_survivor, sign_batch, sign_config};
+use claviger_core::crypto::{SigningKey, sha256, sign, sign_batch, sign_config, sign_config_as_survivor};
 use claviger_core::custody::key_slot::{KeySlot, RootKey, SlotKek, SlotKind};
 use claviger_core::custody::mandate::{Consent, Mandate, RecoverySource, SignedMandate};
 use claviger_core::custody::resharing::{Resharing, SignedResharing};
@@ -49,7 +49,7 @@ fn test_custodians() -> Custodians {
         let n = share.index();
         let identity = format!("spiffe://test/claviger/custodian/c{n}").parse().unwrap();
         let keys = CustodianKeys::with_signed_duties(identity, format!("age1c{n}"), &signing_key(n));
-        ShareHolder { keys, index: n, digest: share.digest(), proof_key: share.proof_key() }
+        ShareHolder { keys, index: n, digest: share.digest(), proof_key: share.public_proof_key() }
     };
     Custodians {
         region: test_genesis().region,
@@ -86,8 +86,8 @@ async fn propose_init_with_custodians(ledger: &Ledger) -> Result<TxnOutcome, cra
 }
 
 /// A cluster of one node, with some transactions.
-async fn start_with_some_txns(rig: &LedgerRig) -> Ledger {
-    let ledger = rig.start().await;
+async fn start_initialized_with_some_txns(rig: &LedgerRig) -> Ledger {
+    let ledger = rig.start_uninitialized_with_signer().await;
     pin_genesis_and_initialize_raft(&ledger).await;
     assert_eq!(propose_init_with_custodians(&ledger).await, Ok(TxnOutcome::Accepted(1)));
     for id in 2..=ACKNOWLEDGED {
@@ -110,7 +110,7 @@ fn restore_target_member() -> Member {
 }
 
 fn new_mandate(chain: &ConfigChain, survivor: Member, source: RecoverySource) -> Mandate {
-    let head = chain.head().unwrap();
+    let head = chain.newest_config().unwrap();
     Mandate {
         lineage: head.config.lineage,
         generation: head.config.generation + 1,
@@ -167,7 +167,7 @@ pub(super) fn signed_mandate_from_params(
     sign_mandate(Mandate { nonce: [nonce; 16], ..new_mandate(&ledger.config_chain(), survivor, source) })
 }
 
-fn survivor_mandate(ledger: &Ledger) -> Mandate {
+fn unsigned_mandate_for_current_log(ledger: &Ledger) -> Mandate {
     new_mandate(&ledger.config_chain(), first_member(), RecoverySource::Survivor(ledger.log_end().unwrap()))
 }
 
@@ -179,7 +179,8 @@ fn member_list_after_recovery(chain: &ConfigChain, mandate: &Mandate) -> MemberL
 /// The batch that begins the generation. All other nodes are retired.
 pub(super) fn new_generation_batch(ledger: &Ledger, mandate: SignedMandate) -> SignedBatch {
     let (view, chain) = (ledger.view(), ledger.config_chain());
-    let (head, member_list) = (chain.head().unwrap(), member_list_after_recovery(&chain, &mandate.mandate).to_bytes());
+    let (head, member_list) =
+        (chain.newest_config().unwrap(), member_list_after_recovery(&chain, &mandate.mandate).to_bytes());
     let config = ClusterConfig {
         number: head.config.number + 1,
         previous: sha256(&[&head.to_bytes()]),
@@ -190,7 +191,8 @@ pub(super) fn new_generation_batch(ledger: &Ledger, mandate: SignedMandate) -> S
     };
     let place = RecordKey::from_number(Table::ClusterConfig, config.number);
     let signed_config =
-        sign_as_survivor(&signing_key(ledger.node().0 as u8), sign_config(&signing_key(100), config)).to_bytes();
+        sign_config_as_survivor(&signing_key(ledger.node_id().0 as u8), sign_config(&signing_key(100), config))
+            .to_bytes();
     let puts = vec![
         Put { key: place, value: signed_config },
         Put { key: RecordKey::singleton(Table::MemberList), value: member_list },
@@ -199,7 +201,7 @@ pub(super) fn new_generation_batch(ledger: &Ledger, mandate: SignedMandate) -> S
     let txn = Txn { puts, preconditions, ..empty_txn(ledger, 0xee) };
     assert_eq!((txn.id, &txn.effect), (TxnId([0xee; 16]), &Effect::Records));
     let lineage = head.config.lineage;
-    let batch = TxnBatch { lineage, generation: 1, author: ledger.node(), signer: 1, txns: vec![txn] };
+    let batch = TxnBatch { lineage, generation: 1, author: ledger.node_id(), signer: 1, txns: vec![txn] };
     sign_batch(&signing_key(100), batch)
 }
 
@@ -209,11 +211,11 @@ async fn propose_new_generation(ledger: &Ledger) -> Result<TxnOutcome, crate::Pr
 }
 
 fn current_generation(ledger: &Ledger) -> u64 {
-    ledger.config_chain().head().map_or(0, |signed_config| signed_config.config.generation)
+    ledger.config_chain().newest_config().map_or(0, |signed_config| signed_config.config.generation)
 }
 
 /// A snapshot in a file, as `snapshot save` writes it.
-pub(super) fn save_snapshot(ledger: &Ledger, node: &SigningKey) -> Vec<u8> {
+pub(super) fn encode_snapshot_file(ledger: &Ledger, node: &SigningKey) -> Vec<u8> {
     let mut export = ledger.export_snapshot().unwrap().unwrap();
     let mut bytes = file::encode_header(export.header());
     let mut last = export.header().snapshot_id();
@@ -225,18 +227,21 @@ pub(super) fn save_snapshot(ledger: &Ledger, node: &SigningKey) -> Vec<u8> {
     bytes
 }
 
-async fn snapshot_of_test_cluster() -> Vec<u8> {
-    let ledger = start_with_some_txns(&LedgerRig::new()).await;
-    let bytes = save_snapshot(&ledger, &signing_key(1));
+async fn snapshot_file_of_test_cluster() -> Vec<u8> {
+    let ledger = start_initialized_with_some_txns(&LedgerRig::new()).await;
+    let bytes = encode_snapshot_file(&ledger, &signing_key(1));
     ledger.shutdown().await;
     bytes
 }
 
 /// Restores a file, and returns a mandate to continue with it.
-pub(super) async fn restore_snapshot(ledger: &Ledger, bytes: &[u8]) -> Result<Mandate, RestoreFailed> {
+pub(super) async fn restore_snapshot_and_draft_mandate(
+    ledger: &Ledger,
+    bytes: &[u8],
+) -> Result<Mandate, RestoreFailed> {
     let mut restoring = ledger.begin_restore().await?;
-    restoring.feed(bytes).await?;
-    let restored = restoring.finish().await?;
+    restoring.verify_and_stage_bytes(bytes).await?;
+    let restored = restoring.verify_and_finish_staging().await?;
     assert_eq!(restored.custodians, test_custodians());
     Ok(new_mandate(&restored.chain, restore_target_member(), RecoverySource::Restored(restored.header.snapshot_id())))
 }
@@ -258,15 +263,15 @@ async fn assert_mandate_is_discarded(rig: &LedgerRig, ledger: Ledger, mandate: M
 fn survivor_stays_in_recovery_mode_until_its_generation_begins() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = start_with_some_txns(&rig).await;
-        let mandate = survivor_mandate(&ledger);
+        let ledger = start_initialized_with_some_txns(&rig).await;
+        let mandate = unsigned_mandate_for_current_log(&ledger);
         ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
         let ledger = rig.restart(ledger).await;
         assert!(ledger.pending_mandate().is_some());
         assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
         assert_eq!((ledger.pending_mandate(), current_generation(&ledger)), (None, 2));
         let ledger = rig.restart(ledger).await;
-        let position = ledger.read_index(LIMIT).await.unwrap();
+        let position = ledger.wait_for_read_index(LIMIT).await.unwrap();
         assert_eq!((position.revision, position.txn_count), (SECOND_GENERATION, ACKNOWLEDGED + 1));
     });
 }
@@ -275,8 +280,8 @@ fn survivor_stays_in_recovery_mode_until_its_generation_begins() {
 fn mandate_is_carried_out_at_most_one_hour_after_it_expired() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = start_with_some_txns(&rig).await;
-        let (end, mandate) = (ledger.log_end(), survivor_mandate(&ledger));
+        let ledger = start_initialized_with_some_txns(&rig).await;
+        let (end, mandate) = (ledger.log_end(), unsigned_mandate_for_current_log(&ledger));
         let ours = ledger.lineage();
         ledger.shutdown().await;
         for (expires_ms, now_ms, kept) in [(5, HOUR_MS + 5, true), (5, HOUR_MS + 6, false)] {
@@ -300,8 +305,8 @@ fn mandate_is_carried_out_at_most_one_hour_after_it_expired() {
 fn node_in_recovery_mode_accepts_a_second_mandate_even_if_expired() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = start_with_some_txns(&rig).await;
-        let mandate = survivor_mandate(&ledger);
+        let ledger = start_initialized_with_some_txns(&rig).await;
+        let mandate = unsigned_mandate_for_current_log(&ledger);
         ledger.store_mandate_and_halt(sign_mandate(mandate.clone())).await.unwrap();
         let ledger = rig.restart(ledger).await;
         // This mandate has expired, but still replaces the first one: a node that votes alone cannot go back to voting
@@ -318,11 +323,11 @@ fn node_in_recovery_mode_accepts_a_second_mandate_even_if_expired() {
 fn recovered_node_can_be_recovered_again() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = start_with_some_txns(&rig).await;
-        ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+        let ledger = start_initialized_with_some_txns(&rig).await;
+        ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
         let ledger = rig.restart(ledger).await;
         assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
-        let (third, ours) = (survivor_mandate(&ledger), ledger.lineage());
+        let (third, ours) = (unsigned_mandate_for_current_log(&ledger), ledger.lineage());
         ledger.shutdown().await;
         let disk: Arc<dyn Disk> = rig.disk.clone();
         crate::recovery::store_mandate(&*disk, sign_mandate(third.clone())).await.unwrap();
@@ -339,15 +344,15 @@ fn recovered_node_can_be_recovered_again() {
 }
 
 /// The next config of the chain, with this change.
-fn next_config(chain: &ConfigChain, change: impl FnOnce(&mut ClusterConfig)) -> SignedConfig {
-    let head = chain.head().unwrap();
+fn next_signed_config_with_change(chain: &ConfigChain, change: impl FnOnce(&mut ClusterConfig)) -> SignedConfig {
+    let head = chain.newest_config().unwrap();
     let (number, previous) = (head.config.number + 1, sha256(&[&head.to_bytes()]));
     let mut config = ClusterConfig { number, previous, ..head.config.clone() };
     change(&mut config);
     sign_config(&signing_key(100), config)
 }
 
-/// A config that replaces the shares of [`shares`] with new ones.
+/// A config that replaces the shares of [`test_shares`] with new ones.
 fn config_with_new_shares(chain: &ConfigChain) -> SignedConfig {
     let (lineage, mut drbg) = (chain.lineage().unwrap(), Drbg::from_seed(Fresh::from_entropy([4; 32])));
     let root = RootKey::new(1, Secret32::copy_from(&[1; 32]).unwrap());
@@ -358,7 +363,7 @@ fn config_with_new_shares(chain: &ConfigChain) -> SignedConfig {
     let resharing =
         Resharing { lineage, generation: 1, next: next.clone(), slot, expires, opener: operator_identity() };
     let consents = sign_consents(&resharing.digest(), &custodians);
-    next_config(chain, |config| {
+    next_signed_config_with_change(chain, |config| {
         (config.custodians, config.root) = (sha256(&[&next.to_bytes()]), config.root + 1);
         config.resharing = Some(Box::new(SignedResharing { resharing, custodians, consents }));
     })
@@ -368,15 +373,20 @@ fn config_with_new_shares(chain: &ConfigChain) -> SignedConfig {
 #[test]
 fn mandate_signed_with_replaced_shares_is_a_fork_and_retires_no_node() {
     run_with_paused_time(async {
-        let ledger = start_with_some_txns(&LedgerRig::new()).await;
+        let ledger = start_initialized_with_some_txns(&LedgerRig::new()).await;
         let before = ledger.config_chain();
-        let begun = new_generation_batch(&ledger, sign_mandate(survivor_mandate(&ledger))).batch.txns.remove(0);
+        let begun =
+            new_generation_batch(&ledger, sign_mandate(unsigned_mandate_for_current_log(&ledger))).batch.txns.remove(0);
         let signed_config = begun.puts.iter().find(|put| put.key.table == Table::ClusterConfig).unwrap();
-        let configs = vec![before.head().unwrap().clone(), SignedConfig::from_bytes(&signed_config.value).unwrap()];
+        let configs =
+            vec![before.newest_config().unwrap().clone(), SignedConfig::from_bytes(&signed_config.value).unwrap()];
         let theirs = NewerChain { chain: Arc::new(before.with_txn(&begun).unwrap()), configs };
         let reason =
             |signed_config| divergence_reason(NodeId(2), &before.with_configs(vec![signed_config]).unwrap(), &theirs);
-        assert_eq!(reason(next_config(&before, |config| config.seal_epoch += 1)), Some(FatalError::Retired));
+        assert_eq!(
+            reason(next_signed_config_with_change(&before, |config| config.seal_epoch += 1)),
+            Some(FatalError::Retired)
+        );
         assert_eq!(reason(config_with_new_shares(&before)), Some(FatalError::Forked { generation: 2 }));
     });
 }
@@ -400,8 +410,8 @@ fn open_log(disk: &Arc<dyn Disk>) -> crate::raft::log::RaftLog {
 fn mandate_for_a_longer_log_or_another_cluster_is_discarded() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let mut ledger = start_with_some_txns(&rig).await;
-        let mandate = survivor_mandate(&ledger);
+        let mut ledger = start_initialized_with_some_txns(&rig).await;
+        let mandate = unsigned_mandate_for_current_log(&ledger);
         let end = ledger.log_end().unwrap();
         let further = RecoverySource::Survivor(SnapshotLogId { index: end.index + 1_000, ..end });
         let later = RecoverySource::Survivor(SnapshotLogId { term: end.term + 1_000, ..end });
@@ -411,9 +421,9 @@ fn mandate_for_a_longer_log_or_another_cluster_is_discarded() {
             Mandate { lineage: Lineage([9; 32]), ..mandate.clone() },
         ] {
             ledger = assert_mandate_is_discarded(&rig, ledger, other).await;
-            assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
+            assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
         }
-        ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+        ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
         assert!(rig.restart(ledger).await.pending_mandate().is_some(), "another one is taken");
     });
 }
@@ -421,12 +431,12 @@ fn mandate_for_a_longer_log_or_another_cluster_is_discarded() {
 #[test]
 fn mandate_for_a_missing_snapshot_is_discarded() {
     run_with_paused_time(async {
-        let (bytes, rig) = (snapshot_of_test_cluster().await, restore_target_rig());
-        let ledger = rig.start().await;
-        let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+        let (bytes, rig) = (snapshot_file_of_test_cluster().await, restore_target_rig());
+        let ledger = rig.start_uninitialized_with_signer().await;
+        let mandate = restore_snapshot_and_draft_mandate(&ledger, &bytes).await.unwrap();
         let other = Mandate { source: RecoverySource::Restored(sha256(&[b"another"])), ..mandate };
         let ledger = assert_mandate_is_discarded_on_empty_node(&rig, ledger, other).await;
-        let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+        let mandate = restore_snapshot_and_draft_mandate(&ledger, &bytes).await.unwrap();
         ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
         let ledger = rig.restart(ledger).await;
         assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
@@ -442,22 +452,22 @@ async fn assert_mandate_is_discarded_on_empty_node(rig: &LedgerRig, ledger: Ledg
 }
 
 /// The node is in the genesis, so that a new cluster could be initialized on it.
-async fn restore_on_genesis_member() -> (LedgerRig, Ledger, Mandate) {
-    let (bytes, rig) = (snapshot_of_test_cluster().await, LedgerRig::new());
-    let ledger = rig.start().await;
-    let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+async fn restore_snapshot_on_genesis_member() -> (LedgerRig, Ledger, Mandate) {
+    let (bytes, rig) = (snapshot_file_of_test_cluster().await, LedgerRig::new());
+    let ledger = rig.start_uninitialized_with_signer().await;
+    let mandate = restore_snapshot_and_draft_mandate(&ledger, &bytes).await.unwrap();
     (rig, ledger, mandate)
 }
 
 #[test]
 fn restored_snapshot_without_mandate_does_not_block_init() {
     run_with_paused_time(async {
-        let (rig, ledger, _) = restore_on_genesis_member().await;
+        let (rig, ledger, _) = restore_snapshot_on_genesis_member().await;
         let ledger = rig.restart(ledger).await;
         pin_genesis_and_initialize_raft(&ledger).await;
         assert_eq!(propose_init(&ledger).await, Ok(TxnOutcome::Accepted(1)));
         let ledger = rig.restart(ledger).await;
-        assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, 1, "nothing of the snapshot is in it");
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, 1, "nothing of the snapshot is in it");
         assert!(matches!(ledger.begin_restore().await.err(), Some(RestoreFailed::NotEmpty)));
     });
 }
@@ -465,13 +475,13 @@ fn restored_snapshot_without_mandate_does_not_block_init() {
 #[test]
 fn mandate_for_a_snapshot_is_discarded_if_another_genesis_is_pinned() {
     run_with_paused_time(async {
-        let (rig, ledger, mandate) = restore_on_genesis_member().await;
+        let (rig, ledger, mandate) = restore_snapshot_on_genesis_member().await;
         let other = Genesis { nonce: [8; 32], ..test_genesis() };
         ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
         ledger.pin_genesis(&other).await.unwrap();
         let ledger = rig.restart(ledger).await;
         assert_eq!((ledger.pending_mandate(), has_stored_mandate(&rig)), (None, false));
-        assert_eq!(ledger.genesis(), Some(other));
+        assert_eq!(ledger.pinned_genesis(), Some(other));
         assert_eq!(ledger.log_end(), None, "and it waits for the init");
     });
 }
@@ -480,8 +490,8 @@ fn mandate_for_a_snapshot_is_discarded_if_another_genesis_is_pinned() {
 fn node_in_recovery_mode_answers_only_discovery_frames() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
-        let ledger = start_with_some_txns(&rig).await;
-        ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+        let ledger = start_initialized_with_some_txns(&rig).await;
+        ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
         let ledger = rig.restart(ledger).await;
         let from = PeerCertificate { key: signing_key(1).public_key(), claimed_id: NodeId(1) };
         let refusal = |kind| {
@@ -532,7 +542,7 @@ fn assert_mandate_applied_atomically(rig: &LedgerRig, before: usize) {
 }
 
 async fn restart_and_detect_stage(rig: &LedgerRig) -> (Ledger, RecoveryStage) {
-    let ledger = rig.start().await;
+    let ledger = rig.start_uninitialized_with_signer().await;
     let stage = match (ledger.pending_mandate().is_some(), current_generation(&ledger)) {
         (true, _) => RecoveryStage::InRecoveryMode,
         (false, 2) => RecoveryStage::GenerationBegun,
@@ -545,7 +555,7 @@ async fn finish_recovery_and_assert_no_loss(ledger: &Ledger, stage: RecoveryStag
     if stage == RecoveryStage::InRecoveryMode {
         assert_eq!(propose_new_generation(ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
     }
-    ledger.read_index(LIMIT).await.unwrap();
+    ledger.wait_for_read_index(LIMIT).await.unwrap();
     assert_eq!((ledger.pending_mandate(), current_generation(ledger)), (None, 2));
     assert_eq!(ledger.applied_position().txn_count, ACKNOWLEDGED + 1, "nothing is lost");
 }
@@ -556,23 +566,23 @@ fn survivor_recovery_withstands_a_power_cut_at_any_write() {
         let mut seen = Vec::new();
         for left in 0.. {
             let rig = LedgerRig::new();
-            start_with_some_txns(&rig).await.shutdown().await;
+            start_initialized_with_some_txns(&rig).await.shutdown().await;
             let power_cut_disk = PowerCutDisk::new(rig.disk.clone(), i64::MAX);
             let ledger = rig.start_on_disk(Arc::new(power_cut_disk.clone())).await.unwrap();
-            ledger.read_index(LIMIT).await.unwrap();
+            ledger.wait_for_read_index(LIMIT).await.unwrap();
             let (mandate, before) =
-                (survivor_mandate(&ledger), rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len());
+                (unsigned_mandate_for_current_log(&ledger), rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len());
             power_cut_disk.set_writes_left(left);
             let whole = recover_until_power_cut(&rig, &power_cut_disk, ledger, mandate).await;
             assert_mandate_applied_atomically(&rig, before);
             if left % 2 == 0 {
-                power_cut_disk.lose_unsynced();
+                power_cut_disk.discard_unsynced_appends();
             }
             let (mut ledger, stage) = restart_and_detect_stage(&rig).await;
             seen.push(stage);
             if stage == RecoveryStage::NotStarted {
-                assert_eq!(ledger.read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
-                ledger.store_mandate_and_halt(sign_mandate(survivor_mandate(&ledger))).await.unwrap();
+                assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, ACKNOWLEDGED);
+                ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
                 ledger = rig.restart(ledger).await;
             }
             finish_recovery_and_assert_no_loss(
@@ -592,13 +602,13 @@ fn survivor_recovery_withstands_a_power_cut_at_any_write() {
 #[test]
 fn snapshot_recovery_withstands_a_power_cut_at_any_write() {
     run_with_paused_time(async {
-        let (bytes, mut seen) = (snapshot_of_test_cluster().await, Vec::new());
+        let (bytes, mut seen) = (snapshot_file_of_test_cluster().await, Vec::new());
         for left in 0.. {
             let rig = restore_target_rig();
             let power_cut_disk = PowerCutDisk::new(rig.disk.clone(), i64::MAX);
             let ledger = rig.start_on_disk(Arc::new(power_cut_disk.clone())).await.unwrap();
             power_cut_disk.set_writes_left(left);
-            let whole = match restore_snapshot(&ledger, &bytes).await {
+            let whole = match restore_snapshot_and_draft_mandate(&ledger, &bytes).await {
                 Ok(mandate) => recover_until_power_cut(&rig, &power_cut_disk, ledger, mandate).await,
                 Err(_) => {
                     ledger.shutdown().await;
@@ -607,13 +617,13 @@ fn snapshot_recovery_withstands_a_power_cut_at_any_write() {
             };
             assert_mandate_applied_atomically(&rig, 0);
             if left % 2 == 0 {
-                power_cut_disk.lose_unsynced();
+                power_cut_disk.discard_unsynced_appends();
             }
             let (mut ledger, stage) = restart_and_detect_stage(&rig).await;
             seen.push(stage);
             if stage == RecoveryStage::NotStarted {
                 assert_eq!((ledger.lineage(), ledger.log_end()), (None, None));
-                let mandate = restore_snapshot(&ledger, &bytes).await.unwrap();
+                let mandate = restore_snapshot_and_draft_mandate(&ledger, &bytes).await.unwrap();
                 ledger.store_mandate_and_halt(sign_mandate(mandate)).await.unwrap();
                 ledger = rig.restart(ledger).await;
             }

@@ -36,12 +36,12 @@ impl TransferFixture {
             assert!(matches!(sender.propose(empty_txn(&sender, id), LIMIT).await, Ok(TxnOutcome::Accepted(_))));
         }
         let rig = LedgerRig::new();
-        let receiver = rig.start().await;
+        let receiver = rig.start_uninitialized_with_signer().await;
         receiver.pin_genesis(&test_genesis()).await.unwrap();
         TransferFixture { sender, rig, receiver, vote: Vote::new_committed(5, 2) }
     }
 
-    async fn take_snapshot(&self) -> (Arc<SnapshotSender>, SnapshotParts) {
+    async fn take_snapshot_and_cut_into_parts(&self) -> (Arc<SnapshotSender>, SnapshotParts) {
         let snapshot_sender = self.sender.snapshot_sender().await;
         let mut chunker =
             snapshot_sender.resume_chunker(0, &snapshot_sender.header().snapshot_id()).await.unwrap().unwrap();
@@ -83,7 +83,7 @@ impl TransferFixture {
         chunk_count
     }
 
-    async fn install(&self, whole: ReceiveOutcome) {
+    async fn install_snapshot_on_receiver(&self, whole: ReceiveOutcome) {
         let ReceiveOutcome::Complete { vote, meta, image } = whole else { panic!("more is wanted") };
         assert_eq!(self.receiver.installer().install(vote, Snapshot { meta, snapshot: image }).await, Ok(vote));
     }
@@ -112,7 +112,7 @@ fn assert_same_state(one: &Ledger, other: &Ledger) {
 fn transfer_resumes_after_the_receiver_restarts() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let (snapshot_sender, parts) = fixture.take_snapshot().await;
+        let (snapshot_sender, parts) = fixture.take_snapshot_and_cut_into_parts().await;
         let (end, chunks) = parts.split_last().unwrap();
         assert_eq!(fixture.send_offer(&snapshot_sender, false).await, Ok(0));
         assert_eq!(fixture.send_chunks(&snapshot_sender, &chunks[..3]).await, 3);
@@ -136,7 +136,7 @@ fn transfer_resumes_after_the_receiver_restarts() {
             (fixture.receiver_revision_and_snapshot_index(), fixture.send_offer(&snapshot_sender, false).await),
             ((0, None), Err(FrameRejection::BusyWithSnapshot))
         );
-        fixture.install(whole).await;
+        fixture.install_snapshot_on_receiver(whole).await;
         assert!(!fixture.receiver.is_state_trusted(), "no other node has confirmed its state");
         assert_eq!(
             fixture.receiver_revision_and_snapshot_index(),
@@ -158,19 +158,19 @@ fn transfer_resumes_after_the_receiver_restarts() {
 fn verified_but_uninstalled_snapshot_is_kept_for_the_next_offer() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let (snapshot_sender, parts) = fixture.take_snapshot().await;
+        let (snapshot_sender, parts) = fixture.take_snapshot_and_cut_into_parts().await;
         let (end, chunks) = parts.split_last().unwrap();
         fixture.send_offer(&snapshot_sender, false).await.unwrap();
         fixture.send_chunks(&snapshot_sender, chunks).await;
         drop(fixture.send_part(&snapshot_sender, end).await.unwrap());
         let fixture = fixture.restart_receiver().await;
         assert_eq!(
-            (fixture.receiver_revision_and_snapshot_index(), StateCopy::current(&*fixture.rig.disk)),
+            (fixture.receiver_revision_and_snapshot_index(), StateCopy::read_current_from_disk(&*fixture.rig.disk)),
             ((0, None), Ok(StateCopy::default()))
         );
         assert_eq!(fixture.send_offer(&snapshot_sender, false).await, Ok(chunks.len() as u64));
         let whole = fixture.send_part(&snapshot_sender, end).await.unwrap();
-        fixture.install(whole).await;
+        fixture.install_snapshot_on_receiver(whole).await;
         assert_same_state(&fixture.sender, &fixture.receiver);
     });
 }
@@ -179,7 +179,7 @@ fn verified_but_uninstalled_snapshot_is_kept_for_the_next_offer() {
 fn flipped_bit_in_staged_snapshot_is_detected_before_install() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let (snapshot_sender, parts) = fixture.take_snapshot().await;
+        let (snapshot_sender, parts) = fixture.take_snapshot_and_cut_into_parts().await;
         let (end, chunks) = parts.split_last().unwrap();
         fixture.send_offer(&snapshot_sender, false).await.unwrap();
         fixture.send_chunks(&snapshot_sender, chunks).await;
@@ -212,7 +212,7 @@ fn flipped_bit_in_staged_snapshot_is_detected_before_install() {
             fixture.send_chunks(&snapshot_sender, chunks).await;
         }
         let whole = fixture.send_part(&snapshot_sender, end).await.unwrap();
-        fixture.install(whole).await;
+        fixture.install_snapshot_on_receiver(whole).await;
         assert_same_state(&fixture.sender, &fixture.receiver);
         assert_eq!(fixture.rig.fatal_errors(), []);
     });
@@ -222,7 +222,7 @@ fn flipped_bit_in_staged_snapshot_is_detected_before_install() {
 fn extra_or_missing_pair_in_staged_snapshot_is_detected() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let (snapshot_sender, parts) = fixture.take_snapshot().await;
+        let (snapshot_sender, parts) = fixture.take_snapshot_and_cut_into_parts().await;
         let (end, chunks) = parts.split_last().unwrap();
         for harm in 0..2 {
             fixture.send_offer(&snapshot_sender, false).await.unwrap();
@@ -248,7 +248,7 @@ fn extra_or_missing_pair_in_staged_snapshot_is_detected() {
 fn snapshot_pair_with_an_invalid_key_is_refused() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let (snapshot_sender, _) = fixture.take_snapshot().await;
+        let (snapshot_sender, _) = fixture.take_snapshot_and_cut_into_parts().await;
         let strays = [
             (SnapshotTable::Records, vec![0xff; 100]),
             (SnapshotTable::Records, b"r".to_vec()),
@@ -260,7 +260,7 @@ fn snapshot_pair_with_an_invalid_key_is_refused() {
             assert_eq!(fixture.send_offer(&snapshot_sender, true).await, Ok(0));
             let pair = SnapshotPair { table, key: key.clone(), value: vec![0; 50] };
             let mut progress = SnapshotProgress::new(snapshot_sender.header().snapshot_id());
-            let stray = progress.encode_chunk(SnapshotChunk { number: 0, pairs: vec![pair] }).unwrap();
+            let stray = progress.count_and_encode_chunk(SnapshotChunk { number: 0, pairs: vec![pair] }).unwrap();
             assert_eq!(
                 fixture.send_part(&snapshot_sender, &stray).await.err(),
                 Some(FrameRejection::Unreadable),
@@ -280,9 +280,9 @@ fn snapshot_pair_with_an_invalid_key_is_refused() {
 fn newer_snapshot_restarts_transfer_but_older_snapshot_or_leader_does_not() {
     run_with_paused_time(async {
         let mut fixture = TransferFixture::new().await;
-        let (old, old_parts) = fixture.take_snapshot().await;
+        let (old, old_parts) = fixture.take_snapshot_and_cut_into_parts().await;
         fixture.sender.propose(empty_txn(&fixture.sender, 99), LIMIT).await.unwrap();
-        let (new, new_parts) = fixture.take_snapshot().await;
+        let (new, new_parts) = fixture.take_snapshot_and_cut_into_parts().await;
         fixture.send_offer(&old, false).await.unwrap();
         fixture.send_chunks(&old, &old_parts[..2]).await;
         assert_eq!(fixture.send_offer(&new, false).await, Ok(0));
@@ -309,7 +309,7 @@ fn newer_snapshot_restarts_transfer_but_older_snapshot_or_leader_does_not() {
 fn snapshot_offer_of_another_cluster_is_refused() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let (snapshot_sender, _) = fixture.take_snapshot().await;
+        let (snapshot_sender, _) = fixture.take_snapshot_and_cut_into_parts().await;
         let header = Bytes::from(snapshot_sender.header().to_bytes());
         let offer = pb::SnapshotOffer { vote: Some(fixture.vote.to_wire()), header, anew: false };
         let result = fixture.receiver.snapshot_receiver().handle_offer(offer.clone(), Some(Lineage([9; 32]))).await;
@@ -326,7 +326,8 @@ fn snapshot_offer_of_another_cluster_is_refused() {
 fn snapshots_of_one_state_chunk_alike_and_resume_only_at_a_matching_digest() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let ((one, parts), (other, again)) = (fixture.take_snapshot().await, fixture.take_snapshot().await);
+        let ((one, parts), (other, again)) =
+            (fixture.take_snapshot_and_cut_into_parts().await, fixture.take_snapshot_and_cut_into_parts().await);
         assert_eq!(parts, again);
         let digest = parts[2].1;
         let mut chunker =

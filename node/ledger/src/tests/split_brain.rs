@@ -2,8 +2,8 @@
 
 use super::network::LedgerTestNetwork;
 use super::recovery_mode::{
-    MandateParams, add_custodians_to_init, new_generation_batch, restore_snapshot, save_snapshot, sign_mandate,
-    signed_mandate_from_params,
+    MandateParams, add_custodians_to_init, encode_snapshot_file, new_generation_batch,
+    restore_snapshot_and_draft_mandate, sign_mandate, signed_mandate_from_params,
 };
 use super::{LIMIT, LedgerRig, MemoryDisk};
 use crate::machine::compute_lineage;
@@ -48,10 +48,10 @@ pub(super) struct LedgerTestCluster {
 
 impl LedgerTestCluster {
     pub async fn start_initialized() -> LedgerTestCluster {
-        LedgerTestCluster::start_with_timings(LedgerTimings::default()).await
+        LedgerTestCluster::start_initialized_with_timings(LedgerTimings::default()).await
     }
 
-    pub async fn start_with_timings(timings: LedgerTimings) -> LedgerTestCluster {
+    pub async fn start_initialized_with_timings(timings: LedgerTimings) -> LedgerTestCluster {
         let each = 1..=3;
         let all = each.clone().chain([RESTORE_TARGET]);
         let fatals = all.clone().map(|n| (n, Arc::default())).collect();
@@ -78,7 +78,7 @@ impl LedgerTestCluster {
             configured: self.configured.lock().clone(),
             ..LedgerRig::for_node(n)
         };
-        let ledger = host.try_start().await.unwrap();
+        let ledger = host.try_start_without_signer().await.unwrap();
         self.network.listening.lock().insert(n, ledger.clone());
         ledger
     }
@@ -89,17 +89,17 @@ impl LedgerTestCluster {
 
     pub async fn propose_via_node(&self, n: u8, txn: Txn) {
         let (node, lineage) = (self.node(n), compute_lineage(&genesis_of_three()));
-        let batch = TxnBatch { lineage, generation: 1, author: node.node(), signer: 1, txns: vec![txn] };
+        let batch = TxnBatch { lineage, generation: 1, author: node.node_id(), signer: 1, txns: vec![txn] };
         let done = node.propose_signed(sign_batch(&signing_key(100), batch), LIMIT * 10).await;
         assert!(matches!(done, Ok(TxnOutcome::Accepted(_))), "{done:?}");
     }
 
     /// Adds a config at `n`, and at all nodes that it reaches, that only seals all nodes.
-    async fn propose_seal_all(&self, n: u8) {
+    async fn propose_config_that_seals_all(&self, n: u8) {
         let ledger = self.node(n);
-        ledger.read_index(LIMIT * 10).await.unwrap();
+        ledger.wait_for_read_index(LIMIT * 10).await.unwrap();
         let (view, chain) = (ledger.view(), ledger.config_chain());
-        let head = chain.head().unwrap();
+        let head = chain.newest_config().unwrap();
         let previous = sha256(&[&head.to_bytes()]);
         let (number, seal_epoch) = (head.config.number + 1, head.config.seal_epoch + 1);
         let config = ClusterConfig { number, previous, seal_epoch, ..head.config.clone() };
@@ -114,7 +114,7 @@ impl LedgerTestCluster {
         let ledger = self.node(n);
         let params = MandateParams { survivor: voter(n), nonce, ..MandateParams::for_current_log(&ledger) };
         ledger.store_mandate_and_halt(signed_mandate_from_params(&ledger, params)).await.unwrap();
-        self.stop_node(n).await;
+        self.stop_node_and_clear_fatal_errors(n).await;
         let ledger = self.start_node(n).await;
         let mandate = ledger.pending_mandate().expect("it goes on alone");
         let begun = ledger.propose_signed(new_generation_batch(&ledger, mandate), LIMIT).await;
@@ -124,28 +124,28 @@ impl LedgerTestCluster {
     }
 
     /// A new node, which knows of no other, rehearses a restore of the cluster.
-    async fn rehearse_restore(&self) -> Ledger {
+    async fn rehearse_restore_on_new_node(&self) -> Ledger {
         let known = std::mem::replace(&mut *self.configured.lock(), [RESTORE_TARGET].into());
-        let file = save_snapshot(&self.node(1), &signing_key(1));
+        let file = encode_snapshot_file(&self.node(1), &signing_key(1));
         let ledger = self.start_node(RESTORE_TARGET).await;
-        let mandate = restore_snapshot(&ledger, &file).await.unwrap();
+        let mandate = restore_snapshot_and_draft_mandate(&ledger, &file).await.unwrap();
         let RecoverySource::Restored(image) = mandate.source else { panic!("{:?}", mandate.source) };
         ledger
             .store_mandate_and_halt(sign_mandate(Mandate { source: RecoverySource::Rehearsed(image), ..mandate }))
             .await
             .unwrap();
-        self.stop_node(RESTORE_TARGET).await;
+        self.stop_node_and_clear_fatal_errors(RESTORE_TARGET).await;
         let ledger = self.start_node(RESTORE_TARGET).await;
-        assert!(ledger.is_rehearsal());
+        assert!(ledger.is_restore_rehearsal());
         let mandate = ledger.pending_mandate().expect("it goes on alone");
         let begun = ledger.propose_signed(new_generation_batch(&ledger, mandate), LIMIT).await;
         assert!(matches!(begun, Ok(TxnOutcome::Accepted(_))), "{begun:?}");
-        assert!(ledger.is_rehearsal());
+        assert!(ledger.is_restore_rehearsal());
         *self.configured.lock() = known;
         ledger
     }
 
-    pub async fn stop_node(&self, n: u8) {
+    pub async fn stop_node_and_clear_fatal_errors(&self, n: u8) {
         let gone = self.network.listening.lock().remove(&n);
         if let Some(gone) = gone {
             gone.shutdown().await;
@@ -153,7 +153,7 @@ impl LedgerTestCluster {
         self.network.fatals[&n].0.lock().clear();
     }
 
-    pub fn isolate_nodes(&self, nodes: &[u8]) {
+    pub fn set_isolated_nodes(&self, nodes: &[u8]) {
         *self.network.cut.lock() = nodes.iter().copied().collect();
     }
 
@@ -196,15 +196,15 @@ fn node_of_older_generation_is_retired_whatever_its_chain_length() {
     super::run_with_paused_time(async {
         for further in 0..3 {
             let cluster = LedgerTestCluster::start_initialized().await;
-            cluster.node(1).read_index(LIMIT * 10).await.unwrap();
-            cluster.isolate_nodes(&[1]);
+            cluster.node(1).wait_for_read_index(LIMIT * 10).await.unwrap();
+            cluster.set_isolated_nodes(&[1]);
             for _ in 0..further {
-                cluster.propose_seal_all(2).await;
+                cluster.propose_config_that_seals_all(2).await;
             }
             let survivor = cluster.recover_as_survivor(1, 1).await;
-            assert_eq!(survivor.config_chain().length(), 2);
-            assert_eq!(cluster.node(2).config_chain().length(), 1 + further);
-            cluster.isolate_nodes(&[3]);
+            assert_eq!(survivor.config_chain().config_count(), 2);
+            assert_eq!(cluster.node(2).config_chain().config_count(), 1 + further);
+            cluster.set_isolated_nodes(&[3]);
             assert_eq!(cluster.wait_for_fatal_errors(2).await, [FatalError::Retired], "{further} configs further");
             assert_eq!(
                 cluster.wait_for_fatal_errors(1).await,
@@ -221,20 +221,20 @@ fn cluster_nodes_do_not_halt_when_they_reach_a_rehearsal() {
     super::run_with_paused_time(async {
         for further in 0..2 {
             let cluster = LedgerTestCluster::start_initialized().await;
-            cluster.node(1).read_index(LIMIT * 10).await.unwrap();
-            assert_eq!(cluster.rehearse_restore().await.config_chain().generation(), 2);
+            cluster.node(1).wait_for_read_index(LIMIT * 10).await.unwrap();
+            assert_eq!(cluster.rehearse_restore_on_new_node().await.config_chain().generation(), 2);
             for _ in 0..further {
-                cluster.propose_seal_all(1).await;
+                cluster.propose_config_that_seals_all(1).await;
             }
             cluster.configured.lock().insert(RESTORE_TARGET);
             for n in 1..=3 {
-                cluster.stop_node(n).await;
+                cluster.stop_node_and_clear_fatal_errors(n).await;
                 cluster.start_node(n).await;
             }
             for n in 1..=3 {
                 assert_eq!(cluster.wait_for_fatal_errors(n).await, [], "node {n}, {further} configs further");
             }
-            cluster.propose_seal_all(1).await;
+            cluster.propose_config_that_seals_all(1).await;
             assert_eq!(cluster.node(1).config_chain().generation(), 1);
         }
     });
@@ -244,10 +244,10 @@ fn cluster_nodes_do_not_halt_when_they_reach_a_rehearsal() {
 fn rehearsal_halts_when_it_reaches_the_original_cluster() {
     super::run_with_paused_time(async {
         let cluster = LedgerTestCluster::start_initialized().await;
-        cluster.node(1).read_index(LIMIT * 10).await.unwrap();
-        cluster.rehearse_restore().await;
+        cluster.node(1).wait_for_read_index(LIMIT * 10).await.unwrap();
+        cluster.rehearse_restore_on_new_node().await;
         assert_eq!(cluster.wait_for_fatal_errors(RESTORE_TARGET).await, [], "it reaches none");
-        cluster.stop_node(RESTORE_TARGET).await;
+        cluster.stop_node_and_clear_fatal_errors(RESTORE_TARGET).await;
         cluster.start_node(RESTORE_TARGET).await;
         assert_eq!(cluster.wait_for_fatal_errors(RESTORE_TARGET).await, [FatalError::Rehearsal]);
         assert_eq!(cluster.wait_for_fatal_errors(1).await, [], "the cluster goes on");
@@ -258,13 +258,13 @@ fn rehearsal_halts_when_it_reaches_the_original_cluster() {
 fn two_survivors_of_one_generation_both_halt_when_they_meet() {
     super::run_with_paused_time(async {
         let cluster = LedgerTestCluster::start_initialized().await;
-        cluster.node(1).read_index(LIMIT * 10).await.unwrap();
-        cluster.node(2).read_index(LIMIT * 10).await.unwrap();
-        cluster.isolate_nodes(&[1, 2, 3]);
+        cluster.node(1).wait_for_read_index(LIMIT * 10).await.unwrap();
+        cluster.node(2).wait_for_read_index(LIMIT * 10).await.unwrap();
+        cluster.set_isolated_nodes(&[1, 2, 3]);
         cluster.recover_as_survivor(1, 1).await;
         cluster.recover_as_survivor(2, 2).await;
         assert_eq!((cluster.network.fatals[&1].0.lock().len(), cluster.network.fatals[&2].0.lock().len()), (0, 0));
-        cluster.isolate_nodes(&[3]);
+        cluster.set_isolated_nodes(&[3]);
         let torn = [FatalError::SplitBrain { generation: 2 }];
         assert_eq!(
             (cluster.wait_for_fatal_errors(1).await, cluster.wait_for_fatal_errors(2).await),
@@ -279,7 +279,7 @@ fn two_survivors_find_each_other_by_announced_addresses() {
     super::run_with_paused_time(async {
         let cluster = LedgerTestCluster::start_initialized().await;
         for n in 1..=3 {
-            cluster.node(n).read_index(LIMIT * 10).await.unwrap();
+            cluster.node(n).wait_for_read_index(LIMIT * 10).await.unwrap();
             cluster.node(n).set_own_announcement(AddressAnnouncement::sign(
                 &voter(n),
                 1,
@@ -290,13 +290,13 @@ fn two_survivors_find_each_other_by_announced_addresses() {
         // Each node asks one other node per second, and stores the addresses that it learns.
         runtime::sleep(HEARD_WITHIN).await;
         cluster.configured.lock().clear();
-        cluster.isolate_nodes(&[1, 2, 3]);
+        cluster.set_isolated_nodes(&[1, 2, 3]);
         cluster.recover_as_survivor(1, 1).await;
         cluster.recover_as_survivor(2, 2).await;
         for n in [1, 2] {
             // The next start uses the addresses that were stored when the generation began.
             runtime::sleep(HEARD_WITHIN).await;
-            cluster.stop_node(n).await;
+            cluster.stop_node_and_clear_fatal_errors(n).await;
             cluster.start_node(n).await;
         }
         assert_eq!(
@@ -304,7 +304,7 @@ fn two_survivors_find_each_other_by_announced_addresses() {
             (vec![], vec![]),
             "cut off from each other"
         );
-        cluster.isolate_nodes(&[3]);
+        cluster.set_isolated_nodes(&[3]);
         let torn = vec![FatalError::SplitBrain { generation: 2 }];
         assert_eq!(
             (cluster.wait_for_fatal_errors(1).await, cluster.wait_for_fatal_errors(2).await),
@@ -317,14 +317,14 @@ fn two_survivors_find_each_other_by_announced_addresses() {
 fn two_survivors_detect_the_split_although_one_chain_is_longer() {
     super::run_with_paused_time(async {
         let cluster = LedgerTestCluster::start_initialized().await;
-        cluster.node(1).read_index(LIMIT * 10).await.unwrap();
-        cluster.isolate_nodes(&[1]);
-        cluster.propose_seal_all(2).await;
-        cluster.isolate_nodes(&[1, 2, 3]);
+        cluster.node(1).wait_for_read_index(LIMIT * 10).await.unwrap();
+        cluster.set_isolated_nodes(&[1]);
+        cluster.propose_config_that_seals_all(2).await;
+        cluster.set_isolated_nodes(&[1, 2, 3]);
         cluster.recover_as_survivor(1, 1).await;
         let other = cluster.recover_as_survivor(2, 2).await;
-        assert_eq!(other.config_chain().length(), 3);
-        cluster.isolate_nodes(&[3]);
+        assert_eq!(other.config_chain().config_count(), 3);
+        cluster.set_isolated_nodes(&[3]);
         let torn = vec![FatalError::SplitBrain { generation: 2 }];
         assert_eq!(
             (cluster.wait_for_fatal_errors(1).await, cluster.wait_for_fatal_errors(2).await),

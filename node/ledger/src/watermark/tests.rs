@@ -10,12 +10,12 @@ fn progress_at(term: u64, index: u64) -> LogProgress {
     (Some(leader), Some(WatermarkPosition { leader, index }))
 }
 
-async fn start_writer(disk: &Arc<MemoryDisk>) -> WatermarkWriter {
+async fn open_writer_and_record_start(disk: &Arc<MemoryDisk>) -> WatermarkWriter {
     let watermarks = WatermarkWriter::open(disk.clone()).unwrap();
     let blank = watermarks.last_before_start().is_none();
     let starts = watermarks.last_before_start().map_or(0, |mark| mark.incarnation);
     let reach = watermarks.last_before_start().map_or((None, None), |mark| (mark.vote, mark.last));
-    watermarks.prepare_file(DISK, blank).await.unwrap();
+    watermarks.create_or_repair_file(DISK, blank).await.unwrap();
     watermarks.record_start(starts + 1, reach).await.unwrap();
     watermarks
 }
@@ -29,14 +29,14 @@ fn file_bytes(disk: &MemoryDisk, name: &str) -> Option<Vec<u8>> {
 }
 
 fn overwrite_file(disk: &MemoryDisk, name: &str, bytes: &[u8]) {
-    *disk.file(name).bytes.lock() = bytes.to_vec();
+    *disk.get_or_create_file(name).bytes.lock() = bytes.to_vec();
 }
 
 #[test]
 fn last_watermark_counts_even_if_it_is_lower() {
     run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
-        let watermarks = start_writer(&disk).await;
+        let watermarks = open_writer_and_record_start(&disk).await;
         for reach in [progress_at(1, 7), progress_at(1, 9), progress_at(1, 9), progress_at(2, 8)] {
             watermarks.record_progress(WatermarkUrgency::Now, || reach).await.unwrap();
         }
@@ -53,7 +53,7 @@ fn last_watermark_counts_even_if_it_is_lower() {
 fn torn_last_watermark_is_dropped_and_other_damage_is_reported() {
     run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
-        let watermarks = start_writer(&disk).await;
+        let watermarks = open_writer_and_record_start(&disk).await;
         for index in 1..4 {
             watermarks.record_progress(WatermarkUrgency::Now, || progress_at(1, index)).await.unwrap();
         }
@@ -75,7 +75,11 @@ fn torn_last_watermark_is_dropped_and_other_damage_is_reported() {
             assert_eq!(read_last_watermark(&disk).is_ok(), last, "byte {byte}: only the last may have been torn");
         }
         overwrite_file(&disk, FILE_NAMES[0], &whole[..whole.len() - 9]);
-        start_writer(&disk).await.record_progress(WatermarkUrgency::Now, || progress_at(1, 3)).await.unwrap();
+        open_writer_and_record_start(&disk)
+            .await
+            .record_progress(WatermarkUrgency::Now, || progress_at(1, 3))
+            .await
+            .unwrap();
         let mark = read_last_watermark(&disk).unwrap().unwrap();
         assert_eq!((mark.last, mark.incarnation), (progress_at(1, 3).1, 2), "it goes on behind what was cut");
     });
@@ -86,7 +90,7 @@ fn repeated_starts_do_not_overflow_the_watermark_file() {
     run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
         for starts in 1..=2 * FILE_BYTES_MAX / WATERMARK_BYTES {
-            drop(start_writer(&disk).await);
+            drop(open_writer_and_record_start(&disk).await);
             assert_eq!(read_last_watermark(&disk).unwrap().unwrap().incarnation, starts as u64);
         }
     });
@@ -96,7 +100,7 @@ fn repeated_starts_do_not_overflow_the_watermark_file() {
 fn crash_during_file_rotation_loses_no_watermark() {
     run_with_paused_time(async {
         let disk = Arc::<MemoryDisk>::default();
-        let watermarks = start_writer(&disk).await;
+        let watermarks = open_writer_and_record_start(&disk).await;
         let mut index = 0;
         let mut before = Vec::new();
         while file_bytes(&disk, FILE_NAMES[1]).is_none() {
@@ -120,7 +124,7 @@ fn crash_during_file_rotation_loses_no_watermark() {
                 progress_at(1, expected).1,
                 "{written} bytes of the first mark"
             );
-            drop(start_writer(&disk).await);
+            drop(open_writer_and_record_start(&disk).await);
             assert_eq!(disk.list_files().unwrap().len(), 1);
             disk.files.lock().clear();
         }

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::softhsm::{block_on, run_child_test, run_child_test_on_device, settings_with_pin, test_entropy};
-use crate::token::{KeyUsage, Pkcs11Library, make_key};
+use crate::token::{KeyUsage, Pkcs11Library, generate_and_test_key};
 use crate::{Pkcs11Hsm, generate_key};
 use claviger_env::contract;
 use claviger_env::hsm::{Hsm, HsmFailed};
 
 /// Runs the contract test of an HSM with a new key, and returns data that the key has locked.
-fn lock_with_new_key() -> Vec<u8> {
+fn check_contract_and_lock_with_new_key() -> Vec<u8> {
     generate_key(settings_with_pin("1234"), test_entropy()).unwrap();
     let hsm = Pkcs11Hsm::start(settings_with_pin("1234"), test_entropy()).unwrap();
     block_on(contract::check_hsm(&hsm));
@@ -26,13 +26,13 @@ fn a_device_may_choose_the_nonce() {
 #[test]
 #[ignore = "run by the one above, in a process of its own"]
 fn child_locks_with_a_12_byte_nonce() {
-    assert_eq!(lock_with_new_key()[0], GCM);
+    assert_eq!(check_contract_and_lock_with_new_key()[0], GCM);
 }
 
 #[test]
 #[ignore = "run by the one above, in a process of its own"]
 fn child_locks_with_a_16_byte_nonce() {
-    assert_eq!(lock_with_new_key()[..2], [GCM_OTHER_NONCE, 16]);
+    assert_eq!(check_contract_and_lock_with_new_key()[..2], [GCM_OTHER_NONCE, 16]);
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn device_without_gcm_uses_the_key_wrap_mechanism_it_supports() {
 #[test]
 #[ignore = "run by the one above, in a process of its own"]
 fn child_locks_with_key_wrap() {
-    assert_eq!(lock_with_new_key()[0], KEY_WRAP);
+    assert_eq!(check_contract_and_lock_with_new_key()[0], KEY_WRAP);
 }
 
 #[test]
@@ -80,13 +80,13 @@ fn secrets_locked_by_the_first_release_still_unlock() {
 fn assert_unlocks_output_of(purpose: KeyUsage, lock: impl Fn(&Raw, ObjectHandle) -> Vec<u8>) {
     let (settings, pin) = (settings_with_pin("1234"), SecretBytes::from_vec("1234".into()));
     let library = Pkcs11Library::load(&settings.module).unwrap();
-    library.initialize(&settings, true).unwrap();
+    library.initialize_and_check_login_is_safe(&settings, true).unwrap();
     let raw = library.log_in(&settings, &pin).unwrap();
-    make_key(&raw, &settings.key, purpose, &*test_entropy()).unwrap();
+    generate_and_test_key(&raw, &settings.key, purpose, &*test_entropy()).unwrap();
     let handle = raw.find_objects(&[Attribute::Label(b"root".to_vec())]).unwrap()[0];
     let locked = lock(&raw, handle);
     let key = TokenKey::with_working_cipher(&raw, handle, &*test_entropy()).unwrap();
-    assert_eq!(key.unlock(&raw, &locked, b"one").unwrap().expose(), [7; 32]);
+    assert_eq!(key.decrypt_or_unwrap_secret(&raw, &locked, b"one").unwrap().expose(), [7; 32]);
 }
 
 #[test]

@@ -38,14 +38,15 @@ fn extractable_key_is_not_used() {
 fn child_rejects_an_extractable_key() {
     let (settings_there, pin) = (settings_with_pin("1234"), SecretBytes::from_vec("1234".into()));
     let library = Pkcs11Library::load(&settings_there.module).unwrap_or_else(|why| panic!("{why}"));
-    let made = library.initialize(&settings_there, true).and_then(|()| library.log_in(&settings_there, &pin)).and_then(
-        |raw| {
+    let made = library
+        .initialize_and_check_login_is_safe(&settings_there, true)
+        .and_then(|()| library.log_in(&settings_there, &pin))
+        .and_then(|raw| {
             let mut template = non_extractable_key_template(&settings_there.key, KeyUsage::Encrypt);
             template.retain(|one| !matches!(one, Attribute::Extractable(_) | Attribute::Sensitive(_)));
             template.extend([Attribute::Sensitive(false), Attribute::Extractable(true)]);
             Ok(raw.generate_key(&Mechanism::AesKeyGen, &template)?)
-        },
-    );
+        });
     assert!(made.is_ok());
     library.finalize();
     let hsm = Pkcs11Hsm::start(settings_with_pin("1234"), test_entropy()).unwrap();

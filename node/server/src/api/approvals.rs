@@ -19,7 +19,7 @@ impl Approvals for GrpcApi {
                 .map(convert::list_approvals_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn approve_request(
@@ -34,7 +34,7 @@ impl Approvals for GrpcApi {
                 .map(convert::approve_request_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn withdraw_request(
@@ -49,7 +49,7 @@ impl Approvals for GrpcApi {
                 .map(convert::withdraw_request_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn set_approval_policy(
@@ -64,6 +64,6 @@ impl Approvals for GrpcApi {
                 .map(convert::set_approval_policy_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 }

@@ -20,12 +20,13 @@ impl Audit for GrpcApi {
         let answer = async { self.audit.tail_audit(ctx.authenticated()?, convert::parse_tail_audit(req)?).await }.await;
         let audit = self.audit.clone();
         let to_stream = |mut tail: AuditTailState| -> AuditRecordStream {
-            let end = iter(tail.search_progress.take().map(|progress| Ok(convert::search_progress_response(progress))));
-            let records = stream::audit_records(audit, tail)
+            let end =
+                iter(tail.search_progress.take().map(|progress| Ok(convert::audit_search_progress_response(progress))));
+            let records = stream::stream_audit_tail_records(audit, tail)
                 .map(|record| record.map(convert::audit_record_response).map_err(status::from_error));
             Box::pin(records.chain(end))
         };
-        self.finish_request(ctx, answer.map(to_stream)).await
+        self.audit_and_respond(ctx, answer.map(to_stream)).await
     }
 
     async fn get_audit_head(&self, request: Request<v1::GetAuditHeadRequest>) -> GrpcResult<v1::GetAuditHeadResponse> {
@@ -35,6 +36,6 @@ impl Audit for GrpcApi {
             head.map(convert::get_audit_head_response)
         };
         let answer = answer.await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 }

@@ -15,27 +15,31 @@ impl Cluster for GrpcApi {
 
     async fn save_snapshot(&self, request: Request<v1::SaveSnapshotRequest>) -> GrpcResult<SnapshotStream> {
         let (ctx, req) = self.begin_request(request, Operation::SaveSnapshot);
-        let answer =
-            async { self.service.save_snapshot(ctx.authenticated()?, convert::parse_save_snapshot(req)?).await }.await;
+        let answer = async {
+            self.service.begin_snapshot_export(ctx.authenticated()?, convert::parse_save_snapshot(req)?).await
+        }
+        .await;
         let to_stream = |file| -> SnapshotStream {
             Box::pin(
                 stream::snapshot_pieces(file)
                     .map(|piece| piece.map(convert::save_snapshot_response).map_err(status::from_error)),
             )
         };
-        self.finish_request(ctx, answer.map(to_stream)).await
+        self.audit_and_respond(ctx, answer.map(to_stream)).await
     }
 
     async fn restore_snapshot(
         &self,
         request: Request<Streaming<v1::RestoreSnapshotRequest>>,
     ) -> GrpcResult<v1::RestoreSnapshotResponse> {
-        let (ctx, frames) = self.begin_stream_request(request, Operation::RestoreSnapshot);
+        let (ctx, frames) = self.begin_request_without_confirmation(request, Operation::RestoreSnapshot);
         let answer = async {
-            self.unsealer.restore_snapshot(ctx.authenticated()?, stream::restore_snapshot_input(frames)).await
+            self.unsealer
+                .stage_snapshot_for_recovery(ctx.authenticated()?, stream::snapshot_bytes_from_frames(frames))
+                .await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::restore_snapshot_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::restore_snapshot_response)).await
     }
 
     async fn get_cluster_status(
@@ -50,7 +54,7 @@ impl Cluster for GrpcApi {
                 .map(convert::get_cluster_status_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn transfer_leader(
@@ -65,7 +69,7 @@ impl Cluster for GrpcApi {
                 .map(convert::transfer_leader_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn create_join_ticket(
@@ -80,7 +84,7 @@ impl Cluster for GrpcApi {
                 .map(convert::create_join_ticket_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn set_member_role(
@@ -95,7 +99,7 @@ impl Cluster for GrpcApi {
                 .map(convert::set_member_role_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn retire_member(&self, request: Request<v1::RetireMemberRequest>) -> GrpcResult<v1::RetireMemberResponse> {
@@ -107,6 +111,6 @@ impl Cluster for GrpcApi {
                 .map(convert::retire_member_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 }

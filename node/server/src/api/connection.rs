@@ -17,7 +17,7 @@ impl ClientConnection {
     /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake. None if the listener
     /// does not ask for certificates.
     pub fn from_certificate(leaf_der: Option<&[u8]>) -> Self {
-        ClientConnection { caller: authorizer::authenticate(leaf_der), send_tracker: Arc::default() }
+        ClientConnection { caller: authorizer::caller_from_leaf_certificate(leaf_der), send_tracker: Arc::default() }
     }
 
     /// SHA-256 of the client's public key. All zeros for clients that are not authenticated.

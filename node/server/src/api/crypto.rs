@@ -25,7 +25,7 @@ impl Crypto for GrpcApi {
                 .map(convert::encrypt_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn decrypt(&self, request: Request<v1::DecryptRequest>) -> GrpcResult<v1::DecryptResponse> {
@@ -37,7 +37,7 @@ impl Crypto for GrpcApi {
                 .map(convert::decrypt_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn re_encrypt(&self, request: Request<v1::ReEncryptRequest>) -> GrpcResult<v1::ReEncryptResponse> {
@@ -49,7 +49,7 @@ impl Crypto for GrpcApi {
                 .map(convert::re_encrypt_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn batch_encrypt(&self, request: Request<v1::BatchEncryptRequest>) -> GrpcResult<v1::BatchEncryptResponse> {
@@ -61,7 +61,7 @@ impl Crypto for GrpcApi {
                 .map(convert::batch_encrypt_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn batch_decrypt(&self, request: Request<v1::BatchDecryptRequest>) -> GrpcResult<v1::BatchDecryptResponse> {
@@ -73,7 +73,7 @@ impl Crypto for GrpcApi {
                 .map(convert::batch_decrypt_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn batch_re_encrypt(
@@ -88,47 +88,57 @@ impl Crypto for GrpcApi {
                 .map(convert::batch_re_encrypt_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn pipeline(&self, request: Request<Streaming<v1::PipelineRequest>>) -> GrpcResult<Self::PipelineStream> {
-        let (ctx, frames) = self.begin_stream_request(request, Operation::Pipeline);
-        let answer = async { self.service.open_pipeline(ctx.authenticated()?, ()).await }.await;
+        let (ctx, frames) = self.begin_request_without_confirmation(request, Operation::Pipeline);
+        let answer = async { self.service.authorize_pipeline(ctx.authenticated()?, ()).await }.await;
         let answers = |pipeline| -> Self::PipelineStream {
-            let answers = self.service.run_pipeline(pipeline, stream::pipeline_items(frames));
+            let answers = self.service.run_pipeline(pipeline, stream::parse_pipeline_frames(frames));
             Box::pin(answers.map(|answer| answer.map(convert::pipeline_response).map_err(status::from_error)))
         };
-        self.finish_request(ctx, answer.map(answers)).await
+        self.audit_and_respond(ctx, answer.map(answers)).await
     }
 
     async fn encrypt_stream(
         &self,
         request: Request<Streaming<v1::EncryptStreamRequest>>,
     ) -> GrpcResult<Self::EncryptStreamStream> {
-        let (ctx, frames) = self.begin_stream_request(request, Operation::EncryptStream);
-        let answer =
-            async { self.service.open_chunk_stream(ctx.authenticated()?, stream::encrypt_stream_input(frames)).await }
-                .await;
+        let (ctx, frames) = self.begin_request_without_confirmation(request, Operation::EncryptStream);
+        let answer = async {
+            self.service.open_chunk_stream(ctx.authenticated()?, stream::parse_encrypt_stream_frames(frames)).await
+        }
+        .await;
         let answers = |chunks: ChunkStream<_, _>| -> Self::EncryptStreamStream {
             let started = convert::encrypt_stream_started_response(chunks.header(), chunks.revision());
-            Box::pin(stream::chunk_responses(started, chunks.into_output_stream(), convert::encrypted_chunk_response))
+            Box::pin(stream::started_then_chunk_responses(
+                started,
+                chunks.into_output_stream(),
+                convert::encrypted_chunk_response,
+            ))
         };
-        self.finish_request(ctx, answer.map(answers)).await
+        self.audit_and_respond(ctx, answer.map(answers)).await
     }
 
     async fn decrypt_stream(
         &self,
         request: Request<Streaming<v1::DecryptStreamRequest>>,
     ) -> GrpcResult<Self::DecryptStreamStream> {
-        let (ctx, frames) = self.begin_stream_request(request, Operation::DecryptStream);
-        let answer =
-            async { self.service.open_chunk_stream(ctx.authenticated()?, stream::decrypt_stream_input(frames)).await }
-                .await;
+        let (ctx, frames) = self.begin_request_without_confirmation(request, Operation::DecryptStream);
+        let answer = async {
+            self.service.open_chunk_stream(ctx.authenticated()?, stream::parse_decrypt_stream_frames(frames)).await
+        }
+        .await;
         let answers = |chunks: ChunkStream<_, _>| -> Self::DecryptStreamStream {
             let started = convert::decrypt_stream_started_response(chunks.header(), chunks.revision());
-            Box::pin(stream::chunk_responses(started, chunks.into_output_stream(), convert::decrypted_chunk_response))
+            Box::pin(stream::started_then_chunk_responses(
+                started,
+                chunks.into_output_stream(),
+                convert::decrypted_chunk_response,
+            ))
         };
-        self.finish_request(ctx, answer.map(answers)).await
+        self.audit_and_respond(ctx, answer.map(answers)).await
     }
 
     async fn generate_data_key(
@@ -143,7 +153,7 @@ impl Crypto for GrpcApi {
                 .map(convert::generate_data_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn generate_random_bytes(
@@ -158,7 +168,7 @@ impl Crypto for GrpcApi {
                 .map(convert::generate_random_bytes_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn generate_message_key(
@@ -173,7 +183,7 @@ impl Crypto for GrpcApi {
                 .map(convert::generate_message_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn generate_file_key(
@@ -185,7 +195,7 @@ impl Crypto for GrpcApi {
             self.service.generate_file_key(ctx.authenticated()?, convert::parse_generate_file_key(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::generate_file_key_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::generate_file_key_response)).await
     }
 
     async fn open_message_key(
@@ -200,32 +210,32 @@ impl Crypto for GrpcApi {
                 .map(convert::open_message_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn sign(&self, request: Request<v1::SignRequest>) -> GrpcResult<v1::SignResponse> {
         let (ctx, req) = self.begin_request(request, Operation::Sign);
         let answer = async { self.service.sign(ctx.authenticated()?, convert::parse_sign(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::sign_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::sign_response)).await
     }
 
     async fn sign_version(&self, request: Request<v1::SignVersionRequest>) -> GrpcResult<v1::SignResponse> {
         let (ctx, req) = self.begin_request(request, Operation::SignVersion);
         let answer =
             async { self.service.sign_version(ctx.authenticated()?, convert::parse_sign_version(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::sign_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::sign_response)).await
     }
 
     async fn verify(&self, request: Request<v1::VerifyRequest>) -> GrpcResult<v1::VerifyResponse> {
         let (ctx, req) = self.begin_request(request, Operation::Verify);
         let answer = async { self.service.verify(ctx.authenticated()?, convert::parse_verify(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::verify_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::verify_response)).await
     }
 
     async fn decapsulate(&self, request: Request<v1::DecapsulateRequest>) -> GrpcResult<v1::DecapsulateResponse> {
         let (ctx, req) = self.begin_request(request, Operation::Decapsulate);
         let answer =
             async { self.service.decapsulate(ctx.authenticated()?, convert::parse_decapsulate(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::decapsulate_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::decapsulate_response)).await
     }
 }

@@ -64,11 +64,11 @@ pub(crate) fn fuzz_unary_requests(bytes: &[u8]) {
             TailRequest::Search(_) => assert!(given.search.is_some()),
         }
     }
-    fuzz_other_requests(bytes);
+    fuzz_remaining_requests_for_panics(bytes);
 }
 
 /// Checks only that converting these requests does not panic.
-fn fuzz_other_requests(bytes: &[u8]) {
+fn fuzz_remaining_requests_for_panics(bytes: &[u8]) {
     let _ = decode_and_convert(bytes, convert::parse_get_key);
     let _ = decode_and_convert(bytes, convert::parse_update_key);
     let _ = decode_and_convert(bytes, convert::parse_enable_key);
@@ -169,7 +169,7 @@ fn fuzz_chunk_frames(bytes: &[u8]) {
 
 /// True if the bytes are a valid request of one of the kinds among the fuzz seeds.
 #[cfg(test)]
-pub(crate) fn is_valid_request(bytes: &[u8]) -> bool {
+pub(crate) fn parses_as_a_seeded_request_kind(bytes: &[u8]) -> bool {
     decode_and_convert(bytes, convert::parse_encrypt).is_some()
         || decode_and_convert(bytes, convert::parse_decrypt).is_some()
         || decode_and_convert(bytes, convert::parse_batch_encrypt).is_some()

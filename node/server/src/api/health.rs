@@ -33,7 +33,7 @@ pub struct GrpcHealth {
 
 impl GrpcHealth {
     /// Services that need keys start as not serving.
-    pub async fn new_not_serving() -> Self {
+    pub async fn new_with_data_plane_not_serving() -> Self {
         let health = GrpcHealth { reporter: HealthReporter::new() };
         let always = [
             <SealServer<super::GrpcApi> as NamedService>::NAME,
@@ -44,12 +44,12 @@ impl GrpcHealth {
         for name in always {
             health.reporter.set_service_status(name, ServingStatus::Serving).await;
         }
-        health.set_serving(false).await;
+        health.set_data_plane_serving(false).await;
         health
     }
 
     /// Sets the status of the services that need keys.
-    pub async fn set_serving(&self, serving: bool) {
+    pub async fn set_data_plane_serving(&self, serving: bool) {
         for name in DATA_PLANE {
             self.reporter.set_service_status(name, serving_status(serving)).await;
         }

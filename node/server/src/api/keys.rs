@@ -16,7 +16,7 @@ impl Keys for GrpcApi {
                 .map(convert::create_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn get_key(&self, request: Request<v1::GetKeyRequest>) -> GrpcResult<v1::GetKeyResponse> {
@@ -28,7 +28,7 @@ impl Keys for GrpcApi {
                 .map(convert::get_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn list_keys(&self, request: Request<v1::ListKeysRequest>) -> GrpcResult<v1::ListKeysResponse> {
@@ -40,7 +40,7 @@ impl Keys for GrpcApi {
                 .map(convert::list_keys_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn update_key(&self, request: Request<v1::UpdateKeyRequest>) -> GrpcResult<v1::UpdateKeyResponse> {
@@ -52,7 +52,7 @@ impl Keys for GrpcApi {
                 .map(convert::update_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn enable_key(&self, request: Request<v1::EnableKeyRequest>) -> GrpcResult<v1::EnableKeyResponse> {
@@ -64,7 +64,7 @@ impl Keys for GrpcApi {
                 .map(convert::enable_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn disable_key(&self, request: Request<v1::DisableKeyRequest>) -> GrpcResult<v1::DisableKeyResponse> {
@@ -76,7 +76,7 @@ impl Keys for GrpcApi {
                 .map(convert::disable_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn rotate_key(&self, request: Request<v1::RotateKeyRequest>) -> GrpcResult<v1::RotateKeyResponse> {
@@ -88,7 +88,7 @@ impl Keys for GrpcApi {
                 .map(convert::rotate_key_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn prepare_key_version(
@@ -103,7 +103,7 @@ impl Keys for GrpcApi {
                 .map(convert::prepare_key_version_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn get_public_key(&self, request: Request<v1::GetPublicKeyRequest>) -> GrpcResult<v1::GetPublicKeyResponse> {
@@ -111,7 +111,7 @@ impl Keys for GrpcApi {
         let answer =
             async { self.service.get_public_key(ctx.authenticated()?, convert::parse_get_public_key(req)?).await }
                 .await;
-        self.finish_request(ctx, answer.map(convert::get_public_key_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::get_public_key_response)).await
     }
 
     async fn get_public_key_set(
@@ -123,7 +123,7 @@ impl Keys for GrpcApi {
             self.service.get_public_key_set(ctx.authenticated()?, convert::parse_get_public_key_set(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::get_public_key_set_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::get_public_key_set_response)).await
     }
 
     async fn enable_key_version(
@@ -135,7 +135,7 @@ impl Keys for GrpcApi {
             self.service.enable_key_version(ctx.authenticated()?, convert::parse_enable_key_version(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::enable_key_version_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::enable_key_version_response)).await
     }
 
     async fn disable_key_version(
@@ -147,7 +147,7 @@ impl Keys for GrpcApi {
             self.service.disable_key_version(ctx.authenticated()?, convert::parse_disable_key_version(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::disable_key_version_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::disable_key_version_response)).await
     }
 
     async fn destroy_key_version(
@@ -159,7 +159,7 @@ impl Keys for GrpcApi {
             self.service.destroy_key_version(ctx.authenticated()?, convert::parse_destroy_key_version(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::destroy_key_version_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::destroy_key_version_response)).await
     }
 
     async fn restore_key_version(
@@ -171,14 +171,14 @@ impl Keys for GrpcApi {
             self.service.restore_key_version(ctx.authenticated()?, convert::parse_restore_key_version(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::restore_key_version_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::restore_key_version_response)).await
     }
 
     async fn import_key(&self, request: Request<v1::ImportKeyRequest>) -> GrpcResult<v1::ImportKeyResponse> {
         let (ctx, req) = self.begin_request(request, Operation::ImportKey);
         let answer =
             async { self.service.import_key(ctx.authenticated()?, convert::parse_import_key(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::import_key_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::import_key_response)).await
     }
 
     async fn export_key_version(
@@ -190,27 +190,27 @@ impl Keys for GrpcApi {
             self.service.export_key_version(ctx.authenticated()?, convert::parse_export_key_version(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(convert::export_key_version_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::export_key_version_response)).await
     }
 
     async fn list_tenants(&self, request: Request<v1::ListTenantsRequest>) -> GrpcResult<v1::ListTenantsResponse> {
         let (ctx, req) = self.begin_request(request, Operation::ListTenants);
         let answer =
             async { self.service.list_tenants(ctx.authenticated()?, convert::parse_list_tenants(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::list_tenants_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::list_tenants_response)).await
     }
 
     async fn get_tenant(&self, request: Request<v1::GetTenantRequest>) -> GrpcResult<v1::GetTenantResponse> {
         let (ctx, req) = self.begin_request(request, Operation::GetTenant);
         let answer =
             async { self.service.get_tenant(ctx.authenticated()?, convert::parse_get_tenant(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::get_tenant_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::get_tenant_response)).await
     }
 
     async fn update_tenant(&self, request: Request<v1::UpdateTenantRequest>) -> GrpcResult<v1::UpdateTenantResponse> {
         let (ctx, req) = self.begin_request(request, Operation::UpdateTenant);
         let answer =
             async { self.service.update_tenant(ctx.authenticated()?, convert::parse_update_tenant(req)?).await }.await;
-        self.finish_request(ctx, answer.map(convert::update_tenant_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::update_tenant_response)).await
     }
 }

@@ -76,7 +76,7 @@ impl Future for CheckedResponseFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
             let Ok(answer) = ready!(self.answer.as_mut().poll(cx));
-            match (decode_failure_code(answer.headers()), self.request_info.take()) {
+            match (code_if_refused_by_tonic(answer.headers()), self.request_info.take()) {
                 (Some(code), Some(request_info)) => self.answer = Box::pin(request_info.refuse_and_audit(code)),
                 (None, _) | (_, None) => return Poll::Ready(Ok(answer)),
             }
@@ -85,7 +85,7 @@ impl Future for CheckedResponseFuture {
 }
 
 /// The status code, if tonic itself refused the request. Refusals by handlers differ in that they have details.
-fn decode_failure_code(headers: &HeaderMap) -> Option<Code> {
+fn code_if_refused_by_tonic(headers: &HeaderMap) -> Option<Code> {
     let code = Code::from_bytes(headers.get("grpc-status")?.as_bytes());
     let by_tonic = !headers.contains_key("grpc-status-details-bin");
     (by_tonic && matches!(code, Code::Internal | Code::OutOfRange)).then_some(code)
@@ -105,7 +105,7 @@ impl RequestInfo {
             Code::OutOfRange => InvalidRequest::TooLong(self.too_long).into(),
             _ => InvalidRequest::BadRequest("a message as the .proto files of claviger.v1 describe it").into(),
         };
-        let Some(operation) = Operation::from_rpc(self.path.path()) else {
+        let Some(operation) = Operation::from_rpc_path(self.path.path()) else {
             return Ok(status::from_error(error).into_http());
         };
         let ctx = self.service.begin_request(self.connection.caller(), operation);

@@ -69,12 +69,12 @@ impl GrpcApi {
     /// Begins the request context, with the caller, the deadline and the confirmation, and takes the message out of the request.
     fn begin_request<T: prost::Message>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let confirmation = confirmation::from_request(&request);
-        let (ctx, req) = self.begin_stream_request(request, operation);
+        let (ctx, req) = self.begin_request_without_confirmation(request, operation);
         (ctx.with_confirmation(confirmation), req)
     }
 
     /// As [`GrpcApi::begin_request`], without a confirmation: a stream cannot be signed.
-    fn begin_stream_request<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
+    fn begin_request_without_confirmation<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let (metadata, extensions, req) = request.into_parts();
         let caller = extensions
             .get::<ClientConnection>()
@@ -83,7 +83,7 @@ impl GrpcApi {
     }
 
     /// Ends the request context, which writes the audit record. The answer is sent only after that.
-    async fn finish_request<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
+    async fn audit_and_respond<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
         Ok(Response::new(ctx.finish(answer).await?))
     }
 }

@@ -40,7 +40,7 @@ pub fn check_every_rpc_has_rule(descriptors: &[u8]) -> Result<(), String> {
     for service in ours.flat_map(|file| &file.service) {
         for method in &service.method {
             let path = format!("{PACKAGE}.{}/{}", service.name(), method.name());
-            Operation::from_rpc(&path).and_then(AccessRule::for_operation).ok_or(path)?;
+            Operation::from_rpc_path(&path).and_then(AccessRule::for_operation).ok_or(path)?;
         }
     }
     Ok(())

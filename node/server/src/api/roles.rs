@@ -16,7 +16,7 @@ impl Roles for GrpcApi {
                 .map(convert::set_role_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn get_role(&self, request: Request<v1::GetRoleRequest>) -> GrpcResult<v1::GetRoleResponse> {
@@ -28,7 +28,7 @@ impl Roles for GrpcApi {
                 .map(convert::get_role_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn list_roles(&self, request: Request<v1::ListRolesRequest>) -> GrpcResult<v1::ListRolesResponse> {
@@ -40,7 +40,7 @@ impl Roles for GrpcApi {
                 .map(convert::list_roles_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn delete_role(&self, request: Request<v1::DeleteRoleRequest>) -> GrpcResult<v1::DeleteRoleResponse> {
@@ -52,7 +52,7 @@ impl Roles for GrpcApi {
                 .map(convert::delete_role_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn deny_certificate(
@@ -67,7 +67,7 @@ impl Roles for GrpcApi {
                 .map(convert::deny_certificate_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn allow_certificate(
@@ -77,12 +77,12 @@ impl Roles for GrpcApi {
         let (ctx, req) = self.begin_request(request, Operation::AllowCertificate);
         let answer = async {
             self.service
-                .allow_certificate(ctx.authenticated()?, convert::parse_allow_certificate(req)?)
+                .remove_certificate_denial(ctx.authenticated()?, convert::parse_allow_certificate(req)?)
                 .await
                 .map(convert::allow_certificate_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn list_denied_certificates(
@@ -97,6 +97,6 @@ impl Roles for GrpcApi {
                 .map(convert::list_denied_certificates_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 }

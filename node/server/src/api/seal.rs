@@ -19,19 +19,19 @@ impl Seal for GrpcApi {
                 .map(convert::get_seal_status_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn initialize(&self, request: Request<v1::InitializeRequest>) -> GrpcResult<v1::InitializeResponse> {
         let (ctx, req) = self.begin_request(request, Operation::Initialize);
         let answer = async {
             self.unsealer
-                .initialize(ctx.authenticated()?, convert::parse_initialize(req)?)
+                .authorize_and_initialize_cluster(ctx.authenticated()?, convert::parse_initialize(req)?)
                 .await
                 .map(convert::initialize_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn abandon_initialize(
@@ -46,19 +46,19 @@ impl Seal for GrpcApi {
                 .map(convert::abandon_initialize_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn begin_unseal(&self, request: Request<v1::BeginUnsealRequest>) -> GrpcResult<v1::BeginUnsealResponse> {
         let (ctx, req) = self.begin_request(request, Operation::BeginUnseal);
         let answer = async {
             self.unsealer
-                .begin_unseal(ctx.authenticated()?, convert::parse_begin_unseal(req)?)
+                .find_or_host_unseal_ceremony(ctx.authenticated()?, convert::parse_begin_unseal(req)?)
                 .await
                 .map(convert::begin_unseal_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn get_ceremony(&self, request: Request<v1::GetCeremonyRequest>) -> GrpcResult<v1::GetCeremonyResponse> {
@@ -70,7 +70,7 @@ impl Seal for GrpcApi {
                 .map(convert::get_ceremony_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn offer_share(&self, request: Request<v1::OfferShareRequest>) -> GrpcResult<v1::OfferShareResponse> {
@@ -82,7 +82,7 @@ impl Seal for GrpcApi {
                 .map(convert::offer_share_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn begin_recovery(
@@ -96,19 +96,19 @@ impl Seal for GrpcApi {
             recovery.map(convert::begin_recovery_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn get_recovery(&self, request: Request<v1::GetRecoveryRequest>) -> GrpcResult<v1::GetRecoveryResponse> {
         let (ctx, req) = self.begin_request(request, Operation::GetRecovery);
         let answer = async {
             self.unsealer
-                .get_recovery(ctx.authenticated()?, convert::parse_get_recovery(req)?)
+                .get_pending_recovery_status(ctx.authenticated()?, convert::parse_get_recovery(req)?)
                 .await
                 .map(convert::get_recovery_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn consent_to_recovery(
@@ -123,7 +123,7 @@ impl Seal for GrpcApi {
                 .map(convert::consent_to_recovery_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn rotate_root(&self, request: Request<v1::RotateRootRequest>) -> GrpcResult<v1::RotateRootResponse> {
@@ -135,19 +135,19 @@ impl Seal for GrpcApi {
                 .map(convert::rotate_root_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn add_slot(&self, request: Request<v1::AddSlotRequest>) -> GrpcResult<v1::AddSlotResponse> {
         let (ctx, req) = self.begin_request(request, Operation::AddSlot);
         let answer = async {
             self.unsealer
-                .add_slot(ctx.authenticated()?, convert::parse_add_slot(req)?)
+                .add_slot_for_own_hsm(ctx.authenticated()?, convert::parse_add_slot(req)?)
                 .await
                 .map(convert::add_slot_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn list_slots(&self, request: Request<v1::ListSlotsRequest>) -> GrpcResult<v1::ListSlotsResponse> {
@@ -159,7 +159,7 @@ impl Seal for GrpcApi {
                 .map(convert::list_slots_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn list_transcripts(
@@ -172,31 +172,31 @@ impl Seal for GrpcApi {
             self.unsealer.list_transcripts(ctx.authenticated()?, req).await.map(convert::list_transcripts_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn remove_slot(&self, request: Request<v1::RemoveSlotRequest>) -> GrpcResult<v1::RemoveSlotResponse> {
         let (ctx, req) = self.begin_request(request, Operation::RemoveSlot);
         let answer = async {
             self.unsealer
-                .remove_slot(ctx.authenticated()?, convert::parse_remove_slot(req)?)
+                .remove_hsm_slot_and_rotate_root(ctx.authenticated()?, convert::parse_remove_slot(req)?)
                 .await
                 .map(convert::remove_slot_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn require_slots(&self, request: Request<v1::RequireSlotsRequest>) -> GrpcResult<v1::RequireSlotsResponse> {
         let (ctx, req) = self.begin_request(request, Operation::RequireSlots);
         let answer = async {
             self.unsealer
-                .require_slots(ctx.authenticated()?, convert::parse_require_slots(req)?)
+                .set_whether_both_slot_kinds_needed(ctx.authenticated()?, convert::parse_require_slots(req)?)
                 .await
                 .map(convert::require_slots_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn rotate_barrier(
@@ -211,7 +211,7 @@ impl Seal for GrpcApi {
                 .map(convert::rotate_barrier_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn list_shares(&self, request: Request<v1::ListSharesRequest>) -> GrpcResult<v1::ListSharesResponse> {
@@ -223,19 +223,19 @@ impl Seal for GrpcApi {
                 .map(convert::list_shares_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn prove_share(&self, request: Request<v1::ProveShareRequest>) -> GrpcResult<v1::ProveShareResponse> {
         let (ctx, req) = self.begin_request(request, Operation::ProveShare);
         let answer = async {
             self.unsealer
-                .prove_share(ctx.authenticated()?, convert::parse_prove_share(req)?)
+                .record_share_possession_proof(ctx.authenticated()?, convert::parse_prove_share(req)?)
                 .await
                 .map(convert::prove_share_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn begin_resharing(
@@ -245,24 +245,24 @@ impl Seal for GrpcApi {
         let (ctx, req) = self.begin_request(request, Operation::BeginResharing);
         let answer = async {
             self.unsealer
-                .begin_resharing(ctx.authenticated()?, convert::parse_begin_resharing(req)?)
+                .deal_pending_new_shares(ctx.authenticated()?, convert::parse_begin_resharing(req)?)
                 .await
                 .map(convert::begin_resharing_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn get_resharing(&self, request: Request<v1::GetResharingRequest>) -> GrpcResult<v1::GetResharingResponse> {
         let (ctx, req) = self.begin_request(request, Operation::GetResharing);
         let answer = async {
             self.unsealer
-                .get_resharing(ctx.authenticated()?, convert::parse_get_resharing(req)?)
+                .get_pending_resharing(ctx.authenticated()?, convert::parse_get_resharing(req)?)
                 .await
                 .map(convert::get_resharing_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn consent_to_resharing(
@@ -273,12 +273,12 @@ impl Seal for GrpcApi {
         let answer = async {
             let consent = convert::parse_consent_to_resharing(req)?;
             self.unsealer
-                .handle_reshare_consent(ctx.authenticated()?, consent)
+                .dispatch_holder_or_admin_reshare_consent(ctx.authenticated()?, consent)
                 .await
                 .map(convert::consent_to_resharing_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn seal_node(&self, request: Request<v1::SealNodeRequest>) -> GrpcResult<v1::SealNodeResponse> {
@@ -290,7 +290,7 @@ impl Seal for GrpcApi {
                 .map(convert::seal_node_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 
     async fn seal_all(&self, request: Request<v1::SealAllRequest>) -> GrpcResult<v1::SealAllResponse> {
@@ -302,6 +302,6 @@ impl Seal for GrpcApi {
                 .map(convert::seal_all_response)
         }
         .await;
-        self.finish_request(ctx, answer).await
+        self.audit_and_respond(ctx, answer).await
     }
 }

@@ -13,7 +13,7 @@ impl SecurityKeys for GrpcApi {
     ) -> GrpcResult<v1::ListSecurityKeysResponse> {
         let (ctx, _) = self.begin_request(request, Operation::ListSecurityKeys);
         let answer = async { self.service.list_security_keys(ctx.authenticated()?).await }.await;
-        self.finish_request(ctx, answer.map(convert::list_security_keys_response)).await
+        self.audit_and_respond(ctx, answer.map(convert::list_security_keys_response)).await
     }
 
     async fn add_security_key(
@@ -24,7 +24,7 @@ impl SecurityKeys for GrpcApi {
         let answer =
             async { self.service.add_security_key(ctx.authenticated()?, convert::parse_add_security_key(req)?).await }
                 .await;
-        self.finish_request(ctx, answer.map(|revision| v1::AddSecurityKeyResponse { revision })).await
+        self.audit_and_respond(ctx, answer.map(|revision| v1::AddSecurityKeyResponse { revision })).await
     }
 
     async fn remove_security_key(
@@ -36,7 +36,7 @@ impl SecurityKeys for GrpcApi {
             self.service.remove_security_key(ctx.authenticated()?, convert::parse_remove_security_key(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(|revision| v1::RemoveSecurityKeyResponse { revision })).await
+        self.audit_and_respond(ctx, answer.map(|revision| v1::RemoveSecurityKeyResponse { revision })).await
     }
 
     async fn replace_security_keys(
@@ -48,7 +48,7 @@ impl SecurityKeys for GrpcApi {
             self.service.replace_security_keys(ctx.authenticated()?, convert::parse_replace_security_keys(req)?).await
         }
         .await;
-        self.finish_request(ctx, answer.map(|revision| v1::ReplaceSecurityKeysResponse { revision })).await
+        self.audit_and_respond(ctx, answer.map(|revision| v1::ReplaceSecurityKeysResponse { revision })).await
     }
 
     async fn set_security_key_policy(
@@ -62,6 +62,6 @@ impl SecurityKeys for GrpcApi {
                 .await
         }
         .await;
-        self.finish_request(ctx, answer.map(|revision| v1::SetSecurityKeyPolicyResponse { revision })).await
+        self.audit_and_respond(ctx, answer.map(|revision| v1::SetSecurityKeyPolicyResponse { revision })).await
     }
 }

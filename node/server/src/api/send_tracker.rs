@@ -44,13 +44,13 @@ impl Default for SendTracker {
 }
 
 impl SendTracker {
-    pub fn begin_send(self: &Arc<Self>, kind: SendKind) -> SendGuard {
+    pub fn track_pending_send(self: &Arc<Self>, kind: SendKind) -> SendGuard {
         let mut sends = self.0.lock();
         // A paused stream may already have waited longer than a response may, so the first response restarts the timer.
         if sends.responses + sends.stream_messages == 0 || (kind == SendKind::Response && sends.responses == 0) {
             sends.since = runtime::now();
         }
-        *sends.count_mut(kind) += 1;
+        *sends.pending_count_of_kind_mut(kind) += 1;
         SendGuard { tracker: self.clone(), kind }
     }
 
@@ -67,7 +67,7 @@ impl SendTracker {
 }
 
 impl SendsInProgress {
-    fn count_mut(&mut self, kind: SendKind) -> &mut usize {
+    fn pending_count_of_kind_mut(&mut self, kind: SendKind) -> &mut usize {
         match kind {
             SendKind::Response => &mut self.responses,
             SendKind::Stream => &mut self.stream_messages,
@@ -78,7 +78,7 @@ impl SendsInProgress {
 impl Drop for SendGuard {
     fn drop(&mut self) {
         let mut sends = self.tracker.0.lock();
-        *sends.count_mut(self.kind) -= 1;
+        *sends.pending_count_of_kind_mut(self.kind) -= 1;
         sends.since = runtime::now();
     }
 }
@@ -93,7 +93,8 @@ mod tests {
         let (tracker, almost) = (Arc::new(SendTracker::default()), Duration::from_millis(RESPONSE_STALL_MS_MAX));
         advance(2 * almost).await;
         assert!(!tracker.is_client_stalled(), "nothing is sent");
-        let (first, second) = (tracker.begin_send(SendKind::Response), tracker.begin_send(SendKind::Response));
+        let (first, second) =
+            (tracker.track_pending_send(SendKind::Response), tracker.track_pending_send(SendKind::Response));
         advance(almost).await;
         assert!(!tracker.is_client_stalled());
         drop(first);
@@ -108,9 +109,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn response_beside_a_paused_stream_has_its_own_timeout() {
         let tracker = Arc::new(SendTracker::default());
-        let _piece = tracker.begin_send(SendKind::Stream);
+        let _piece = tracker.track_pending_send(SendKind::Stream);
         advance(Duration::from_millis(2 * RESPONSE_STALL_MS_MAX)).await;
-        let _answer = tracker.begin_send(SendKind::Response);
+        let _answer = tracker.track_pending_send(SendKind::Response);
         assert!(!tracker.is_client_stalled());
         advance(Duration::from_millis(RESPONSE_STALL_MS_MAX + 1)).await;
         assert!(tracker.is_client_stalled());
@@ -119,7 +120,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stream_reader_may_pause_up_to_the_stream_timeout() {
         let tracker = Arc::new(SendTracker::default());
-        let _piece = tracker.begin_send(SendKind::Stream);
+        let _piece = tracker.track_pending_send(SendKind::Stream);
         advance(Duration::from_millis(STREAM_STALL_MS_MAX)).await;
         assert!(!tracker.is_client_stalled());
         advance(Duration::from_millis(1)).await;

@@ -53,7 +53,7 @@ pub(super) fn from_error(error: Error) -> Status {
 }
 
 /// The error of one item of a batch or stream. Its message repeats nothing that the caller sent.
-pub(super) fn to_item_error(error: Error, operation: Operation) -> v1::ItemError {
+pub(super) fn to_batch_or_stream_item_error(error: Error, operation: Operation) -> v1::ItemError {
     let (code, reason) = code_and_reason(&error);
     let message = match error {
         Error::Denied => format!("denied: this item needs {}", describe_required_right(operation)),

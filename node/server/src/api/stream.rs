@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 const RECORDS_PER_TURN: usize = 256;
 
 /// The audit records of a tail and, if it follows the audit log, each new one when it is written.
-pub(super) fn audit_records(
+pub(super) fn stream_audit_tail_records(
     audit: Arc<AuditManager>,
     tail: AuditTailState,
 ) -> impl Stream<Item = Result<NamedRecord, Error>> {
@@ -28,7 +28,7 @@ pub(super) fn audit_records(
                 return Some((Ok(record), (audit, tail, sent + 1)));
             }
             let newest = tail.follow.as_mut()?;
-            match audit.audit_records_from(&tail.reader, tail.next).await {
+            match audit.authorize_and_read_records_from(&tail.reader, tail.next).await {
                 Err(error) => return Some((Err(error), (audit, AuditTailState { follow: None, ..tail }, sent))),
                 Ok(found) if found.is_empty() => newest.changed().await.ok()?,
                 Ok(found) => {
@@ -52,7 +52,7 @@ pub(super) fn snapshot_pieces(file: SnapshotFile) -> impl Stream<Item = Result<V
 }
 
 /// The items of a pipeline. If a frame cannot be read, the pipeline ends with the error.
-pub(super) fn pipeline_items(
+pub(super) fn parse_pipeline_frames(
     frames: Streaming<v1::PipelineRequest>,
 ) -> impl Stream<Item = Result<PipelineItem, Error>> {
     let mut names = convert::KeyNameParser::default();
@@ -61,26 +61,26 @@ pub(super) fn pipeline_items(
 
 /// The frames of a stream to encrypt. A broken connection is an error and not the end of the stream: otherwise a
 /// truncated plaintext would be encrypted as if it were complete.
-pub(super) fn encrypt_stream_input(
+pub(super) fn parse_encrypt_stream_frames(
     frames: Streaming<v1::EncryptStreamRequest>,
 ) -> impl Stream<Item = Result<StreamInput<EncryptStreamRequest>, Error>> + Unpin {
     frames.map(|frame| convert::parse_encrypt_stream_frame(frame.map_err(|_| UNREADABLE_FRAME)?))
 }
 
-pub(super) fn decrypt_stream_input(
+pub(super) fn parse_decrypt_stream_frames(
     frames: Streaming<v1::DecryptStreamRequest>,
 ) -> impl Stream<Item = Result<StreamInput<DecryptStreamRequest>, Error>> + Unpin {
     frames.map(|frame| convert::parse_decrypt_stream_frame(frame.map_err(|_| UNREADABLE_FRAME)?))
 }
 
-pub(super) fn restore_snapshot_input(
+pub(super) fn snapshot_bytes_from_frames(
     frames: Streaming<v1::RestoreSnapshotRequest>,
 ) -> impl Stream<Item = Result<bytes::Bytes, Error>> + Unpin {
     frames.map(|frame| Ok(convert::snapshot_frame_data(frame.map_err(|_| UNREADABLE_FRAME)?)))
 }
 
 /// The answers of a stream: `started` first, then the chunks.
-pub(super) fn chunk_responses<T>(
+pub(super) fn started_then_chunk_responses<T>(
     started: T,
     chunks: impl Stream<Item = Result<SecretBytes, Error>>,
     to_response: impl Fn(SecretBytes) -> T,

@@ -20,7 +20,7 @@ struct FloodBatch {
 impl AuditLog {
     /// Buffers audit records for [`AuditLog::flush_flood_buffer`]. They are written even if the returned future is
     /// dropped.
-    pub fn write_with_next_flush(
+    pub fn buffer_until_next_flood_flush(
         &self,
         records: Vec<AuditRecord>,
     ) -> impl Future<Output = Result<(), AuditLogFailed>> + use<> {
@@ -40,6 +40,6 @@ impl AuditLog {
     /// Writes the audit records that were buffered since the last call.
     pub fn flush_flood_buffer(&self) {
         let Some(FloodBatch { records, written }) = self.flood.0.lock().take() else { return };
-        written.replace(Some(self.write_all(records)));
+        written.replace(Some(self.append_records(records)));
     }
 }

@@ -44,7 +44,7 @@ impl GroupCommit {
     }
 
     /// Takes the audit records out of a group, and closes it: later ones go to a new group.
-    fn close_group(&self, group: &Arc<WriteGroup>) -> Vec<AuditRecord> {
+    fn close_group_and_take_records(&self, group: &Arc<WriteGroup>) -> Vec<AuditRecord> {
         let mut current = self.current.lock();
         if Arc::ptr_eq(&current, group) {
             *current = Arc::default();
@@ -55,8 +55,9 @@ impl GroupCommit {
 
 impl PendingWrite<'_> {
     /// Returns the result of writing the group. The first call writes it.
-    pub fn write_once(&self) -> Result<(), AuditLogFailed> {
-        let write = || self.audit_log.write_all(self.audit_log.group_commit.close_group(&self.group));
+    pub fn write_group_unless_written(&self) -> Result<(), AuditLogFailed> {
+        let write =
+            || self.audit_log.append_records(self.audit_log.group_commit.close_group_and_take_records(&self.group));
         self.group.written.get_or_init(write).clone()
     }
 }
@@ -65,7 +66,7 @@ impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
         self.audit_log.group_commit.pending.fetch_sub(1, Ordering::Relaxed);
         // The caller is gone, so the error is ignored. If the audit log cannot be written, the next call is refused.
-        let _ = self.write_once();
+        let _ = self.write_group_unless_written();
     }
 }
 
@@ -119,7 +120,7 @@ mod tests {
     }
 
     fn record_times(audit_log: &AuditLog) -> Vec<u64> {
-        audit_log.recent_records(1).iter().map(|record| record.time.0).collect()
+        audit_log.in_memory_records_from(1).iter().map(|record| record.time.0).collect()
     }
 
     #[tokio::test]
@@ -143,7 +144,8 @@ mod tests {
         let change = || AuditRecord { txn: Some(TxnId([1; 16])), ..record_at(1) };
         let records = [record_at(1), record_at(2), AuditRecord { time: UnixMs(9), ..record_at(1) }, change(), change()];
         join_all(records.map(|record| audit_log.write_with_group_commit(vec![record]))).await;
-        let counts: Vec<_> = audit_log.recent_records(1).iter().map(|record| (record.revision, record.count)).collect();
+        let counts: Vec<_> =
+            audit_log.in_memory_records_from(1).iter().map(|record| (record.revision, record.count)).collect();
         assert_eq!(counts, [(1, 2), (2, 1), (1, 1), (1, 1)], "a change has a record of its own");
         audit_log.write_with_group_commit(vec![record_at(1)]).await.unwrap();
         assert_eq!(record_times(&audit_log), [1, 2, 1, 1, 1]);

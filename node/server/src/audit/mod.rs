@@ -16,7 +16,7 @@ mod tests;
 
 pub(crate) use manager::{
     AuditManager, AuditTailState, NamedRecord, ResolvedIntent, SearchProgress, SearchRequest, TailRequest,
-    subjects_of_key,
+    audit_subject_texts_of_key,
 };
 pub use search::{FoundRecords, SearchCursor};
 pub(crate) use tags::{TagCache, TagNames};
@@ -114,8 +114,8 @@ impl AuditLog {
 
     fn open_on_disk(disk: Arc<dyn Disk>, node: NodeId, key: &SigningKey) -> Result<AuditLog, AuditLogFailed> {
         let state = match reopen::recover_log_end(&*disk, key)? {
-            Some(log_end) => WriterState::resume(log_end),
-            None => WriterState::create_file(&*disk, AuditLogPosition::first(node, None), 1)?,
+            Some(log_end) => WriterState::from_recovered_log_end(log_end),
+            None => WriterState::start_in_new_file(&*disk, AuditLogPosition::first(node, None), 1)?,
         };
         Ok(AuditLog {
             disk,
@@ -142,16 +142,16 @@ impl AuditLog {
     }
 
     /// Writes an audit record. It is durable after the next sync.
-    pub fn write(&self, record: AuditRecord) -> Result<(), AuditLogFailed> {
-        self.write_all([record])
+    pub fn append_record(&self, record: AuditRecord) -> Result<(), AuditLogFailed> {
+        self.append_records([record])
     }
 
     /// Writes audit records in a single append. If the append fails, the caller gets the error, and the records are
-    /// kept for [`AuditLog::retry_unwritten`].
-    pub fn write_all(&self, records: impl IntoIterator<Item = AuditRecord>) -> Result<(), AuditLogFailed> {
+    /// kept for [`AuditLog::retry_unwritten_records`].
+    pub fn append_records(&self, records: impl IntoIterator<Item = AuditRecord>) -> Result<(), AuditLogFailed> {
         let mut state = self.state.lock();
         let was_writable = state.outage.is_none();
-        let written = state.append(records);
+        let written = state.append_or_keep_for_retry(records);
         let outage_began = was_writable && state.outage.is_some();
         if written.is_ok() && (state.bytes >= FILE_BYTES_MAX || buggify!("an audit file is turned over early")) {
             let position = *state.writer.position();
@@ -170,7 +170,7 @@ impl AuditLog {
 
     /// Tries again to write the audit records of an outage. Returns the accepted transactions whose outcome it has
     /// thereby written.
-    pub fn retry_unwritten(&self) -> Vec<TxnId> {
+    pub fn retry_unwritten_records(&self) -> Vec<TxnId> {
         let mut state = self.state.lock();
         let Some(mut outage) = state.outage.take() else { return Vec::new() };
         let written = state.append_atomically(&mut outage.records);
@@ -180,7 +180,7 @@ impl AuditLog {
         };
         let accepted_txns = outage.accepted_txns();
         tracing::info!(pages = outage.records.len(), "the audit log can be written again: calls are answered");
-        outage.records.into_iter().for_each(|record| push_recent(&mut state.recent, Arc::new(record)));
+        outage.records.into_iter().for_each(|record| push_recent_dropping_oldest(&mut state.recent, Arc::new(record)));
         drop(state);
         self.newest.replace(number);
         self.writability_changed.replace(());
@@ -196,7 +196,7 @@ impl AuditLog {
     ///
     /// # Errors
     /// The file's name and the reason: another file has that name now, or another program changed the file's length.
-    pub fn restore_if_removed(&self) -> Result<Option<String>, (String, DiskFailed)> {
+    pub fn restore_current_file_if_removed(&self) -> Result<Option<String>, (String, DiskFailed)> {
         let (file, name) = {
             let state = self.state.lock();
             (state.file.clone(), file_name(state.file_number))
@@ -212,7 +212,7 @@ impl AuditLog {
     pub async fn write_with_group_commit(&self, records: Vec<AuditRecord>) -> Result<(), AuditLogFailed> {
         let pending = self.group_commit.add_to_group(self, records);
         runtime::yield_now().await;
-        pending.write_once()
+        pending.write_group_unless_written()
     }
 
     /// True if audit records wait in [`AuditLog::write_with_group_commit`]. Their responses follow right after the
@@ -258,12 +258,16 @@ impl AuditLog {
     }
 
     /// True if something was written since the last sync began.
-    pub fn is_dirty(&self) -> bool {
+    pub fn has_unsynced_writes(&self) -> bool {
         self.state.lock().dirty
     }
 
     /// Signs a head over the newest audit record. None if a head covers it already.
-    pub fn sign_head(&self, key: &SigningKey, now: UnixMs) -> Result<Option<SignedHead>, AuditLogFailed> {
+    pub fn append_signed_head_if_new_records(
+        &self,
+        key: &SigningKey,
+        now: UnixMs,
+    ) -> Result<Option<SignedHead>, AuditLogFailed> {
         let mut state = self.state.lock();
         let newest = state.writer.position().next - 1;
         if newest == state.last_signed_number {
@@ -284,10 +288,10 @@ impl AuditLog {
             (state.head, state.writer.position().next)
         };
         let wanted = (head.number, head.hash);
-        Ok(head.number < next && (newest == Some(wanted) || self.files_contain_head(wanted, key, head)?))
+        Ok(head.number < next && (newest == Some(wanted) || self.files_contain_head_cached(wanted, key, head)?))
     }
 
-    fn files_contain_head(
+    fn files_contain_head_cached(
         &self,
         wanted: (u64, Digest),
         key: &SigningKey,
@@ -307,7 +311,7 @@ impl AuditLog {
     }
 
     /// Hashes of the intents that the files read at startup show as accepted.
-    pub fn accepted_intents(&self) -> BTreeSet<Digest> {
+    pub fn intents_found_accepted_at_startup(&self) -> BTreeSet<Digest> {
         self.state.lock().intents.clone()
     }
 
@@ -318,19 +322,23 @@ impl AuditLog {
     }
 
     /// Notifies with the number of the newest audit record.
-    pub fn subscribe_to_records(&self) -> watch::Receiver<u64> {
+    pub fn subscribe_to_newest_record_number(&self) -> watch::Receiver<u64> {
         self.newest.subscribe()
     }
 
     /// Audit records in memory from number `from` on, in order. The first may have a higher number: older ones are only
     /// in the files.
-    pub fn recent_records(&self, from: u64) -> Vec<Arc<AuditRecord>> {
+    pub fn in_memory_records_from(&self, from: u64) -> Vec<Arc<AuditRecord>> {
         self.state.lock().recent.iter().filter(|record| record.number >= from).cloned().collect()
     }
 }
 
 impl WriterState {
-    fn create_file(disk: &dyn Disk, position: AuditLogPosition, file_number: u64) -> Result<Self, AuditLogFailed> {
+    fn start_in_new_file(
+        disk: &dyn Disk,
+        position: AuditLogPosition,
+        file_number: u64,
+    ) -> Result<Self, AuditLogFailed> {
         let name = file_name(file_number);
         let file = disk.open_file(&name)?;
         let mut frame = Vec::new();
@@ -361,7 +369,7 @@ impl WriterState {
         })
     }
 
-    fn resume(log_end: reopen::AuditLogEnd) -> Self {
+    fn from_recovered_log_end(log_end: reopen::AuditLogEnd) -> Self {
         WriterState {
             writer: AuditLogWriter::resume(log_end.position),
             file: log_end.file,
@@ -379,16 +387,21 @@ impl WriterState {
     }
 
     /// Appends audit records and returns the number of the last. If the append fails, they wait for
-    /// [`AuditLog::retry_unwritten`].
-    fn append(&mut self, records: impl IntoIterator<Item = AuditRecord>) -> Result<u64, AuditLogFailed> {
+    /// [`AuditLog::retry_unwritten_records`].
+    fn append_or_keep_for_retry(
+        &mut self,
+        records: impl IntoIterator<Item = AuditRecord>,
+    ) -> Result<u64, AuditLogFailed> {
         if let Some(outage) = &mut self.outage {
-            records.into_iter().for_each(|record| outage.add_record(record));
+            records.into_iter().for_each(|record| outage.queue_unwritten_record(record));
             return Err(outage.error.clone().into());
         }
         let mut records: Vec<AuditRecord> = records.into_iter().collect();
         let written = self.append_atomically(&mut records);
         match &written {
-            Ok(_) => records.into_iter().for_each(|record| push_recent(&mut self.recent, Arc::new(record))),
+            Ok(_) => {
+                records.into_iter().for_each(|record| push_recent_dropping_oldest(&mut self.recent, Arc::new(record)))
+            }
             Err(_) if self.sync_failure.is_some() => {}
             Err(why) => {
                 tracing::error!(%why, "the audit log cannot be written, so calls are refused: make room on the disk of the data \
@@ -421,7 +434,7 @@ impl WriterState {
     }
 
     fn rotate_file(&mut self, disk: &dyn Disk, position: AuditLogPosition) -> Result<(), AuditLogFailed> {
-        let next = WriterState::create_file(disk, position, self.file_number + 1)?;
+        let next = WriterState::start_in_new_file(disk, position, self.file_number + 1)?;
         let mut unsynced_full_files = std::mem::take(&mut self.unsynced_full_files);
         unsynced_full_files.push(self.file.clone());
         let (recent, intents) = (std::mem::take(&mut self.recent), std::mem::take(&mut self.intents));
@@ -452,7 +465,7 @@ fn merge_or_push(records: &mut Vec<AuditRecord>, record: AuditRecord) {
     }
 }
 
-fn push_recent<P>(recent: &mut VecDeque<P>, record: P) {
+fn push_recent_dropping_oldest<P>(recent: &mut VecDeque<P>, record: P) {
     if recent.len() == RECENT_RECORDS_MAX {
         recent.pop_front();
     }

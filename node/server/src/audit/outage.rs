@@ -24,7 +24,7 @@ impl Outage {
     }
 
     /// Keeps one more audit record. Those that differ only in time become one with a count.
-    pub fn add_record(&mut self, record: AuditRecord) {
+    pub fn queue_unwritten_record(&mut self, record: AuditRecord) {
         let refused = record.outcome == OutcomeCode::Unavailable(UnavailableKind::AuditLogFull);
         if !refused || self.records.len() < UNWRITTEN_MAX {
             merge_or_push(&mut self.records, record);

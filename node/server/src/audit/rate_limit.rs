@@ -22,7 +22,7 @@ pub(crate) struct RecordRateLimiter(Mutex<BTreeMap<Option<KeyHash>, Duration>>);
 
 impl RecordRateLimiter {
     /// Takes `records` from the allowance of a certificate. False if it is used up.
-    fn try_acquire(&self, key_hash: Option<KeyHash>, records: u32, now: Duration) -> bool {
+    fn try_charge_certificate_allowance(&self, key_hash: Option<KeyHash>, records: u32, now: Duration) -> bool {
         let mut used = self.0.lock();
         let until = used.get(&key_hash).map_or(now, |until| now.max(*until));
         if until - now >= REFILL_INTERVAL * BURST_RECORDS_MAX {
@@ -46,8 +46,8 @@ impl AuditLog {
         mut records: Vec<AuditRecord>,
         now: Duration,
     ) -> Result<(), AuditLogFailed> {
-        match self.apply_rate_limit(&mut records, now) {
-            true => self.write_with_next_flush(records).await,
+        match self.charge_and_strip_if_over_rate_limit(&mut records, now) {
+            true => self.buffer_until_next_flood_flush(records).await,
             false => self.write_with_group_commit(records).await,
         }
     }
@@ -55,20 +55,20 @@ impl AuditLog {
     /// Writes the audit records of requests that get no response, because the caller has disconnected.
     pub(crate) fn write_for_abandoned_request(&self, mut records: Vec<AuditRecord>, now: Duration) {
         // If the audit log cannot be written, it keeps the records and refuses the next call.
-        match self.apply_rate_limit(&mut records, now) {
-            true => drop(self.write_with_next_flush(records)),
-            false => _ = self.write_all(records),
+        match self.charge_and_strip_if_over_rate_limit(&mut records, now) {
+            true => drop(self.buffer_until_next_flood_flush(records)),
+            false => _ = self.append_records(records),
         }
     }
 
     /// Charges the records to the caller's allowance. If that is used up, returns true and removes keys and revisions
     /// from the rate-limited records, so that they can be merged.
-    pub(crate) fn apply_rate_limit(&self, records: &mut [AuditRecord], now: Duration) -> bool {
+    pub(crate) fn charge_and_strip_if_over_rate_limit(&self, records: &mut [AuditRecord], now: Duration) -> bool {
         let Some(key_hash) = records.first().map(|record| record.key_hash) else { return false };
         let mut limited: Vec<&mut AuditRecord> =
             records.iter_mut().filter(|record| is_subject_to_rate_limit(record)).collect();
         let count = u32::try_from(limited.len()).unwrap_or(u32::MAX);
-        if count == 0 || self.rate_limiter.try_acquire(key_hash, count, now) {
+        if count == 0 || self.rate_limiter.try_charge_certificate_allowance(key_hash, count, now) {
             return false;
         }
         for record in &mut limited {
@@ -93,10 +93,14 @@ mod tests {
     #[test]
     fn rate_limiter_allows_a_burst_then_ten_records_a_second() {
         let (limiter, key_hash) = (RecordRateLimiter::default(), Some(KeyHash([1; 32])));
-        let count_allowed = |from: Duration| (0..).take_while(|_| limiter.try_acquire(key_hash, 1, from)).count();
+        let count_allowed =
+            |from: Duration| (0..).take_while(|_| limiter.try_charge_certificate_allowance(key_hash, 1, from)).count();
         assert_eq!(count_allowed(Duration::ZERO), 1_000);
         assert_eq!(count_allowed(Duration::from_secs(1)), 10);
-        assert!(limiter.try_acquire(Some(KeyHash([2; 32])), 1, Duration::from_secs(1)), "others have their own");
+        assert!(
+            limiter.try_charge_certificate_allowance(Some(KeyHash([2; 32])), 1, Duration::from_secs(1)),
+            "others have their own"
+        );
         assert_eq!(count_allowed(Duration::from_secs(3_600)), 1_000);
     }
 
@@ -108,7 +112,11 @@ mod tests {
             for n in 0..6_000_u32 {
                 let mut hash = [0; 32];
                 hash[..4].copy_from_slice(&n.to_be_bytes());
-                assert!(limiter.try_acquire(Some(KeyHash(hash)), 1, Duration::from_millis((n * apart_ms).into())));
+                assert!(limiter.try_charge_certificate_allowance(
+                    Some(KeyHash(hash)),
+                    1,
+                    Duration::from_millis((n * apart_ms).into())
+                ));
             }
             assert!(limiter.0.lock().len() <= TRACKED_CERTIFICATES_MAX, "{apart_ms} ms apart");
         }

@@ -5,7 +5,7 @@
 //! signed head follows the truncation, the audit log is refused: there is a sync between two heads, so a crash cannot
 //! have caused it.
 
-use super::{AuditLogFailed, FILE_NAME_PREFIX, push_recent};
+use super::{AuditLogFailed, FILE_NAME_PREFIX, push_recent_dropping_oldest};
 use claviger_core::audit::{
     AuditLogError, AuditLogErrorKind, AuditLogHead, AuditLogPosition, AuditLogReader, AuditLogSummary, AuditRecord,
     OutcomeCode,
@@ -50,7 +50,7 @@ struct ScannedFile {
 /// Reads the end of the audit log. None if there is no audit log yet.
 pub fn recover_log_end(disk: &dyn Disk, key: &SigningKey) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
     let mut files = VecDeque::new();
-    let mut names = file_names(disk)?;
+    let mut names = list_audit_file_names(disk)?;
     while let Some(name) = names.pop() {
         files.push_front(ScannedFile::scan(disk, name, AuditLogReader::new(key.public_key(), None))?);
         let looked_far = files.len() > 1 && files[0].summary.whole_bytes >= LONG_FILE_BYTES;
@@ -69,11 +69,11 @@ pub fn recover_log_end(disk: &dyn Disk, key: &SigningKey) -> Result<Option<Audit
         drop(file);
         disk.remove_file(&name)?;
     }
-    repair_log_end(files)
+    truncate_torn_tail_and_build_log_end(files)
 }
 
 /// Names of the audit log's files, oldest first.
-pub fn file_names(disk: &dyn Disk) -> Result<Vec<String>, AuditLogFailed> {
+pub fn list_audit_file_names(disk: &dyn Disk) -> Result<Vec<String>, AuditLogFailed> {
     let mut names: Vec<String> =
         disk.list_files()?.into_iter().filter(|name| parse_file_number(name).is_some()).collect();
     names.sort_unstable();
@@ -81,13 +81,13 @@ pub fn file_names(disk: &dyn Disk) -> Result<Vec<String>, AuditLogFailed> {
 }
 
 /// Numbers of the audit log's files, in ascending order.
-pub fn file_numbers(disk: &dyn Disk) -> Result<Vec<u64>, AuditLogFailed> {
-    Ok(file_names(disk)?.iter().filter_map(|name| parse_file_number(name)).collect())
+pub fn list_audit_file_numbers(disk: &dyn Disk) -> Result<Vec<u64>, AuditLogFailed> {
+    Ok(list_audit_file_names(disk)?.iter().filter_map(|name| parse_file_number(name)).collect())
 }
 
 /// True if the files have the audit record that `head` covers, with the same hash, and all audit records after it.
 pub fn files_contain_head(disk: &dyn Disk, key: &SigningKey, head: &AuditLogHead) -> Result<bool, AuditLogFailed> {
-    let (mut names, mut after) = (file_names(disk)?, None::<AuditLogPosition>);
+    let (mut names, mut after) = (list_audit_file_names(disk)?, None::<AuditLogPosition>);
     while let Some(name) = names.pop() {
         let reader = AuditLogReader::new(key.public_key(), None).with_sought_record(head.number);
         let AuditLogSummary { position, start_position, first, sought_hash, .. } =
@@ -135,13 +135,15 @@ fn broken_log_error(file: Option<&ScannedFile>, reason: AuditLogErrorKind) -> Au
     })
 }
 
-fn repair_log_end(mut files: VecDeque<ScannedFile>) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
+fn truncate_torn_tail_and_build_log_end(
+    mut files: VecDeque<ScannedFile>,
+) -> Result<Option<AuditLogEnd>, AuditLogFailed> {
     let (mut recent, mut intents) = (VecDeque::new(), BTreeSet::new());
     // The audit records before the first file read were signed long ago.
     let mut last_signed_number = files.front().map_or(0, |file| file.summary.first - 1);
     let mut head = None;
     for file in &mut files {
-        file.records.drain(..).for_each(|record| push_recent(&mut recent, Arc::new(record)));
+        file.records.drain(..).for_each(|record| push_recent_dropping_oldest(&mut recent, Arc::new(record)));
         intents.append(&mut file.intents);
         last_signed_number = file.summary.head.map_or(last_signed_number, |head| head.head.number);
         head = file.summary.head.map(|signed| (signed.head.number, signed.head.hash)).or(head);
@@ -177,7 +179,7 @@ impl ScannedFile {
             // Only the outcome `ok` is final. A change that was answered with an error may still have been accepted
             // later.
             intents.extend(record.intent.filter(|_| record.outcome == OutcomeCode::Ok));
-            push_recent(&mut records, record);
+            push_recent_dropping_oldest(&mut records, record);
         };
         let mut offset = 0;
         loop {

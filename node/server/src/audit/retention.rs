@@ -19,13 +19,13 @@ pub struct OldFiles {
 
 impl AuditLog {
     /// Files whose audit records are all from `time` or before, and numbered below `head`. Never the newest file.
-    pub fn find_old_files(
+    pub fn find_files_past_retention(
         &self,
         time: UnixMs,
         head: u64,
         key: &SigningKey,
     ) -> Result<Option<OldFiles>, AuditLogFailed> {
-        let names = reopen::file_names(&*self.disk)?;
+        let names = reopen::list_audit_file_names(&*self.disk)?;
         let mut old = OldFiles { names: Vec::new(), last_record: 0 };
         for pair in names.windows(2) {
             // All audit records of a file are older than the first of the next file.

@@ -29,7 +29,7 @@ pub struct SearchCursor {
 
 impl SearchCursor {
     /// True if this cursor can belong to the audit log of `node`.
-    pub fn belongs_to(&self, node: NodeId) -> bool {
+    pub fn may_belong_to_node(&self, node: NodeId) -> bool {
         self.position_in_file.is_none_or(|(at, _)| at.node == node)
     }
 }
@@ -71,11 +71,13 @@ impl AuditLog {
         key: &SigningKey,
     ) -> Result<FoundRecords, AuditLogFailed> {
         let disk = &*self.disk;
-        let files = reopen::file_numbers(disk)?;
+        let files = reopen::list_audit_file_numbers(disk)?;
         let newest = files.last().copied();
         let mut cursor = match cursor {
             Some(cursor) => cursor,
-            None => SearchCursor { file: first_file_since(disk, filter.since, key)?, position_in_file: None },
+            None => {
+                SearchCursor { file: first_file_with_records_since(disk, filter.since, key)?, position_in_file: None }
+            }
         };
         let ends = filter.until.map(|until| until.plus_ms(CLOCK_SET_BACK_MS_MAX));
         let (mut found, mut bytes_left) = (FoundRecords::default(), BYTES_READ_MAX);
@@ -121,7 +123,7 @@ impl AuditLog {
             }
             // The newest file may end inside a record that is being written. All others must be complete.
             if Some(&number) != newest.as_ref() {
-                reader.next_file().map_err(AuditLogFailed::Broken)?;
+                reader.begin_next_file().map_err(AuditLogFailed::Broken)?;
                 previous_reader = Some(reader);
             }
         }
@@ -130,10 +132,14 @@ impl AuditLog {
 }
 
 /// The first file that may have records from `since` on.
-fn first_file_since(disk: &dyn Disk, since: Option<UnixMs>, key: &SigningKey) -> Result<u64, AuditLogFailed> {
+fn first_file_with_records_since(
+    disk: &dyn Disk,
+    since: Option<UnixMs>,
+    key: &SigningKey,
+) -> Result<u64, AuditLogFailed> {
     let Some(since) = since else { return Ok(0) };
     let since = UnixMs(since.0.saturating_sub(CLOCK_SET_BACK_MS_MAX));
-    for number in reopen::file_numbers(disk)?.into_iter().rev() {
+    for number in reopen::list_audit_file_numbers(disk)?.into_iter().rev() {
         if read_first_record(disk, &file_name(number), key)?.is_some_and(|record| record.time <= since) {
             return Ok(number);
         }

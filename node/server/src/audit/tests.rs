@@ -19,15 +19,15 @@ struct LogDisk(MemoryDisk);
 impl LogDisk {
     /// An audit log of three files with two audit records each. A signed head follows each audit record whose number is
     /// in `signed`.
-    fn with_heads_after(signed: &[u64]) -> LogDisk {
-        LogDisk::with_heads_and_time(signed, 1)
+    fn three_files_with_heads_after(signed: &[u64]) -> LogDisk {
+        LogDisk::three_files_with_heads_and_record_time(signed, 1)
     }
 
-    fn with_heads_and_time(signed: &[u64], time: u64) -> LogDisk {
+    fn three_files_with_heads_and_record_time(signed: &[u64], time: u64) -> LogDisk {
         let disk = MemoryDisk::default();
-        let mut state = WriterState::create_file(&disk, AuditLogPosition::first(NodeId(1), None), 1).unwrap();
+        let mut state = WriterState::start_in_new_file(&disk, AuditLogPosition::first(NodeId(1), None), 1).unwrap();
         for number in 1..=6 {
-            state.append([AuditRecord { time: UnixMs(time), ..sample_record() }]).unwrap();
+            state.append_or_keep_for_retry([AuditRecord { time: UnixMs(time), ..sample_record() }]).unwrap();
             if signed.contains(&number) {
                 let mut frame = Vec::new();
                 state.writer.append_signed_head(&test_signing_key(), UnixMs(number), &mut frame);
@@ -43,21 +43,21 @@ impl LogDisk {
 
     /// A copy with the bytes of one file changed.
     fn with_changed_file(&self, file: u64, change: impl FnOnce(&mut Vec<u8>)) -> LogDisk {
-        let mut files = self.0.contents();
+        let mut files = self.0.file_contents_by_name();
         change(files.get_mut(&format!("{FILE_NAME_PREFIX}{file:010}")).unwrap());
         LogDisk(MemoryDisk::from_files(files))
     }
 
-    fn file_bytes(&self, file: u64) -> usize {
-        self.0.contents()[&format!("{FILE_NAME_PREFIX}{file:010}")].len()
+    fn file_length(&self, file: u64) -> usize {
+        self.0.file_contents_by_name()[&format!("{FILE_NAME_PREFIX}{file:010}")].len()
     }
 
     /// The head that would be signed after audit record `number`.
-    fn head_after(&self, number: u64) -> AuditLogHead {
+    fn expected_head_after_record(&self, number: u64) -> AuditLogHead {
         let mut reader = AuditLogReader::new(test_signing_key().public_key(), None).with_sought_record(number);
-        for (n, file) in self.0.contents().values().enumerate() {
+        for (n, file) in self.0.file_contents_by_name().values().enumerate() {
             if n > 0 {
-                reader.next_file().unwrap();
+                reader.begin_next_file().unwrap();
             }
             reader.feed(file, &mut |_| {}).unwrap();
         }
@@ -80,9 +80,9 @@ impl LogDisk {
 fn read_all_records(disk: &MemoryDisk) -> Vec<AuditRecord> {
     let mut reader = AuditLogReader::new(test_signing_key().public_key(), None);
     let mut records = Vec::new();
-    for (n, file) in disk.contents().values().enumerate() {
+    for (n, file) in disk.file_contents_by_name().values().enumerate() {
         if n > 0 {
-            reader.next_file().unwrap();
+            reader.begin_next_file().unwrap();
         }
         reader.feed(file, &mut |record| records.push(record)).unwrap();
     }
@@ -100,15 +100,16 @@ fn sample_record() -> AuditRecord {
 
 #[test]
 fn head_is_found_only_in_the_audit_log_that_it_was_signed_for() {
-    let (audit_log, other) = (LogDisk::with_heads_after(&[1, 5]), LogDisk::with_heads_and_time(&[6], 2));
+    let (audit_log, other) =
+        (LogDisk::three_files_with_heads_after(&[1, 5]), LogDisk::three_files_with_heads_and_record_time(&[6], 2));
     let contains =
         |disk: &LogDisk, head: &AuditLogHead| files_contain_head(&disk.0, &test_signing_key(), head).unwrap();
     for number in 1..=6 {
-        let head = audit_log.head_after(number);
+        let head = audit_log.expected_head_after_record(number);
         assert!(contains(&audit_log, &head) && !contains(&other, &head), "record {number}");
         let without = |file: u64| {
             LogDisk(MemoryDisk::from_files({
-                let mut files = audit_log.0.contents();
+                let mut files = audit_log.0.file_contents_by_name();
                 files.remove(&format!("{FILE_NAME_PREFIX}{file:010}"));
                 files
             }))
@@ -117,19 +118,19 @@ fn head_is_found_only_in_the_audit_log_that_it_was_signed_for() {
         assert_eq!(contains(&without(2), &head), number > 4, "records before a gap do not count");
         assert_eq!(contains(&without(3), &head), number < 5);
     }
-    assert!(!contains(&audit_log, &AuditLogHead { number: 7, ..audit_log.head_after(6) }));
+    assert!(!contains(&audit_log, &AuditLogHead { number: 7, ..audit_log.expected_head_after_record(6) }));
 }
 
 #[test]
 fn audit_log_truncated_anywhere_resumes_and_verifies() {
-    let whole = LogDisk::with_heads_after(&[1]);
+    let whole = LogDisk::three_files_with_heads_after(&[1]);
     for file in 1..=3 {
-        for length in 0..whole.file_bytes(file) {
+        for length in 0..whole.file_length(file) {
             let disk = whole.with_changed_file(file, |bytes| bytes.truncate(length));
             let kept = match recover_log_end(&disk.0, &test_signing_key()).unwrap() {
                 Some(log_end) => {
                     let kept = log_end.position.next - 1;
-                    WriterState::resume(log_end).append([sample_record()]).unwrap();
+                    WriterState::from_recovered_log_end(log_end).append_or_keep_for_retry([sample_record()]).unwrap();
                     kept
                 }
                 None => continue, // not even the beginning of the first file is left
@@ -144,7 +145,7 @@ fn audit_log_truncated_anywhere_resumes_and_verifies() {
 #[test]
 fn truncation_before_two_signed_heads_is_refused() {
     let disk = |signed: &[u64]| {
-        LogDisk::with_heads_after(signed).with_changed_file(1, |bytes| bytes.truncate(bytes.len() - 1))
+        LogDisk::three_files_with_heads_after(signed).with_changed_file(1, |bytes| bytes.truncate(bytes.len() - 1))
     };
     assert!(recover_log_end(&disk(&[3]).0, &test_signing_key()).is_ok(), "that record and its head were never durable");
     for signed in [[3, 4], [4, 6], [5, 6]] {
@@ -159,9 +160,9 @@ fn truncation_before_two_signed_heads_is_refused() {
 
 #[test]
 fn changed_byte_is_refused_or_truncated_and_never_accepted() {
-    let whole = LogDisk::with_heads_after(&[2, 4, 6]);
+    let whole = LogDisk::three_files_with_heads_after(&[2, 4, 6]);
     for file in 1..=3 {
-        for at in 0..whole.file_bytes(file) {
+        for at in 0..whole.file_length(file) {
             let disk = whole.with_changed_file(file, |bytes| bytes[at] ^= 0x10);
             if let Ok(Some(log_end)) = recover_log_end(&disk.0, &test_signing_key()) {
                 let kept = log_end.position.next - 1;
@@ -179,31 +180,31 @@ fn records_refused_by_a_full_disk_are_written_once_it_has_space() {
     let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
     let (txn, intent) = (Some(TxnId([3; 16])), Some(Digest([4; 32])));
     let refused = AuditRecord { outcome: OutcomeCode::Unavailable(UnavailableKind::AuditLogFull), ..sample_record() };
-    audit_log.write(sample_record()).unwrap();
+    audit_log.append_record(sample_record()).unwrap();
     disk.set_full(true);
     assert!(
-        audit_log.write_all([sample_record(), AuditRecord { txn, intent, ..sample_record() }]).is_err()
+        audit_log.append_records([sample_record(), AuditRecord { txn, intent, ..sample_record() }]).is_err()
             && audit_log.is_unwritable()
     );
     assert!(!audit_log.needs_restart());
     for _ in 0..3 {
-        assert!(audit_log.write(refused.clone()).is_err());
+        assert!(audit_log.append_record(refused.clone()).is_err());
     }
-    assert!(audit_log.retry_unwritten().is_empty() && audit_log.is_unwritable(), "there is no room yet");
+    assert!(audit_log.retry_unwritten_records().is_empty() && audit_log.is_unwritable(), "there is no room yet");
     disk.set_full(false);
-    assert!(audit_log.write(refused).is_err(), "a new record must wait for the unwritten ones");
-    assert_eq!(audit_log.retry_unwritten(), [TxnId([3; 16])]);
+    assert!(audit_log.append_record(refused).is_err(), "a new record must wait for the unwritten ones");
+    assert_eq!(audit_log.retry_unwritten_records(), [TxnId([3; 16])]);
     assert!(!audit_log.is_unwritable());
-    audit_log.write(sample_record()).unwrap();
+    audit_log.append_record(sample_record()).unwrap();
     let written = read_all_records(&disk);
     assert_eq!(written.iter().map(|record| record.count).collect::<Vec<_>>(), [1, 1, 1, 4, 1]);
     assert_eq!((written[2].txn, written[3].outcome), (txn, OutcomeCode::Unavailable(UnavailableKind::AuditLogFull)));
-    assert_eq!(audit_log.recent_records(1), written.into_iter().map(Arc::new).collect::<Vec<_>>());
+    assert_eq!(audit_log.in_memory_records_from(1), written.into_iter().map(Arc::new).collect::<Vec<_>>());
 }
 
 #[tokio::test]
 async fn a_search_reads_all_files_and_fails_where_a_record_is_missing() {
-    let disk = LogDisk::with_heads_after(&[6]);
+    let disk = LogDisk::three_files_with_heads_after(&[6]);
     let search = async |disk: LogDisk, since: u64| {
         let audit_log = AuditLog::open_on_disk(Arc::new(disk.0), NodeId(1), &test_signing_key()).unwrap();
         let filter = RecordFilter { since: Some(UnixMs(since)), ..RecordFilter::default() };
@@ -220,7 +221,7 @@ async fn a_search_reads_all_files_and_fails_where_a_record_is_missing() {
     assert_eq!(search(disk.with_changed_file(1, |_| {}), 86_400_001).await.unwrap(), (vec![], 2));
     let shared_disk = Arc::new(disk.with_changed_file(1, |_| {}).0);
     let audit_log = AuditLog::open_on_disk(shared_disk.clone(), NodeId(1), &test_signing_key()).unwrap();
-    shared_disk.open_file("audit-0000000002").unwrap().truncate(disk.file_bytes(2) as u64 - 1).unwrap();
+    shared_disk.open_file("audit-0000000002").unwrap().truncate(disk.file_length(2) as u64 - 1).unwrap();
     let broken = audit_log.search(&RecordFilter::default(), None, &test_signing_key()).await;
     assert!(matches!(broken, Err(AuditLogFailed::Broken(_))), "a record is missing");
     shared_disk.remove_file("audit-0000000002").unwrap();
@@ -234,24 +235,26 @@ fn audit_log_continues_in_its_last_file_if_no_new_file_can_be_created() {
     let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
     disk.set_full(true);
     assert!(audit_log.bind_to_cluster(Lineage([7; 32])).is_err());
-    assert_eq!(disk.contents().len(), 1, "an empty file is left");
+    assert_eq!(disk.file_contents_by_name().len(), 1, "an empty file is left");
     disk.set_full(false);
-    audit_log.write(sample_record()).unwrap();
+    audit_log.append_record(sample_record()).unwrap();
     audit_log.bind_to_cluster(Lineage([7; 32])).unwrap();
-    audit_log.write(sample_record()).unwrap();
-    assert_eq!((read_all_records(&disk).len(), disk.contents().len()), (2, 2));
+    audit_log.append_record(sample_record()).unwrap();
+    assert_eq!((read_all_records(&disk).len(), disk.file_contents_by_name().len()), (2, 2));
 }
 
 #[test]
 fn retention_keeps_files_with_recent_records_or_the_ledger_head() {
-    let disk = Arc::new(LogDisk::with_heads_after(&[6]).0);
+    let disk = Arc::new(LogDisk::three_files_with_heads_after(&[6]).0);
     let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
     let last = |time: u64, head: u64| {
-        audit_log.find_old_files(UnixMs(time), head, &test_signing_key()).unwrap().map(|old| old.last_record)
+        audit_log.find_files_past_retention(UnixMs(time), head, &test_signing_key()).unwrap().map(|old| old.last_record)
     };
     assert_eq!([last(0, 6), last(1, 2), last(1, 3), last(1, 4), last(1, 6)], [None, None, Some(2), Some(2), Some(4)]);
-    audit_log.remove_old_files(&audit_log.find_old_files(UnixMs(1), 6, &test_signing_key()).unwrap().unwrap()).unwrap();
-    audit_log.write(sample_record()).unwrap();
+    audit_log
+        .remove_old_files(&audit_log.find_files_past_retention(UnixMs(1), 6, &test_signing_key()).unwrap().unwrap())
+        .unwrap();
+    audit_log.append_record(sample_record()).unwrap();
     assert_eq!(read_all_records(&disk).iter().map(|record| record.number).collect::<Vec<_>>(), [5, 6, 7]);
     drop(audit_log);
     assert_eq!(

@@ -38,8 +38,8 @@ impl CallerRights {
         Ok(authorize(&self.rights, on, self.seal)?)
     }
 
-    pub fn object_tenants(&self) -> Vec<Segment> {
-        self.rights.object_tenants()
+    pub fn tenants_with_object_rights(&self) -> Vec<Segment> {
+        self.rights.tenants_with_object_rights()
     }
 
     /// True if the caller has a role or rights to keys.
@@ -106,7 +106,7 @@ impl Authorizer {
         {
             return Ok(cached.rights.clone());
         }
-        let sealed_records = opened.map(UnsealedKeys::sealed_records);
+        let sealed_records = opened.map(UnsealedKeys::sealed_record_reader);
         let rights = Rights::read(view, sealed_records.as_ref(), caller)?;
         let mut cache = self.cache.write();
         if cache.len() >= CACHED_RIGHTS_MAX {
@@ -119,10 +119,10 @@ impl Authorizer {
 }
 
 /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake.
-pub fn authenticate(leaf_der: Option<&[u8]>) -> Result<Caller, Unauthenticated> {
+pub fn caller_from_leaf_certificate(leaf_der: Option<&[u8]>) -> Result<Caller, Unauthenticated> {
     let leaf = leaf_der.ok_or(Unauthenticated::NoCertificate)?;
     let leaf = parse_leaf_certificate(leaf).ok_or(Unauthenticated::BadCertificate)?;
-    Caller::authenticate(&leaf.uris, leaf.key_hash)
+    Caller::from_certificate_uris(&leaf.uris, leaf.key_hash)
 }
 
 impl CachedRights {

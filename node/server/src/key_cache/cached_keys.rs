@@ -35,7 +35,7 @@ const SHARED_SALT_MESSAGES_MIN: u32 = 4;
 /// A placeholder time for a `TxnContext` that only reads.
 const UNUSED_TIME: UnixMs = UnixMs(0);
 
-/// The keys that were cached since the node was opened. Wiped with [`Opened`] when the node is sealed.
+/// The keys that were cached since the node was opened. Wiped with [`UnsealedKeys`] when the node is sealed.
 #[derive(Default)]
 pub struct KeyCache {
     index: RwLock<KeyIndex>,
@@ -98,7 +98,7 @@ impl KeyCache {
         }
     }
 
-    pub fn audit_tag(&self, name: &KeyName) -> Option<ResourceTag> {
+    pub fn cached_audit_tag_of_key(&self, name: &KeyName) -> Option<ResourceTag> {
         self.index.read().by_name.get(name).map(|key| key.tag)
     }
 
@@ -125,14 +125,14 @@ impl KeyCache {
     }
 
     /// Does not read the disk if the key is cached.
-    pub fn has_label(
+    pub fn key_has_label(
         &self,
         opened: &UnsealedKeys,
         view: &LedgerView,
         permit: Permit<GetKey>,
         label: (&str, &str),
     ) -> Result<bool, Error> {
-        let key = self.get_or_load(opened, view, permit.key())?;
+        let key = self.get_or_load(opened, view, permit.key_name())?;
         Ok(key.record.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == label))
     }
 
@@ -192,9 +192,11 @@ impl CachedKey {
     }
 
     /// The material of a version whose state was checked. Records the use.
-    pub fn use_material(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<Material>, Error> {
-        let (mut version, today) =
-            (self.open_version(access, number)?, LastUse::day_number(access.view.applied_position().cluster_time));
+    pub fn load_material_and_record_use(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<Material>, Error> {
+        let (mut version, today) = (
+            self.lock_or_load_version_material(access, number)?,
+            LastUse::day_number(access.view.applied_position().cluster_time),
+        );
         if version.last_used_day < today {
             version.last_used_day = today;
             access.opened.key_cache.unstored_uses.lock().insert((self.record.name.clone(), number), today);
@@ -202,29 +204,37 @@ impl CachedKey {
         Ok(version.material.clone())
     }
 
-    /// As [`CachedKey::private_key`], and records the use.
-    pub fn use_private_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<PrivateKey>, Error> {
-        self.use_material(access, number)?;
-        self.private_key(access, number)
+    /// As [`CachedKey::load_private_key_without_recording_use`], and records the use.
+    pub fn load_private_key_and_record_use(
+        &self,
+        access: &KeyAccess<'_>,
+        number: u32,
+    ) -> Result<Arc<PrivateKey>, Error> {
+        self.load_material_and_record_use(access, number)?;
+        self.load_private_key_without_recording_use(access, number)
     }
 
     /// The parsed key of a version whose state was checked.
-    pub fn private_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<PrivateKey>, Error> {
+    pub fn load_private_key_without_recording_use(
+        &self,
+        access: &KeyAccess<'_>,
+        number: u32,
+    ) -> Result<Arc<PrivateKey>, Error> {
         if self.record.algorithm.is_slow() {
             access.require_worker_thread()?;
         }
-        let material = match &*self.open_version(access, number)? {
+        let material = match &*self.lock_or_load_version_material(access, number)? {
             OpenVersion { private: Some(private), .. } => return Ok(private.clone()),
             version => version.material.clone(),
         };
         // Without the lock: checking an RSA key takes milliseconds.
         let parsed = PrivateKey::parse(self.record.algorithm, material.secret());
         let private = Arc::new(parsed.ok_or(InternalError("the material of a key does not fit its algorithm"))?);
-        Ok(self.open_version(access, number)?.private.insert(private).clone())
+        Ok(self.lock_or_load_version_material(access, number)?.private.insert(private).clone())
     }
 
     /// The message key under the current salt, or under a new one. `number`: the primary version of the key.
-    pub fn message_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<MessageKey>, Error> {
+    pub fn shared_or_fresh_message_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Arc<MessageKey>, Error> {
         let mut salt_state = self.salt_state.lock();
         let is_old =
             salt_state.messages >= SALT_MESSAGES_MAX || access.now.saturating_sub(salt_state.since) >= SALT_AGE_MAX;
@@ -235,18 +245,25 @@ impl CachedKey {
         if let Some(key) = &salt_state.key {
             return Ok(key.clone());
         }
-        let material = self.use_material(access, number)?;
+        let material = self.load_material_and_record_use(access, number)?;
         let key = Arc::new(MessageKey::for_encryption(&material, entropy::draw_fresh(access.entropy)));
         salt_state.key = (salt_state.messages >= SHARED_SALT_MESSAGES_MIN).then(|| key.clone());
         Ok(key)
     }
 
-    fn open_version(&self, access: &KeyAccess<'_>, number: u32) -> Result<MappedMutexGuard<'_, OpenVersion>, Error> {
+    fn lock_or_load_version_material(
+        &self,
+        access: &KeyAccess<'_>,
+        number: u32,
+    ) -> Result<MappedMutexGuard<'_, OpenVersion>, Error> {
         let mut versions = self.versions.lock();
         let at = versions.partition_point(|version| version.number < number);
         if versions.get(at).is_none_or(|version| version.number != number) {
-            let material =
-                decide::read_material(&access.opened.txn_ctx(access.view, UNUSED_TIME), &self.record, number)?;
+            let material = decide::read_key_version_material(
+                &access.opened.txn_ctx(access.view, UNUSED_TIME),
+                &self.record,
+                number,
+            )?;
             versions.insert(at, OpenVersion { number, last_used_day: 0, material: Arc::new(material), private: None });
         }
         Ok(MutexGuard::map(versions, |versions| &mut versions[at]))

@@ -41,7 +41,7 @@ impl ChunkProcessor for StreamSealer {
         self.header()
     }
     fn process_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<(SecretBytes, Self), Error> {
-        let (sealed, next) = self.seal(material, chunk).map_err(chunk_encryption_error)?;
+        let (sealed, next) = self.seal_middle_chunk(material, chunk).map_err(chunk_encryption_error)?;
         Ok((SecretBytes::from_vec(sealed), next))
     }
     fn process_last_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<SecretBytes, Error> {
@@ -66,7 +66,7 @@ impl ChunkProcessor for StreamOpener {
         self.header()
     }
     fn process_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<(SecretBytes, Self), Error> {
-        self.open(material, chunk.expose()).map_err(undecryptable_error)
+        self.open_middle_chunk(material, chunk.expose()).map_err(undecryptable_error)
     }
     fn process_last_chunk(self, material: &Material, chunk: &SecretBytes) -> Result<SecretBytes, Error> {
         self.open_last(material, chunk.expose()).map_err(undecryptable_error)
@@ -81,23 +81,23 @@ fn undecryptable_error(_: Undecryptable) -> Error {
 ///
 /// # Errors
 /// If the key is absent or disabled.
-pub fn generate_message_key(
+pub fn generate_unbound_stream_key(
     key_access: &KeyAccess<'_>,
     permit: Permit<GenerateMessageKey>,
     context: &EncryptionContext,
 ) -> Result<StreamMessageKey, Error> {
-    let (sealer, material) = new_stream_sealer(key_access, permit.key(), context, StreamKeyBinding::None)?;
+    let (sealer, material) = new_stream_sealer(key_access, permit.key_name(), context, StreamKeyBinding::None)?;
     Ok(StreamMessageKey::from_sealer(sealer, &material))
 }
 
-/// As [`generate_message_key`], but bound to the context, once all members can open such a stream.
-pub fn generate_file_key(
+/// As [`generate_unbound_stream_key`], but bound to the context, once all members can open such a stream.
+pub fn generate_context_bound_stream_key(
     key_access: &KeyAccess<'_>,
     permit: Permit<GenerateFileKey>,
     context: &EncryptionContext,
 ) -> Result<StreamMessageKey, Error> {
     let (sealer, material) =
-        new_stream_sealer(key_access, permit.key(), context, key_access.strongest_supported_binding())?;
+        new_stream_sealer(key_access, permit.key_name(), context, key_access.strongest_supported_stream_key_binding())?;
     Ok(StreamMessageKey::from_sealer(sealer, &material))
 }
 
@@ -105,13 +105,13 @@ pub fn generate_file_key(
 ///
 /// # Errors
 /// Those of [`begin_stream_decryption`].
-pub fn open_message_key(
+pub fn derive_key_of_existing_stream(
     key_access: &KeyAccess<'_>,
     permit: Permit<OpenMessageKey>,
     header: &[u8],
     context: &EncryptionContext,
 ) -> Result<StreamMessageKey, Error> {
-    let (opener, material) = new_stream_opener(key_access, permit.key(), header, context)?;
+    let (opener, material) = new_stream_opener(key_access, permit.key_name(), header, context)?;
     Ok(StreamMessageKey::from_opener(opener, &material))
 }
 
@@ -125,7 +125,7 @@ pub fn begin_stream_encryption(
     permit: Permit<EncryptStream>,
     context: &EncryptionContext,
 ) -> Result<StreamSealer, Error> {
-    new_stream_sealer(key_access, permit.key(), context, key_access.strongest_supported_binding())
+    new_stream_sealer(key_access, permit.key_name(), context, key_access.strongest_supported_stream_key_binding())
         .map(|(sealer, _)| sealer)
 }
 
@@ -136,7 +136,7 @@ fn new_stream_sealer(
     binding: StreamKeyBinding,
 ) -> Result<(StreamSealer, Arc<Material>), Error> {
     let key = key_access.key_for_purpose(name, Purpose::Envelope)?;
-    let material = key.use_material(key_access, key.record.version_for_encryption()?.number)?;
+    let material = key.load_material_and_record_use(key_access, key.record.version_for_encryption()?.number)?;
     let (salt, prefix) = (entropy::draw_fresh(key_access.entropy), entropy::draw_fresh(key_access.entropy));
     Ok((StreamSealer::begin(&material, context, binding, salt, prefix), material))
 }
@@ -152,7 +152,7 @@ pub fn begin_stream_decryption(
     header: &[u8],
     context: &EncryptionContext,
 ) -> Result<StreamOpener, Error> {
-    new_stream_opener(key_access, permit.key(), header, context).map(|(opener, _)| opener)
+    new_stream_opener(key_access, permit.key_name(), header, context).map(|(opener, _)| opener)
 }
 
 fn new_stream_opener(
@@ -165,7 +165,7 @@ fn new_stream_opener(
         return Err(InvalidRequest::BadRequest("a stream; this is a message, which Decrypt opens").into());
     }
     let header = StreamHeader::parse(header).map_err(|_| InvalidRequest::Undecryptable)?;
-    let material = key_access.stream_material(name, header.header())?;
+    let material = key_access.material_for_stream_header(name, header.header())?;
     Ok((StreamOpener::begin(&material, context, header).map_err(undecryptable_error)?, material))
 }
 
@@ -179,7 +179,7 @@ pub fn look_up_stream_key<A: Action<On = KeyName>>(
     permit: Permit<A>,
     header: &StreamHeader,
 ) -> Result<StreamKey, Error> {
-    key_access.stream_material(&permit.into_scope(), header.header()).map(StreamKey)
+    key_access.material_for_stream_header(&permit.into_scope(), header.header()).map(StreamKey)
 }
 
 /// The key material for chunks that are processed at one view. Must not be kept longer.
@@ -207,7 +207,7 @@ pub fn process_chunks<C: ChunkProcessor>(
 }
 
 impl KeyAccess<'_> {
-    fn strongest_supported_binding(&self) -> StreamKeyBinding {
+    fn strongest_supported_stream_key_binding(&self) -> StreamKeyBinding {
         if self.view.feature_level() >= FeatureLevel::BOUND_STREAMS {
             StreamKeyBinding::Context
         } else {
@@ -215,12 +215,12 @@ impl KeyAccess<'_> {
         }
     }
 
-    fn stream_material(&self, name: &KeyName, header: &CiphertextHeader) -> Result<Arc<Material>, Error> {
+    fn material_for_stream_header(&self, name: &KeyName, header: &CiphertextHeader) -> Result<Arc<Material>, Error> {
         let key: Arc<CachedKey> = self.key_for_purpose(name, Purpose::Envelope)?;
-        let known = key.record.version(header.version);
+        let known = key.record.find_version(header.version);
         if header.key != key.record.id || known.is_none_or(|version| version.material != header.material) {
             return Err(InvalidRequest::Undecryptable.into());
         }
-        key.use_material(self, key.record.version_for_decryption(header.version)?.number)
+        key.load_material_and_record_use(self, key.record.version_for_decryption(header.version)?.number)
     }
 }

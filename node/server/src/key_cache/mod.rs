@@ -8,14 +8,15 @@ mod chunks;
 mod private_keys;
 
 pub use chunks::{
-    ChunkProcessor, StreamKey, begin_stream_decryption, begin_stream_encryption, generate_file_key,
-    generate_message_key, look_up_stream_key, open_message_key, process_chunks,
+    ChunkProcessor, StreamKey, begin_stream_decryption, begin_stream_encryption, derive_key_of_existing_stream,
+    generate_context_bound_stream_key, generate_unbound_stream_key, look_up_stream_key, process_chunks,
 };
 
 pub use cached_keys::KeyCache;
 pub use private_keys::{
-    ExportedKeyVersion, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature, decapsulate,
-    export_key_version, public_key, public_key_set, sign, sign_version, unwrap_key, verify,
+    ExportedKeyVersion, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature, build_jwks_of_usable_versions,
+    decapsulate, export_key_version, public_key, sign_with_chosen_version, sign_with_primary_version,
+    unwrap_imported_key, verify,
 };
 
 use crate::seal::UnsealedKeys;
@@ -80,16 +81,16 @@ pub fn encrypt(
     plaintext: &SecretBytes,
     context: &EncryptionContext,
 ) -> Result<EncryptOutput, Error> {
-    let key = key_access.key_for_purpose(permit.key(), Purpose::Encrypt)?;
+    let key = key_access.key_for_purpose(permit.key_name(), Purpose::Encrypt)?;
     let version = key.record.version_for_encryption()?.number;
     if key.record.algorithm != Algorithm::Aes256Gcm {
         require_empty_context(context)?;
         return Ok(EncryptOutput {
-            ciphertext: key.use_private_key(key_access, version)?.encrypt(plaintext)?,
+            ciphertext: key.load_private_key_and_record_use(key_access, version)?.encrypt(plaintext)?,
             version,
         });
     }
-    let message_key = key.message_key(key_access, version)?;
+    let message_key = key.shared_or_fresh_message_key(key_access, version)?;
     let nonce: Fresh<12> = entropy::draw_fresh(key_access.entropy);
     let ciphertext = message_key
         .seal(plaintext.expose(), context, nonce)
@@ -107,7 +108,7 @@ pub fn generate_data_key(
     length_bytes: usize,
     context: &EncryptionContext,
 ) -> Result<(SecretBytes, EncryptOutput), Error> {
-    key_access.key_for_purpose(permit.key(), Purpose::Envelope)?;
+    key_access.key_for_purpose(permit.key_name(), Purpose::Envelope)?;
     let mut bytes = vec![0; length_bytes];
     key_access.entropy.fill(&mut bytes);
     let plaintext = SecretBytes::from_vec(bytes);
@@ -126,7 +127,7 @@ pub fn decrypt(
     ciphertext: (&[u8], u32),
     context: &EncryptionContext,
 ) -> Result<DecryptOutput, Error> {
-    key_access.decrypt_message(permit.key(), ciphertext, context)
+    key_access.decrypt_message(permit.key_name(), ciphertext, context)
 }
 
 /// Decrypts with `from`'s key, and encrypts again with the primary version of `to`'s key. The plaintext does not leave
@@ -141,7 +142,7 @@ pub fn re_encrypt(
     ciphertext: (&[u8], u32),
     contexts: (&EncryptionContext, &EncryptionContext),
 ) -> Result<ReEncryptOutput, Error> {
-    let decrypted = key_access.decrypt_message(from.key(), ciphertext, contexts.0)?;
+    let decrypted = key_access.decrypt_message(from.key_name(), ciphertext, contexts.0)?;
     let EncryptOutput { ciphertext, version } = encrypt(key_access, to, &decrypted.plaintext, contexts.1)?;
     Ok(ReEncryptOutput { ciphertext, version, source_version: decrypted.version })
 }
@@ -160,12 +161,12 @@ impl<'a> KeyAccess<'a> {
         }
     }
 
-    pub fn for_worker_thread(self) -> Self {
+    pub fn allowing_slow_operations(self) -> Self {
         KeyAccess { on_worker: true, ..self }
     }
 
     /// True if an operation was refused because it is slow. The caller repeats it on a worker thread.
-    pub fn needs_worker(&self) -> bool {
+    pub fn must_repeat_on_worker_thread(&self) -> bool {
         self.needs_worker.get()
     }
 
@@ -202,7 +203,7 @@ impl<'a> KeyAccess<'a> {
             require_empty_context(context)?;
             let version = key.usable_version(version)?.number;
             return Ok(DecryptOutput {
-                plaintext: key.use_private_key(self, version)?.decrypt(ciphertext)?,
+                plaintext: key.load_private_key_and_record_use(self, version)?.decrypt(ciphertext)?,
                 version,
                 is_primary: version == key.record.primary,
             });
@@ -219,12 +220,12 @@ impl<'a> KeyAccess<'a> {
         }
         let parsed = Ciphertext::parse(ciphertext).map_err(|_| InvalidRequest::Undecryptable)?;
         let header = parsed.header();
-        let known = key.record.version(header.version);
+        let known = key.record.find_version(header.version);
         if header.key != key.record.id || known.is_none_or(|v| v.material != header.material) {
             return Err(InvalidRequest::Undecryptable.into());
         }
         let version = key.record.version_for_decryption(header.version)?.number;
-        let material = key.use_material(self, version)?;
+        let material = key.load_material_and_record_use(self, version)?;
         let message_key = MessageKey::for_decryption(&material, header).map_err(|_| InvalidRequest::Undecryptable)?;
         let plaintext = message_key.open(&parsed, context).map_err(|_| InvalidRequest::Undecryptable)?;
         Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })

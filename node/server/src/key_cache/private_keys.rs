@@ -46,22 +46,26 @@ pub struct ExportedKeyVersion {
     pub id: VersionId,
 }
 
-pub fn sign(access: &KeyAccess<'_>, permit: Permit<Sign>, input: &SignInput) -> Result<VersionedSignature, Error> {
-    let key = access.key_for_purpose(permit.key(), Purpose::Sign)?;
+pub fn sign_with_primary_version(
+    access: &KeyAccess<'_>,
+    permit: Permit<Sign>,
+    input: &SignInput,
+) -> Result<VersionedSignature, Error> {
+    let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
     let version = key.record.version_for_encryption()?.number;
-    Ok(VersionedSignature { signature: key.use_private_key(access, version)?.sign(input)?, version })
+    Ok(VersionedSignature { signature: key.load_private_key_and_record_use(access, version)?.sign(input)?, version })
 }
 
-pub fn sign_version(
+pub fn sign_with_chosen_version(
     access: &KeyAccess<'_>,
     permit: Permit<SignVersion>,
     input: &SignInput,
     version: u32,
     format: SignatureEncoding,
 ) -> Result<VersionedSignature, Error> {
-    let key = access.key_for_purpose(permit.key(), Purpose::Sign)?;
+    let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
     let version = key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number;
-    let der = key.use_private_key(access, version)?.sign(input)?;
+    let der = key.load_private_key_and_record_use(access, version)?.sign(input)?;
     let signature = match format {
         SignatureEncoding::Der => der,
         SignatureEncoding::Jws => {
@@ -78,9 +82,9 @@ pub fn verify(
     input: &SignInput,
     signed: &VersionedSignature,
 ) -> Result<u32, Error> {
-    let key = access.key_for_purpose(permit.key(), Purpose::Sign)?;
+    let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
     let version = key.usable_version(signed.version)?.number;
-    key.use_private_key(access, version)?.verify(input, &signed.signature).map(|()| version)
+    key.load_private_key_and_record_use(access, version)?.verify(input, &signed.signature).map(|()| version)
 }
 
 pub fn decapsulate(
@@ -89,27 +93,30 @@ pub fn decapsulate(
     ciphertext: &[u8],
     version: u32,
 ) -> Result<DecryptOutput, Error> {
-    let key = access.key_for_purpose(permit.key(), Purpose::Decapsulate)?;
+    let key = access.key_for_purpose(permit.key_name(), Purpose::Decapsulate)?;
     let version = key.usable_version(version)?.number;
     Ok(DecryptOutput {
-        plaintext: key.use_private_key(access, version)?.decapsulate(ciphertext)?,
+        plaintext: key.load_private_key_and_record_use(access, version)?.decapsulate(ciphertext)?,
         version,
         is_primary: version == key.record.primary,
     })
 }
 
 pub fn public_key(access: &KeyAccess<'_>, permit: Permit<GetPublicKey>, version: u32) -> Result<PublicKey, Error> {
-    let key = access.key_for_purpose(permit.key(), Purpose::PublicKey)?;
+    let key = access.key_for_purpose(permit.key_name(), Purpose::PublicKey)?;
     let version = key.usable_version(version)?.number;
     Ok(PublicKey {
-        der: key.private_key(access, version)?.public_key().to_vec(),
+        der: key.load_private_key_without_recording_use(access, version)?.public_key().to_vec(),
         algorithm: key.record.algorithm,
         version,
     })
 }
 
-pub fn public_key_set(access: &KeyAccess<'_>, permit: Permit<GetPublicKeySet>) -> Result<PublicKeySet, Error> {
-    let key = access.key_for_purpose(permit.key(), Purpose::PublicKey)?;
+pub fn build_jwks_of_usable_versions(
+    access: &KeyAccess<'_>,
+    permit: Permit<GetPublicKeySet>,
+) -> Result<PublicKeySet, Error> {
+    let key = access.key_for_purpose(permit.key_name(), Purpose::PublicKey)?;
     let record = &key.record;
     let usable = record.versions.iter().rev().filter(|version| record.version_for_decryption(version.number).is_ok());
     let mut keys = Vec::new();
@@ -118,7 +125,7 @@ pub fn public_key_set(access: &KeyAccess<'_>, permit: Permit<GetPublicKeySet>) -
             &record.name,
             version.number,
             record.algorithm,
-            key.private_key(access, version.number)?.public_key(),
+            key.load_private_key_without_recording_use(access, version.number)?.public_key(),
         );
         keys.push(jwk.ok_or(InvalidRequest::FailedPrecondition(
             "the algorithm of this key has no JWK; ask for the public key in PEM",
@@ -132,7 +139,7 @@ pub fn public_key_set(access: &KeyAccess<'_>, permit: Permit<GetPublicKeySet>) -
 }
 
 /// The secret to store for an imported key. The permit names the wrapping key.
-pub fn unwrap_key(
+pub fn unwrap_imported_key(
     access: &KeyAccess<'_>,
     permit: Permit<ImportKey>,
     algorithm: Algorithm,
@@ -142,7 +149,7 @@ pub fn unwrap_key(
         "wrapping_key",
         "must be an enabled key with the algorithm RSA_OAEP_4096_SHA256_AES_256",
     );
-    let key = match access.key_for_purpose(permit.key(), Purpose::Unwrap) {
+    let key = match access.key_for_purpose(permit.key_name(), Purpose::Unwrap) {
         Err(Error::InvalidRequest(_)) => return Err(bad_wrapping_key.into()),
         key => key?,
     };
@@ -152,8 +159,10 @@ pub fn unwrap_key(
     enabled.peek().ok_or(bad_wrapping_key)?;
     let mut encoded = Err("is damaged, or was wrapped for another wrapping key, or for a version that is not enabled");
     for number in enabled {
-        if let Some(unwrapped) = key_wrap::unwrap(&*key.private_key(access, number)?, wrapped) {
-            key.use_material(access, number)?;
+        if let Some(unwrapped) =
+            key_wrap::unwrap(&*key.load_private_key_without_recording_use(access, number)?, wrapped)
+        {
+            key.load_material_and_record_use(access, number)?;
             encoded = Ok(unwrapped);
             break;
         }
@@ -170,14 +179,14 @@ pub fn export_key_version(
     recipient: &WrapRecipient,
 ) -> Result<ExportedKeyVersion, Error> {
     access.require_worker_thread()?;
-    let key = access.key_by_name(permit.key())?;
+    let key = access.key_by_name(permit.key_name())?;
     let id = VersionId {
         key: key.record.id,
         number,
         material: key.record.version_for_decryption(number)?.material,
         check: None,
     };
-    let (algorithm, material) = (key.record.algorithm, key.use_material(access, number)?);
+    let (algorithm, material) = (key.record.algorithm, key.load_material_and_record_use(access, number)?);
     let encoded = key_encoding::encode(algorithm, material.secret()).filter(|_| material.context().exportable);
     let encoded = encoded.ok_or(InternalError("the material of this key cannot be exported"))?;
     Ok(ExportedKeyVersion {

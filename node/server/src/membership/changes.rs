@@ -43,7 +43,7 @@ impl Membership {
         ctx: &RequestContext,
         (req, request): (JoinTicketRequest, OptionalIdempotencyKey),
     ) -> Result<(JoinTicket, u64), Error> {
-        ctx.set_subject(subject::for_node(req.node));
+        ctx.set_audit_subject(subject::for_node(req.node));
         let (given, revision) = self
             .service
             .commit_change::<CreateJoinTicket, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
@@ -52,17 +52,17 @@ impl Membership {
             .await?;
         let lineage = self.service.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
         let (cluster, region) = (self.service.config.cluster.clone(), self.service.config.region.clone());
-        let (secret, expires, seeds) = (given.secret()?, given.expires, self.seed_nodes());
+        let (secret, expires, seeds) = (given.secret()?, given.expires, self.voters_as_seed_nodes());
         Ok((JoinTicket { cluster, region, lineage, node: req.node, expires, seeds, secret }, revision))
     }
 
     /// The voters that a joining node may contact.
-    fn seed_nodes(&self) -> Vec<SeedNode> {
+    fn voters_as_seed_nodes(&self) -> Vec<SeedNode> {
         let member_list = self.service.ledger.member_list();
         let voters =
             member_list.iter().flat_map(|member_list| &member_list.members).filter(|m| m.role == MemberRole::Voter);
         let seed = |m: &claviger_core::member_list::Member| {
-            Some(SeedNode { node: m.node, key: m.key, address: self.service.ledger.address(m.node)? })
+            Some(SeedNode { node: m.node, key: m.key, address: self.service.ledger.address_of_node(m.node)? })
         };
         voters.filter_map(seed).collect()
     }
@@ -74,11 +74,11 @@ impl Membership {
         (req, request): (MemberRoleRequest, OptionalIdempotencyKey),
     ) -> Result<(u64, u64), Error> {
         let mut nodes = req.nodes.iter().chain(&req.in_place_of).map(|node| subject::for_node(*node));
-        nodes.next().into_iter().for_each(|first| ctx.set_subject(first));
-        ctx.set_details(nodes.collect());
+        nodes.next().into_iter().for_each(|first| ctx.set_audit_subject(first));
+        ctx.set_audit_details(nodes.collect());
         // Authorise first: only an administrator may cause the nodes to be probed.
-        drop(self.service.authorize_cluster_call::<SetMemberRole>(ctx).await?);
-        let checked_epoch = self.check_majority_after_change(&req).await?;
+        drop(self.service.await_view_and_authorize_cluster_call::<SetMemberRole>(ctx).await?);
+        let checked_epoch = self.check_majority_reachable_after_change(&req).await?;
         self.service
             .commit_change::<SetMemberRole, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
                 decide::set_member_role(txn_ctx, permit, (&req, checked_epoch), stamp, drbg)
@@ -89,11 +89,11 @@ impl Membership {
     /// Refuses a change after which less than a majority of voters would be reachable, or would answer in time for heartbeats: the cluster
     /// would stop. Retries for a few seconds, because a node that has just joined may not have announced its address yet. Returns the epoch
     /// of the member list that was checked.
-    async fn check_majority_after_change(&self, req: &MemberRoleRequest) -> Result<u64, Error> {
+    async fn check_majority_reachable_after_change(&self, req: &MemberRoleRequest) -> Result<u64, Error> {
         let member_list = self.service.ledger.member_list().ok_or(UnavailableReason::NotInitialized)?;
         let (voters, deadline) = (voters_after_change(&member_list, req), runtime::now() + REACH_WAIT);
         loop {
-            let took: Vec<Duration> = join_all(voters.iter().map(|node| self.measure_response_time(*node)))
+            let took: Vec<Duration> = join_all(voters.iter().map(|node| self.measure_node_status_response_time(*node)))
                 .await
                 .into_iter()
                 .flatten()
@@ -116,17 +116,17 @@ impl Membership {
     }
 
     /// How long the node takes to report its status; none if it does not answer or cannot take part.
-    async fn measure_response_time(&self, node: NodeId) -> Option<Duration> {
+    async fn measure_node_status_response_time(&self, node: NodeId) -> Option<Duration> {
         let started = runtime::now();
         let status = self.service.query_node_status(node).await;
-        status.can_participate().then(|| runtime::now().since(started))
+        status.is_reachable_and_not_wiped().then(|| runtime::now().since(started))
     }
 
     /// Members that still do not know this node's newest cluster config after a few seconds.
-    pub(crate) async fn members_without_newest_config(&self) -> Vec<NodeId> {
+    pub(crate) async fn await_config_spread_and_list_laggards(&self) -> Vec<NodeId> {
         let config_count = self.service.ledger.status().config_chain_length;
         let present =
-            self.service.ledger.member_list().map(|member_list| member_list.active_nodes()).unwrap_or_default();
+            self.service.ledger.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let deadline = runtime::now() + CONFIRM_WAIT;
         let mut left: BTreeSet<NodeId> = present.into_iter().filter(|node| *node != self.service.config.node).collect();
         loop {

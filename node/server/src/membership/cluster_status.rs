@@ -38,7 +38,7 @@ impl Membership {
         let rights = self.service.authorizer.rights_of(ctx.caller()?, &view, opened.as_deref())?;
         let _permit = rights.authorize::<GetClusterStatus>(Cluster)?;
         drop(opened);
-        let admission = self.status_call_limit.admit(*ctx.caller()?.key_hash());
+        let admission = self.status_call_limit.await_admission(*ctx.caller()?.key_hash());
         let _admitted = runtime::timeout(self.service.config.request_wait, admission)
             .await
             .map_err(|_| UnavailableReason::Overloaded)??;
@@ -62,7 +62,7 @@ impl Membership {
     }
 
     pub async fn transfer_leader(&self, ctx: &RequestContext, (): ()) -> Result<(), Error> {
-        drop(self.service.authorize_cluster_call::<TransferLeader>(ctx).await?);
+        drop(self.service.await_view_and_authorize_cluster_call::<TransferLeader>(ctx).await?);
         if self.service.ledger.status().role != RaftRole::Leader {
             return Err(InvalidRequest::FailedPrecondition(
                 "this node does not lead: ask the leader, which the cluster status names",

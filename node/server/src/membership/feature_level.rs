@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 impl Membership {
     /// Asks every member now, and raises the cluster's feature level to the highest that all support. Every open node does this, because
     /// the leader may be sealed; one of the concurrent changes is accepted.
-    pub(crate) async fn raise_feature_level(&self) -> Result<(), Error> {
+    pub(crate) async fn raise_feature_level_if_all_support_it(&self) -> Result<(), Error> {
         let level = FeatureLevel::from_view(&self.service.ledger.view());
         let Some(member_list) = self
             .service
@@ -22,7 +22,8 @@ impl Membership {
             return Ok(());
         };
         let members =
-            join_all(member_list.active_nodes().into_iter().map(|node| self.service.query_node_status(node))).await;
+            join_all(member_list.voters_and_learners().into_iter().map(|node| self.service.query_node_status(node)))
+                .await;
         let supported_level =
             |node: NodeStatusView| node.report.map(|status| FeatureLevel::from_reported(status.feature_level));
         let all: Option<Vec<_>> = members.into_iter().map(supported_level).collect();
@@ -38,7 +39,7 @@ impl Membership {
             )?
         };
         if let Some(txn) = txn
-            && self.service.try_commit_internal(txn).await?
+            && self.service.try_commit_once(txn).await?
         {
             tracing::info!(level = to.0, "every member supports the next feature level: the cluster uses it now");
         }
@@ -55,7 +56,7 @@ mod tests {
 
     /// Restarts a node with a release that supports `level`.
     async fn restart_with_feature_level(cluster: &TestCluster, n: u64, level: FeatureLevel) {
-        cluster.kill(n);
+        cluster.kill_node(n);
         cluster.feature_levels.lock().insert(n, level);
         cluster.start_node(n).await;
     }
@@ -68,26 +69,26 @@ mod tests {
     fn feature_level_rises_when_all_members_support_it_and_excludes_older_releases() {
         run_with_paused_clock(async {
             let (old, new) = (FeatureLevel::FIRST, FeatureLevel::SUPPORTED);
-            let cluster = TestCluster::initialized().await;
+            let cluster = TestCluster::start_initialized_and_sealed().await;
             restart_with_feature_level(&cluster, 3, old).await;
-            cluster.node(3).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            cluster.node(3).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
             unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
             runtime::sleep(TEST_TIMEOUT).await;
-            cluster.node(3).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            cluster.node(3).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
             assert_eq!(feature_levels(&cluster), [old; 3], "node 3 does not read the next one, and takes part");
 
             restart_with_feature_level(&cluster, 3, new).await;
             let ledger = cluster.node(3).ledger().clone();
-            let mut position = ledger.subscribe();
+            let mut position = ledger.subscribe_to_applied_position();
             let risen = position.wait_for(|_| (FeatureLevel::from_view(&ledger.view()) == new).then_some(()));
             runtime::timeout(TEST_TIMEOUT, risen).await.unwrap().unwrap();
             assert_eq!(feature_levels(&cluster), [new; 3]);
 
             restart_with_feature_level(&cluster, 3, old).await;
-            let refused = cluster.node(3).ledger().read_index(TEST_TIMEOUT).await;
+            let refused = cluster.node(3).ledger().wait_for_read_index(TEST_TIMEOUT).await;
             assert_eq!(refused.map(drop), Err(LedgerUnavailable::NoQuorum), "it could not read what the others write");
             assert!(cluster.node(3).ledger().status().rollback_check_pending);
-            cluster.node(1).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            cluster.node(1).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         });
     }
 }

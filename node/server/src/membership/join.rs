@@ -14,7 +14,7 @@ use claviger_core::member_list::{Member, MemberRole};
 use claviger_core::name::{Digest, DiskId, Identity, Lineage, Signature};
 use claviger_core::policy::Operation;
 use claviger_core::secret::Secret32;
-use claviger_core::ticket::{JoinTicket, SeedNode, ticket_digest};
+use claviger_core::ticket::{JoinTicket, SeedNode, digest_of_ticket_secret};
 use claviger_env::network::{Frame, FrameKind, PeerCertificate};
 use claviger_env::{entropy, runtime};
 use claviger_ledger::JoinableCluster;
@@ -35,7 +35,7 @@ const ATTEMPTS_MAX: usize = 8;
 
 impl Membership {
     /// Joins the cluster of the ticket, and retries until that succeeds. Returns at once if the node belongs to a cluster already.
-    pub(crate) async fn join(&self, ticket: &JoinTicket) {
+    pub(crate) async fn join_cluster_with_retries(&self, ticket: &JoinTicket) {
         let mut last_errors = BTreeMap::new();
         while self.service.ledger.lineage().is_none() {
             for seed in &ticket.seeds {
@@ -64,8 +64,8 @@ impl Membership {
     /// config again.
     async fn join_via_seed(&self, ticket: &JoinTicket, seed: &SeedNode) -> Result<(), String> {
         let discovered = self.discover_cluster(ticket, seed).await?;
-        if !lists_member(&discovered, &self.service.own_member_entry()) {
-            self.present_ticket(ticket, seed, &discovered).await?;
+        if !discovered_cluster_has_member(&discovered, &self.service.own_member_entry()) {
+            self.verify_seed_and_send_join_request(ticket, seed, &discovered).await?;
         }
         let discovered = self.discover_cluster(ticket, seed).await?;
         self.service.ledger.join_cluster(discovered).await.map(drop).map_err(|why| why.to_string())
@@ -76,7 +76,7 @@ impl Membership {
     }
 
     /// Shows the ticket's secret only to a node that is in the cluster's own member list.
-    async fn present_ticket(
+    async fn verify_seed_and_send_join_request(
         &self,
         ticket: &JoinTicket,
         seed: &SeedNode,
@@ -99,7 +99,10 @@ impl Membership {
 
     fn signed_join_request(&self, ticket: &JoinTicket) -> peer::JoinRequest {
         let member = self.service.own_member_entry();
-        let signature = crypto::sign(&self.service.config.identity, &signed_bytes(&ticket.digest(), &member));
+        let signature = crypto::sign(
+            &self.service.config.identity,
+            &join_request_bytes_to_sign(&ticket.digest_of_secret(), &member),
+        );
         peer::JoinRequest {
             lineage: ticket.lineage.0.to_vec().into(),
             ticket: ticket.secret_bytes().into(),
@@ -130,7 +133,7 @@ impl Membership {
         }
         let (secret, member) =
             parse_join_request(&request, &from).ok_or("the request is not signed by the node that it names")?;
-        let result = self.admit_member(&secret, &member).await;
+        let result = self.redeem_ticket_and_add_member(&secret, &member).await;
         self.audit_join(&result)?;
         result.map_err(|why| match why {
             Error::InvalidRequest(InvalidRequest::NotFound) => INVALID_TICKET.to_owned(),
@@ -140,11 +143,15 @@ impl Membership {
     }
 
     /// Adds the node. Returns the administrator that created the ticket, or none if the node is a member already.
-    async fn admit_member(&self, secret: &Secret32, member: &Member) -> Result<Option<Identity>, Error> {
+    async fn redeem_ticket_and_add_member(
+        &self,
+        secret: &Secret32,
+        member: &Member,
+    ) -> Result<Option<Identity>, Error> {
         for _ in 0..ATTEMPTS_MAX {
             let joining = {
                 let read_view = self.service.await_read_view(ReadOptions::default()).await?;
-                let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
+                let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
                 decide::redeem_join_ticket(
                     &txn_ctx,
                     secret,
@@ -155,7 +162,7 @@ impl Membership {
             match joining {
                 JoinDecision::AlreadyJoined => return Ok(None),
                 JoinDecision::Propose(txn, record) => {
-                    if self.service.try_commit_internal(*txn).await? {
+                    if self.service.try_commit_once(*txn).await? {
                         return Ok(Some(record.issued_by));
                     }
                     // Another change of the member list came first: decide again.
@@ -171,7 +178,10 @@ impl Membership {
         let record =
             AuditRecord::new(self.service.config.node, self.service.env.clock.now(), OutcomeCode::from_result(result));
         let record = AuditRecord { caller, operation: Some(Operation::SetMemberRole), ..record };
-        self.service.audit_log.write(record).map_err(|_| Error::from(UnavailableReason::AuditLogFull).to_string())
+        self.service
+            .audit_log
+            .append_record(record)
+            .map_err(|_| Error::from(UnavailableReason::AuditLogFull).to_string())
     }
 }
 
@@ -181,7 +191,7 @@ fn empty_discovery_frame(lineage: Lineage) -> Frame {
     Frame { kind: FrameKind::Discovery, body: request.encode_to_vec().into() }
 }
 
-fn lists_member(discovered: &JoinableCluster, member: &Member) -> bool {
+fn discovered_cluster_has_member(discovered: &JoinableCluster, member: &Member) -> bool {
     let found = discovered.member_list().and_then(|member_list| member_list.member(member.node));
     found.is_some_and(|m| m.key == member.key && m.disk == member.disk)
 }
@@ -193,11 +203,15 @@ fn parse_join_request(request: &peer::JoinRequest, from: &PeerCertificate) -> Op
     let member = Member { node: from.claimed_id, key: from.key, disk, role: MemberRole::Learner };
     let signature = request.signature.as_ref().try_into().ok().map(Signature)?;
     let good = request.node == member.node.0;
-    let signed = crypto::verify(&member.key, &signed_bytes(&ticket_digest(&secret), &member), &signature);
+    let signed = crypto::verify(
+        &member.key,
+        &join_request_bytes_to_sign(&digest_of_ticket_secret(&secret), &member),
+        &signature,
+    );
     (good && signed).then_some((secret, member))
 }
 
-fn signed_bytes(ticket: &Digest, member: &Member) -> Vec<u8> {
+fn join_request_bytes_to_sign(ticket: &Digest, member: &Member) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(JOIN_DOMAIN).raw(&ticket.0);
     w.u64(member.node.0).raw(&member.key.0).raw(&member.disk.0);

@@ -140,7 +140,7 @@ impl Metrics {
     }
 
     /// Lets another module register its metrics under the same prefix.
-    pub fn register<T>(&self, add: impl FnOnce(&mut Registry) -> T) -> T {
+    pub fn with_prefixed_registry<T>(&self, add: impl FnOnce(&mut Registry) -> T) -> T {
         let mut registry = self.registry.lock().expect("no metric panics while it is registered");
         add(registry.sub_registry_with_prefix(PREFIX))
     }
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
     use claviger_core::name::NodeId;
 
-    fn sample(peers_lag: &[(u64, u64)], barrier_age: Option<Duration>) -> NodeMetricsSample {
+    fn example_metrics_sample(peers_lag: &[(u64, u64)], barrier_age: Option<Duration>) -> NodeMetricsSample {
         let peers_lag_time = peers_lag.iter().map(|(node, lag)| (NodeId(*node), Duration::from_millis(*lag))).collect();
         let peers_lag = peers_lag.iter().map(|(node, lag)| (NodeId(*node), *lag)).collect();
         let ledger = LedgerMetrics {
@@ -221,7 +221,7 @@ mod tests {
     fn metrics_text_reports_the_sampled_state() {
         let metrics = Metrics::new(UnixMs(1_500));
         let age = Some(Duration::from_millis(250));
-        let lines = nonzero_lines(&metrics, &sample(&[(1, 0), (3, 7)], age));
+        let lines = nonzero_lines(&metrics, &example_metrics_sample(&[(1, 0), (3, 7)], age));
         for line in [
             "process_start_time_seconds 1.5",
             "claviger_raft_leader_id 2",
@@ -250,8 +250,12 @@ mod tests {
     #[test]
     fn metrics_without_a_value_are_omitted() {
         let metrics = Metrics::new(UnixMs(0));
-        assert!(nonzero_lines(&metrics, &sample(&[(3, 7)], None)).iter().all(|line| !line.contains("barrier_age")));
-        let follows = nonzero_lines(&metrics, &sample(&[], None));
+        assert!(
+            nonzero_lines(&metrics, &example_metrics_sample(&[(3, 7)], None))
+                .iter()
+                .all(|line| !line.contains("barrier_age"))
+        );
+        let follows = nonzero_lines(&metrics, &example_metrics_sample(&[], None));
         assert!(follows.iter().all(|line| !line.contains("peer_lag")), "{follows:#?}");
     }
 }

@@ -38,15 +38,15 @@ impl ReplayableResult for (ApprovalRecord, usize) {
 
 impl Service {
     pub async fn list_approvals(&self, ctx: &RequestContext, after: Option<[u8; 32]>) -> Result<ApprovalsPage, Error> {
-        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListApprovals>(ctx.caller()?, Cluster, &read_view)?);
-        ctx.set_read_view(&read_view);
+        ctx.bind_answer_to_read_view(&read_view);
         let pending = decide::list_approvals(
-            &read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
+            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
             after,
             APPROVALS_PER_PAGE,
         )?;
-        let (custodians, revision) = (self.custodians(&read_view.ledger), read_view.revision());
+        let (custodians, revision) = (self.read_custodians_record(&read_view.ledger), read_view.revision());
         Ok(ApprovalsPage {
             pending,
             custodians,
@@ -62,7 +62,7 @@ impl Service {
         req: ApproveRequestRequest,
     ) -> Result<((ApprovalRecord, usize), Version), Error> {
         self.commit_change::<ApproveRequest, _>(ctx, Cluster, None, |txn_ctx, permit, metadata, drbg| {
-            decide::approve_request(txn_ctx, permit, &req, metadata, drbg)
+            decide::add_custodian_approval(txn_ctx, permit, &req, metadata, drbg)
         })
         .await
     }
@@ -76,14 +76,14 @@ impl Service {
             ctx,
             Cluster,
             idempotency_key,
-            |txn_ctx, permit, metadata, drbg| decide::withdraw_request(txn_ctx, permit, id, metadata, drbg),
+            |txn_ctx, permit, metadata, drbg| decide::withdraw_pending_approval(txn_ctx, permit, id, metadata, drbg),
         );
         change.await.map(|((), version)| version)
     }
 
     /// Refuses a change that still waits for approvals before any work is done for it. `commit_change` checks the
     /// approvals again.
-    pub(crate) async fn check_approvals_early<A: Action<On = Cluster>>(
+    pub(crate) async fn refuse_early_if_approvals_are_missing<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,
         idempotency_key: &OptionalIdempotencyKey,
@@ -92,7 +92,7 @@ impl Service {
             let read_view = ctx.await_read_view(ReadOptions::default()).await?;
             let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
             let verdict = {
-                let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+                let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
                 if idempotency_key
                     .as_ref()
                     .map_or(Ok(None), |key| decide::find_stored_outcome(&txn_ctx, &permit, key))?
@@ -102,16 +102,16 @@ impl Service {
                 }
                 let drbg = &mut entropy::new_drbg(&*self.env.entropy);
                 let empty_decision = decide::empty_decision(&txn_ctx, &permit, drbg);
-                decide::check_approvals(
+                decide::enforce_approvals_and_confirmation(
                     &txn_ctx,
-                    &ctx.to_approval_request(A::OPERATION, idempotency_key.as_ref())?,
+                    &ctx.to_change_request_for_approval_check(A::OPERATION, idempotency_key.as_ref())?,
                     empty_decision,
                     drbg,
                 )?
             };
             drop(read_view);
             let ApprovalVerdict::NeedsApproval(txn, error) = verdict else { return Ok(()) };
-            if self.try_commit_internal(txn).await? {
+            if self.try_commit_once(txn).await? {
                 return Err(error.into());
             }
         }

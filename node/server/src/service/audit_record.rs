@@ -44,11 +44,11 @@ impl AuditRecordFields<'_> {
 }
 
 impl Service {
-    fn audit_name(&self, operation: Operation) -> Operation {
+    fn operation_as_audited_at_feature_level(&self, operation: Operation) -> Operation {
         // Most calls are of the first level, and need no view of the ledger.
         match operation.feature_level() {
             FeatureLevel::FIRST => operation,
-            _ => operation.audit_name_at(self.ledger.view().feature_level()),
+            _ => operation.operation_to_audit_at_level(self.ledger.view().feature_level()),
         }
     }
 
@@ -57,7 +57,10 @@ impl Service {
         let opened = self.seal.unsealed_keys().ok();
         let tag = |name: &KeyName| {
             opened.as_ref().map(|opened| {
-                opened.key_cache.audit_tag(name).unwrap_or_else(|| opened.tags.tag_of_key(&opened.keyring, name))
+                opened
+                    .key_cache
+                    .cached_audit_tag_of_key(name)
+                    .unwrap_or_else(|| opened.tags.tag_of_key(&opened.keyring, name))
             })
         };
         let tag_text = |text: &String| opened.as_ref().map(|opened| opened.tags.tag_of_text(&opened.keyring, text));
@@ -67,7 +70,7 @@ impl Service {
             node: self.config.node,
             caller: fields.caller.map(|c| c.identity().clone()),
             key_hash: fields.caller.map(|c| *c.key_hash()),
-            operation: Some(self.audit_name(fields.operation)),
+            operation: Some(self.operation_as_audited_at_feature_level(fields.operation)),
             resource: fields.keys.resource.as_ref().and_then(tag).or_else(|| fields.subject.and_then(tag_text)),
             destination: fields.keys.destination.as_ref().and_then(tag).or_else(|| fields.detail.and_then(tag_text)),
             outcome: fields.outcome,
@@ -79,34 +82,36 @@ impl Service {
     }
 
     /// Records a share that a peer relayed to the unseal ceremony on this node.
-    pub(crate) fn record_relayed_share<T>(&self, bearer: &Identity, result: &Result<T, Error>) -> Result<(), Error> {
+    pub(crate) fn audit_relayed_share<T>(&self, bearer: &Identity, result: &Result<T, Error>) -> Result<(), Error> {
         let record = self.build_audit_record(&AuditRecordFields {
             outcome: OutcomeCode::from_result(result),
             ..AuditRecordFields::without_caller(Operation::OfferShare)
         });
         self.audit_log
-            .write(AuditRecord { caller: Some(bearer.clone()), ..record })
+            .append_record(AuditRecord { caller: Some(bearer.clone()), ..record })
             .map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 
     /// Records that a peer asked for the root key and received it. Only this node's audit log is sure to have a record
     /// of that.
-    pub(crate) fn record_root_key_given(&self, key: &VerifyingKey) -> Result<(), Error> {
+    pub(crate) fn audit_root_key_given_to_peer(&self, key: &VerifyingKey) -> Result<(), Error> {
         let record = self.build_audit_record(&AuditRecordFields {
             outcome: OutcomeCode::RootGiven,
             ..AuditRecordFields::without_caller(Operation::BeginUnseal)
         });
         let key_hash = Some(KeyHash(sha256(&[&key.0]).0));
-        self.audit_log.write(AuditRecord { key_hash, ..record }).map_err(|_| UnavailableReason::AuditLogFull.into())
+        self.audit_log
+            .append_record(AuditRecord { key_hash, ..record })
+            .map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 
     /// Records that this node was opened. If the audit log cannot be written, the node is open but refuses requests.
-    pub(crate) fn record_opening(&self, by: OpenedBy) {
+    pub(crate) fn audit_node_opening(&self, by: OpenedBy) {
         let record = self.build_audit_record(&AuditRecordFields {
             outcome: OutcomeCode::Opened(by),
             ..AuditRecordFields::without_caller(Operation::BeginUnseal)
         });
-        if let Err(why) = self.audit_log.write(record) {
+        if let Err(why) = self.audit_log.append_record(record) {
             tracing::error!(%why, "the opening of the node is not in the audit log yet");
         }
     }

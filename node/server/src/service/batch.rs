@@ -51,7 +51,7 @@ impl<T: KeyOperation> BatchRequest<T> {
         Ok(BatchRequest { items, read })
     }
 
-    fn audit_items(&self) -> AuditItems {
+    fn to_audit_items(&self) -> AuditItems {
         let keys =
             |item: &Result<T, Error>| item.as_ref().map_or_else(|_| KeyNames::default(), KeyOperation::key_names);
         AuditItems::new(T::OPERATION, self.items.iter().map(keys))
@@ -93,18 +93,20 @@ impl Service {
         A: Action<On = Cluster>,
         U: KeyOperation,
     {
-        ctx.set_items(req.audit_items());
+        ctx.set_audited_batch_items(req.to_audit_items());
         let BatchRequest { mut items, read } = req;
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
-            let (_admission, mut read_view) = self.admit_long_call(ctx, read).await?;
+            let (_admission, mut read_view) = self.admit_long_call_with_read_view(ctx, read).await?;
             let _permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
             let fast = CallerAccess::new(self, ctx.caller()?, &read_view)
-                .try_run_inline(|access| execute_items(access, &items));
+                .run_inline_unless_slow(|access| execute_items(access, &items));
             let answers = match fast {
                 Some(answers) => answers,
                 None => {
-                    let (before, start) =
-                        (self.dependency_versions::<A, U>(ctx, &read_view, &items)?, (read_view.age_limit(), read));
+                    let (before, start) = (
+                        self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)?,
+                        (read_view.age_limit(), read),
+                    );
                     drop(read_view);
                     let answer =
                         |item: &Result<U, Error>, _: &ReadView, access: &CallerAccess<'_>| execute_item(access, item);
@@ -115,14 +117,14 @@ impl Service {
                     // The workers may take longer than a read view stays valid. The answers are valid for the last read
                     // view if no record that they depend on has changed.
                     read_view = self.current_read_view(limit);
-                    if self.dependency_versions::<A, U>(ctx, &read_view, &items)? != before {
+                    if self.versions_of_rights_and_key_records::<A, U>(ctx, &read_view, &items)? != before {
                         continue;
                     }
                     answers?
                 }
             };
             if self.is_still_fresh(read_view.age_limit()) {
-                ctx.set_read_view(&read_view);
+                ctx.bind_answer_to_read_view(&read_view);
                 ctx.set_item_outcomes(answers.iter().map(OutcomeCode::from_result));
                 return Ok(BatchResponse { answers, revision: read_view.revision() });
             }
@@ -131,13 +133,14 @@ impl Service {
     }
 
     /// The versions of the records that the answers depend on: the caller's rights, and the keys.
-    fn dependency_versions<A: Action<On = Cluster>, U: KeyOperation>(
+    fn versions_of_rights_and_key_records<A: Action<On = Cluster>, U: KeyOperation>(
         &self,
         ctx: &RequestContext,
         read_view: &ReadView,
         items: &[Result<U, Error>],
     ) -> Result<Vec<Precondition>, Error> {
-        let (permit, keyring) = (self.authorize::<A>(ctx.caller()?, Cluster, read_view)?, &read_view.opened()?.keyring);
+        let (permit, keyring) =
+            (self.authorize::<A>(ctx.caller()?, Cluster, read_view)?, &read_view.unsealed_keys()?.keyring);
         let names = items
             .iter()
             .flatten()

@@ -20,14 +20,14 @@ impl<'a> CallerAccess<'a> {
         CallerAccess { rights, key_access: service.key_access(read_view) }
     }
 
-    pub(super) fn for_worker_thread(self) -> Self {
-        CallerAccess { key_access: self.key_access.map(KeyAccess::for_worker_thread), ..self }
+    pub(super) fn allowing_slow_operations(self) -> Self {
+        CallerAccess { key_access: self.key_access.map(KeyAccess::allowing_slow_operations), ..self }
     }
 
     /// Runs `work`. None if it met a slow operation, and must be repeated on a worker.
-    pub(super) fn try_run_inline<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
+    pub(super) fn run_inline_unless_slow<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
         let output = work(&self);
-        (!self.key_access.is_ok_and(|keys| keys.needs_worker())).then_some(output)
+        (!self.key_access.is_ok_and(|keys| keys.must_repeat_on_worker_thread())).then_some(output)
     }
 
     /// Authorizes `A`.

@@ -77,14 +77,14 @@ impl CallerLimit {
     }
 
     /// Waits until the caller is below its limit.
-    pub(crate) async fn admit(&self, caller: KeyHash) -> Result<Admission, UnavailableReason> {
+    pub(crate) async fn await_admission(&self, caller: KeyHash) -> Result<Admission, UnavailableReason> {
         let own = self.semaphore_of(caller).acquire_owned().await.map_err(|_| UnavailableReason::Stopping)?;
         Ok(Admission { _caller_permit: own, _node_permit: None })
     }
 
     /// Lets waiting calls of the same caller run first. For long calls, between two steps.
     pub(crate) async fn yield_to_other_calls(&self, caller: KeyHash) {
-        drop(self.admit(caller).await);
+        drop(self.await_admission(caller).await);
     }
 
     fn semaphore_of(&self, caller: KeyHash) -> Arc<Semaphore> {
@@ -114,37 +114,37 @@ impl<T> Default for PerCaller<T> {
 
 impl Service {
     /// Waits until the caller is below its limit of lists and batches, and returns a read view. The call counts until
-    /// [`LoginDecision`] is dropped. The limit applies after the read index round, so a call that waits for a distant
+    /// the [`Admission`] is dropped. The limit applies after the read index round, so a call that waits for a distant
     /// leader delays no other.
     ///
     /// # Errors
     /// The caller is not authenticated or has too many calls waiting, or no fresh read view is possible.
-    pub(crate) async fn admit_long_call(
+    pub(crate) async fn admit_long_call_with_read_view(
         &self,
         ctx: &RequestContext,
         read: ReadOptions,
     ) -> Result<(Admission, ReadView), Error> {
         let caller = *ctx.caller()?.key_hash();
         let mut limit = ctx.await_freshness(read).await?;
-        let entered = runtime::timeout(ctx.time_left(), self.long_calls.admit(caller)).await;
+        let entered = runtime::timeout(ctx.time_left(), self.long_calls.await_admission(caller)).await;
         let admission = entered.map_err(|_| UnavailableReason::Overloaded)??;
-        if !limit.has_half_left(self.boottime()) {
+        if !limit.has_half_of_max_age_left(self.boottime()) {
             limit = ctx.await_freshness(read).await?;
         }
         Ok((admission, self.current_read_view(limit)))
     }
 
-    /// As [`Service::admit_long_call`] with a linearizable read view; without a quorum, with this node's local records.
+    /// As [`Service::admit_long_call_with_read_view`] with a linearizable read view; without a quorum, with this node's local records.
     pub(crate) async fn admit_long_call_with_local_fallback(
         &self,
         ctx: &RequestContext,
     ) -> Result<(Admission, ReadView), Error> {
-        match self.admit_long_call(ctx, ReadOptions::default()).await {
+        match self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await {
             Err(Error::Unavailable(UnavailableReason::NoQuorum | UnavailableReason::Deadline)) => {
-                let entering = self.long_calls.admit(*ctx.caller()?.key_hash());
+                let entering = self.long_calls.await_admission(*ctx.caller()?.key_hash());
                 let admission =
                     runtime::timeout(ctx.time_left(), entering).await.map_err(|_| UnavailableReason::Overloaded)??;
-                Ok((admission, self.fall_back_to_local_view(Err(UnavailableReason::NoQuorum.into()))?))
+                Ok((admission, self.local_view_if_no_quorum(Err(UnavailableReason::NoQuorum.into()))?))
             }
             admission => admission,
         }
@@ -180,7 +180,8 @@ mod tests {
     #[test]
     fn long_calls_wait_only_for_calls_of_the_same_caller() {
         let calls = CallerLimit::for_long_calls();
-        let enter = |number| calls.admit(caller_hash(number)).now_or_never().map(|entered| entered.ok().unwrap());
+        let enter =
+            |number| calls.await_admission(caller_hash(number)).now_or_never().map(|entered| entered.ok().unwrap());
         let mut held: Vec<Admission> = (0..LONG_CALLS_PER_CALLER_MAX).map(|_| enter(1).unwrap()).collect();
         assert!(enter(1).is_none());
         assert!(enter(2).is_some());

@@ -71,22 +71,23 @@ impl Service {
         A: Action<On: Clone>,
         T: ReplayableResult,
     {
-        self.check_seal_state(A::OPERATION)?;
+        self.check_seal_state_permits_operation(A::OPERATION)?;
         let mut clocks_compared = false;
         for _ in 0..CHANGE_ATTEMPTS_MAX {
             let read_view = ctx.await_read_view(ReadOptions::default()).await?;
             let permit = self.authorize::<A>(ctx.caller()?, on.clone(), &read_view)?;
-            if A::OPERATION != Operation::SealAll && self.ledger.is_rehearsal() {
+            if A::OPERATION != Operation::SealAll && self.ledger.is_restore_rehearsal() {
                 return Err(InvalidRequest::FailedPrecondition(REHEARSAL_REFUSAL).into());
             }
             if !clocks_compared && self.must_compare_clocks(&read_view.ledger) {
                 drop((permit, read_view));
-                self.compare_clocks().await;
+                self.sync_cluster_time_with_voter_clocks().await;
                 clocks_compared = true;
                 continue;
             }
-            if let Some(earlier_result) = read_stored_result(&permit, &read_view, &idempotency_key)? {
-                ctx.mark_replayed(earlier_result.1);
+            if let Some(earlier_result) = read_result_stored_for_idempotency_key(&permit, &read_view, &idempotency_key)?
+            {
+                ctx.mark_as_replay_of_earlier_result(earlier_result.1);
                 return Ok(earlier_result);
             }
             let verdict = self.decide_change(ctx, &read_view, permit, &idempotency_key, &decide);
@@ -106,7 +107,7 @@ impl Service {
             };
             match propose_in_detached_task(ctx, decision.txn).await? {
                 ProposalOutcome::Accepted(version) => {
-                    ctx.set_revision(version);
+                    ctx.set_answer_revision(version);
                     return Ok((decision.outcome, version));
                 }
                 ProposalOutcome::Conflict => {}
@@ -123,18 +124,18 @@ impl Service {
         idempotency_key: &OptionalIdempotencyKey,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<T>, Error>,
     ) -> Result<ApprovalVerdict<T>, Error> {
-        let clock = self.clock_watch.read();
+        let clock = self.clock_watch.read_and_detect_jump();
         let txn_ctx = TxnContext {
             clock_confirmed: clock.confirmed,
-            ..read_view.opened()?.txn_ctx(&read_view.ledger, clock.now)
+            ..read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, clock.now)
         };
-        let intent = ctx.intent_record();
+        let intent = ctx.build_intent_audit_record();
         let metadata = TxnMetadata { request: idempotency_key.clone(), audit_record: Some(intent.to_bytes()) };
         let drbg = &mut entropy::new_drbg(&*self.env.entropy);
         let decision = decide(&txn_ctx, permit, metadata, drbg)?;
-        let verdict = decide::check_approvals(
+        let verdict = decide::enforce_approvals_and_confirmation(
             &txn_ctx,
-            &ctx.to_approval_request(A::OPERATION, idempotency_key.as_ref())?,
+            &ctx.to_change_request_for_approval_check(A::OPERATION, idempotency_key.as_ref())?,
             decision,
             drbg,
         )?;
@@ -184,28 +185,28 @@ impl Service {
 
     /// The stored result of an earlier call with the same idempotency key, if there is one. For callers that need it
     /// before [`Service::commit_change`].
-    pub(crate) async fn find_earlier_result<A: Action<On = Cluster>, T: ReplayableResult>(
+    pub(crate) async fn find_result_by_idempotency_key<A: Action<On = Cluster>, T: ReplayableResult>(
         &self,
         ctx: &RequestContext,
         idempotency_key: &OptionalIdempotencyKey,
     ) -> Result<Option<(T, Version)>, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
-        let earlier_result = read_stored_result(&permit, &read_view, idempotency_key)?;
+        let earlier_result = read_result_stored_for_idempotency_key(&permit, &read_view, idempotency_key)?;
         if let Some((_, version)) = &earlier_result {
-            ctx.mark_replayed(*version);
+            ctx.mark_as_replay_of_earlier_result(*version);
         }
         Ok(earlier_result)
     }
 
     /// Proposes a transaction of the node itself, once. False if there was a conflict; the node's periodic tasks try
     /// again.
-    pub(crate) async fn try_commit_internal(&self, txn: Txn) -> Result<bool, Error> {
-        Ok(self.try_commit(txn).await?.is_some())
+    pub(crate) async fn try_commit_once(&self, txn: Txn) -> Result<bool, Error> {
+        Ok(self.try_commit_once_with_revision(txn).await?.is_some())
     }
 
-    /// As [`Service::try_commit_internal`], with the revision of the change.
-    pub(crate) async fn try_commit(&self, txn: Txn) -> Result<Option<Version>, Error> {
+    /// As [`Service::try_commit_once`], with the revision of the change.
+    pub(crate) async fn try_commit_once_with_revision(&self, txn: Txn) -> Result<Option<Version>, Error> {
         Ok(match self.propose_and_await_outcome(txn).await? {
             ProposalOutcome::Accepted(version) => Some(version),
             ProposalOutcome::Conflict => None,
@@ -216,7 +217,7 @@ impl Service {
 /// Proposes a transaction and awaits its outcome in a separate task. If the caller hangs up, the change may still take
 /// effect, and the audit record must say so.
 async fn propose_in_detached_task(ctx: &RequestContext, txn: Txn) -> Result<ProposalOutcome, Error> {
-    let (service, abandoned, id) = (ctx.service.clone(), ctx.take_over_on_drop(), txn.id);
+    let (service, abandoned, id) = (ctx.service.clone(), ctx.receive_context_if_dropped_unaudited(), txn.id);
     let abandoned = Some(abandoned).filter(|_| !mutation!(HangUpNotFollowed));
     let (sender, receiver) = oneshot::channel();
     runtime::spawn(async move {
@@ -229,20 +230,21 @@ async fn propose_in_detached_task(ctx: &RequestContext, txn: Txn) -> Result<Prop
             ProposalOutcome::Accepted(version) => Ok(version),
             ProposalOutcome::Conflict => Err(UnavailableReason::Deadline.into()),
         });
-        let outcome = outcome.map(|version| ctx.set_revision(version));
+        let outcome = outcome.map(|version| ctx.set_answer_revision(version));
         drop(ctx.audit_answer(outcome).await);
     });
     receiver.await.map_err(|_| UnavailableReason::Unknown(id))?
 }
 
 /// The stored result of the same request, if there is one.
-fn read_stored_result<A: Action, T: ReplayableResult>(
+fn read_result_stored_for_idempotency_key<A: Action, T: ReplayableResult>(
     permit: &Permit<A>,
     read_view: &ReadView,
     idempotency_key: &OptionalIdempotencyKey,
 ) -> Result<Option<(T, Version)>, Error> {
     let Some(key) = idempotency_key else { return Ok(None) };
-    let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, read_view.ledger.applied_position().cluster_time);
+    let txn_ctx =
+        read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, read_view.ledger.applied_position().cluster_time);
     let Some(StoredOutcome { outcome, version }) = decide::find_stored_outcome(&txn_ctx, permit, key)? else {
         return Ok(None);
     };

@@ -68,7 +68,7 @@ pub trait StreamStart: Send + Sync + 'static {
     fn min_revision(&self) -> u64;
     /// Authorizes the caller and begins.
     #[doc(hidden)]
-    fn begin(&self, access: &CallerAccess<'_>) -> Result<Self::Processor, Error>;
+    fn authorize_and_create_processor(&self, access: &CallerAccess<'_>) -> Result<Self::Processor, Error>;
 }
 
 impl StreamStart for EncryptStreamRequest {
@@ -79,7 +79,7 @@ impl StreamStart for EncryptStreamRequest {
     fn min_revision(&self) -> u64 {
         self.min_revision
     }
-    fn begin(&self, access: &CallerAccess<'_>) -> Result<StreamSealer, Error> {
+    fn authorize_and_create_processor(&self, access: &CallerAccess<'_>) -> Result<StreamSealer, Error> {
         key_cache::begin_stream_encryption(access.key_access()?, access.authorize(self.name.clone())?, &self.context)
     }
 }
@@ -92,7 +92,7 @@ impl StreamStart for DecryptStreamRequest {
     fn min_revision(&self) -> u64 {
         self.min_revision
     }
-    fn begin(&self, access: &CallerAccess<'_>) -> Result<StreamOpener, Error> {
+    fn authorize_and_create_processor(&self, access: &CallerAccess<'_>) -> Result<StreamOpener, Error> {
         key_cache::begin_stream_decryption(
             access.key_access()?,
             access.authorize(self.name.clone())?,
@@ -137,16 +137,16 @@ impl Service {
         let first =
             runtime::timeout(self.config.request_wait, pieces.next()).await.map_err(|_| UnavailableReason::Deadline)?;
         let Some(StreamInput::Start(req)) = first.transpose()? else { return Err(NOT_STARTED) };
-        ctx.set_keys(KeyNames::single(req.name()));
-        self.check_seal_state(ctx.operation())?;
+        ctx.set_audited_keys(KeyNames::single(req.name()));
+        self.check_seal_state_permits_operation(ctx.operation())?;
         let caller = ctx.caller()?;
         let admission = self.streams.try_admit(*caller.key_hash())?;
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
             let read = ReadOptions { min_revision: req.min_revision(), allow_stale_ms: 0 };
             let read_view = ctx.await_read_view(read).await?;
-            let processor = req.begin(&CallerAccess::new(self, caller, &read_view))?;
+            let processor = req.authorize_and_create_processor(&CallerAccess::new(self, caller, &read_view))?;
             if self.is_still_fresh(read_view.age_limit()) {
-                ctx.set_read_view(&read_view);
+                ctx.bind_answer_to_read_view(&read_view);
                 return Ok(self.new_chunk_stream(
                     (caller.clone(), req.name().clone()),
                     processor,
@@ -168,7 +168,7 @@ impl Service {
         admission: Admission,
     ) -> ChunkStream<C, P> {
         let ctx = self.begin_chunk_stream_request(&caller, C::CHUNK_OPERATION);
-        ctx.set_keys(KeyNames::single(&name));
+        ctx.set_audited_keys(KeyNames::single(&name));
         let mut stopping = self.stopping.subscribe();
         let stopped = async move { stopping.wait_for(|stops| stops.then_some(())).await };
         ChunkStream {
@@ -234,12 +234,12 @@ where
         if self.output.is_empty() {
             let Some(processor) = self.processor.take() else { return Ok(None) };
             let (chunks, last) = self.receive_chunks().await?;
-            let key = self.reauthorize().await?;
+            let key = self.reauthorize_and_look_up_key().await?;
             let (output, processor) = key_cache::process_chunks(&key, processor, &chunks, last.as_ref())?;
             (self.output, self.processor) = (output.into(), processor);
         }
         let Some(chunk) = self.output.pop_front() else { return Ok(None) };
-        self.release_chunk(chunk).await.map(Some)
+        self.release_chunk_once_freshly_authorized(chunk).await.map(Some)
     }
 
     /// Waits for a whole chunk or the end of the input, and adds more chunks that have arrived already, up to the limit.
@@ -254,7 +254,7 @@ where
                 },
             };
             match (piece, &mut self.cutter) {
-                (Some(piece), Some(cutter)) => chunks.extend(cutter.feed(&piece)),
+                (Some(piece), Some(cutter)) => chunks.extend(cutter.feed_and_take_full_chunks(&piece)),
                 (None, cutter) => return Ok((chunks, cutter.take().map(Chunker::into_last_chunk))),
                 (Some(_), None) => return Err(InternalError("a stream went on behind its end").into()),
             }
@@ -277,28 +277,28 @@ where
     }
 
     /// Checks the caller's rights and the key's state with a new read view.
-    async fn reauthorize(&mut self) -> Result<Arc<StreamKey>, Error> {
+    async fn reauthorize_and_look_up_key(&mut self) -> Result<Arc<StreamKey>, Error> {
         self.ctx().authenticated()?;
-        self.service.check_seal_state(C::CHUNK_OPERATION)?;
+        self.service.check_seal_state_permits_operation(C::CHUNK_OPERATION)?;
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let key = {
             let access = CallerAccess::new(&self.service, &self.caller, &read_view);
             let permit = access.authorize::<C::RequiredAction>(self.name.clone())?;
             key_cache::look_up_stream_key(access.key_access()?, permit, &self.header).map(Arc::new)?
         };
-        self.ctx().set_read_view(&read_view);
+        self.ctx().bind_answer_to_read_view(&read_view);
         Ok(key)
     }
 
     /// Returns a chunk if the newest read view is fresh enough; otherwise checks rights and key again first. Writes the
     /// audit record before the last chunk.
-    async fn release_chunk(&mut self, chunk: SecretBytes) -> Result<SecretBytes, Error> {
+    async fn release_chunk_once_freshly_authorized(&mut self, chunk: SecretBytes) -> Result<SecretBytes, Error> {
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
-            if self.ctx().may_send_answer() {
+            if self.ctx().is_answer_fresh_and_node_open() {
                 self.ctx().count_sent_chunk();
                 return self.audit_if_last_chunk(chunk).await;
             }
-            self.reauthorize().await?;
+            self.reauthorize_and_look_up_key().await?;
         }
         Err(UnavailableReason::Overloaded.into())
     }
@@ -315,7 +315,7 @@ where
     async fn audit_failure(&mut self, error: Error) -> Error {
         let Some(ctx) = self.ctx.take() else { return error };
         // Otherwise an old read view would replace the real error with `Overloaded`.
-        ctx.clear_read_view();
+        ctx.exempt_answer_from_staleness_check();
         let audited: Result<(), Error> = ctx.audit_answer(Err(error.clone())).await.into_inner();
         audited.err().unwrap_or(error)
     }

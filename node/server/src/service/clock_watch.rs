@@ -50,22 +50,22 @@ impl ClockReading {
         self.now.min(self.without_jumps)
     }
 
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn has_no_recent_jump(&self) -> bool {
         self.since_jump.is_none_or(|since| since >= SETTLED_AFTER)
     }
 }
 
 impl ClockWatch {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let offset_ms = offset_ms(clock.now(), clock.boottime());
+        let offset_ms = wall_clock_minus_boottime_ms(clock.now(), clock.boottime());
         ClockWatch { clock, state: Mutex::new(ClockWatchState { offset_ms, jump: None, confirmed: false }) }
     }
 
     /// Call it often: a jump that is undone between two readings is not detected.
-    pub(crate) fn read(&self) -> ClockReading {
+    pub(crate) fn read_and_detect_jump(&self) -> ClockReading {
         let mut state = self.state.lock();
         let (now, elapsed) = (self.clock.now(), self.clock.boottime());
-        let (before, offset) = (state.offset_ms, offset_ms(now, elapsed));
+        let (before, offset) = (state.offset_ms, wall_clock_minus_boottime_ms(now, elapsed));
         state.offset_ms = offset;
         state.jump = state.jump.filter(|jump| elapsed.saturating_sub(jump.at) < DISTRUSTED_FOR);
         if offset.abs_diff(before) > AHEAD_MS_MAX {
@@ -86,11 +86,11 @@ impl ClockWatch {
         }
     }
 
-    pub(crate) fn set_confirmed(&self, confirmed: bool) {
+    pub(crate) fn set_confirmed_by_voters(&self, confirmed: bool) {
         self.state.lock().confirmed = confirmed;
     }
 }
 
-fn offset_ms(now: UnixMs, elapsed: Duration) -> i64 {
+fn wall_clock_minus_boottime_ms(now: UnixMs, elapsed: Duration) -> i64 {
     i64::try_from(now.0).unwrap_or(i64::MAX) - elapsed.as_millis() as i64
 }

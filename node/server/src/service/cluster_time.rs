@@ -16,7 +16,7 @@ const COMPARE_CLOCKS_EVERY: Duration = Duration::from_secs(60);
 impl Service {
     /// True if cluster time differs from this node's clock, and the voters were not asked for their clocks recently.
     pub(super) fn must_compare_clocks(&self, view: &LedgerView) -> bool {
-        self.differs_from_clock(view.applied_position().cluster_time)
+        self.cluster_time_differs_from_own_clock(view.applied_position().cluster_time)
             && match self.clocks_compared_at.try_lock() {
                 Ok(compared_at) => self.is_clock_comparison_due(*compared_at),
                 // They are being asked now: wait for the result.
@@ -26,21 +26,21 @@ impl Service {
 
     /// If cluster time lags, advances it to the clocks of most voters. If it is ahead, it cannot go back: dates then follow this node's
     /// clock, if most voters confirm that.
-    pub(crate) async fn compare_clocks(&self) {
+    pub(crate) async fn sync_cluster_time_with_voter_clocks(&self) {
         let mut compared_at = self.clocks_compared_at.lock().await;
         let before = self.ledger.applied_position().cluster_time;
-        if !self.differs_from_clock(before) || !self.is_clock_comparison_due(*compared_at) {
+        if !self.cluster_time_differs_from_own_clock(before) || !self.is_clock_comparison_due(*compared_at) {
             return;
         }
         // If most voters do not answer, `compared_at` stays unchanged. They are then asked again, so the time is right
         // for the first decision after the outage.
         let Some(majority) = self.query_voter_clocks().await else { return };
-        let clock = self.clock_watch.read();
+        let clock = self.clock_watch.read_and_detect_jump();
         *compared_at = Some(self.boottime());
         let is_near = |time: UnixMs| time.0.abs_diff(clock.now.0) <= AHEAD_MS_MAX;
-        self.clock_watch.set_confirmed(is_near(majority.earliest) && is_near(majority.latest));
+        self.clock_watch.set_confirmed_by_voters(is_near(majority.earliest) && is_near(majority.latest));
         // Nodes of 0.1.0 report 0 as their clock.
-        if majority.earliest > UnixMs(0) && clock.now.since_ms(majority.earliest) > AHEAD_MS_MAX {
+        if majority.earliest > UnixMs(0) && clock.now.ms_since(majority.earliest) > AHEAD_MS_MAX {
             tracing::warn!(clock = %clock.now, others = %majority.earliest, "this node's clock is ahead of those of most voters: set it");
         }
         // Cluster time can never go back, so it does not follow a clock jump at once.
@@ -58,12 +58,12 @@ impl Service {
     }
 
     /// True if dates decided at this cluster time would be wrong.
-    fn differs_from_clock(&self, cluster_time: UnixMs) -> bool {
+    fn cluster_time_differs_from_own_clock(&self, cluster_time: UnixMs) -> bool {
         self.env.clock.now().0.abs_diff(cluster_time.0) > AHEAD_MS_MAX
     }
 
     fn is_clock_comparison_due(&self, compared_at: Option<Duration>) -> bool {
-        let since_jump = self.clock_watch.read().since_jump;
+        let since_jump = self.clock_watch.read_and_detect_jump().since_jump;
         compared_at
             .map(|at| self.elapsed_since(at))
             .is_none_or(|age| age > COMPARE_CLOCKS_EVERY || since_jump.is_some_and(|since| since < age))
@@ -73,7 +73,7 @@ impl Service {
     /// a slow clock cannot shorten the period.
     pub(super) async fn destruction_wait_start(&self) -> Result<UnixMs, Error> {
         let majority = self.query_voter_clocks().await.ok_or(UnavailableReason::NoQuorum)?;
-        let clock = self.clock_watch.read();
+        let clock = self.clock_watch.read_and_detect_jump();
         Ok(if clock.since_jump.is_some() { majority.latest.max(clock.without_jumps) } else { majority.latest })
     }
 
@@ -118,7 +118,7 @@ mod tests {
     /// Denies a certificate on node 1, and returns the date in the record.
     async fn deny_certificate_and_read_date(cluster: &TestCluster, key: KeyHash) -> UnixMs {
         let node = cluster.node(1);
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::DenyCertificate);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::DenyCertificate);
         node.service().deny_certificate(&ctx, (key, None)).await.unwrap();
         let record = node.ledger().view().record(&DeniedRecord::record_key(&key)).unwrap();
         DeniedRecord::from_bytes(&record.value).unwrap().since
@@ -127,13 +127,13 @@ mod tests {
     #[test]
     fn first_change_after_an_outage_has_the_right_date() {
         run_with_paused_clock(async {
-            let cluster = TestCluster::initialized().await;
-            (1..=3).for_each(|n| cluster.kill(n));
+            let cluster = TestCluster::start_initialized_and_sealed().await;
+            (1..=3).for_each(|n| cluster.kill_node(n));
             runtime::sleep(OUTAGE).await;
             for n in 1..=3 {
                 cluster.start_node(n).await;
             }
-            cluster.node(1).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            cluster.node(1).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
             unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
             let clock = cluster.envs[&1].clock.clone();
             let before = clock.now();
@@ -145,17 +145,17 @@ mod tests {
     #[test]
     fn one_wrong_clock_does_not_move_cluster_time() {
         run_with_paused_clock(async {
-            let mut cluster = TestCluster::initialized().await;
+            let mut cluster = TestCluster::start_initialized_and_sealed().await;
             let right = cluster.envs[&1].clock.clone();
-            cluster.kill(1);
+            cluster.kill_node(1);
             cluster.envs.get_mut(&1).unwrap().clock = Arc::new(AheadClock(right.clone()));
             cluster.start_node(1).await;
-            cluster.node(1).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+            cluster.node(1).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
             unseal_with_shares(&cluster, &cluster.node(2)).await.unwrap();
             let mut open = cluster.node(1).service().seal.subscribe();
             open.wait_for(|open| open.then_some(())).await.unwrap();
             let dated = deny_certificate_and_read_date(&cluster, KeyHash([1; 32])).await;
-            assert!(dated.since_ms(right.now()) <= AHEAD_MS_MAX, "{dated} at {}", right.now());
+            assert!(dated.ms_since(right.now()) <= AHEAD_MS_MAX, "{dated} at {}", right.now());
         });
     }
 }

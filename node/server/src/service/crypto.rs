@@ -141,13 +141,13 @@ impl KeyOperation for ReEncryptRequest {
 impl Service {
     /// Also returns the revision that the answer reflects.
     pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(EncryptOutput, u64), Error> {
-        ctx.set_keys(req.key_names());
+        ctx.set_audited_keys(req.key_names());
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// Also returns the revision that the answer reflects.
     pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(DecryptOutput, u64), Error> {
-        ctx.set_keys(req.key_names());
+        ctx.set_audited_keys(req.key_names());
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
@@ -158,7 +158,7 @@ impl Service {
         ctx: &RequestContext,
         req: ReEncryptRequest,
     ) -> Result<(ReEncryptOutput, u64), Error> {
-        ctx.set_keys(req.key_names());
+        ctx.set_audited_keys(req.key_names());
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
@@ -176,7 +176,7 @@ impl Service {
                 self.run_inline_or_on_worker(ctx, ctx.await_read_view(read).await?, read, work).await?;
             let output = output?;
             if self.is_still_fresh(read_view.age_limit()) {
-                ctx.set_read_view(&read_view);
+                ctx.bind_answer_to_read_view(&read_view);
                 return Ok((output, read_view.revision()));
             }
         }
@@ -196,7 +196,7 @@ impl Service {
         T: Send + 'static,
         W: Fn(&CallerAccess<'_>) -> T + Send + 'static,
     {
-        if let Some(output) = CallerAccess::new(self, ctx.caller()?, &read_view).try_run_inline(&work) {
+        if let Some(output) = CallerAccess::new(self, ctx.caller()?, &read_view).run_inline_unless_slow(&work) {
             return Ok(((output, work), read_view));
         }
         let limit = read_view.age_limit();
@@ -204,13 +204,13 @@ impl Service {
         // Boxed, so that the futures of fast calls stay small.
         Box::pin(async move {
             let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
-            Ok(worker.run(move |_, access| (work(access), work)).await)
+            Ok(worker.run_on_blocking_thread(move |_, access| (work(access), work)).await)
         })
         .await
     }
 
     /// Access to the keys with this read view; `Sealed` if the node is sealed.
     pub(super) fn key_access<'a>(&'a self, read_view: &'a ReadView) -> Result<KeyAccess<'a>, Error> {
-        Ok(KeyAccess::new(read_view.opened()?, &read_view.ledger, read_view.taken_at, &*self.env.entropy))
+        Ok(KeyAccess::new(read_view.unsealed_keys()?, &read_view.ledger, read_view.taken_at, &*self.env.entropy))
     }
 }

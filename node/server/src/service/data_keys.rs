@@ -88,11 +88,11 @@ impl KeyOperation for MessageKeyRequest {
         match &self.header {
             None => {
                 let permit = access.authorize::<GenerateMessageKey>(self.name.clone())?;
-                key_cache::generate_message_key(access.key_access()?, permit, &self.context)
+                key_cache::generate_unbound_stream_key(access.key_access()?, permit, &self.context)
             }
             Some(header) => {
                 let permit = access.authorize::<OpenMessageKey>(self.name.clone())?;
-                key_cache::open_message_key(access.key_access()?, permit, header, &self.context)
+                key_cache::derive_key_of_existing_stream(access.key_access()?, permit, header, &self.context)
             }
         }
     }
@@ -105,7 +105,7 @@ impl Service {
         ctx: &RequestContext,
         req: DataKeyRequest,
     ) -> Result<(GeneratedDataKey, u64), Error> {
-        ctx.set_keys(req.key_names());
+        ctx.set_audited_keys(req.key_names());
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
@@ -115,7 +115,7 @@ impl Service {
         ctx: &RequestContext,
         req: MessageKeyRequest,
     ) -> Result<(StreamMessageKey, u64), Error> {
-        ctx.set_keys(req.key_names());
+        ctx.set_audited_keys(req.key_names());
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
@@ -125,8 +125,8 @@ impl Service {
         ctx: &RequestContext,
         req: MessageKeyRequest,
     ) -> Result<(StreamMessageKey, u64), Error> {
-        ctx.set_keys(req.key_names());
-        self.check_seal_state(ctx.operation())?;
+        ctx.set_audited_keys(req.key_names());
+        self.check_seal_state_permits_operation(ctx.operation())?;
         // A new cluster reaches the feature level in a moment. During an upgrade only one call waits for it.
         if !self.has_older_members.load(Ordering::Relaxed)
             && self.await_feature_level(FeatureLevel::BOUND_STREAMS).await.is_err()
@@ -135,14 +135,14 @@ impl Service {
         }
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize::<GenerateFileKey>(req.name.clone())?;
-            key_cache::generate_file_key(access.key_access()?, permit, &req.context)
+            key_cache::generate_context_bound_stream_key(access.key_access()?, permit, &req.context)
         })
         .await
     }
 
     /// At most [`RANDOM_BYTES_MAX`] bytes.
     pub async fn generate_random_bytes(&self, ctx: &RequestContext, length_bytes: usize) -> Result<SecretBytes, Error> {
-        drop(self.authorize_cluster_call::<GenerateRandomBytes>(ctx).await?);
+        drop(self.await_view_and_authorize_cluster_call::<GenerateRandomBytes>(ctx).await?);
         let mut bytes = vec![0; length_bytes];
         self.env.entropy.fill(&mut bytes);
         Ok(SecretBytes::from_vec(bytes))

@@ -14,13 +14,13 @@ const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);
 impl Service {
     /// The reason that a call which uses a key would fail with now, if any.
     pub fn check_health(&self) -> Result<(), UnavailableReason> {
-        match self.seal_view() {
+        match self.current_seal_state() {
             _ if *self.stopping.borrow() => Err(UnavailableReason::Stopping),
             NodeSealState::Uninitialized => Err(UnavailableReason::NotInitialized),
             NodeSealState::Sealed => Err(UnavailableReason::Sealed),
             NodeSealState::Open if self.audit_log.is_unwritable() => Err(UnavailableReason::AuditLogFull),
             // The probe has not ended yet: the process has just started, or was paused.
-            NodeSealState::Open if !self.is_confirmed_within(2 * PROBE_EVERY + READ_VIEW_AGE_MAX) => {
+            NodeSealState::Open if !self.has_read_index_confirmed_within(2 * PROBE_EVERY + READ_VIEW_AGE_MAX) => {
                 Err(self.current_probe_failure().unwrap_or(UnavailableReason::NoQuorum))
             }
             NodeSealState::Open => self.current_probe_failure().map_or(Ok(()), Err),
@@ -29,10 +29,10 @@ impl Service {
 
     /// Gets a read index and applies the log up to it, as every call does, unless a call has just done so. It also runs while the
     /// node is sealed, so that the result is known when the node opens. True if it succeeded.
-    pub(crate) async fn probe_cluster(&self) -> bool {
-        let failure = match self.is_confirmed_within(PROBE_EVERY) {
+    pub(crate) async fn probe_read_index_and_note_health(&self) -> bool {
+        let failure = match self.has_read_index_confirmed_within(PROBE_EVERY) {
             true => None,
-            false => self.ledger.read_index(READ_VIEW_AGE_MAX).await.err().map(to_unavailable_reason),
+            false => self.ledger.wait_for_read_index(READ_VIEW_AGE_MAX).await.err().map(to_unavailable_reason),
         };
         let before = std::mem::replace(&mut *self.probe_failure.lock(), failure);
         if self.seal.is_open() {
@@ -56,10 +56,10 @@ impl Service {
     /// Why the last probe failed, unless a call has succeeded since.
     fn current_probe_failure(&self) -> Option<UnavailableReason> {
         let failure = *self.probe_failure.lock();
-        failure.filter(|_| !self.is_confirmed_within(READ_VIEW_AGE_MAX))
+        failure.filter(|_| !self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX))
     }
 
-    fn is_confirmed_within(&self, limit: Duration) -> bool {
+    fn has_read_index_confirmed_within(&self, limit: Duration) -> bool {
         self.ledger.last_confirmed_round_start().is_some_and(|at| self.elapsed_since(at) < limit)
     }
 }

@@ -28,7 +28,7 @@ pub struct ExportRequest {
 
 impl Service {
     pub async fn import_key(&self, ctx: &RequestContext, req: ImportRequest) -> Result<KeyWithRevision, Error> {
-        ctx.set_keys(KeyNames::pair(&req.name, &req.wrapping_key));
+        ctx.set_audited_keys(KeyNames::pair(&req.name, &req.wrapping_key));
         if req.wrapping_key.tenant != req.name.tenant {
             return Err(
                 InvalidRequest::BadField("wrapping_key", "must belong to the same tenant as the imported key").into()
@@ -36,12 +36,12 @@ impl Service {
         }
         let unwrapped = self.run_key_operation(ctx, ReadOptions::default(), move |access| {
             let permit = access.authorize(req.wrapping_key.clone())?;
-            key_cache::unwrap_key(access.key_access()?, permit, req.key.algorithm, &req.wrapped)
+            key_cache::unwrap_imported_key(access.key_access()?, permit, req.key.algorithm, &req.wrapped)
         });
         let (secret, _) = unwrapped.await?;
         // The answer depends on the change, not on that read view, which may expire before the change ends.
-        ctx.clear_read_view();
-        let fingerprint = self.seal.unsealed_keys()?.keyring.fingerprint(&secret);
+        ctx.exempt_answer_from_staleness_check();
+        let fingerprint = self.seal.unsealed_keys()?.keyring.keyed_fingerprint_of_secret(&secret);
         self.commit_change(
             ctx,
             req.name,
@@ -57,10 +57,10 @@ impl Service {
         ctx: &RequestContext,
         req: ExportRequest,
     ) -> Result<(ExportedKeyVersion, u64), Error> {
-        ctx.set_key(&req.name);
-        ctx.set_details(vec![subject::for_version(Some(req.version))]);
+        ctx.set_audited_key(&req.name);
+        ctx.set_audit_details(vec![subject::for_key_version(Some(req.version))]);
         self.commit_change(ctx, req.name.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            decide::export_key_version(txn_ctx, permit, req.version, metadata, drbg)
+            decide::check_and_record_key_export(txn_ctx, permit, req.version, metadata, drbg)
         })
         .await?;
         self.run_key_operation(ctx, ReadOptions::default(), move |access| {

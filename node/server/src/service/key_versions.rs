@@ -21,7 +21,7 @@ impl Service {
         ctx: &RequestContext,
         req: KeyVersionRequest,
     ) -> Result<KeyWithRevision, Error> {
-        self.change_versions::<EnableKeyVersion>(ctx, req, VersionChange::Enable).await
+        self.commit_version_state_change::<EnableKeyVersion>(ctx, req, VersionChange::Enable).await
     }
 
     pub async fn disable_key_version(
@@ -29,7 +29,7 @@ impl Service {
         ctx: &RequestContext,
         req: KeyVersionRequest,
     ) -> Result<KeyWithRevision, Error> {
-        self.change_versions::<DisableKeyVersion>(ctx, req, VersionChange::Disable).await
+        self.commit_version_state_change::<DisableKeyVersion>(ctx, req, VersionChange::Disable).await
     }
 
     pub async fn restore_key_version(
@@ -37,7 +37,7 @@ impl Service {
         ctx: &RequestContext,
         req: KeyVersionRequest,
     ) -> Result<KeyWithRevision, Error> {
-        self.change_versions::<RestoreKeyVersion>(ctx, req, VersionChange::Restore).await
+        self.commit_version_state_change::<RestoreKeyVersion>(ctx, req, VersionChange::Restore).await
     }
 
     pub async fn destroy_key_version(
@@ -63,24 +63,24 @@ impl Service {
         req: KeyVersionRequest,
         change: fn(UnixMs) -> VersionChange,
     ) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         drop(self.authorize::<DestroyKeyVersion>(
             ctx.caller()?,
             req.name.clone(),
             &ctx.await_read_view(ReadOptions::default()).await?,
         )?);
         let from = self.destruction_wait_start().await?;
-        self.change_versions::<DestroyKeyVersion>(ctx, req, change(from)).await
+        self.commit_version_state_change::<DestroyKeyVersion>(ctx, req, change(from)).await
     }
 
-    async fn change_versions<A: Action<On = KeyName>>(
+    async fn commit_version_state_change<A: Action<On = KeyName>>(
         &self,
         ctx: &RequestContext,
         req: KeyVersionRequest,
         change: VersionChange,
     ) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
-        ctx.set_details(vec![subject::for_version(req.version)]);
+        ctx.set_audited_key(&req.name);
+        ctx.set_audit_details(vec![subject::for_key_version(req.version)]);
         self.commit_change::<A, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide::change_version_states(txn_ctx, permit, (change, req.version), metadata, drbg)
         })

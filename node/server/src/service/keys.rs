@@ -62,8 +62,8 @@ pub struct KeyPage {
 
 impl Service {
     pub async fn create_key(&self, ctx: &RequestContext, req: CreateKeyParams) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
-        self.check_periods(req.options.rotation_period_ms, req.options.destroy_wait_ms)?;
+        ctx.set_audited_key(&req.name);
+        self.check_rotation_and_destroy_periods(req.options.rotation_period_ms, req.options.destroy_wait_ms)?;
         self.commit_new_key_version::<CreateKey>(
             ctx,
             req.name,
@@ -79,12 +79,12 @@ impl Service {
     }
 
     pub async fn update_key(&self, ctx: &RequestContext, req: UpdateKeyParams) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
-        ctx.set_details(subject::for_key_update(&req.change));
-        self.check_periods(req.change.rotation_period_ms, None)?;
+        ctx.set_audited_key(&req.name);
+        ctx.set_audit_details(subject::for_key_update(&req.change));
+        self.check_rotation_and_destroy_periods(req.change.rotation_period_ms, None)?;
         self.commit_change::<UpdateKey, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             if let Some(labels) = &req.change.labels {
-                check_keeps_derived_label(txn_ctx, permit.key(), labels)?;
+                check_keeps_derived_label(txn_ctx, permit.key_name(), labels)?;
             }
             decide::update_key(txn_ctx, permit, req.change.clone(), metadata, drbg)
         })
@@ -92,19 +92,19 @@ impl Service {
     }
 
     pub async fn enable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         self.commit_change::<EnableKey, _>(ctx, req.name, req.idempotency_key, decide::enable_key).await
     }
 
     /// Disables a key on every node.
     pub async fn disable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         self.commit_change::<DisableKey, _>(ctx, req.name, req.idempotency_key, decide::disable_key).await
     }
 
     /// Adds a version, which encrypts from now on.
     pub async fn rotate_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         let (key, version) = self
             .commit_new_key_version::<RotateKey>(ctx, req.name, None, req.idempotency_key, decide::rotate_key)
             .await?;
@@ -121,13 +121,13 @@ impl Service {
 
     /// Adds the next version to a signing key, without making it the primary one.
     pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         self.commit_new_key_version::<PrepareKeyVersion>(
             ctx,
             req.name,
             None,
             req.idempotency_key,
-            decide::prepare_key_version,
+            decide::prepare_next_signing_key_version,
         )
         .await
     }
@@ -157,7 +157,7 @@ impl Service {
     }
 
     /// Checks that both periods are within their limits. A rotation period may also be 0.
-    pub(super) fn check_periods(
+    pub(super) fn check_rotation_and_destroy_periods(
         &self,
         rotation_ms: Option<u64>,
         destroy_wait_ms: Option<u64>,
@@ -179,13 +179,17 @@ impl Service {
         ctx: &RequestContext,
         (name, read): (KeyName, ReadOptions),
     ) -> Result<(KeyWithRevision, u64, LastUse), Error> {
-        ctx.set_key(&name);
+        ctx.set_audited_key(&name);
         let read_view = ctx.await_read_view(read).await?;
         let permit = self.authorize::<GetKey>(ctx.caller()?, name, &read_view)?;
-        ctx.set_read_view(&read_view);
-        let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let key = decide::read_key(&txn_ctx, permit.key())?;
-        Ok((key.ok_or(InvalidRequest::NotFound)?, read_view.revision(), decide::read_last_use(&txn_ctx, permit.key())?))
+        ctx.bind_answer_to_read_view(&read_view);
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let key = decide::read_key(&txn_ctx, permit.key_name())?;
+        Ok((
+            key.ok_or(InvalidRequest::NotFound)?,
+            read_view.revision(),
+            decide::read_last_use(&txn_ctx, permit.key_name())?,
+        ))
     }
 
     /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused
@@ -194,12 +198,12 @@ impl Service {
         let look_up = || -> Result<bool, Error> {
             let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
             let permit = self.authorizer.authorize::<GetKey>(ctx.caller()?, name.clone(), &view, Some(&*opened))?;
-            opened.key_cache.has_label(&opened, &view, permit, (DERIVED_LABEL, "true"))
+            opened.key_cache.key_has_label(&opened, &view, permit, (DERIVED_LABEL, "true"))
         };
         if let Ok(found) = look_up() {
             return Ok(found);
         }
-        ctx.await_freshness(ReadOptions::default()).await.inspect_err(|_| ctx.set_key(name))?;
+        ctx.await_freshness(ReadOptions::default()).await.inspect_err(|_| ctx.set_audited_key(name))?;
         match look_up() {
             Err(Error::Denied | Error::InvalidRequest(InvalidRequest::NotFound)) => Ok(false),
             found => found,
@@ -209,11 +213,12 @@ impl Service {
     pub async fn list_keys(&self, ctx: &RequestContext, req: ListKeysParams) -> Result<KeyPage, Error> {
         // A later page needs a current read view: an older one may lack the key that the page token names.
         let allow_stale_ms = if req.after.is_some() { 0 } else { req.read.allow_stale_ms };
-        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
+        let (_admission, read_view) =
+            self.admit_long_call_with_read_view(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
         let permit = self.authorize::<ListKeys>(ctx.caller()?, req.tenant, &read_view)?;
-        ctx.set_read_view(&read_view);
+        ctx.bind_answer_to_read_view(&read_view);
         let list = decide::list_keys(
-            &read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
+            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
             &permit,
             req.after,
             req.limit,

@@ -159,14 +159,14 @@ impl AgeLimit {
     }
 
     /// True if at least half of the time is left: enough to compute a long answer.
-    pub(crate) fn has_half_left(&self, now: Duration) -> bool {
+    pub(crate) fn has_half_of_max_age_left(&self, now: Duration) -> bool {
         self.is_fresh_at(now + self.max_age / 2)
     }
 }
 
 impl ReadView {
     /// The keys; `Sealed` if the node is sealed.
-    pub(crate) fn opened(&self) -> Result<&UnsealedKeys, Error> {
+    pub(crate) fn unsealed_keys(&self) -> Result<&UnsealedKeys, Error> {
         self.opened.as_deref().ok_or(Error::Unavailable(UnavailableReason::Sealed))
     }
 
@@ -196,8 +196,11 @@ impl Service {
         if !has_level() {
             self.feature_level_wanted.notify_one();
             drop(
-                runtime::timeout(FEATURE_LEVEL_WAIT, self.ledger.subscribe().wait_for(|_| has_level().then_some(())))
-                    .await,
+                runtime::timeout(
+                    FEATURE_LEVEL_WAIT,
+                    self.ledger.subscribe_to_applied_position().wait_for(|_| has_level().then_some(())),
+                )
+                .await,
             );
         }
         if has_level() { Ok(()) } else { Err(InvalidRequest::NeedsUpgrade.into()) }
@@ -220,7 +223,7 @@ impl Service {
             }
             None => {
                 let ReadTimeouts { leader, total } = timeouts;
-                let reached = self.ledger.read_index_with_stall_limit(leader, total).await;
+                let reached = self.ledger.wait_for_read_index_or_stall(leader, total).await;
                 reached.map_err(|error| self.read_index_error(error, timeouts))?
             }
         };
@@ -277,7 +280,7 @@ impl Service {
 
     /// Authorizes a cluster operation before any work is done for the caller. A change is authorized once more when it
     /// is decided.
-    pub(crate) async fn authorize_cluster_call<A: Action<On = Cluster>>(
+    pub(crate) async fn await_view_and_authorize_cluster_call<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,
     ) -> Result<ReadView, Error> {
@@ -286,19 +289,19 @@ impl Service {
         Ok(read_view)
     }
 
-    /// As [`Service::authorize_cluster_call`], but without a quorum it authorizes by this node's local roles. For calls
+    /// As [`Service::await_view_and_authorize_cluster_call`], but without a quorum it authorizes by this node's local roles. For calls
     /// that operators need in an outage and that disclose no key.
     pub(crate) async fn authorize_with_local_fallback<A: Action<On = Cluster>>(
         &self,
         ctx: &RequestContext,
     ) -> Result<ReadView, Error> {
-        let read_view = self.fall_back_to_local_view(ctx.await_read_view(ReadOptions::default()).await)?;
+        let read_view = self.local_view_if_no_quorum(ctx.await_read_view(ReadOptions::default()).await)?;
         drop(self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?);
         Ok(read_view)
     }
 
     /// Without a majority, returns this node's own records, which may be stale.
-    pub(crate) fn fall_back_to_local_view(&self, read_view: Result<ReadView, Error>) -> Result<ReadView, Error> {
+    pub(crate) fn local_view_if_no_quorum(&self, read_view: Result<ReadView, Error>) -> Result<ReadView, Error> {
         match read_view {
             // A caller's deadline may pass before this node has noticed that there is no majority.
             Err(Error::Unavailable(UnavailableReason::NoQuorum | UnavailableReason::Deadline)) => {
@@ -309,19 +312,19 @@ impl Service {
     }
 
     /// Refuses an operation that this node cannot serve in its seal state, before it waits for a quorum that may not exist.
-    pub(crate) fn check_seal_state(&self, operation: Operation) -> Result<(), Error> {
-        check_seal_state_allows(operation, self.seal_view())
+    pub(crate) fn check_seal_state_permits_operation(&self, operation: Operation) -> Result<(), Error> {
+        check_seal_state_allows(operation, self.current_seal_state())
     }
 
-    pub(crate) fn seal_view(&self) -> NodeSealState {
-        self.seal.state_for_policy(&self.ledger.view())
+    pub(crate) fn current_seal_state(&self) -> NodeSealState {
+        self.seal.node_seal_state(&self.ledger.view())
     }
 }
 
 /// Refuses an operation that a node in this seal state cannot serve.
 pub(crate) fn check_seal_state_allows(operation: Operation, seal: NodeSealState) -> Result<(), Error> {
     let rule = AccessRule::for_operation(operation).ok_or(Error::Denied)?;
-    Ok(rule.check_seal_state(seal)?)
+    Ok(rule.check_allowed_in_seal_state(seal)?)
 }
 
 pub(crate) fn to_unavailable_error(error: LedgerUnavailable) -> Error {

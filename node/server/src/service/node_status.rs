@@ -41,7 +41,7 @@ pub struct NodeStatusView {
 
 impl NodeStatusView {
     /// True if the node answers and can take part in Raft. A voter with a wiped disk answers, but cannot vote.
-    pub(crate) fn can_participate(&self) -> bool {
+    pub(crate) fn is_reachable_and_not_wiped(&self) -> bool {
         // A node that has just joined has heard a leader, and so has a term.
         let wiped = |report: &peer::StatusResponse| {
             report.seal() == peer::PeerSeal::Unfounded && (self.votes == Some(true) || report.term == 0)
@@ -51,7 +51,7 @@ impl NodeStatusView {
 }
 
 impl Service {
-    pub(crate) fn custodians(&self, view: &LedgerView) -> Option<Custodians> {
+    pub(crate) fn read_custodians_record(&self, view: &LedgerView) -> Option<Custodians> {
         let record = view.record(&RecordKey::singleton(Table::Custodians))?;
         Custodians::from_bytes(&record.value).ok()
     }
@@ -64,7 +64,7 @@ impl Service {
 
     /// Refuses unless this node's state is confirmed. A state received as a snapshot must be compared with other nodes before the node is
     /// opened with it.
-    pub(crate) async fn require_confirmed_state(&self) -> Result<(), Error> {
+    pub(crate) async fn require_state_confirmed_by_voters(&self) -> Result<(), Error> {
         if self.ledger.confirm_state_with_voters(STATE_CONFIRMATION_WAIT).await {
             Ok(())
         } else {
@@ -73,10 +73,10 @@ impl Service {
     }
 
     pub(crate) async fn query_node_status(&self, node: NodeId) -> NodeStatusView {
-        let (address, own) = (self.ledger.address(node).unwrap_or_default(), self.ledger.status());
+        let (address, own) = (self.ledger.address_of_node(node).unwrap_or_default(), self.ledger.status());
         let member = self.ledger.member_list().and_then(|member_list| member_list.member(node).cloned());
         let votes = own.members.iter().find(|(id, _)| *id == node).map(|(_, votes)| *votes);
-        let (location, matched) = (self.ledger.location(node), own.matched.get(&node).copied());
+        let (location, matched) = (self.ledger.location_of_node(node), own.matched.get(&node).copied());
         let view = NodeStatusView { node, address, location, member, votes, matched, report: None, refuses: false };
         let is_retired = view.member.as_ref().is_some_and(|member| member.role == MemberRole::Retired);
         if node == self.config.node {
@@ -94,7 +94,7 @@ impl Service {
 
     /// True if the node reports at any of its known addresses that it is open. All are asked, because an attacker with the node's key could
     /// announce a false address.
-    pub(crate) async fn is_open_at_any_address(&self, node: NodeId) -> bool {
+    pub(crate) async fn is_peer_unsealed_at_any_address(&self, node: NodeId) -> bool {
         let addresses = self.ledger.peer_addresses(node);
         let query =
             |address| self.call_peer_at_address((node, address), FrameKind::Status, &STATUS_REQUEST, STATUS_WAIT);
@@ -104,8 +104,9 @@ impl Service {
 
     /// What this node reports of itself to its peers.
     pub(crate) fn own_status(&self) -> peer::StatusResponse {
-        let (status, end, clock) = (self.ledger.status(), self.ledger.log_end(), self.clock_watch.read());
-        let state = match self.seal.state_for_policy(&self.ledger.view()) {
+        let (status, end, clock) =
+            (self.ledger.status(), self.ledger.log_end(), self.clock_watch.read_and_detect_jump());
+        let state = match self.seal.node_seal_state(&self.ledger.view()) {
             NodeSealState::Uninitialized => peer::PeerSeal::Unfounded,
             NodeSealState::Sealed => peer::PeerSeal::Sealed,
             NodeSealState::Open => peer::PeerSeal::Open,
@@ -170,7 +171,11 @@ mod tests {
             (None, Some(Unfounded), 5, true),
             (Some(true), None, 5, false),
         ] {
-            assert_eq!(view(votes, seal, term).can_participate(), can_participate, "{votes:?} {seal:?} {term}");
+            assert_eq!(
+                view(votes, seal, term).is_reachable_and_not_wiped(),
+                can_participate,
+                "{votes:?} {seal:?} {term}"
+            );
         }
     }
 }

@@ -37,10 +37,10 @@ impl Service {
     /// the one among several that `named` selects. A name that belongs to no tenant is ignored, because many clients
     /// must send one. This authorizes nothing, so this node's local records are good enough if they give an answer.
     pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
-        self.check_seal_state(ctx.operation())?;
+        self.check_seal_state_permits_operation(ctx.operation())?;
         let choose = || {
             let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys()?);
-            let own = self.authorizer.rights_of(ctx.caller()?, &view, Some(&*opened))?.object_tenants();
+            let own = self.authorizer.rights_of(ctx.caller()?, &view, Some(&*opened))?.tenants_with_object_rights();
             let named = named.and_then(|named| named.parse::<Segment>().ok());
             let exists = |tenant| decide::tenant_exists(&opened.txn_ctx(&view, self.env.clock.now()), tenant);
             let unmet = |reason| Err(InvalidRequest::FailedPrecondition(reason).into());
@@ -48,7 +48,7 @@ impl Service {
                 ([], _) => Err(Error::Denied),
                 (_, Some(named)) if own.contains(named) => Ok(named.clone()),
                 (_, Some(named)) if exists(named) => {
-                    ctx.set_subject(subject::for_tenant_objects(named));
+                    ctx.set_audit_subject(subject::for_tenant_objects(named));
                     unmet(
                         "the user name is that of a tenant in which you have no rights to objects: send the name of your own",
                     )
@@ -64,12 +64,12 @@ impl Service {
     }
 
     pub async fn create_object(&self, ctx: &RequestContext, req: NewObjectRequest) -> ResultWithRevision<ObjectRecord> {
-        let id = self.new_object_id(ctx, &req.tenant);
+        let id = self.draw_object_id_and_set_audit_subject(ctx, &req.tenant);
         let created =
             self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                decide::create_object(txn_ctx, permit, id, &req.new, metadata, drbg)
+                decide::generate_symmetric_key_object(txn_ctx, permit, id, &req.new, metadata, drbg)
             });
-        set_new_object_as_subject(ctx, &req.tenant, created.await)
+        correct_audit_subject_after_creation(ctx, &req.tenant, created.await)
     }
 
     pub async fn register_object(
@@ -77,18 +77,18 @@ impl Service {
         ctx: &RequestContext,
         (req, material): (NewObjectRequest, SecretBytes),
     ) -> ResultWithRevision<ObjectRecord> {
-        let id = self.new_object_id(ctx, &req.tenant);
+        let id = self.draw_object_id_and_set_audit_subject(ctx, &req.tenant);
         let registered =
             self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                decide::register_object(txn_ctx, permit, id, &req.new, &material, metadata, drbg)
+                decide::store_object_with_given_material(txn_ctx, permit, id, &req.new, &material, metadata, drbg)
             });
-        set_new_object_as_subject(ctx, &req.tenant, registered.await)
+        correct_audit_subject_after_creation(ctx, &req.tenant, registered.await)
     }
 
     /// Draws the ID before the decision, so that the audit record inside the transaction names the object.
-    fn new_object_id(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
+    fn draw_object_id_and_set_audit_subject(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
         let id = ObjectId(entropy::new_drbg(&*self.env.entropy).fresh().into_bytes());
-        ctx.set_subject(ObjectPath { tenant: tenant.clone(), id }.to_string());
+        ctx.set_audit_subject(ObjectPath { tenant: tenant.clone(), id }.to_string());
         id
     }
 
@@ -99,9 +99,9 @@ impl Service {
         (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
         edit: impl Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest>,
     ) -> ResultWithRevision<ObjectRecord> {
-        ctx.set_subject(path.to_string());
+        ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            decide::update_object(txn_ctx, permit, &edit, metadata, drbg)
+            decide::update_object_metadata(txn_ctx, permit, &edit, metadata, drbg)
         })
         .await
     }
@@ -111,7 +111,7 @@ impl Service {
         ctx: &RequestContext,
         (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
     ) -> ResultWithRevision<ObjectRecord> {
-        ctx.set_subject(path.to_string());
+        ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, decide::activate_object).await
     }
 
@@ -120,7 +120,7 @@ impl Service {
         ctx: &RequestContext,
         (path, compromised, idempotency_key): (ObjectPath, bool, OptionalIdempotencyKey),
     ) -> ResultWithRevision<ObjectRecord> {
-        ctx.set_subject(path.to_string());
+        ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide::revoke_object(txn_ctx, permit, compromised, metadata, drbg)
         })
@@ -132,11 +132,11 @@ impl Service {
         ctx: &RequestContext,
         (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
     ) -> ResultWithRevision<ObjectRecord> {
-        ctx.set_subject(path.to_string());
+        ctx.set_audit_subject(path.to_string());
         self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
             // Takes the latest of these times, so that a slow clock cannot shorten the wait. The voters are not asked:
             // that takes a second if one is silent.
-            let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read().without_jumps);
+            let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read_and_detect_jump().without_jumps);
             decide::destroy_object(txn_ctx, permit, from, metadata, drbg)
         })
         .await
@@ -147,8 +147,8 @@ impl Service {
         ctx: &RequestContext,
         (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
     ) -> ResultWithRevision<ObjectRecord> {
-        ctx.set_subject(path.to_string());
-        self.commit_change(ctx, path, idempotency_key, decide::restore_object).await
+        ctx.set_audit_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, decide::restore_destroyed_object).await
     }
 
     pub async fn list_restorable_objects(
@@ -156,18 +156,18 @@ impl Service {
         ctx: &RequestContext,
         (tenant, after): (Segment, Option<[u8; 32]>),
     ) -> ResultWithRevision<RestorableObjectList> {
-        ctx.set_subject(subject::for_tenant_objects(&tenant));
-        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        ctx.set_audit_subject(subject::for_tenant_objects(&tenant));
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
             Ok(decide::list_restorable_objects(txn_ctx, permit, after))
         })
     }
 
     pub async fn get_object(&self, ctx: &RequestContext, path: ObjectPath) -> ResultWithRevision<ObjectRecord> {
-        ctx.set_subject(path.to_string());
+        ctx.set_audit_subject(path.to_string());
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         self.authorize_and_read::<GetObject, _>(ctx, &read_view, path, |txn_ctx, permit| {
-            Ok(decide::read_object(txn_ctx, permit.scope())?.ok_or(InvalidRequest::NotFound)?)
+            Ok(decide::read_live_or_destroyed_object(txn_ctx, permit.scope())?.ok_or(InvalidRequest::NotFound)?)
         })
     }
 
@@ -176,15 +176,15 @@ impl Service {
         ctx: &RequestContext,
         (tenant, query): (Segment, ObjectQuery),
     ) -> ResultWithRevision<ObjectList> {
-        ctx.set_subject(subject::for_tenant_objects(&tenant));
-        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        ctx.set_audit_subject(subject::for_tenant_objects(&tenant));
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
             decide::list_objects(txn_ctx, permit, &query)
         })
     }
 
     /// The objects that match, newest first. Without a name, this reads all objects of the tenant.
-    pub async fn find_objects(
+    pub async fn find_matching_object_ids(
         &self,
         ctx: &RequestContext,
         tenant: Segment,
@@ -213,7 +213,9 @@ impl Service {
         ctx: &RequestContext,
         path: ObjectPath,
     ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
-        self.open_object::<ExportObject>(ctx, path).await.inspect(|_| _ = self.metrics.objects_exported.inc())
+        self.authorize_and_read_object_material::<ExportObject>(ctx, path)
+            .await
+            .inspect(|_| _ = self.metrics.objects_exported.inc())
     }
 
     pub async fn encrypt_raw(
@@ -221,7 +223,7 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
     ) -> ResultWithRevision<RawCiphertext> {
-        let ((object, key), revision) = self.open_object::<EncryptRaw>(ctx, path).await?;
+        let ((object, key), revision) = self.authorize_and_read_object_material::<EncryptRaw>(ctx, path).await?;
         Ok((raw::encrypt(&object, &key, &input, entropy::new_drbg(&*self.env.entropy).fresh())?, revision))
     }
 
@@ -230,7 +232,7 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
     ) -> ResultWithRevision<SecretBytes> {
-        let ((object, key), revision) = self.open_object::<DecryptRaw>(ctx, path).await?;
+        let ((object, key), revision) = self.authorize_and_read_object_material::<DecryptRaw>(ctx, path).await?;
         Ok((raw::decrypt(&object, &key, &input)?, revision))
     }
 
@@ -239,18 +241,18 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, MacInput),
     ) -> ResultWithRevision<Vec<u8>> {
-        let ((object, key), revision) = self.open_object::<MacRaw>(ctx, path).await?;
-        Ok((raw::mac(&object, &key, &input)?, revision))
+        let ((object, key), revision) = self.authorize_and_read_object_material::<MacRaw>(ctx, path).await?;
+        Ok((raw::compute_or_verify_mac(&object, &key, &input)?, revision))
     }
 
-    async fn open_object<A: Action<On = ObjectPath>>(
+    async fn authorize_and_read_object_material<A: Action<On = ObjectPath>>(
         &self,
         ctx: &RequestContext,
         path: ObjectPath,
     ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
-        ctx.set_subject(path.to_string());
+        ctx.set_audit_subject(path.to_string());
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
-        self.authorize_and_read(ctx, &read_view, path, decide::open_object::<A>)
+        self.authorize_and_read(ctx, &read_view, path, decide::read_object_with_material::<A>)
     }
 
     fn authorize_and_read<A: Action, T>(
@@ -261,21 +263,24 @@ impl Service {
         read: impl FnOnce(&TxnContext<'_>, Permit<A>) -> Result<T, Error>,
     ) -> ResultWithRevision<T> {
         let permit = self.authorize(ctx.caller()?, on, read_view)?;
-        ctx.set_read_view(read_view);
-        Ok((read(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), permit)?, read_view.revision()))
+        ctx.bind_answer_to_read_view(read_view);
+        Ok((
+            read(&read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()), permit)?,
+            read_view.revision(),
+        ))
     }
 }
 
 /// Corrects the subject of the audit record: a refused request created no object, and a repeated request created it
 /// earlier, with another ID.
-fn set_new_object_as_subject(
+fn correct_audit_subject_after_creation(
     ctx: &RequestContext,
     tenant: &Segment,
     answer: ResultWithRevision<ObjectRecord>,
 ) -> ResultWithRevision<ObjectRecord> {
     match &answer {
-        Ok((object, _)) => ctx.set_subject(object.path.to_string()),
-        Err(Error::Denied | Error::InvalidRequest(_)) => ctx.set_subject(subject::for_tenant_objects(tenant)),
+        Ok((object, _)) => ctx.set_audit_subject(object.path.to_string()),
+        Err(Error::Denied | Error::InvalidRequest(_)) => ctx.set_audit_subject(subject::for_tenant_objects(tenant)),
         Err(_) => {}
     }
     answer

@@ -137,9 +137,9 @@ struct PipelineStream<S> {
 }
 
 impl Service {
-    pub async fn open_pipeline(&self, ctx: &RequestContext, (): ()) -> Result<PipelinePermit, Error> {
-        let read_view = self.authorize_cluster_call::<MayPipeline>(ctx).await?;
-        ctx.set_read_view(&read_view);
+    pub async fn authorize_pipeline(&self, ctx: &RequestContext, (): ()) -> Result<PipelinePermit, Error> {
+        let read_view = self.await_view_and_authorize_cluster_call::<MayPipeline>(ctx).await?;
+        ctx.bind_answer_to_read_view(&read_view);
         Ok(PipelinePermit { caller: ctx.caller()?.clone() })
     }
 
@@ -222,8 +222,8 @@ impl Service {
             Err(error) => return fail_all(error, items),
         };
         let read_view = self.current_read_view(limit);
-        if let Some(answers) =
-            CallerAccess::new(self, caller, &read_view).try_run_inline(|access| execute_all(&items, &read_view, access))
+        if let Some(answers) = CallerAccess::new(self, caller, &read_view)
+            .run_inline_unless_slow(|access| execute_all(&items, &read_view, access))
         {
             return (answers, items);
         }
@@ -244,8 +244,8 @@ impl Service {
         slow.await.unwrap_or_default()
     }
 
-    fn current_arrival(&self) -> Arrival {
-        Arrival { arrived_at: self.boottime(), seal: self.seal_view() }
+    fn current_time_and_seal_state(&self) -> Arrival {
+        Arrival { arrived_at: self.boottime(), seal: self.current_seal_state() }
     }
 
     /// True if the caller may no longer open pipelines, according to the records that this node has applied. These are
@@ -291,7 +291,7 @@ fn execute_item(
             return Err(error.clone());
         }
     };
-    ctx.set_read_view(read_view);
+    ctx.bind_answer_to_read_view(read_view);
     Ok((output, read_view.revision()))
 }
 
@@ -373,17 +373,17 @@ where
     /// Receives the items that have arrived, as far as the limits allow. Their read index rounds begin afterwards.
     fn receive_items(&mut self, cx: &mut Context<'_>) {
         if self.items.is_some() && self.stopping.poll_unpin(cx).is_ready() {
-            return self.stop_input(UnavailableReason::Stopping.into());
+            return self.stop_input_with_error(UnavailableReason::Stopping.into());
         }
         let mut arrival = None;
         while !self.usage.is_full() {
             let Some(items) = &mut self.items else { break };
             match items.poll_next_unpin(cx) {
                 Poll::Ready(Some(Ok(item))) => {
-                    let arrival = *arrival.get_or_insert_with(|| self.service.current_arrival());
+                    let arrival = *arrival.get_or_insert_with(|| self.service.current_time_and_seal_state());
                     self.accept_item(item, arrival);
                 }
-                Poll::Ready(Some(Err(error))) => self.stop_input(error),
+                Poll::Ready(Some(Err(error))) => self.stop_input_with_error(error),
                 Poll::Ready(None) => self.items = None,
                 Poll::Pending => break,
             }
@@ -392,27 +392,29 @@ where
 
     /// Begins one read index round for all items that have arrived, once earlier ones are answered: a round costs the
     /// same for one item and for many.
-    fn maybe_begin_reads(&mut self, cx: &mut Context<'_>) {
+    fn begin_read_index_rounds_if_idle(&mut self, cx: &mut Context<'_>) {
         let busy = !self.awaiting_read_index.is_empty() || !self.ready.is_empty() || self.computing.is_some();
         let arrived: usize = self.arrived.iter().map(|group| group.items.len()).sum();
         let accepts_more = self.items.is_some() && !self.usage.is_full();
         if !busy && arrived > 0 && self.coalescer.poll_batch_ready(arrived, accepts_more, cx) {
-            std::mem::take(&mut self.arrived).into_iter().for_each(|group| self.begin_read(group));
+            std::mem::take(&mut self.arrived)
+                .into_iter()
+                .for_each(|group| self.begin_read_index_round_for_group(group));
         }
     }
 
-    fn begin_read(&self, group: ItemGroup) {
+    fn begin_read_index_round_for_group(&self, group: ItemGroup) {
         self.awaiting_read_index.push(Box::pin(self.service.clone().await_group_freshness(group)));
     }
 
     /// From here on the item has an audit record, even if the stream ends before the item is computed.
     fn accept_item(&mut self, PipelineItem { id, req }: PipelineItem, arrival: Arrival) {
-        let (read, item) = self.new_item(id, Box::new(req), 0, arrival.arrived_at);
+        let (read, item) = self.new_item_with_request_context(id, Box::new(req), 0, arrival.arrived_at);
         self.usage.add_item(item.bytes);
         self.enqueue_item(read, item, arrival);
     }
 
-    fn new_item(
+    fn new_item_with_request_context(
         &self,
         id: u64,
         req: Box<PipelineRequest>,
@@ -421,7 +423,7 @@ where
     ) -> (ReadOptions, QueuedItem) {
         let RequestSummary { operation, keys, bytes, read } = req.summary();
         let ctx = Box::new(self.service.begin_stream_item_request(&self.caller, operation, arrived_at));
-        ctx.set_keys(keys);
+        ctx.set_audited_keys(keys);
         (read, QueuedItem { id, req, ctx, bytes, attempts })
     }
 
@@ -447,13 +449,13 @@ where
     }
 
     /// Accepts no more input. The caller receives the first error.
-    fn stop_input(&mut self, error: Error) {
+    fn stop_input_with_error(&mut self, error: Error) {
         self.items = None;
         self.final_error.get_or_insert(error);
     }
 
     /// Continues with the next group. None if no progress is possible now.
-    fn advance_next_group(&mut self, cx: &mut Context<'_>) -> Option<()> {
+    fn poll_and_compute_next_group(&mut self, cx: &mut Context<'_>) -> Option<()> {
         while let Poll::Ready(Some(group)) = self.awaiting_read_index.poll_next_unpin(cx) {
             self.ready.push_back(group);
         }
@@ -461,7 +463,7 @@ where
             let mut group = self.ready.pop_front()?;
             let is_stale = group.limit.as_ref().is_ok_and(|limit| !self.service.is_still_fresh(*limit));
             if is_stale && group.read_attempts < COMPUTE_ATTEMPTS_MAX {
-                self.begin_read(group);
+                self.begin_read_index_round_for_group(group);
                 return Some(());
             }
             if is_stale {
@@ -481,12 +483,12 @@ where
     }
 
     /// The answer, if it may still be sent. An answer that became too old is computed again.
-    fn release_or_retry(&mut self, computed: ComputedItem) -> Option<PipelineItemAnswer> {
+    fn release_answer_or_requeue_if_stale(&mut self, computed: ComputedItem) -> Option<PipelineItemAnswer> {
         let ComputedItem { id, req, bytes, attempts, pending } = computed;
-        let final_check = pending.final_check();
+        let final_check = pending.check_staleness_before_sending();
         if attempts < COMPUTE_ATTEMPTS_MAX && matches!(final_check.stale_reason, Some(UnavailableReason::Overloaded)) {
-            let arrival = self.service.current_arrival();
-            let (read, item) = self.new_item(id, req, attempts, arrival.arrived_at);
+            let arrival = self.service.current_time_and_seal_state();
+            let (read, item) = self.new_item_with_request_context(id, req, attempts, arrival.arrived_at);
             self.enqueue_item(read, item, arrival);
             return None;
         }
@@ -494,7 +496,7 @@ where
         let operation = pending.ctx.operation();
         let outcome = pending.into_audited(final_check);
         if matches!(outcome.get_ref(), Err(Error::Denied)) && self.service.is_pipeline_denied(&self.caller) {
-            self.stop_input(Error::Denied);
+            self.stop_input_with_error(Error::Denied);
         }
         Some(PipelineItemAnswer { id, operation, outcome })
     }
@@ -510,7 +512,7 @@ where
         let this = self.get_mut();
         loop {
             while let Some(computed) = this.computed.pop_front() {
-                if let Some(answer) = this.release_or_retry(computed) {
+                if let Some(answer) = this.release_answer_or_requeue_if_stale(computed) {
                     if this.usage.is_empty() {
                         this.idle_timer.pause();
                     }
@@ -519,8 +521,8 @@ where
                 }
             }
             this.receive_items(cx);
-            this.maybe_begin_reads(cx);
-            if this.advance_next_group(cx).is_none() {
+            this.begin_read_index_rounds_if_idle(cx);
+            if this.poll_and_compute_next_group(cx).is_none() {
                 if !std::mem::take(&mut this.has_unflushed_answers) || this.usage.is_empty() {
                     // The stream waits for input, not for the caller to read answers.
                     this.idle_timer.pause();

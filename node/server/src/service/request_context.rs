@@ -101,7 +101,7 @@ pub(crate) struct PendingResponse<T> {
 
 impl<T> PendingResponse<T> {
     /// Checks whether the answer may still be sent, and returns the time of that check too. Call this last.
-    pub(crate) fn final_check(&self) -> FinalCheck {
+    pub(crate) fn check_staleness_before_sending(&self) -> FinalCheck {
         let now = self.ctx.service.boottime();
         FinalCheck { now, stale_reason: self.ctx.stale_reason_at(now) }
     }
@@ -139,8 +139,12 @@ pub(crate) struct FinalCheck {
 
 impl Service {
     /// Begins a request of the caller that presented this certificate.
-    pub fn request_context(self: &Arc<Self>, leaf_der: Option<&[u8]>, operation: Operation) -> RequestContext {
-        self.begin_request(authorizer::authenticate(leaf_der), operation)
+    pub fn begin_request_for_certificate(
+        self: &Arc<Self>,
+        leaf_der: Option<&[u8]>,
+        operation: Operation,
+    ) -> RequestContext {
+        self.begin_request(authorizer::caller_from_leaf_certificate(leaf_der), operation)
     }
 
     /// Begins a request that arrived over a stream, for the caller that opened the stream.
@@ -212,7 +216,7 @@ impl RequestContext {
     }
 
     /// Describes the call for the checks of approvals and security keys.
-    pub(super) fn to_approval_request<'a>(
+    pub(super) fn to_change_request_for_approval_check<'a>(
         &'a self,
         operation: Operation,
         idempotency_key: Option<&'a IdempotencyKey>,
@@ -245,7 +249,7 @@ impl RequestContext {
 
     /// As [`RequestContext::await_read_view`], but returns only how old an answer may become.
     pub(super) async fn await_freshness(&self, read: ReadOptions) -> Result<AgeLimit, Error> {
-        self.service.check_seal_state(self.operation)?;
+        self.service.check_seal_state_permits_operation(self.operation)?;
         let timeouts = ReadTimeouts { total: self.time_left(), ..self.service.default_read_timeouts() };
         let limit = self.service.await_freshness(read, timeouts).await?;
         // `GenerateFileKey` also works at lower feature levels.
@@ -291,27 +295,27 @@ impl RequestContext {
     }
 
     /// Sets the key that the request is about.
-    pub fn set_key(&self, name: &KeyName) {
-        self.set_keys(KeyNames::single(name));
+    pub fn set_audited_key(&self, name: &KeyName) {
+        self.set_audited_keys(KeyNames::single(name));
     }
 
     /// Sets the subject of a request that is not about a key: a text of [`claviger_core::audit::subject`].
-    pub(crate) fn set_subject(&self, subject: String) {
+    pub(crate) fn set_audit_subject(&self, subject: String) {
         self.state.lock().subject = Some(subject);
     }
 
     /// Sets what the request changes in its subject, as texts of [`claviger_core::audit::subject`].
-    pub(crate) fn set_details(&self, details: Vec<String>) {
+    pub(crate) fn set_audit_details(&self, details: Vec<String>) {
         self.state.lock().details = details;
     }
 
     /// Sets the keys that the request is about.
-    pub(crate) fn set_keys(&self, keys: KeyNames) {
+    pub(crate) fn set_audited_keys(&self, keys: KeyNames) {
         self.state.lock().keys = keys;
     }
 
     /// Sets the items of a batch. Each is counted in an audit record, whatever the outcome of the call.
-    pub(crate) fn set_items(&self, items: AuditItems) {
+    pub(crate) fn set_audited_batch_items(&self, items: AuditItems) {
         self.state.lock().items = items;
     }
 
@@ -326,17 +330,17 @@ impl RequestContext {
     }
 
     /// True if an answer made from the newest read view may be sent now.
-    pub(crate) fn may_send_answer(&self) -> bool {
+    pub(crate) fn is_answer_fresh_and_node_open(&self) -> bool {
         self.stale_reason().is_none()
     }
 
     /// Sets the revision that the answer reflects.
-    pub fn set_revision(&self, revision: u64) {
+    pub fn set_answer_revision(&self, revision: u64) {
         self.state.lock().revision = revision;
     }
 
     /// Sets the read view that the answer was computed from. If the view becomes too old, the answer is not sent.
-    pub(crate) fn set_read_view(&self, read_view: &ReadView) {
+    pub(crate) fn bind_answer_to_read_view(&self, read_view: &ReadView) {
         let mut state = self.state.lock();
         state.revision = read_view.revision();
         state.age_limit = Some(read_view.age_limit());
@@ -344,7 +348,7 @@ impl RequestContext {
     }
 
     /// Clears the read view, for an answer that discloses nothing: such an answer cannot become too old.
-    pub(crate) fn clear_read_view(&self) {
+    pub(crate) fn exempt_answer_from_staleness_check(&self) {
         let mut state = self.state.lock();
         (state.age_limit, state.used_keys) = (None, false);
     }
@@ -362,7 +366,7 @@ impl RequestContext {
     }
 
     /// The audit record that is stored with the transaction, before the outcome is known.
-    pub fn intent_record(&self) -> AuditRecord {
+    pub fn build_intent_audit_record(&self) -> AuditRecord {
         let state = self.state.lock();
         let fields = self.audit_fields(&state, OutcomeCode::Pending);
         // The details are known only later, when the transaction is decided.
@@ -371,9 +375,9 @@ impl RequestContext {
 
     /// Records that an earlier attempt of the same request succeeded. Any transaction that this attempt proposed was
     /// refused.
-    pub(crate) fn mark_replayed(&self, revision: u64) {
+    pub(crate) fn mark_as_replay_of_earlier_result(&self, revision: u64) {
         self.state.lock().proposed = None;
-        self.set_revision(revision);
+        self.set_answer_revision(revision);
     }
 
     /// Sets the proposed transaction, and the audit record that is stored with it.
@@ -384,7 +388,7 @@ impl RequestContext {
 
     /// Returns a receiver that gets this request if it is dropped without an audit record. The receiver must then audit
     /// it. Replaces an earlier receiver.
-    pub(super) fn take_over_on_drop(&self) -> oneshot::Receiver<RequestContext> {
+    pub(super) fn receive_context_if_dropped_unaudited(&self) -> oneshot::Receiver<RequestContext> {
         let (handover, abandoned) = oneshot::channel();
         self.state.lock().handover = Some(handover);
         abandoned
@@ -402,16 +406,16 @@ impl RequestContext {
                 Some(index) => records[index].count += 1,
                 None => {
                     first_of.push(n);
-                    records.push(ctx.build_main_record(&ctx.state.lock(), outcome));
+                    records.push(ctx.build_main_audit_record(&ctx.state.lock(), outcome));
                 }
             }
         }
         for (record, first) in records.iter().zip(&first_of) {
             service.metrics.count_responses(pending[*first].ctx.operation, record.outcome, record.count);
         }
-        let written = match service.audit_log.apply_rate_limit(&mut records, service.boottime()) {
-            true => service.audit_log.write_with_next_flush(records).await,
-            false => service.audit_log.write_all(records),
+        let written = match service.audit_log.charge_and_strip_if_over_rate_limit(&mut records, service.boottime()) {
+            true => service.audit_log.buffer_until_next_flood_flush(records).await,
+            false => service.audit_log.append_records(records),
         };
         let written = match written {
             Ok(()) if service.config.strict_audit => service.audit_log.sync().await,
@@ -430,7 +434,7 @@ impl RequestContext {
     pub async fn audit_answer<T>(mut self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
         self.audited = true;
         if mutation!(PageAfterAnswer) {
-            return self.audit_after_answering(answer);
+            return self.planted_bug_audit_after_answering(answer);
         }
         let outcome = OutcomeCode::from_result(&answer);
         let written = match self.write_audit_records(outcome).await {
@@ -478,7 +482,7 @@ impl RequestContext {
     }
 
     /// For a planted bug: the answer is sent before the record is written.
-    fn audit_after_answering<T>(self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
+    fn planted_bug_audit_after_answering<T>(self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
         let answer = self.stale_reason().map_or(answer, |error| Err(Error::Unavailable(error)));
         let outcome = OutcomeCode::from_result(&answer);
         runtime::spawn(async move {
@@ -516,7 +520,7 @@ impl RequestContext {
                 AuditRecordFields { outcome: OutcomeCode::Ok, proposed: None, ..self.audit_fields(&state, outcome) };
             records.push(AuditRecord { count: state.chunks_sent, ..self.service.build_audit_record(&sent_chunks) });
         }
-        records.push(AuditRecord { count: own, ..self.build_main_record(&state, outcome) });
+        records.push(AuditRecord { count: own, ..self.build_main_audit_record(&state, outcome) });
         for record in &records {
             self.service.metrics.count_responses(
                 record.operation.unwrap_or(self.operation),
@@ -549,7 +553,7 @@ impl RequestContext {
         }
     }
 
-    fn build_main_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
+    fn build_main_audit_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
         let record = self.service.build_audit_record(&self.audit_fields(state, outcome));
         AuditRecord { resource: record.resource.or(state.proposed_resource), ..record }
     }

@@ -31,7 +31,10 @@ pub struct DeleteRoleRequest {
 }
 
 /// Refuses the change if the rights have changed since the caller read them.
-fn check_expected_version(expected: Option<Version>, before: Option<&RoleWithRevision>) -> Result<(), InvalidRequest> {
+fn check_role_has_expected_revision(
+    expected: Option<Version>,
+    before: Option<&RoleWithRevision>,
+) -> Result<(), InvalidRequest> {
     let version = before.map_or(0, |(_, version)| *version);
     if expected.is_some_and(|expected| expected != version) { Err(InvalidRequest::Stale) } else { Ok(()) }
 }
@@ -48,12 +51,12 @@ impl Service {
     /// Replaces the roles and keys of an identity.
     pub async fn set_role(&self, ctx: &RequestContext, req: SetRoleRequest) -> Result<RoleWithRevision, Error> {
         let SetRoleRequest { role, expected, idempotency_key } = req;
-        ctx.set_subject(role.identity.to_string());
+        ctx.set_audit_subject(role.identity.to_string());
         let (_, version) = self
             .commit_change::<SetRole, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                let before = decide::read_role(txn_ctx, &role.identity)?;
-                check_expected_version(expected, before.as_ref())?;
-                ctx.set_details(subject::changed_rights(before.as_ref().map(|(role, _)| role), Some(&role)));
+                let before = decide::read_roles_and_grants(txn_ctx, &role.identity)?;
+                check_role_has_expected_revision(expected, before.as_ref())?;
+                ctx.set_audit_details(subject::changed_right_texts(before.as_ref().map(|(role, _)| role), Some(&role)));
                 let Decision { txn, .. } = decide::set_role(txn_ctx, permit, role.clone(), metadata, drbg)?;
                 Ok(Decision { txn, outcome: () })
             })
@@ -64,12 +67,12 @@ impl Service {
     /// Removes all rights of an identity.
     pub async fn delete_role(&self, ctx: &RequestContext, req: DeleteRoleRequest) -> Result<u64, Error> {
         let DeleteRoleRequest { identity, expected, idempotency_key } = req;
-        ctx.set_subject(identity.to_string());
+        ctx.set_audit_subject(identity.to_string());
         let (_, version) = self
             .commit_change::<DeleteRole, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                let before = decide::read_role(txn_ctx, &identity)?;
-                check_expected_version(expected, before.as_ref())?;
-                ctx.set_details(subject::changed_rights(before.as_ref().map(|(role, _)| role), None));
+                let before = decide::read_roles_and_grants(txn_ctx, &identity)?;
+                check_role_has_expected_revision(expected, before.as_ref())?;
+                ctx.set_audit_details(subject::changed_right_texts(before.as_ref().map(|(role, _)| role), None));
                 decide::delete_role(txn_ctx, permit, &identity, metadata, drbg)
             })
             .await?;
@@ -82,7 +85,7 @@ impl Service {
         ctx: &RequestContext,
         (key, idempotency_key): (KeyHash, OptionalIdempotencyKey),
     ) -> Result<u64, Error> {
-        ctx.set_subject(subject::for_certificate(&key));
+        ctx.set_audit_subject(subject::for_certificate(&key));
         let (_, version) = self
             .commit_change::<DenyCertificate, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
                 decide::deny_certificate(txn_ctx, permit, key, metadata, drbg)
@@ -92,15 +95,15 @@ impl Service {
     }
 
     /// Removes a denial.
-    pub async fn allow_certificate(
+    pub async fn remove_certificate_denial(
         &self,
         ctx: &RequestContext,
         (key, idempotency_key): (KeyHash, OptionalIdempotencyKey),
     ) -> Result<u64, Error> {
-        ctx.set_subject(subject::for_certificate(&key));
+        ctx.set_audit_subject(subject::for_certificate(&key));
         let (_, version) = self
             .commit_change::<AllowCertificate, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                decide::allow_certificate(txn_ctx, permit, key, metadata, drbg)
+                decide::lift_certificate_denial(txn_ctx, permit, key, metadata, drbg)
             })
             .await?;
         Ok(version)
@@ -108,10 +111,13 @@ impl Service {
 
     /// Also returns the revision that the answer reflects.
     pub async fn get_role(&self, ctx: &RequestContext, identity: Identity) -> Result<(RoleWithRevision, u64), Error> {
-        ctx.set_subject(identity.to_string());
-        let read_view = self.authorize_cluster_call::<GetRole>(ctx).await?;
-        ctx.set_read_view(&read_view);
-        let role = decide::read_role(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), &identity)?;
+        ctx.set_audit_subject(identity.to_string());
+        let read_view = self.await_view_and_authorize_cluster_call::<GetRole>(ctx).await?;
+        ctx.bind_answer_to_read_view(&read_view);
+        let role = decide::read_roles_and_grants(
+            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
+            &identity,
+        )?;
         Ok((role.ok_or(InvalidRequest::NotFound)?, read_view.revision()))
     }
 
@@ -120,11 +126,14 @@ impl Service {
         ctx: &RequestContext,
         (limit, after): (usize, Option<RoleCursor>),
     ) -> Result<RolePage, Error> {
-        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListRoles>(ctx.caller()?, Cluster, &read_view)?);
-        ctx.set_read_view(&read_view);
-        let list =
-            decide::list_roles(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), after, limit)?;
+        ctx.bind_answer_to_read_view(&read_view);
+        let list = decide::list_roles(
+            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
+            after,
+            limit,
+        )?;
         Ok(RolePage { roles: list.roles, next: list.next, revision: read_view.revision() })
     }
 
@@ -133,9 +142,9 @@ impl Service {
         ctx: &RequestContext,
         (): (),
     ) -> Result<(Vec<DeniedRecord>, u64), Error> {
-        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListDeniedCertificates>(ctx.caller()?, Cluster, &read_view)?);
-        ctx.set_read_view(&read_view);
-        Ok((decide::list_denied(&read_view.ledger)?, read_view.revision()))
+        ctx.bind_answer_to_read_view(&read_view);
+        Ok((decide::list_denied_certificates(&read_view.ledger)?, read_view.revision()))
     }
 }

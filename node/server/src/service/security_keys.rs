@@ -13,8 +13,8 @@ use claviger_core::security_key::{SecurityKeys, SshPublicKey};
 impl Service {
     /// Also returns the revision that the answer reflects.
     pub async fn list_security_keys(&self, ctx: &RequestContext) -> Result<(SecurityKeys, u64), Error> {
-        let read_view = self.authorize_cluster_call::<ListSecurityKeys>(ctx).await?;
-        ctx.set_read_view(&read_view);
+        let read_view = self.await_view_and_authorize_cluster_call::<ListSecurityKeys>(ctx).await?;
+        ctx.bind_answer_to_read_view(&read_view);
         Ok((decide::read_security_keys(&read_view.ledger)?, read_view.revision()))
     }
 
@@ -23,7 +23,7 @@ impl Service {
         ctx: &RequestContext,
         (holder, public, idempotency_key): (Identity, SshPublicKey, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        ctx.set_subject(holder.to_string());
+        ctx.set_audit_subject(holder.to_string());
         let change = self.commit_change::<AddSecurityKey, ()>(
             ctx,
             Cluster,
@@ -40,7 +40,7 @@ impl Service {
         ctx: &RequestContext,
         (holder, fingerprint, idempotency_key): (Identity, String, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        ctx.set_subject(holder.to_string());
+        ctx.set_audit_subject(holder.to_string());
         let change = self.commit_change::<RemoveSecurityKey, ()>(
             ctx,
             Cluster,
@@ -57,7 +57,7 @@ impl Service {
         ctx: &RequestContext,
         (holder, public, idempotency_key): (Identity, SshPublicKey, OptionalIdempotencyKey),
     ) -> Result<Version, Error> {
-        ctx.set_subject(holder.to_string());
+        ctx.set_audit_subject(holder.to_string());
         let change = self.commit_change::<ReplaceSecurityKeys, ()>(
             ctx,
             Cluster,

@@ -33,10 +33,10 @@ pub struct DecapsulateRequest {
 
 impl Service {
     pub async fn sign(&self, ctx: &RequestContext, req: SignRequest) -> Result<(VersionedSignature, u64), Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
-            key_cache::sign(access.key_access()?, permit, &req.input)
+            key_cache::sign_with_primary_version(access.key_access()?, permit, &req.input)
         })
         .await
     }
@@ -46,10 +46,10 @@ impl Service {
         ctx: &RequestContext,
         req: SignVersionRequest,
     ) -> Result<(VersionedSignature, u64), Error> {
-        ctx.set_key(&req.sign.name);
+        ctx.set_audited_key(&req.sign.name);
         self.run_key_operation(ctx, req.sign.read, move |access| {
             let permit = access.authorize(req.sign.name.clone())?;
-            key_cache::sign_version(access.key_access()?, permit, &req.sign.input, req.version, req.format)
+            key_cache::sign_with_chosen_version(access.key_access()?, permit, &req.sign.input, req.version, req.format)
         })
         .await
     }
@@ -59,7 +59,7 @@ impl Service {
         ctx: &RequestContext,
         (req, signed): (SignRequest, VersionedSignature),
     ) -> Result<(u32, u64), Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
             key_cache::verify(access.key_access()?, permit, &req.input, &signed)
@@ -72,7 +72,7 @@ impl Service {
         ctx: &RequestContext,
         req: DecapsulateRequest,
     ) -> Result<(DecryptOutput, u64), Error> {
-        ctx.set_key(&req.key.name);
+        ctx.set_audited_key(&req.key.name);
         self.run_key_operation(ctx, req.key.read, move |access| {
             let permit = access.authorize(req.key.name.clone())?;
             key_cache::decapsulate(access.key_access()?, permit, &req.ciphertext, req.key.version)
@@ -81,7 +81,7 @@ impl Service {
     }
 
     pub async fn get_public_key(&self, ctx: &RequestContext, req: KeyVersionRef) -> Result<(PublicKey, u64), Error> {
-        ctx.set_key(&req.name);
+        ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
             key_cache::public_key(access.key_access()?, permit, req.version)
@@ -94,10 +94,10 @@ impl Service {
         ctx: &RequestContext,
         (name, read): (KeyName, ReadOptions),
     ) -> Result<(PublicKeySet, u64), Error> {
-        ctx.set_key(&name);
+        ctx.set_audited_key(&name);
         self.run_key_operation(ctx, read, move |access| {
             let permit = access.authorize(name.clone())?;
-            key_cache::public_key_set(access.key_access()?, permit)
+            key_cache::build_jwks_of_usable_versions(access.key_access()?, permit)
         })
         .await
     }

@@ -37,25 +37,28 @@ enum SnapshotFileStage {
 
 impl Service {
     /// Exports the current state, as fresh as every other answer.
-    pub async fn save_snapshot(self: &Arc<Self>, ctx: &RequestContext, (): ()) -> Result<SnapshotFile, Error> {
+    pub async fn begin_snapshot_export(self: &Arc<Self>, ctx: &RequestContext, (): ()) -> Result<SnapshotFile, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let _permit = self.authorize::<SaveSnapshot>(ctx.caller()?, Cluster, &read_view)?;
         drop(read_view);
         // A snapshot of a rehearsal node would look like the newest backup.
-        if self.ledger.is_rehearsal() {
+        if self.ledger.is_restore_rehearsal() {
             return Err(InvalidRequest::FailedPrecondition(
                 "this node only rehearses a restore: save the real cluster",
             )
             .into());
         }
         // This node signs the file, so its state must be confirmed first, as before it is opened.
-        self.require_confirmed_state().await?;
+        self.require_state_confirmed_by_voters().await?;
         let export_guard = self.snapshot_exports.clone();
         if Arc::strong_count(&export_guard) > CONCURRENT_EXPORTS_MAX + 1 {
             return Err(UnavailableReason::Overloaded.into());
         }
-        let export =
-            self.ledger.export_snapshot().map_err(log_export_failure)?.ok_or(UnavailableReason::NotInitialized)?;
+        let export = self
+            .ledger
+            .export_snapshot()
+            .map_err(export_failure_to_logged_error)?
+            .ok_or(UnavailableReason::NotInitialized)?;
         let pinned = Arc::new(Mutex::new(Some((export, export_guard))));
         runtime::spawn(release_export_on_timeout_or_stop(Arc::downgrade(&pinned), self.stopping.subscribe()));
         Ok(SnapshotFile { service: self.clone(), pinned, stage: SnapshotFileStage::Head })
@@ -70,7 +73,8 @@ impl SnapshotFile {
         let (stage, piece) = match &self.stage {
             SnapshotFileStage::Head => (SnapshotFileStage::Parts, file::encode_header(export.header())),
             SnapshotFileStage::Parts => {
-                let (part, link) = export.next_part().map_err(log_export_failure)?.ok_or(MISSING_END_ERROR)?;
+                let (part, link) =
+                    export.next_part().map_err(export_failure_to_logged_error)?.ok_or(MISSING_END_ERROR)?;
                 let is_last = file::is_end_part(&part);
                 (
                     if is_last { SnapshotFileStage::Seal(link) } else { SnapshotFileStage::Parts },
@@ -101,7 +105,7 @@ async fn release_export_on_timeout_or_stop(pinned: Weak<PinnedExport>, mut stopp
 
 const MISSING_END_ERROR: InternalError = InternalError("an image has no end");
 
-fn log_export_failure(why: String) -> InternalError {
+fn export_failure_to_logged_error(why: String) -> InternalError {
     tracing::error!(why, "a snapshot of the state cannot be made");
     InternalError("a snapshot of the state cannot be made")
 }

@@ -30,11 +30,11 @@ impl Service {
         ctx: &RequestContext,
         after: TenantTag,
     ) -> Result<(Vec<Segment>, Option<TenantTag>, u64), Error> {
-        let (_admission, read_view) = self.admit_long_call(ctx, ReadOptions::default()).await?;
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListTenants>(ctx.caller()?, Cluster, &read_view)?);
-        ctx.set_read_view(&read_view);
-        let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let (names, next) = decide::list_tenants(&txn_ctx, after, TENANTS_PER_PAGE)?;
+        ctx.bind_answer_to_read_view(&read_view);
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let (names, next) = decide::list_tenants_with_keys(&txn_ctx, after, TENANTS_PER_PAGE)?;
         Ok((names, next, read_view.revision()))
     }
 
@@ -49,8 +49,9 @@ impl Service {
             all => return all.map(|(names, next, _)| (names, next)),
         }
         let (caller, read_view) = (ctx.caller()?, ctx.await_read_view(ReadOptions::default()).await?);
-        let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let grants = decide::read_role(&txn_ctx, caller.identity())?.into_iter().flat_map(|(role, _)| role.grants);
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let grants =
+            decide::read_roles_and_grants(&txn_ctx, caller.identity())?.into_iter().flat_map(|(role, _)| role.grants);
         let mut names: Vec<Segment> = grants.map(|grant| grant.tenant).collect();
         names.sort_unstable();
         names.dedup();
@@ -58,7 +59,7 @@ impl Service {
         if names.is_empty() {
             return Err(Error::Denied);
         }
-        ctx.set_read_view(&read_view);
+        ctx.bind_answer_to_read_view(&read_view);
         Ok((names, None))
     }
 
@@ -67,12 +68,14 @@ impl Service {
         ctx: &RequestContext,
         (tenant, read): (Segment, ReadOptions),
     ) -> Result<TenantWithRevision, Error> {
-        ctx.set_subject(subject::for_tenant_keys(&tenant));
+        ctx.set_audit_subject(subject::for_tenant_keys(&tenant));
         let read_view = ctx.await_read_view(read).await?;
         let tenant = self.authorize::<GetTenant>(ctx.caller()?, tenant, &read_view)?.into_scope();
-        ctx.set_read_view(&read_view);
-        let policy =
-            decide::read_tenant(&read_view.opened()?.txn_ctx(&read_view.ledger, self.env.clock.now()), &tenant)?;
+        ctx.bind_answer_to_read_view(&read_view);
+        let policy = decide::read_tenant_policy(
+            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
+            &tenant,
+        )?;
         Ok((tenant, policy, read_view.revision()))
     }
 
@@ -81,7 +84,7 @@ impl Service {
         ctx: &RequestContext,
         (tenant, objects_max, idempotency_key): (Segment, u32, OptionalIdempotencyKey),
     ) -> Result<TenantWithRevision, Error> {
-        ctx.set_subject(subject::for_tenant_objects(&tenant));
+        ctx.set_audit_subject(subject::for_tenant_objects(&tenant));
         let changed = self.commit_change(ctx, tenant.clone(), idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide::set_object_quota(txn_ctx, permit, objects_max, metadata, drbg)
         });
@@ -93,11 +96,11 @@ impl Service {
         ctx: &RequestContext,
         (tenant, req, idempotency_key): (Segment, UpdateTenantRequest, OptionalIdempotencyKey),
     ) -> Result<TenantWithRevision, Error> {
-        ctx.set_subject(subject::for_tenant_keys(&tenant));
-        ctx.set_details(subject::for_tenant_update(&req));
-        self.check_periods(req.rotation_period_ms, req.destroy_wait_ms.filter(|ms| *ms > 0))?;
+        ctx.set_audit_subject(subject::for_tenant_keys(&tenant));
+        ctx.set_audit_details(subject::for_tenant_update(&req));
+        self.check_rotation_and_destroy_periods(req.rotation_period_ms, req.destroy_wait_ms.filter(|ms| *ms > 0))?;
         let changed = self.commit_change(ctx, tenant.clone(), idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            decide::update_tenant(txn_ctx, permit, req, metadata, drbg)
+            decide::update_tenant_policy(txn_ctx, permit, req, metadata, drbg)
         });
         changed.await.map(|(policy, revision)| (tenant, policy, revision))
     }

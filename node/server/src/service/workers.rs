@@ -62,10 +62,10 @@ impl ReservedWorker {
     ) -> Result<ReservedWorker, Error> {
         let WorkerPool { callers, threads, .. } = &service.workers;
         let permits = async {
-            Some((callers.admit(*caller.key_hash()).await.ok()?, threads.clone().acquire_owned().await.ok()?))
+            Some((callers.await_admission(*caller.key_hash()).await.ok()?, threads.clone().acquire_owned().await.ok()?))
         };
         let permits = runtime::timeout(wait, permits).await.ok().flatten().ok_or(UnavailableReason::Overloaded)?;
-        if !limit.has_half_left(service.boottime()) {
+        if !limit.has_half_of_max_age_left(service.boottime()) {
             limit = service
                 .await_freshness(ReadOptions { allow_stale_ms: 0, ..read }, service.default_read_timeouts())
                 .await?;
@@ -74,14 +74,16 @@ impl ReservedWorker {
     }
 
     /// The thread stays taken until `work` ends, even if the caller has left.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(super) async fn run_on_blocking_thread<T: Send + 'static>(
         self,
         work: impl FnOnce(&ReadView, &CallerAccess<'_>) -> T + Send + 'static,
     ) -> (T, ReadView) {
         runtime::run_blocking(move || {
             let (_permits, read_view) = (self.permits, self.service.current_read_view(self.limit));
-            let output =
-                work(&read_view, &CallerAccess::new(&self.service, &self.caller, &read_view).for_worker_thread());
+            let output = work(
+                &read_view,
+                &CallerAccess::new(&self.service, &self.caller, &read_view).allowing_slow_operations(),
+            );
             (output, read_view)
         })
         .await
@@ -108,7 +110,7 @@ where
             Ok(worker) => worker,
             Err(error) => return (Err(error), items, limit),
         };
-        let turn = worker.run(move |read_view, access| {
+        let turn = worker.run_on_blocking_thread(move |read_view, access| {
             let turn_items = items.iter().skip(answers.len()).take(ITEMS_PER_TURN);
             answers.extend(turn_items.map(|item| answer(item, read_view, access)));
             (answers, items)

@@ -59,7 +59,7 @@ struct HsmProbeHistory {
 
 impl AutoUnseal {
     /// For a node that starts with this disk. If the disk cannot be read, custodians must open the node.
-    pub fn load(disk: &dyn Disk) -> Self {
+    pub fn load_from_manual_seal_marker(disk: &dyn Disk) -> Self {
         let noted = disk.read(Space::Node, SEALED_BY_HAND).map_or(true, |noted| noted.is_some());
         let requires_custodians = Mutex::new(noted);
         AutoUnseal {
@@ -71,7 +71,7 @@ impl AutoUnseal {
     }
 
     /// The result of the last probe; none before the first one, and without an HSM.
-    pub fn hsm_up(&self) -> Option<bool> {
+    pub fn last_hsm_probe_succeeded(&self) -> Option<bool> {
         self.probe_history.lock().last.as_ref().map(Result::is_ok)
     }
 
@@ -80,7 +80,7 @@ impl AutoUnseal {
         *self.requires_custodians.lock()
     }
 
-    fn is_hsm_lost(&self) -> bool {
+    fn has_too_many_failed_hsm_probes(&self) -> bool {
         self.probe_history.lock().failed_in_a_row >= FAILED_PROBES_MAX
     }
 
@@ -150,7 +150,7 @@ pub(crate) async fn auto_unseal_loop(unsealer: Weak<Unsealer>) {
     loop {
         open.borrow_and_update();
         let Some(unsealer) = unsealer.upgrade() else { return };
-        unsealer.auto_unseal_step().await;
+        unsealer.try_unseal_by_hsm_or_peers().await;
         drop(unsealer);
         // Wakes at once after an opening: its results must be stored before a possible power failure.
         if let Ok(Err(_)) = runtime::timeout(PROBE_EVERY, open.changed()).await {
@@ -160,12 +160,12 @@ pub(crate) async fn auto_unseal_loop(unsealer: Weak<Unsealer>) {
 }
 
 impl Unsealer {
-    async fn auto_unseal_step(&self) {
+    async fn try_unseal_by_hsm_or_peers(&self) {
         if self.service.seal.is_open() {
-            return self.reenable_auto_unseal().await;
+            return self.clear_seal_marker_and_arm_hsm_slots().await;
         }
         if let Some(module) = &self.service.config.hsm
-            && self.auto_unseal.hsm_up() == Some(true)
+            && self.auto_unseal.last_hsm_probe_succeeded() == Some(true)
         {
             match self.open_by_hsm(module).await {
                 Ok(()) => {}
@@ -173,7 +173,7 @@ impl Unsealer {
             }
         }
         // No peer is asked before the first probe: the HSM may still open the node.
-        let by_hsm = self.service.config.hsm.is_some() && self.auto_unseal.hsm_up().is_none();
+        let by_hsm = self.service.config.hsm.is_some() && self.auto_unseal.last_hsm_probe_succeeded().is_none();
         if !self.service.seal.is_open() && self.service.config.by_peers && !by_hsm {
             self.request_unseal_from_peers().await;
         }
@@ -181,14 +181,15 @@ impl Unsealer {
 
     /// True if the node must stay sealed because its HSM does not answer.
     pub(crate) fn is_required_hsm_lost(&self) -> bool {
-        self.service.config.hsm.as_ref().is_some_and(|module| module.required) && self.auto_unseal.is_hsm_lost()
+        self.service.config.hsm.as_ref().is_some_and(|module| module.required)
+            && self.auto_unseal.has_too_many_failed_hsm_probes()
     }
 
     /// Once a node is open, deletes the note that an operator sealed it, and lets HSMs open nodes again after a seal-all.
-    async fn reenable_auto_unseal(&self) {
+    async fn clear_seal_marker_and_arm_hsm_slots(&self) {
         self.auto_unseal.blocked_reason.lock().clear();
         let done = match self.clear_manual_seal_marker().await {
-            Ok(()) => self.arm_hsm_slots().await,
+            Ok(()) => self.rearm_hsm_slots_after_seal_all().await,
             Err(_) => Err(DISK_FAILED),
         };
         if let Err(why) = done {
@@ -196,20 +197,20 @@ impl Unsealer {
         }
     }
 
-    async fn arm_hsm_slots(&self) -> Result<(), Error> {
+    async fn rearm_hsm_slots_after_seal_all(&self) -> Result<(), Error> {
         let txn = {
             let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
             // A seal-all may be applied that has not sealed this node yet. This node's opening says nothing about the new seal epoch.
             let is_same_epoch =
                 view.newest_config().is_some_and(|signed_config| signed_config.config.seal_epoch == opened.seal_epoch);
-            if !is_same_epoch || !decide::has_unarmed_slots(&view)? {
+            if !is_same_epoch || !decide::has_hsm_slots_disarmed_by_seal_all(&view)? {
                 return Ok(());
             }
             let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
-            decide::arm_slots(&opened.txn_ctx(&view, self.service.env.clock.now()), &mut drbg)?
+            decide::rearm_hsm_slots_after_seal_all(&opened.txn_ctx(&view, self.service.env.clock.now()), &mut drbg)?
         };
         if let Some(txn) = txn {
-            self.service.try_commit_internal(txn).await?;
+            self.service.try_commit_once(txn).await?;
         }
         Ok(())
     }
@@ -217,7 +218,7 @@ impl Unsealer {
     /// Opens the node with a slot of its HSM, unless there is nothing to open yet, or only custodians may open it.
     async fn open_by_hsm(&self, module: &NodeHsm) -> Result<(), AutoUnsealBlocked> {
         // Read first: a seal increments this count before it wipes the keys.
-        let seal_history = self.seal_history.lock().count();
+        let seal_history = self.seal_history.lock().seals_since_start();
         let mandate = self.service.ledger.pending_mandate().map(|signed| signed.mandate);
         // A restored snapshot needs custodians' shares.
         let restored = mandate.as_ref().is_some_and(|mandate| !matches!(mandate.source, RecoverySource::Survivor(_)));
@@ -237,27 +238,28 @@ impl Unsealer {
             return Err(AutoUnsealBlocked(BLOCKED_BY_OLD_MANDATE.into()));
         }
         let view = self.service.await_read_view(ReadOptions::default()).await?.ledger;
-        let slots = decide::armed_slots(&view, self.service.config.node)?;
+        let slots = decide::hsm_slots_allowed_to_unseal(&view, self.service.config.node)?;
         if slots.is_empty() && decide::requires_custodians_and_hsm(&decide::read_slots(&view)?) {
             return Err(AutoUnsealBlocked(BLOCKED_BY_TWO_FACTOR_SLOTS.into()));
         }
-        if slots.is_empty() && decide::has_unarmed_slots(&view)? {
+        if slots.is_empty() && decide::has_hsm_slots_disarmed_by_seal_all(&view)? {
             return Err(AutoUnsealBlocked(BLOCKED_BY_SEAL_ALL.into()));
         }
         self.check_ready_to_open().await?;
         let config = view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config.clone();
         let (lineage, commitment) = (&config.lineage, &config.root_commitment);
-        let root =
-            unlock_first_slot(module, &slots, lineage, |slot, seed| slot.unlock_with_seed(seed, lineage, commitment))
-                .await?;
+        let root = read_first_slot_the_hsm_unlocks(module, &slots, lineage, |slot, seed| {
+            slot.unlock_root_key_with_seed(seed, lineage, commitment)
+        })
+        .await?;
         let view = match mandate {
             None => view,
             // Custodians have signed a mandate for this node.
             Some(_) => {
-                if let Err(why) = self.begin_generation(&root).await {
+                if let Err(why) = self.begin_generation_if_mandate_pending(&root).await {
                     // Without this, a later attempt while the others are unreachable for a moment would end a living cluster.
                     if matches!(why, Error::InvalidRequest(_)) {
-                        self.disable_auto_unseal().await?;
+                        self.require_custodians_to_unseal().await?;
                     }
                     return Err(why.into());
                 }
@@ -280,24 +282,29 @@ impl Unsealer {
     ///
     /// # Errors
     /// `WithoutHsm`, `HsmAway`: custodians must offer their shares to another node, or later.
-    pub(crate) async fn unlock_hsm_half(&self, view: &LedgerView) -> Result<Option<RootKeyHalf>, Error> {
+    pub(crate) async fn unlock_hsm_half_of_root_if_needed(
+        &self,
+        view: &LedgerView,
+    ) -> Result<Option<RootKeyHalf>, Error> {
         let lineage = self.service.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
         self.unlock_hsm_half_from_slots(decide::read_slots(view)?, lineage).await
     }
 
-    /// As [`Unsealer::unlock_hsm_half`], for any slots, such as those of a snapshot.
+    /// As [`Unsealer::unlock_hsm_half_of_root_if_needed`], for any slots, such as those of a snapshot.
     pub(crate) async fn unlock_hsm_half_from_slots(
         &self,
         slots: Vec<KeySlot>,
         lineage: Lineage,
     ) -> Result<Option<RootKeyHalf>, Error> {
-        let slots = decide::hsm_half_slots(slots, self.service.config.node);
+        let slots = decide::hsm_slots_holding_half_of_root(slots, self.service.config.node);
         if slots.is_empty() {
             return Ok(None);
         }
         let module = self.service.config.hsm.as_ref().ok_or(UnavailableReason::WithoutHsm)?;
-        let half =
-            unlock_first_slot(module, &slots, &lineage, |slot, seed| slot.unlock_half_with_seed(seed, &lineage)).await;
+        let half = read_first_slot_the_hsm_unlocks(module, &slots, &lineage, |slot, seed| {
+            slot.unlock_half_with_seed(seed, &lineage)
+        })
+        .await;
         match half {
             Ok(half) => Ok(Some(half)),
             Err(UnavailableReason::NoSlot) => Err(UnavailableReason::WithoutHsm.into()),
@@ -327,7 +334,7 @@ impl Unsealer {
     }
 
     /// Creates a slot for this node's HSM, and unlocks it once as a test.
-    pub(crate) async fn create_hsm_slot(&self, module: &NodeHsm) -> Result<KeySlot, Error> {
+    pub(crate) async fn build_and_test_hsm_slot(&self, module: &NodeHsm) -> Result<KeySlot, Error> {
         let (new, lineage) = {
             let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
             let kind = SlotKind::Hsm { node: self.service.config.node, seal_epoch: opened.seal_epoch };
@@ -347,16 +354,19 @@ impl Unsealer {
         let opened = self.service.seal.unsealed_keys()?;
         let slot =
             new.into_key_slot(locked, &opened.root, &lineage, &mut entropy::new_drbg(&*self.service.env.entropy));
-        let opens = slot.unlock_with_seed(seed.expose(), &lineage, &opened.root.commitment(&lineage)).is_some();
+        let opens =
+            slot.unlock_root_key_with_seed(seed.expose(), &lineage, &opened.root.commitment(&lineage)).is_some();
         if opens { Ok(slot) } else { Err(InternalError("the HSM cannot decrypt what it has encrypted").into()) }
     }
 
     /// Seals the node at once on request, and notes that on disk, so that no HSM opens it after a restart. The future completes when the
     /// keys are wiped and the note is durable.
-    pub(crate) fn seal_manually(&self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
+    pub(crate) fn seal_and_persist_manual_seal_marker(
+        &self,
+    ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let mut by_hand = self.auto_unseal.requires_custodians.lock();
         // Repeated calls must not end a running ceremony, or they could keep custodians from opening the node.
-        let (wiped, noted) = (self.seal_this_node_only(*by_hand), self.write_manual_seal_marker(true));
+        let (wiped, noted) = (self.seal_this_node_only(*by_hand), self.write_or_delete_manual_seal_marker(true));
         *by_hand = true;
         async move {
             wiped.await;
@@ -365,11 +375,11 @@ impl Unsealer {
     }
 
     /// From now on only custodians may open the node, also after a restart.
-    async fn disable_auto_unseal(&self) -> Result<(), Error> {
+    async fn require_custodians_to_unseal(&self) -> Result<(), Error> {
         let noted = {
             let mut by_hand = self.auto_unseal.requires_custodians.lock();
             *by_hand = true;
-            self.write_manual_seal_marker(true)
+            self.write_or_delete_manual_seal_marker(true)
         };
         noted.await.map_err(|_| DISK_FAILED)
     }
@@ -381,10 +391,10 @@ impl Unsealer {
             return Box::pin(async { Ok(()) });
         }
         *by_hand = false;
-        self.write_manual_seal_marker(false)
+        self.write_or_delete_manual_seal_marker(false)
     }
 
-    fn write_manual_seal_marker(&self, sealed: bool) -> BoxFuture<'static, Result<(), DiskFailed>> {
+    fn write_or_delete_manual_seal_marker(&self, sealed: bool) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let mut batch = Batch::default();
         match sealed {
             true => batch.put(Space::Node, SEALED_BY_HAND, &[][..]),
@@ -397,7 +407,7 @@ impl Unsealer {
 const DISK_FAILED: Error = Error::Internal(InternalError("the disk failed"));
 
 /// The content of the first slot that the HSM unlocks, read by `read_slot`.
-async fn unlock_first_slot<T>(
+async fn read_first_slot_the_hsm_unlocks<T>(
     module: &NodeHsm,
     slots: &[KeySlot],
     lineage: &Lineage,

@@ -64,7 +64,7 @@ struct ReencryptionStep {
 impl Unsealer {
     /// True on the leader, or on the first open node while the leader is sealed.
     async fn is_responsible_for_barrier_terms(&self) -> bool {
-        let mut others: Vec<NodeId> = self.other_members().iter().map(|member| member.node).collect();
+        let mut others: Vec<NodeId> = self.other_active_members().iter().map(|member| member.node).collect();
         let leader = self.service.ledger.status().leader;
         others.retain(|node| Some(*node) == leader || *node < self.service.config.node);
         if !self.service.seal.is_open() || leader == Some(self.service.config.node) {
@@ -77,7 +77,7 @@ impl Unsealer {
     async fn run_reencryption_step(&self, pass: Option<ReencryptionPass>) -> Result<Option<ReencryptionPass>, Error> {
         let Some(ReencryptionStep { txn, last, pass }) = self.plan_reencryption_step(pass)? else { return Ok(None) };
         if let Some(txn) = txn
-            && self.service.try_commit_internal(txn).await?
+            && self.service.try_commit_once(txn).await?
             && last
         {
             tracing::info!(
@@ -96,7 +96,7 @@ impl Unsealer {
         if txn_ctx.keyring_version != view.version(&RecordKey::singleton(Table::Keyring)) {
             return Ok(None);
         }
-        if opened.keyring.term_count() == 1 {
+        if opened.keyring.barrier_term_count() == 1 {
             let txn = decide::rotate_barrier_if_due(&txn_ctx, &opened.root, drbg)?;
             return Ok(txn.map(|txn| ReencryptionStep { txn: Some(txn), last: false, pass: None }));
         }

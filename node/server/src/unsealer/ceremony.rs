@@ -86,34 +86,34 @@ impl HostedCeremony {
         self.ceremony.progress().id == *id
     }
 
-    /// As [`Ceremony::presented`].
+    /// As [`Ceremony::share_proofs_for_transcript`].
     pub fn presented_shares(&self) -> Vec<PresentedShare> {
-        self.ceremony.presented_shares()
+        self.ceremony.share_proofs_for_transcript()
     }
 
-    /// As [`Ceremony::shares`].
+    /// As [`Ceremony::accepted_shares_with_proofs`].
     pub fn shares(&self) -> impl Iterator<Item = (&AcceptedShare, &Share, &PresenceProof)> {
-        self.ceremony.shares()
+        self.ceremony.accepted_shares_with_proofs()
     }
 
     /// True if the ceremony has expired or has enough shares.
-    pub fn is_over(&self, now: UnixMs) -> bool {
+    pub fn is_expired_or_complete(&self, now: UnixMs) -> bool {
         self.is_expired(now) || self.ceremony.is_complete()
     }
 
     /// The time since the first share was offered.
     pub(super) fn first_share_age(&self, now: Duration) -> Duration {
-        self.share_age.map_or(Duration::ZERO, |share_age| share_age.first_age(now))
+        self.share_age.map_or(Duration::ZERO, |share_age| share_age.first_share_age(now))
     }
 
     /// True if its last share was offered before the last share of `then`. `then` may be reported up to [`HELLO_WAIT`] too old.
-    pub(super) fn has_shares_from_before(&self, then: ShareAge, now: Duration) -> bool {
-        self.share_age.is_some_and(|ours| ours.last_age(now) + HELLO_WAIT >= then.last_age(now))
+    pub(super) fn last_share_is_older_than(&self, then: ShareAge, now: Duration) -> bool {
+        self.share_age.is_some_and(|ours| ours.last_share_age(now) + HELLO_WAIT >= then.last_share_age(now))
     }
 
     /// The number of accepted shares, while the ceremony waits for more.
-    pub fn pending_share_count(&self, now: UnixMs) -> Option<usize> {
-        (!self.is_over(now)).then(|| self.progress().accepted.len())
+    pub fn accepted_share_count_while_waiting(&self, now: UnixMs) -> Option<usize> {
+        (!self.is_expired_or_complete(now)).then(|| self.progress().accepted.len())
     }
 
     /// True if the ceremony belongs to the current generation and seal epoch, and its custodians' shares are still valid. So a seal-all and
@@ -127,10 +127,15 @@ impl HostedCeremony {
 
     /// The list of custodians that took part, signed by this node.
     fn signed_transcript(&self, identity: &SigningKey) -> Transcript {
-        Transcript::sign(self.signed_key.clone(), self.custodians.clone(), self.ceremony.presented_shares(), identity)
+        Transcript::sign(
+            self.signed_key.clone(),
+            self.custodians.clone(),
+            self.ceremony.share_proofs_for_transcript(),
+            identity,
+        )
     }
 
-    fn add_share(&mut self, now: UnixMs, offer: &ShareOffer) -> Result<CeremonyProgress, Error> {
+    fn decrypt_and_add_share(&mut self, now: UnixMs, offer: &ShareOffer) -> Result<CeremonyProgress, Error> {
         let (index, bearer) = (offer.index, &offer.bearer);
         self.ceremony.precheck_offer(now, &offer.ceremony, bearer, index)?;
         let unreadable = || self.ceremony.build_refusal(index, bearer, ShareRefusalReason::Unreadable);
@@ -142,15 +147,17 @@ impl HostedCeremony {
 
 impl Unsealer {
     /// Hosts a new ceremony, unless this node hosts one already.
-    pub(crate) fn host_ceremony(&self, opener: &Identity, view: &LedgerView) -> Result<(), Error> {
+    pub(crate) fn host_ceremony_unless_running(&self, opener: &Identity, view: &LedgerView) -> Result<(), Error> {
         let now = self.service.env.clock.now();
         let mut hosted = self.ceremony.lock();
         let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
-        if let Some(open) = hosted.as_mut().filter(|c| !c.is_over(now) && c.is_valid_for_config(config)) {
+        if let Some(open) = hosted.as_mut().filter(|c| !c.is_expired_or_complete(now) && c.is_valid_for_config(config))
+        {
             open.stuck = false;
             return Ok(());
         }
-        let custodians = self.service.custodians(view).ok_or(InternalError("there is no record of custodians"))?;
+        let custodians =
+            self.service.read_custodians_record(view).ok_or(InternalError("there is no record of custodians"))?;
         let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
         let key = CeremonyKey {
             lineage: config.lineage,
@@ -160,11 +167,11 @@ impl Unsealer {
             opener: opener.clone(),
             opened: now,
             host: self.service.config.node,
-            incarnation: self.service.ledger.incarnation(),
+            incarnation: self.service.ledger.start_count(),
             expires: now.plus_ms(CEREMONY_MS),
-            public: secret.public(),
+            public: secret.public_key(),
         };
-        let ceremony = Ceremony::open(key.clone(), &custodians)
+        let ceremony = Ceremony::for_custodians(key.clone(), &custodians)
             .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
         let signed_key = key.sign(&self.service.config.identity);
         *hosted = Some(HostedCeremony { ceremony, signed_key, secret, custodians, share_age: None, stuck: false });
@@ -179,8 +186,8 @@ impl Unsealer {
         view: &LedgerView,
     ) -> Result<(CeremonyProgress, Vec<NodeId>), Error> {
         // Checked before the share is accepted, so that the custodian can offer it again, here or to another node.
-        let by_hsm = self.check_can_accept_shares(view).await?;
-        let seal_history = self.seal_history.lock().count();
+        let by_hsm = self.check_openable_and_unlock_hsm_half(view).await?;
+        let seal_history = self.seal_history.lock().seals_since_start();
         let AcceptedShareOutcome { progress, complete, seal_epoch, share_age } = self.add_share_to_ceremony(offer)?;
         *self.initialized.lock() = None;
         tracing::info!(index = offer.index, bearer = %offer.bearer, "a share was accepted");
@@ -190,7 +197,8 @@ impl Unsealer {
         // The shares are used up, so the opening must continue even if the caller of the last one disconnects.
         let unsealer = self.clone();
         let since = (seal_history, share_age);
-        let opening = runtime::spawn(async move { unsealer.begin_generation_and_open(root, seal_epoch, since).await });
+        let opening =
+            runtime::spawn(async move { unsealer.finish_any_recovery_and_open(root, seal_epoch, since).await });
         opening.await.map_err(|_| UnavailableReason::Stopping)??;
         let unsealer = self.clone();
         let handing = runtime::spawn(async move {
@@ -206,11 +214,14 @@ impl Unsealer {
 
     /// Checks that this node could be opened with enough shares, and returns the HSM's half of the root key if one is needed. On failure,
     /// marks the hosted ceremony as stuck.
-    pub(super) async fn check_can_accept_shares(&self, view: &LedgerView) -> Result<Option<RootKeyHalf>, Error> {
+    pub(super) async fn check_openable_and_unlock_hsm_half(
+        &self,
+        view: &LedgerView,
+    ) -> Result<Option<RootKeyHalf>, Error> {
         let able = async {
             self.check_ready_to_open().await?;
-            self.check_others_not_back().await?;
-            self.unlock_hsm_half(view).await
+            self.check_lost_nodes_not_back_if_recovering().await?;
+            self.unlock_hsm_half_of_root_if_needed(view).await
         };
         let able = able.await;
         if let Some(open) = self.ceremony.lock().as_mut() {
@@ -219,13 +230,13 @@ impl Unsealer {
         able
     }
 
-    async fn begin_generation_and_open(
+    async fn finish_any_recovery_and_open(
         &self,
         root: RootKey,
         seal_epoch: u64,
         since: (u64, ShareAge),
     ) -> Result<(), Error> {
-        self.begin_generation(&root).await?;
+        self.begin_generation_if_mandate_pending(&root).await?;
         let view = self.service.ledger.view();
         // A seal-all has no effect on a node that is sealed already, but it still ends the ceremony.
         let is_same_epoch =
@@ -250,12 +261,12 @@ impl Unsealer {
         let share_age = ShareAge::with_added_share(ceremony.share_age, offer.passed_on, stopwatch)
             .ok_or(InvalidRequest::NoCeremony)?;
         // As for a root key from another node: shares offered before this node was sealed do not open it.
-        let sealed_since =
-            offer.passed_on.is_some() && self.seal_history.lock().was_sealed_or_started_after(share_age, stopwatch);
+        let sealed_since = offer.passed_on.is_some()
+            && self.seal_history.lock().was_sealed_or_started_after_shares(share_age, stopwatch);
         if sealed_since {
             return Err(InvalidRequest::NoCeremony.into());
         }
-        let progress = ceremony.add_share(now, offer)?;
+        let progress = ceremony.decrypt_and_add_share(now, offer)?;
         ceremony.share_age = Some(share_age);
         let unsealing = ceremony.ceremony.combine_shares().transpose();
         let unsealing = unsealing.map_err(|_| InternalError("checked shares did not combine"))?;
@@ -277,19 +288,21 @@ impl Unsealer {
     ) -> Result<RootKey, Error> {
         let now = self.service.ledger.view();
         let root = |view: &LedgerView| view.newest_config().map(|signed_config| signed_config.config.root);
-        let by_hsm = if root(&now) == root(view) { by_hsm } else { self.unlock_hsm_half(&now).await? };
-        self.unlock_root(unsealing, by_hsm, &now)
+        let by_hsm =
+            if root(&now) == root(view) { by_hsm } else { self.unlock_hsm_half_of_root_if_needed(&now).await? };
+        self.unlock_root_with_combined_shares(unsealing, by_hsm, &now)
     }
 
     /// Unlocks the root key with the combined shares, and with the HSM's half if one is needed.
-    fn unlock_root(
+    fn unlock_root_with_combined_shares(
         &self,
         unsealing: &Secret32,
         by_hsm: Option<RootKeyHalf>,
         view: &LedgerView,
     ) -> Result<RootKey, Error> {
         let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
-        let custodians = self.service.custodians(view).ok_or(InternalError("there is no record of custodians"))?;
+        let custodians =
+            self.service.read_custodians_record(view).ok_or(InternalError("there is no record of custodians"))?;
         let context = ShareContext::from_custodians(config.lineage, &custodians)
             .map_err(|_| InternalError("the custodians record speaks of no possible sharing"))?;
         let kind = SlotKind::Custodians { epoch: custodians.epoch };
@@ -299,9 +312,9 @@ impl Unsealer {
             .ok_or(InternalError("no slot is locked by these shares"))?;
         let slot_kek = SlotKek::from_unsealing_secret(unsealing, &context, slot.number);
         let root = match by_hsm {
-            None => slot.unlock(&slot_kek, &config.lineage, &config.root_commitment),
+            None => slot.unlock_root_key(&slot_kek, &config.lineage, &config.root_commitment),
             Some(half) => {
-                let theirs = slot.unlock_half(&slot_kek, &config.lineage);
+                let theirs = slot.unlock_root_key_half(&slot_kek, &config.lineage);
                 theirs.and_then(|theirs| theirs.combine(&half, &config.lineage, &config.root_commitment))
             }
         };
@@ -314,7 +327,7 @@ impl Unsealer {
         let config = &view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config;
         let slot = decide::read_slots(&view)?.into_iter().find(|s| s.kind == SlotKind::Static);
         let slot = slot.ok_or(InternalError("the cluster has no static slot"))?;
-        let root = slot.unlock(&SlotKek::from_static_key(key), &config.lineage, &config.root_commitment);
+        let root = slot.unlock_root_key(&SlotKek::from_static_key(key), &config.lineage, &config.root_commitment);
         self.open_with_root(
             root.ok_or(InternalError("the key file is not that of the static slot"))?,
             &view,
@@ -332,7 +345,7 @@ impl Unsealer {
         by: OpenedBy,
     ) -> Result<(), Error> {
         let mut counted = self.seal_history.lock();
-        if counted.count() != seal_history {
+        if counted.seals_since_start() != seal_history {
             return Err(UnavailableReason::Sealed.into());
         }
         self.open_with_root(root, view, by)?;
@@ -349,7 +362,7 @@ impl Unsealer {
         if !self.service.seal.is_open() {
             self.audit.check_log_against_ledger_head(&self.service.ledger.view())?;
         }
-        self.service.require_confirmed_state().await
+        self.service.require_state_confirmed_by_voters().await
     }
 
     /// Opens this node with a root key and the records at `view`.
@@ -362,7 +375,7 @@ impl Unsealer {
         self.audit.check_log_against_ledger_head(view)?;
         self.service.seal.open(root, view)?;
         *self.initialized.lock() = None;
-        self.service.record_opening(by);
+        self.service.audit_node_opening(by);
         tracing::info!(node = self.service.config.node.0, "the node is open");
         Ok(())
     }

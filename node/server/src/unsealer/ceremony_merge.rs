@@ -26,7 +26,7 @@ pub(crate) async fn merge_ceremonies_loop(unsealer: Weak<Unsealer>) {
         unsealer.drop_ended_ceremony();
         unsealer.recheck_stuck_ceremony().await;
         let own = unsealer.ceremony.lock().as_ref().map(|open| (open.progress(), open.stuck));
-        if let Some(own) = own.filter(|(own, _)| is_partly_filled(own))
+        if let Some(own) = own.filter(|(own, _)| has_some_but_not_enough_shares(own))
             && let Err(why) = unsealer.forward_shares_to_preferred_ceremony(&own).await
         {
             tracing::debug!(%why, "the shares that came stay here, and are passed on later");
@@ -34,7 +34,7 @@ pub(crate) async fn merge_ceremonies_loop(unsealer: Weak<Unsealer>) {
     }
 }
 
-fn is_partly_filled(progress: &CeremonyProgress) -> bool {
+fn has_some_but_not_enough_shares(progress: &CeremonyProgress) -> bool {
     !progress.complete && !progress.accepted.is_empty()
 }
 
@@ -56,14 +56,16 @@ impl Unsealer {
     /// Otherwise shares that were used once would count again after the next seal.
     pub(super) fn drop_superseded_ceremony(&self, share_age: ShareAge) {
         let (now, date) = (self.service.env.clock.boottime(), self.service.env.clock.now());
-        self.ceremony.lock().take_if(|open| !open.is_over(date) && open.has_shares_from_before(share_age, now));
+        self.ceremony
+            .lock()
+            .take_if(|open| !open.is_expired_or_complete(date) && open.last_share_is_older_than(share_age, now));
     }
 
     /// Checks again whether this node can open, if it could not when the last share came.
     async fn recheck_stuck_ceremony(&self) {
         if self.ceremony.lock().as_ref().is_some_and(|open| open.stuck) {
             // The custodian that offered the share was told the reason.
-            let _ = self.check_can_accept_shares(&self.service.ledger.view()).await;
+            let _ = self.check_openable_and_unlock_hsm_half(&self.service.ledger.view()).await;
         }
     }
 
@@ -73,9 +75,10 @@ impl Unsealer {
         self: &Arc<Self>,
         (own, stuck): &(CeremonyProgress, bool),
     ) -> Result<(), Error> {
-        let others =
-            |ceremony: &RunningCeremony| is_partly_filled(&ceremony.progress) && ceremony.progress.id != own.id;
-        let running = self.collect_ceremonies().await.into_iter().filter(others);
+        let others = |ceremony: &RunningCeremony| {
+            has_some_but_not_enough_shares(&ceremony.progress) && ceremony.progress.id != own.id
+        };
+        let running = self.query_ceremonies_of_reachable_nodes().await.into_iter().filter(others);
         let Some(RunningCeremony { progress: first, signed_key, .. }) =
             running.min_by_key(|ceremony| merge_priority(&ceremony.progress))
         else {
@@ -85,13 +88,13 @@ impl Unsealer {
             return Ok(());
         }
         let started = self.service.env.clock.boottime();
-        let offers = self.reseal_shares_for(&own.id, &signed_key.key);
+        let offers = self.reencrypt_shares_for_other_ceremony(&own.id, &signed_key.key);
         let (mut spare, mut passed) = (offers.len(), 0);
         let known = |offer: &ShareOffer| first.accepted.iter().any(|there| there.index == offer.index);
         for offer in offers.into_iter().filter(|offer| !known(offer)) {
             let waited = self.service.env.clock.boottime().saturating_sub(started);
             let passed_on = offer.passed_on.map(|age| age + waited + HELLO_WAIT);
-            match self.relay_offer(first.host, ShareOffer { passed_on, ..offer }).await {
+            match self.relay_share_offer_to_host(first.host, ShareOffer { passed_on, ..offer }).await {
                 Ok(_) => passed += 1,
                 Err(Error::InvalidRequest(InvalidRequest::Share(why)))
                     if matches!(why.reason, ShareRefusalReason::Duplicate | ShareRefusalReason::Complete) => {}
@@ -112,7 +115,7 @@ impl Unsealer {
     }
 
     /// The shares of this node's ceremony that may leave it for the other one, encrypted to its key, with new proofs.
-    fn reseal_shares_for(&self, id: &CeremonyId, key: &CeremonyKey) -> Vec<ShareOffer> {
+    fn reencrypt_shares_for_other_ceremony(&self, id: &CeremonyId, key: &CeremonyKey) -> Vec<ShareOffer> {
         let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
         let hosted = self.ceremony.lock();
         let Some(open) = hosted.as_ref().filter(|open| open.has_id(id)) else { return Vec::new() };
@@ -121,11 +124,11 @@ impl Unsealer {
         let offers = kept.map(|(accepted, share, presence)| {
             let (index, bearer) = (accepted.index, accepted.bearer.clone());
             let proofs = PossessionProof {
-                proof: share.prove(&key.challenge(index, &bearer)),
+                proof: share.sign_challenge(&key.possession_challenge(index, &bearer)),
                 presence: presence.forwarded_from(own),
             };
-            let sealed_share = key_transport::seal_share(key, &bearer, share, &mut drbg)?;
-            Some(ShareOffer { ceremony: key.id(), index, sealed_share, proofs, bearer, passed_on: Some(age) })
+            let sealed_share = key_transport::seal_share_to_ceremony_key(key, &bearer, share, &mut drbg)?;
+            Some(ShareOffer { ceremony: key.ceremony_id(), index, sealed_share, proofs, bearer, passed_on: Some(age) })
         });
         offers.collect::<Option<_>>().unwrap_or_default()
     }

@@ -74,18 +74,19 @@ impl ShareAge {
         passed_on: Option<Duration>,
         now: Duration,
     ) -> Option<ShareAge> {
-        let first = before.map_or(Duration::ZERO, |before| before.first_age(now)).max(passed_on.unwrap_or_default());
-        let last = if passed_on.is_some() { before?.last_age(now) } else { Duration::ZERO };
+        let first =
+            before.map_or(Duration::ZERO, |before| before.first_share_age(now)).max(passed_on.unwrap_or_default());
+        let last = if passed_on.is_some() { before?.last_share_age(now) } else { Duration::ZERO };
         Some(ShareAge { first, last, moment: now })
     }
 
     /// Age of the first share. A node that was sealed after it was offered is not opened by these shares.
-    pub(super) fn first_age(self, now: Duration) -> Duration {
+    pub(super) fn first_share_age(self, now: Duration) -> Duration {
         self.first.saturating_add(now.saturating_sub(self.moment))
     }
 
     /// Age of the last share.
-    pub(super) fn last_age(self, now: Duration) -> Duration {
+    pub(super) fn last_share_age(self, now: Duration) -> Duration {
         self.last.saturating_add(now.saturating_sub(self.moment))
     }
 }
@@ -124,7 +125,8 @@ pub struct SealHistory {
 }
 
 impl SealHistory {
-    /// For a node that starts at `now`, by its monotonic clock. If it was sealed `requires_custodians` before, that counts as a seal at `now`.
+    /// For a node that starts at `now`, by its monotonic clock. If it was sealed `by_hand` before, that counts as a
+    /// seal at `now`.
     pub fn new(now: Duration, by_hand: bool) -> Self {
         SealHistory {
             count: 0,
@@ -170,15 +172,15 @@ impl SealHistory {
         self.opening_share_age
     }
 
-    pub fn count(&self) -> u64 {
+    pub fn seals_since_start(&self) -> u64 {
         self.count
     }
 
     /// True if this node alone was sealed after the first of these shares was offered, or started well after the last one.
-    pub(super) fn was_sealed_or_started_after(&self, share_age: ShareAge, now: Duration) -> bool {
+    pub(super) fn was_sealed_or_started_after_shares(&self, share_age: ShareAge, now: Duration) -> bool {
         let ago = |moment: Duration| now.saturating_sub(moment);
-        self.last_node_seal.is_some_and(|last| ago(last) <= share_age.first_age(now))
-            || self.started.is_some_and(|start| ago(start) + START_GRACE <= share_age.last_age(now))
+        self.last_node_seal.is_some_and(|last| ago(last) <= share_age.first_share_age(now))
+            || self.started.is_some_and(|start| ago(start) + START_GRACE <= share_age.last_share_age(now))
     }
 }
 
@@ -192,7 +194,7 @@ impl Unsealer {
         retry_window: Duration,
     ) -> Vec<NodeId> {
         let until = self.service.env.clock.boottime() + retry_window;
-        let given = self.other_members().into_iter().map(|member| async move {
+        let given = self.other_active_members().into_iter().map(|member| async move {
             let (node, unsealer) = (member.node, self.clone());
             let mut giving = runtime::spawn(async move {
                 unsealer.send_root_with_retries(&member, share_age, reason).await.unwrap_or_else(|why| {
@@ -209,7 +211,7 @@ impl Unsealer {
             loop {
                 match runtime::timeout(SILENT_MEMBER_WAIT, &mut giving).await {
                     Ok(open) => return open.is_ok_and(|open| open).then_some(node),
-                    Err(_) if self.service.ledger.is_silent(node) => return None,
+                    Err(_) if self.service.ledger.is_peer_silent(node) => return None,
                     Err(_) => {}
                 }
             }
@@ -218,7 +220,7 @@ impl Unsealer {
     }
 
     /// All other members that have not left the cluster.
-    pub(crate) fn other_members(&self) -> Vec<Member> {
+    pub(crate) fn other_active_members(&self) -> Vec<Member> {
         let members = self.service.ledger.view().member_list().map(|r| r.members.clone()).unwrap_or_default();
         members.into_iter().filter(|m| m.node != self.service.config.node && m.role != MemberRole::Retired).collect()
     }
@@ -231,32 +233,35 @@ impl Unsealer {
         share_age: ShareAge,
         reason: TransferReason<'_>,
     ) -> Result<bool, String> {
-        let mut given = self.send_root(member, share_age, reason).await;
+        let mut given = self.try_send_root_key_once(member, share_age, reason).await;
         for _ in 1..ATTEMPTS {
             if given.is_ok() {
                 break;
             }
             runtime::sleep(RETRY_DELAY).await;
-            given = self.send_root(member, share_age, reason).await;
+            given = self.try_send_root_key_once(member, share_age, reason).await;
         }
         given
     }
 
     /// One attempt to give a peer the present or the next root key.
-    pub(super) async fn send_root(
+    pub(super) async fn try_send_root_key_once(
         &self,
         member: &Member,
         share_age: ShareAge,
         reason: TransferReason<'_>,
     ) -> Result<bool, String> {
-        let (lineage, seal_epoch) = self.open_lineage_and_seal_epoch()?;
+        let (lineage, seal_epoch) = self.lineage_and_seal_epoch_while_open()?;
         let asked_for = matches!(reason, TransferReason::PeerRequest);
         let nonce: [u8; 32] = entropy::draw_fresh(&*self.service.env.entropy).into_bytes();
         let now = self.service.env.clock.boottime();
-        let [first_age_ms, age_ms] = [share_age.first_age(now), share_age.last_age(now)].map(peers::to_wire_ms);
+        let [first_age_ms, age_ms] =
+            [share_age.first_share_age(now), share_age.last_share_age(now)].map(peers::to_wire_ms);
         let nonce_bytes = nonce.to_vec().into();
         let hello = root_request::Step::Hello(peer::Hello { nonce: nonce_bytes, age_ms, asked_for, first_age_ms });
-        let root_response::Step::Key(response) = self.send_root_request(member, hello, HELLO_WAIT).await? else {
+        let root_response::Step::Key(response) =
+            self.call_peer_with_root_protocol_step(member, hello, HELLO_WAIT).await?
+        else {
             return Err("it answered with something else".into());
         };
         let key = verify_one_time_key(&response, lineage, seal_epoch, member, nonce)
@@ -272,10 +277,10 @@ impl Unsealer {
             // It has the present root key already. Returning ends the attempts, which could disturb the transfer of the next one.
             return Ok(true);
         }
-        let sealed = self.seal_root_for_member(member, &key, reason)?;
+        let sealed = self.encrypt_root_for_member(member, &key, reason)?;
         let give = root_request::Step::Give(peer::Give { sealed_root: sealed.into() });
         if asked_for {
-            self.service.record_root_key_given(&member.key).map_err(|e| e.to_string())?;
+            self.service.audit_root_key_given_to_peer(&member.key).map_err(|e| e.to_string())?;
             self.service.metrics.peers_reopened.inc();
             tracing::warn!(
                 node = member.node.0,
@@ -283,7 +288,7 @@ impl Unsealer {
             );
             self.reopening.record_root_sent(member.node, self.service.env.clock.boottime());
         }
-        match self.send_root_request(member, give, ANSWER_WAIT).await? {
+        match self.call_peer_with_root_protocol_step(member, give, ANSWER_WAIT).await? {
             root_response::Step::Opened(response) => Ok(response.open),
             root_response::Step::Key(_) | root_response::Step::Unlocked(_) => {
                 Err("it answered with something else".into())
@@ -292,18 +297,18 @@ impl Unsealer {
     }
 
     /// The cluster and the seal epoch that this node is open in.
-    fn open_lineage_and_seal_epoch(&self) -> Result<(Lineage, u64), String> {
+    fn lineage_and_seal_epoch_while_open(&self) -> Result<(Lineage, u64), String> {
         let opened = self.service.seal.unsealed_keys().map_err(|e| e.to_string())?;
         Ok((opened.lineage, opened.seal_epoch))
     }
 
     /// True if the member still belongs to the cluster with the same key.
     fn is_still_member(&self, member: &Member) -> bool {
-        self.other_members().iter().any(|there| (there.node, there.key) == (member.node, member.key))
+        self.other_active_members().iter().any(|there| (there.node, there.key) == (member.node, member.key))
     }
 
     /// The root key, encrypted for a peer, if this node is still open in the seal epoch of the peer's key.
-    fn seal_root_for_member(
+    fn encrypt_root_for_member(
         &self,
         member: &Member,
         key: &OneTimeKey,
@@ -319,11 +324,12 @@ impl Unsealer {
             return Err("the region was sealed meanwhile".into());
         }
         let root = if let TransferReason::NextRoot(next) = reason { next } else { &opened.root };
-        let sealed = key_transport::seal_root(root, key, &mut entropy::new_drbg(&*self.service.env.entropy));
+        let sealed =
+            key_transport::seal_root_to_one_time_key(root, key, &mut entropy::new_drbg(&*self.service.env.entropy));
         sealed.ok_or_else(|| "its one-time key is no key".into())
     }
 
-    pub(crate) async fn send_root_request(
+    pub(crate) async fn call_peer_with_root_protocol_step(
         &self,
         member: &Member,
         step: root_request::Step,
@@ -340,23 +346,25 @@ impl Unsealer {
     }
 
     /// Answers a peer's message about the root key.
-    pub(crate) async fn handle_root_request(&self, from: NodeId, body: Bytes) -> Result<Bytes, String> {
+    pub(crate) async fn handle_root_protocol_step(&self, from: NodeId, body: Bytes) -> Result<Bytes, String> {
         let step = peers::decode_body::<peer::RootRequest>(body)?.step.ok_or("the frame is empty")?;
         let answer = match step {
-            root_request::Step::Hello(hello) => root_response::Step::Key(self.issue_one_time_key(from, &hello)?),
-            root_request::Step::Give(give) => {
-                root_response::Step::Opened(peer::Opened { open: self.receive_root(from, &give).await? })
+            root_request::Step::Hello(hello) => {
+                root_response::Step::Key(self.issue_one_time_key_for_root_transfer(from, &hello)?)
             }
+            root_request::Step::Give(give) => root_response::Step::Opened(peer::Opened {
+                open: self.open_with_received_root_or_keep_it(from, &give).await?,
+            }),
             root_request::Step::Reopen(peer::Reopen {}) => {
-                root_response::Step::Opened(peer::Opened { open: self.handle_reopen_request(from).await? })
+                root_response::Step::Opened(peer::Opened { open: self.unseal_peer_if_another_node_agrees(from).await? })
             }
             root_request::Step::Agree(peer::Agree { node }) => {
-                self.agree_to_reopen(from, NodeId(node)).await?;
+                self.agree_that_peer_unseals_node(from, NodeId(node)).await?;
                 root_response::Step::Opened(peer::Opened { open: true })
             }
-            root_request::Step::Reopened(peer::Reopened { node, open }) => {
-                root_response::Step::Opened(peer::Opened { open: self.handle_reopen_report(from, NodeId(node), open) })
-            }
+            root_request::Step::Reopened(peer::Reopened { node, open }) => root_response::Step::Opened(peer::Opened {
+                open: self.record_reported_peer_unseal_if_agreed(from, NodeId(node), open),
+            }),
             root_request::Step::Unlocks(peer::Unlocks {}) => {
                 let slots = self.slots_unlockable_by_hsm().await.map_err(|e| e.to_string())?;
                 root_response::Step::Unlocked(peer::Unlocked { slots })
@@ -365,11 +373,15 @@ impl Unsealer {
         Ok(peer::RootResponse { step: Some(answer) }.encode_to_vec().into())
     }
 
-    fn issue_one_time_key(&self, from: NodeId, hello: &peer::Hello) -> Result<peer::OneTimeKey, String> {
+    fn issue_one_time_key_for_root_transfer(
+        &self,
+        from: NodeId,
+        hello: &peer::Hello,
+    ) -> Result<peer::OneTimeKey, String> {
         // Read under one lock, so that a seal after this is noticed when the root key arrives.
         let (seal_history, open) = {
             let seal_history = self.seal_history.lock();
-            (seal_history.count(), self.service.seal.is_open())
+            (seal_history.seals_since_start(), self.service.seal.is_open())
         };
         let lineage = self.service.ledger.lineage().ok_or("this node belongs to no cluster yet")?;
         let nonce: [u8; 32] = hello.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
@@ -379,14 +391,15 @@ impl Unsealer {
         let (first, last) = (age(hello.first_age_ms.max(hello.age_ms)), age(hello.age_ms));
         let share_age = ShareAge { first, last, moment: now };
         let asked = hello.asked_for.then(|| self.reopening.seal_count_before_request_to(from)).flatten();
-        let late = !open && asked.is_none() && self.seal_history.lock().was_sealed_or_started_after(share_age, now);
+        let late =
+            !open && asked.is_none() && self.seal_history.lock().was_sealed_or_started_after_shares(share_age, now);
         if late {
             return Err("this node was sealed, or started, after those shares were brought".into());
         }
         let secret = KemSecret::from_seed(Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
         let seal_epoch =
             self.service.ledger.view().newest_config().ok_or("this node has not caught up")?.config.seal_epoch;
-        let key = OneTimeKey { lineage, to: self.service.config.node, seal_epoch, nonce, public: secret.public() };
+        let key = OneTimeKey { lineage, to: self.service.config.node, seal_epoch, nonce, public: secret.public_key() };
         let signature = key.sign(&self.service.config.identity);
         let (root, holding) = self
             .service
@@ -402,7 +415,7 @@ impl Unsealer {
 
     /// Opens this node with the root key from a peer, after reading the newest records. A root key that no cluster config names yet is kept
     /// for later, if the node is open.
-    async fn receive_root(&self, from: NodeId, give: &peer::Give) -> Result<bool, String> {
+    async fn open_with_received_root_or_keep_it(&self, from: NodeId, give: &peer::Give) -> Result<bool, String> {
         let pending_transfer = self.pending_transfer.lock().remove(&from).ok_or("this node expects no root key")?;
         let read_view = self.service.await_read_view(ReadOptions::default()).await.map_err(|e| e.to_string())?;
         let signed_config = read_view.ledger.newest_config().ok_or("this node has not caught up")?;
@@ -440,7 +453,7 @@ async fn retry_send_root_until(
         wait = (wait * 5 / 4).min(RETRY_DELAY_MAX);
         let Some(unsealer) = unsealer.upgrade().filter(|unsealer| unsealer.is_still_member(&member)) else { return };
         let late = unsealer.service.env.clock.boottime() > until;
-        match unsealer.send_root(&member, share_age, reason).await {
+        match unsealer.try_send_root_key_once(&member, share_age, reason).await {
             Ok(_) => return tracing::info!(node, "another node is open now"),
             Err(why) if late => {
                 return tracing::warn!(
@@ -464,7 +477,7 @@ fn verify_one_time_key(
     let public = KemPublic::from_bytes(&response.public).ok()?;
     let signature = response.signature.as_ref().try_into().ok().map(Signature)?;
     let key = OneTimeKey { lineage, to: member.node, seal_epoch, nonce, public };
-    key.verify(&member.key, &signature).then_some(key)
+    key.is_signed_by(&member.key, &signature).then_some(key)
 }
 
 #[cfg(test)]

@@ -74,10 +74,13 @@ pub struct InitOutcome {
 impl Unsealer {
     /// Initializes the cluster. Continues even if the caller disconnects, because shares that exist must reach the custodians. The caller
     /// must be authorised already.
-    pub(crate) async fn init(self: &Arc<Self>, req: InitRequest) -> Result<InitOutcome, Error> {
+    pub(crate) async fn init_cluster_in_detached_task(
+        self: &Arc<Self>,
+        req: InitRequest,
+    ) -> Result<InitOutcome, Error> {
         let unsealer = self.clone();
         let init_task = runtime::spawn(async move {
-            let outcome = unsealer.init_exclusively(req.clone()).await?;
+            let outcome = unsealer.run_cluster_init_under_lock(req.clone()).await?;
             *unsealer.initialized.lock() = Some((req, outcome.clone()));
             Ok(outcome)
         });
@@ -92,7 +95,7 @@ impl Unsealer {
         (self.service.config.founders.contains(founder) && cached_request == req).then(|| outcome.clone())
     }
 
-    async fn init_exclusively(&self, req: InitRequest) -> Result<InitOutcome, Error> {
+    async fn run_cluster_init_under_lock(&self, req: InitRequest) -> Result<InitOutcome, Error> {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
         // Keys generated here are used for the whole life of the cluster.
         run_known_answer_tests()?;
@@ -108,9 +111,9 @@ impl Unsealer {
         self.check_init_request(&req)?;
         let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
         let keyring = Keyring::generate(&mut drbg);
-        let genesis = self.build_genesis(&req, &keyring, &mut drbg).await?;
-        let signed_genesis = self.collect_genesis_signatures(genesis).await?;
-        self.commit_first_transaction(req, signed_genesis, keyring, drbg).await
+        let genesis = self.enrol_peers_and_build_genesis(&req, &keyring, &mut drbg).await?;
+        let signed_genesis = self.pin_genesis_and_collect_signatures(genesis).await?;
+        self.deal_shares_and_commit_first_txn(req, signed_genesis, keyring, drbg).await
     }
 
     fn check_init_request(&self, req: &InitRequest) -> Result<(), Error> {
@@ -127,10 +130,15 @@ impl Unsealer {
         if let Some(policy) = &req.approvals {
             policy.check_for_new_cluster(req.threshold, count)?;
         }
-        check_custodians(&req.custodians)
+        validate_custodian_keys(&req.custodians)
     }
 
-    async fn build_genesis(&self, req: &InitRequest, keyring: &Keyring, drbg: &mut Drbg) -> Result<Genesis, Error> {
+    async fn enrol_peers_and_build_genesis(
+        &self,
+        req: &InitRequest,
+        keyring: &Keyring,
+        drbg: &mut Drbg,
+    ) -> Result<Genesis, Error> {
         let nonce: [u8; 32] = drbg.fresh().into_bytes();
         let mut members = vec![self.service.own_member_entry()];
         for node in self.service.configured_peers() {
@@ -144,7 +152,7 @@ impl Unsealer {
             initialized_at: self.service.env.clock.now(),
             threshold: req.threshold,
             custodians: req.custodians.clone(),
-            txn_public: keyring.txn_key().public,
+            txn_public: keyring.public_txn_key().public,
             member_list: MemberList::initial(members),
         })
     }
@@ -190,7 +198,7 @@ impl Unsealer {
     }
 
     /// Stores the genesis on every node, and collects their signatures.
-    async fn collect_genesis_signatures(&self, genesis: Genesis) -> Result<SignedGenesis, Error> {
+    async fn pin_genesis_and_collect_signatures(&self, genesis: Genesis) -> Result<SignedGenesis, Error> {
         let bytes = genesis.signed_bytes();
         let own = crypto::sign(&self.service.config.identity, &bytes);
         self.service.ledger.pin_genesis(&genesis).await.map_err(|_| INIT_UNFINISHED)?;
@@ -219,7 +227,7 @@ impl Unsealer {
         if good { Ok(signature) } else { Err(UNEXPECTED_RESPONSE) }
     }
 
-    async fn commit_first_transaction(
+    async fn deal_shares_and_commit_first_txn(
         &self,
         req: InitRequest,
         signed_genesis: SignedGenesis,
@@ -238,7 +246,7 @@ impl Unsealer {
             allow_unverified_shares: allow_unproven_shares,
             approvals,
         };
-        let found = decide::init_cluster(parts, &mut keyring, &mut drbg)?;
+        let found = decide::build_init_txn_and_deal_shares(parts, &mut keyring, &mut drbg)?;
         let shares = found.shares.iter().map(encrypt_share_file).collect::<Result<Vec<_>, _>>()?;
         let id = found.txn.id;
         let batch =
@@ -266,7 +274,7 @@ impl Unsealer {
     }
 
     /// Clears an unfinished initialization on all nodes. Fails if one cannot be reached.
-    pub(crate) async fn abandon_on_all_nodes(&self) -> Result<(), Error> {
+    pub(crate) async fn abandon_unfinished_init_on_all_nodes(&self) -> Result<(), Error> {
         let _alone = self.initializing.try_lock().map_err(|_| UnavailableReason::Contended)?;
         let Some(lineage) = self.service.ledger.lineage() else { return Ok(()) };
         if self.service.ledger.has_init_begun() {
@@ -282,7 +290,7 @@ impl Unsealer {
     }
 
     /// Answers the node that initializes the cluster.
-    pub(crate) async fn handle_init(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, String> {
+    pub(crate) async fn handle_init_step_from_peer(&self, from: PeerCertificate, body: Bytes) -> Result<Bytes, String> {
         if !self.service.config.addresses.contains_key(&from.claimed_id) {
             return Err("the founder is not in this node's configuration".into());
         }
@@ -293,7 +301,7 @@ impl Unsealer {
                 found_response::Step::Countersignature(self.countersign_genesis(&from, &genesis).await?)
             }
             found_request::Step::Abandon(abandon) => {
-                self.handle_abandon(&abandon).await?;
+                self.handle_abandon_init_request(&abandon).await?;
                 found_response::Step::Abandoned(peer::Abandoned {})
             }
         };
@@ -301,7 +309,7 @@ impl Unsealer {
     }
 
     fn handle_enrol(&self, enrol: &peer::Enrol) -> Result<peer::Enrolment, String> {
-        if self.service.ledger.genesis().is_some() {
+        if self.service.ledger.pinned_genesis().is_some() {
             let initialized = if self.service.ledger.view().newest_config().is_some() { INITIALIZED } else { "" };
             return Err(format!("{HAS_DATA}{initialized}"));
         }
@@ -314,7 +322,7 @@ impl Unsealer {
         }
         let nonce: [u8; 32] = enrol.nonce.as_ref().try_into().map_err(|_| "the nonce is not of 32 bytes")?;
         let member = self.service.own_member_entry();
-        let signature = crypto::sign(&self.service.config.identity, &enrolment_bytes(&nonce, &member));
+        let signature = crypto::sign(&self.service.config.identity, &enrolment_bytes_to_sign(&nonce, &member));
         Ok(peer::Enrolment {
             node: member.node.0,
             disk: member.disk.0.to_vec().into(),
@@ -344,7 +352,7 @@ impl Unsealer {
         Ok(peer::Countersignature { node: self.service.config.node.0, signature: own.0.to_vec().into() })
     }
 
-    async fn handle_abandon(&self, request: &peer::Abandon) -> Result<(), String> {
+    async fn handle_abandon_init_request(&self, request: &peer::Abandon) -> Result<(), String> {
         match self.service.ledger.lineage() {
             None => Ok(()),
             Some(_) if self.service.ledger.has_init_begun() => {
@@ -360,7 +368,7 @@ impl Unsealer {
 }
 
 /// Refuses invalid age recipients, custodians that have not signed their duties, and duplicates.
-pub(crate) fn check_custodians(custodians: &[CustodianKeys]) -> Result<(), Error> {
+pub(crate) fn validate_custodian_keys(custodians: &[CustodianKeys]) -> Result<(), Error> {
     if custodians.iter().any(|c| parse_age_recipient(c).is_err()) {
         return Err(BAD_RECIPIENT.into());
     }
@@ -417,11 +425,11 @@ fn verify_enrolment(enrolment: &peer::Enrolment, from: &PeerCertificate, nonce: 
     let signature = enrolment.signature.as_ref().try_into().ok().map(Signature)?;
     let good = member.node == from.claimed_id
         && member.key == from.key
-        && crypto::verify(&member.key, &enrolment_bytes(nonce, &member), &signature);
+        && crypto::verify(&member.key, &enrolment_bytes_to_sign(nonce, &member), &signature);
     good.then_some(member)
 }
 
-fn enrolment_bytes(nonce: &[u8; 32], member: &Member) -> Vec<u8> {
+fn enrolment_bytes_to_sign(nonce: &[u8; 32], member: &Member) -> Vec<u8> {
     let mut w = Writer::default();
     w.raw(ENROL_DOMAIN).raw(nonce);
     member.write(&mut w);

@@ -45,37 +45,37 @@ impl Unsealer {
         decide: impl Fn(&TxnContext<'_>, Permit<A>, &NextRootKey, TxnMetadata, &mut Drbg) -> Result<Decision<u64>, Error>,
     ) -> Result<(u64, Version), Error> {
         // Authorise first: only then may nodes be given new keys.
-        self.service.check_approvals_early::<A>(ctx, &request).await?;
+        self.service.refuse_early_if_approvals_are_missing::<A>(ctx, &request).await?;
         let _rotation_guard = self.root_rotation_lock.lock().await;
-        let next = self.distribute_next_root(leaving).await?;
+        let next = self.generate_and_distribute_next_root(leaving).await?;
         let decide =
             |txn_ctx: &TxnContext<'_>, permit, stamp, drbg: &mut _| decide(txn_ctx, permit, &next, stamp, drbg);
         self.service.commit_change::<A, u64>(ctx, Cluster, request, decide).await
     }
 
     /// Adds a slot for this node's HSM. Returns its number.
-    pub async fn add_slot(
+    pub async fn add_slot_for_own_hsm(
         &self,
         ctx: &RequestContext,
         (node, request): (NodeId, OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        ctx.set_subject(subject::for_node(node));
-        drop(self.service.authorize_cluster_call::<AddSlot>(ctx).await?);
+        ctx.set_audit_subject(subject::for_node(node));
+        drop(self.service.await_view_and_authorize_cluster_call::<AddSlot>(ctx).await?);
         if node != self.service.config.node {
             return Err(InvalidRequest::BadRequest("the node whose HSM it is; another one was asked").into());
         }
         // Tested before custodians are asked to approve: a broken HSM, or one with a slot, needs no approval.
         let module = self.service.config.hsm.as_ref().ok_or(InvalidRequest::BadRequest(WITHOUT_HSM))?;
         let _rotation_guard = self.root_rotation_lock.lock().await;
-        let slot = self.create_hsm_slot(module).await?;
+        let slot = self.build_and_test_hsm_slot(module).await?;
         if let Some(there) = self.existing_slot_of_own_hsm().await? {
-            ctx.mark_replayed(there.1);
+            ctx.mark_as_replay_of_earlier_result(there.1);
             return Ok(there);
         }
-        self.service.check_approvals_early::<AddSlot>(ctx, &request).await?;
+        self.service.refuse_early_if_approvals_are_missing::<AddSlot>(ctx, &request).await?;
         self.service
             .commit_change::<AddSlot, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::add_slot(txn_ctx, permit, (&slot, &self.service.seal.unsealed_keys()?.root), stamp, drbg)
+                decide::add_hsm_slot(txn_ctx, permit, (&slot, &self.service.seal.unsealed_keys()?.root), stamp, drbg)
             })
             .await
     }
@@ -87,13 +87,13 @@ impl Unsealer {
             matches!(slot.kind, SlotKind::Hsm { node, .. } if node == self.service.config.node)
                 && unlocked.contains(&slot.number)
         };
-        let there = decide::armed_slots(&view, self.service.config.node)?.into_iter().find(own);
+        let there = decide::hsm_slots_allowed_to_unseal(&view, self.service.config.node)?.into_iter().find(own);
         Ok(there.map(|slot| (slot.number.into(), view.version(&slot.record_key()))))
     }
 
     pub async fn list_slots(&self, ctx: &RequestContext, (): ()) -> Result<Vec<SlotView>, Error> {
         let read_view = self.service.authorize_with_local_fallback::<ListSlots>(ctx).await?;
-        let armed = decide::armed_slots(&read_view.ledger, self.service.config.node)?;
+        let armed = decide::hsm_slots_allowed_to_unseal(&read_view.ledger, self.service.config.node)?;
         let opens = |slot: &KeySlot| match slot.kind {
             SlotKind::Custodians { .. } | SlotKind::Static => true,
             SlotKind::Hsm { .. } => slot.holds_half || armed.iter().any(|one| one.number == slot.number),
@@ -108,16 +108,17 @@ impl Unsealer {
     }
 
     /// Sets whether opening the cluster needs both custodians and an HSM, or one of them. Returns the number of the new root key.
-    pub async fn require_slots(
+    pub async fn set_whether_both_slot_kinds_needed(
         &self,
         ctx: &RequestContext,
         (both, request): (bool, OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        if let Some(done) = self.service.find_earlier_result::<RequireSlots, u64>(ctx, &request).await? {
+        if let Some(done) = self.service.find_result_by_idempotency_key::<RequireSlots, u64>(ctx, &request).await? {
             return Ok(done);
         }
         // Checked before custodians are asked to approve.
-        let slots = decide::read_slots(&self.service.authorize_cluster_call::<RequireSlots>(ctx).await?.ledger)?;
+        let slots =
+            decide::read_slots(&self.service.await_view_and_authorize_cluster_call::<RequireSlots>(ctx).await?.ledger)?;
         if decide::requires_custodians_and_hsm(&slots) == both {
             return Err(InvalidRequest::BadRequest("the other kind of opening: this one is in force already").into());
         }
@@ -125,7 +126,7 @@ impl Unsealer {
             self.check_two_hsms_can_unlock(&slots).await?;
         }
         self.commit_with_new_root::<RequireSlots>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::set_slot_requirement(txn_ctx, permit, (both, next), stamp, drbg)
+            decide::set_custodians_and_hsm_required(txn_ctx, permit, (both, next), stamp, drbg)
         })
         .await
     }
@@ -134,7 +135,7 @@ impl Unsealer {
     async fn check_two_hsms_can_unlock(&self, slots: &[KeySlot]) -> Result<(), Error> {
         let mut unlocked = self.slots_unlockable_by_peers(None).await;
         unlocked.push((self.service.config.node, self.slots_unlockable_by_hsm().await?));
-        if decide::has_two_hsms(slots, &unlocked) { Ok(()) } else { Err(InvalidRequest::LastHsm.into()) }
+        if decide::has_two_separate_hsms(slots, &unlocked) { Ok(()) } else { Err(InvalidRequest::LastHsm.into()) }
     }
 
     /// Before a node leaves: refuses if the cluster needs an HSM to open and no other node's HSM can unlock a slot now. One is enough,
@@ -154,9 +155,12 @@ impl Unsealer {
 
     /// The slots that the HSM of each other node can unlock now. Skips `without` and nodes that do not answer.
     async fn slots_unlockable_by_peers(&self, without: Option<NodeId>) -> Vec<(NodeId, Vec<u32>)> {
-        let others = self.other_members().into_iter().filter(|member| Some(member.node) != without);
+        let others = self.other_active_members().into_iter().filter(|member| Some(member.node) != without);
         let calls = others.map(|member| async move {
-            match self.send_root_request(&member, root_request::Step::Unlocks(peer::Unlocks {}), ANSWER_WAIT).await {
+            match self
+                .call_peer_with_root_protocol_step(&member, root_request::Step::Unlocks(peer::Unlocks {}), ANSWER_WAIT)
+                .await
+            {
                 Ok(root_response::Step::Unlocked(response)) => Some((member.node, response.slots)),
                 Ok(_) | Err(_) => None,
             }
@@ -178,26 +182,29 @@ impl Unsealer {
     }
 
     /// Removes an HSM slot, and replaces the root key. Returns the new key's number.
-    pub async fn remove_slot(
+    pub async fn remove_hsm_slot_and_rotate_root(
         &self,
         ctx: &RequestContext,
         (slot, request): ((u32, NodeId), OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        ctx.set_subject(subject::for_node(slot.1));
-        if let Some(done) = self.service.find_earlier_result::<RemoveSlot, u64>(ctx, &request).await? {
+        ctx.set_audit_subject(subject::for_node(slot.1));
+        if let Some(done) = self.service.find_result_by_idempotency_key::<RemoveSlot, u64>(ctx, &request).await? {
             return Ok(done);
         }
         // Checked before custodians are asked to approve.
-        let view = self.service.authorize_cluster_call::<RemoveSlot>(ctx).await?.ledger.clone();
+        let view = self.service.await_view_and_authorize_cluster_call::<RemoveSlot>(ctx).await?.ledger.clone();
         let (gone, mut left) = (decide::find_hsm_slot(&view, slot.0, slot.1)?, decide::read_slots(&view)?);
         left.retain(|slot| slot.number != gone.number);
-        let belongs =
-            self.service.ledger.member_list().is_some_and(|member_list| member_list.active_nodes().contains(&slot.1));
+        let belongs = self
+            .service
+            .ledger
+            .member_list()
+            .is_some_and(|member_list| member_list.voters_and_learners().contains(&slot.1));
         if gone.holds_half && belongs {
             self.check_two_hsms_can_unlock(&left).await?;
         }
         self.commit_with_new_root::<RemoveSlot>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::remove_slot(txn_ctx, permit, (slot, next), stamp, drbg)
+            decide::remove_hsm_slot_and_rotate_root(txn_ctx, permit, (slot, next), stamp, drbg)
         })
         .await
     }

@@ -73,7 +73,7 @@ pub struct Unsealer {
 impl Unsealer {
     /// For a node that has just started, and is sealed.
     pub(crate) fn new(service: Arc<Service>, audit: Arc<AuditManager>, membership: Arc<Membership>) -> Arc<Self> {
-        let auto_unseal = AutoUnseal::load(&*service.env.disk);
+        let auto_unseal = AutoUnseal::load_from_manual_seal_marker(&*service.env.disk);
         let seal_history = SealHistory::new(service.boottime(), auto_unseal.requires_custodians());
         Arc::new(Unsealer {
             service,

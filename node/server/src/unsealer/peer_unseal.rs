@@ -84,15 +84,17 @@ impl Unsealer {
     /// Asks the peers one after the other to open this node, unless an operator has sealed it.
     pub(super) async fn request_unseal_from_peers(&self) {
         // Read first: a seal increments this count before it wipes the keys.
-        let seal_history = self.seal_history.lock().count();
+        let seal_history = self.seal_history.lock().seals_since_start();
         if !self.can_request_peer_unseal().await {
             return;
         }
         let mut last_error = None;
-        for member in &self.other_members() {
+        for member in &self.other_active_members() {
             let peer = member.node;
             *self.reopening.pending_request.lock() = Some((peer, seal_history));
-            let result = self.send_root_request(member, root_request::Step::Reopen(peer::Reopen {}), ANSWER_WAIT).await;
+            let result = self
+                .call_peer_with_root_protocol_step(member, root_request::Step::Reopen(peer::Reopen {}), ANSWER_WAIT)
+                .await;
             *self.reopening.pending_request.lock() = None;
             if self.service.seal.is_open() {
                 return tracing::warn!(peer = peer.0, "other nodes have opened this node, without custodians");
@@ -124,19 +126,21 @@ impl Unsealer {
     }
 
     /// Opens a peer that asks for it, if another open node agrees, and informs the others.
-    pub(super) async fn handle_reopen_request(&self, node: NodeId) -> Result<bool, String> {
+    pub(super) async fn unseal_peer_if_another_node_agrees(&self, node: NodeId) -> Result<bool, String> {
         self.check_may_reopen_peer(node).await?;
         let (members, others): (Vec<Member>, _) =
-            self.other_members().into_iter().partition(|member| member.node == node);
+            self.other_active_members().into_iter().partition(|member| member.node == node);
         let member = members.first().ok_or("it does not belong to the cluster")?;
         let each = |step: root_request::Step| {
-            join_all(others.iter().map(move |other| self.send_root_request(other, step.clone(), HELLO_WAIT)))
+            join_all(
+                others.iter().map(move |other| self.call_peer_with_root_protocol_step(other, step.clone(), HELLO_WAIT)),
+            )
         };
         let agreed = each(root_request::Step::Agree(peer::Agree { node: node.0 })).await;
         if !agreed.iter().any(|said| matches!(said, Ok(root_response::Step::Opened(said)) if said.open)) {
             return Err("no other open node agrees".into());
         }
-        let open = self.send_root(member, ShareAge::NEVER, TransferReason::PeerRequest).await;
+        let open = self.try_send_root_key_once(member, ShareAge::NEVER, TransferReason::PeerRequest).await;
         if open == Ok(true) {
             self.record_peer_received_root(node);
         }
@@ -147,7 +151,7 @@ impl Unsealer {
     }
 
     /// Agrees that the peer `from` opens `node`.
-    pub(super) async fn agree_to_reopen(&self, from: NodeId, node: NodeId) -> Result<(), String> {
+    pub(super) async fn agree_that_peer_unseals_node(&self, from: NodeId, node: NodeId) -> Result<(), String> {
         self.check_may_reopen_peer(node).await?;
         self.reopening.agreed.lock().insert((from, node), self.service.env.clock.boottime());
         Ok(())
@@ -156,7 +160,7 @@ impl Unsealer {
     /// Notes that a peer has opened a node, if this node has agreed to that just before. A lying member can so prevent a node from being
     /// opened by its peers for ten minutes at a time, but not by custodians. Asking the opened node instead would let an attacker in its
     /// place hide the opening.
-    pub(super) fn handle_reopen_report(&self, from: NodeId, node: NodeId, open: bool) -> bool {
+    pub(super) fn record_reported_peer_unseal_if_agreed(&self, from: NodeId, node: NodeId, open: bool) -> bool {
         let (agreed, now) = (self.reopening.agreed.lock().remove(&(from, node)), self.service.env.clock.boottime());
         let lately = agreed.is_some_and(|at| now.saturating_sub(at) < AGREEMENT_VALID_FOR);
         if lately {
@@ -175,7 +179,7 @@ impl Unsealer {
 
     fn start_count_and_root_number(&self, node: NodeId) -> (u64, u32) {
         (
-            self.service.ledger.known_start_count(node),
+            self.service.ledger.known_start_count_of_peer(node),
             self.service.ledger.view().newest_config().map_or(0, |signed_config| signed_config.config.root),
         )
     }
@@ -207,7 +211,7 @@ impl Unsealer {
             return Err("only custodians and an HSM together open this cluster".into());
         }
         self.check_peer_reopen_limit(node)?;
-        if self.service.is_open_at_any_address(node).await {
+        if self.service.is_peer_unsealed_at_any_address(node).await {
             return Err("it is open already: another process may use a copy of its key".into());
         }
         Ok(())
@@ -217,7 +221,9 @@ impl Unsealer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_cluster::{TEST_TIMEOUT, TestCluster, identity_key, run_with_paused_clock, unseal_with_shares};
+    use crate::test_cluster::{
+        TEST_TIMEOUT, TestCluster, deterministic_signing_key, run_with_paused_clock, unseal_with_shares,
+    };
     use claviger_env::network::{Frame, FrameKind, PeerCertificate};
     use claviger_env::runtime;
     use prost::Message;
@@ -227,22 +233,22 @@ mod tests {
         runtime::timeout(TEST_TIMEOUT, open.wait_for(|open| open.then_some(()))).await.is_ok()
     }
 
-    async fn open_cluster(by_peers: bool) -> TestCluster {
-        let cluster = TestCluster::initialized_with_peer_unseal(by_peers).await;
+    async fn start_unsealed_cluster(by_peers: bool) -> TestCluster {
+        let cluster = TestCluster::start_initialized_with_peer_unseal(by_peers).await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         cluster.wait_for_audit_heads().await;
         cluster
     }
 
     async fn restart_node(cluster: &TestCluster, n: u64) {
-        cluster.kill(n);
+        cluster.kill_node(n);
         cluster.start_node(n).await;
     }
 
     #[test]
     fn two_open_peers_reopen_restarted_node_at_most_once_in_ten_minutes() {
         run_with_paused_clock(async {
-            let cluster = open_cluster(true).await;
+            let cluster = start_unsealed_cluster(true).await;
             restart_node(&cluster, 3).await;
             assert!(wait_until_open(&cluster, 3).await);
             restart_node(&cluster, 3).await;
@@ -256,11 +262,11 @@ mod tests {
     #[test]
     fn peer_unseal_needs_two_open_peers_and_the_setting() {
         run_with_paused_clock(async {
-            let cluster = open_cluster(true).await;
+            let cluster = start_unsealed_cluster(true).await;
             restart_node(&cluster, 2).await;
             cluster.seal_node_manually(3).await;
             assert!(!wait_until_open(&cluster, 2).await);
-            let cluster = open_cluster(false).await;
+            let cluster = start_unsealed_cluster(false).await;
             restart_node(&cluster, 2).await;
             assert!(!wait_until_open(&cluster, 2).await);
         });
@@ -269,7 +275,7 @@ mod tests {
     #[test]
     fn peers_do_not_open_manually_sealed_node() {
         run_with_paused_clock(async {
-            let cluster = open_cluster(true).await;
+            let cluster = start_unsealed_cluster(true).await;
             cluster.seal_node_manually(3).await;
             assert!(!wait_until_open(&cluster, 3).await);
             restart_node(&cluster, 3).await;
@@ -278,8 +284,8 @@ mod tests {
     }
 
     /// The answer of node 1 to an attacker with the certificate and the key of node 3.
-    async fn request_reopen_as_node_3(cluster: &TestCluster) -> String {
-        let from = PeerCertificate { key: identity_key(3).public_key(), claimed_id: NodeId(3) };
+    async fn refusal_of_reopen_request_as_node_3(cluster: &TestCluster) -> String {
+        let from = PeerCertificate { key: deterministic_signing_key(3).public_key(), claimed_id: NodeId(3) };
         let req = peer::RootRequest { step: Some(root_request::Step::Reopen(peer::Reopen {})) };
         let frame = Frame { kind: FrameKind::Root, body: req.encode_to_vec().into() };
         cluster.node(1).peer_listener().handle(from, frame).await.unwrap_err()
@@ -288,13 +294,13 @@ mod tests {
     #[test]
     fn copied_identity_key_gets_no_root_while_node_is_open_or_not_restarted() {
         run_with_paused_clock(async {
-            let cluster = open_cluster(true).await;
-            assert!(request_reopen_as_node_3(&cluster).await.contains("may use a copy of its key"));
+            let cluster = start_unsealed_cluster(true).await;
+            assert!(refusal_of_reopen_request_as_node_3(&cluster).await.contains("may use a copy of its key"));
             restart_node(&cluster, 3).await;
             assert!(wait_until_open(&cluster, 3).await);
             runtime::sleep(REOPEN_INTERVAL_MIN).await;
             cluster.seal_node_manually(3).await;
-            assert!(request_reopen_as_node_3(&cluster).await.contains("not been started again since"));
+            assert!(refusal_of_reopen_request_as_node_3(&cluster).await.contains("not been started again since"));
         });
     }
 }

@@ -131,7 +131,7 @@ impl PendingRecovery {
             snapshot,
             confirmed_lost: self.confirmed_lost.clone(),
             recency: self.recency,
-            answers: ledger.member_answers(),
+            answers: ledger.member_answers_of_recovery_check(),
         }
     }
 }
@@ -156,9 +156,9 @@ impl Unsealer {
             return self.begin_restore_rehearsal(ctx).await;
         }
         let opener = self.authorize_mandate_request(ctx)?;
-        self.check_staying_members(&req.stay)?;
+        self.check_named_members_can_stay(&req.stay)?;
         let state = self.find_recoverable_state(&req.stay).await?;
-        self.request_mandate(state, opener, req)
+        self.create_or_reuse_pending_mandate(state, opener, req)
     }
 
     /// As [`Unsealer::begin_recovery`], but only to rehearse the restore of a snapshot. Refused if any node of its cluster is reachable.
@@ -171,7 +171,7 @@ impl Unsealer {
             return Err(InvalidRequest::FailedPrecondition(NOTHING_TO_REHEARSE).into());
         };
         let state = RecoverableState { source: RecoverySource::Rehearsed(image), ..state };
-        self.request_mandate(state, opener, RecoveryRequest::default())
+        self.create_or_reuse_pending_mandate(state, opener, RecoveryRequest::default())
     }
 
     /// Authorizes the caller to request a mandate. Refused if the node has a valid one already.
@@ -179,14 +179,19 @@ impl Unsealer {
         let (caller, view, opened) =
             (ctx.caller()?, self.service.ledger.view(), self.service.seal.unsealed_keys().ok());
         let _permit = self.service.authorizer.authorize::<BeginRecovery>(caller, Cluster, &view, opened.as_deref())?;
-        if self.service.ledger.pending_mandate().is_some_and(|mandate| !self.is_mandate_outdated(&mandate)) {
+        if self
+            .service
+            .ledger
+            .pending_mandate()
+            .is_some_and(|mandate| !self.is_mandate_from_replaced_custodians(&mandate))
+        {
             return Err(InvalidRequest::FailedPrecondition("this node has its mandate already: open it").into());
         }
         Ok(caller.identity())
     }
 
     /// Requests a mandate for this state, or returns the one that is already requested.
-    fn request_mandate(
+    fn create_or_reuse_pending_mandate(
         &self,
         state: RecoverableState,
         opener: &Identity,
@@ -231,7 +236,7 @@ impl Unsealer {
     }
 
     /// Refuses nodes that cannot stay.
-    fn check_staying_members(&self, stay: &BTreeSet<NodeId>) -> Result<(), Error> {
+    fn check_named_members_can_stay(&self, stay: &BTreeSet<NodeId>) -> Result<(), Error> {
         if stay.is_empty() {
             return Ok(());
         }
@@ -242,7 +247,7 @@ impl Unsealer {
             return Err(InvalidRequest::FailedPrecondition(OLD_RELEASES).into());
         }
         let present =
-            self.service.ledger.member_list().map(|member_list| member_list.active_nodes()).unwrap_or_default();
+            self.service.ledger.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
         let other = |node: &&NodeId| **node == self.service.config.node || !present.contains(node);
         match stay.iter().find(other) {
             Some(node) => {
@@ -254,7 +259,7 @@ impl Unsealer {
 
     fn data_recency(&self) -> DataRecency {
         let position = self.service.ledger.view().applied_position();
-        let missing_entries = self.service.ledger.missing_entry_count();
+        let missing_entries = self.service.ledger.missing_committed_entry_count();
         DataRecency { revision: position.revision, time: position.cluster_time, missing_entries }
     }
 
@@ -262,20 +267,24 @@ impl Unsealer {
     /// same lineage. (A survivor knows all addresses, because members announce them to each other.)
     fn snapshot_members_without_address(&self, state: &RecoverableState) -> BTreeSet<NodeId> {
         let restored = matches!(state.source, RecoverySource::Restored(_));
-        let members = state.chain.member_list().filter(|_| restored).map(MemberList::active_nodes);
+        let members = state.chain.member_list().filter(|_| restored).map(MemberList::voters_and_learners);
         members.into_iter().flatten().filter(|node| self.service.ledger.peer_addresses(*node).is_empty()).collect()
     }
 
     /// True if the custodians' shares were replaced since the mandate was signed: the log contained new shares that
     /// this node had not applied yet. Such a mandate cannot begin a generation, so the present custodians must sign
     /// another one.
-    fn is_mandate_outdated(&self, mandate: &SignedMandate) -> bool {
+    fn is_mandate_from_replaced_custodians(&self, mandate: &SignedMandate) -> bool {
         let gave = sha256(&[&mandate.custodians.to_bytes()]);
-        self.service.ledger.config_chain().head().is_some_and(|signed_config| signed_config.config.custodians != gave)
+        self.service
+            .ledger
+            .config_chain()
+            .newest_config()
+            .is_some_and(|signed_config| signed_config.config.custodians != gave)
     }
 
     /// The mandate that this node has requested.
-    pub async fn get_recovery(&self, ctx: &RequestContext, (): ()) -> Result<RecoveryStatus, Error> {
+    pub async fn get_pending_recovery_status(&self, ctx: &RequestContext, (): ()) -> Result<RecoveryStatus, Error> {
         let (caller, view, opened) =
             (ctx.caller()?, self.service.ledger.view(), self.service.seal.unsealed_keys().ok());
         let _permit = self.service.authorizer.authorize::<GetRecovery>(caller, Cluster, &view, opened.as_deref())?;
@@ -299,7 +308,7 @@ impl Unsealer {
         let _permit =
             self.service.authorizer.authorize::<ConsentToRecovery>(caller, Cluster, &view, opened.as_deref())?;
         drop((view, opened));
-        self.check_recovery_still_possible().await?;
+        self.check_recovery_possible_or_discard_it().await?;
         let (recovery, signed_mandate) = self.add_recovery_consent(caller.identity(), req)?;
         tracing::info!(
             bearer = %caller.identity(),
@@ -321,7 +330,7 @@ impl Unsealer {
     }
 
     /// Refuses a signature if the recovery is no longer needed or possible.
-    async fn check_recovery_still_possible(&self) -> Result<(), Error> {
+    async fn check_recovery_possible_or_discard_it(&self) -> Result<(), Error> {
         let pending = self.recovery.lock().as_ref().map(|pending| pending.gathering.mandate().clone());
         let mandate = pending.ok_or(InvalidRequest::NoCeremony)?;
         let result = match &mandate.source {
@@ -395,13 +404,13 @@ impl Unsealer {
         let view = self.service.ledger.view();
         // Checked first: otherwise the node could not be opened after its generation has begun.
         self.audit.check_log_against_ledger_head(&view)?;
-        drop(self.unlock_hsm_half(&view).await?);
+        drop(self.unlock_hsm_half_of_root_if_needed(&view).await?);
         let proof = self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?;
         let end = self.service.ledger.log_end().ok_or(UnavailableReason::NotInitialized)?;
         let no_custodians = InvalidRequest::FailedPrecondition(
             "this cluster has no custodians, and only custodians can let one node continue alone",
         );
-        let custodians = self.service.custodians(&view).ok_or(no_custodians)?;
+        let custodians = self.service.read_custodians_record(&view).ok_or(no_custodians)?;
         self.check_majority_lost_with_retries(&end, stay).await?;
         let chain = (*self.service.ledger.config_chain()).clone();
         Ok(RecoverableState { source: RecoverySource::Survivor(end), chain, custodians, proof, snapshot: None })
@@ -456,11 +465,12 @@ impl Unsealer {
         let statuses =
             join_all(self.service.ledger.other_nodes().into_iter().map(|node| self.service.query_node_status(node)))
                 .await;
-        let mut reached: BTreeSet<NodeId> = statuses.iter().filter(|n| n.can_participate()).map(|n| n.node).collect();
+        let mut reached: BTreeSet<NodeId> =
+            statuses.iter().filter(|n| n.is_reachable_and_not_wiped()).map(|n| n.node).collect();
         reached.insert(self.service.config.node);
         // With a mandate, this node is the only voter, and so always a majority.
         if self.service.ledger.pending_mandate().is_none()
-            && is_quorum(&self.service.ledger.status().voter_sets, &reached)
+            && is_majority_of_every_voter_set(&self.service.ledger.status().voter_sets, &reached)
         {
             return Err(InvalidRequest::FailedPrecondition(NOT_LOST).into());
         }
@@ -480,7 +490,7 @@ impl Unsealer {
         self.check_no_recovery_blocker(&self.service.ledger.config_chain(), Some(end), stay).await
     }
 
-    /// As [`Unsealer::is_lost`], but retries while members that stay still count the lost leader as alive.
+    /// As [`Unsealer::check_majority_lost`], but retries while members that stay still count the lost leader as alive.
     async fn check_majority_lost_with_retries(
         &self,
         end: &SnapshotLogId,
@@ -505,7 +515,7 @@ impl Unsealer {
         opener: &Identity,
         stay: BTreeSet<NodeId>,
     ) -> Result<Mandate, Error> {
-        let signed_config = state.chain.head().ok_or(UnavailableReason::NotInitialized)?;
+        let signed_config = state.chain.newest_config().ok_or(UnavailableReason::NotInitialized)?;
         let survivor = Member { role: MemberRole::Voter, ..self.service.own_member_entry() };
         decide::member_list_after_recovery(&state.chain, &survivor, &stay)?;
         Ok(Mandate {
@@ -523,21 +533,21 @@ impl Unsealer {
 
     /// Restores a snapshot from a file to a node that belongs to no cluster. The snapshot is used once custodians have
     /// signed a mandate.
-    pub async fn restore_snapshot(
+    pub async fn stage_snapshot_for_recovery(
         &self,
         ctx: &RequestContext,
         mut pieces: impl Stream<Item = Result<bytes::Bytes, Error>> + Unpin,
     ) -> Result<RestoredSnapshot, Error> {
         let view = self.service.ledger.view();
         let permit = self.service.authorizer.authorize::<RestoreSnapshot>(ctx.caller()?, Cluster, &view, None);
-        drop((permit.map_err(reword_already_initialized)?, view));
+        drop((permit.map_err(reword_initialized_error_for_restore)?, view));
         (*self.restored.lock(), *self.recovery.lock()) = (None, None);
         let mut restoring: SnapshotRestore =
             self.service.ledger.begin_restore().await.map_err(restore_failure_to_error)?;
         while let Some(piece) = pieces.next().await {
-            restoring.feed(&piece?).await.map_err(restore_failure_to_error)?;
+            restoring.verify_and_stage_bytes(&piece?).await.map_err(restore_failure_to_error)?;
         }
-        let restored = restoring.finish().await.map_err(restore_failure_to_error)?;
+        let restored = restoring.verify_and_finish_staging().await.map_err(restore_failure_to_error)?;
         let genesis = restored.chain.signed_genesis().map(|founding| &founding.genesis);
         if genesis
             .is_none_or(|g| (&g.cluster, &g.region) != (&self.service.config.cluster, &self.service.config.region))
@@ -549,7 +559,7 @@ impl Unsealer {
     }
 
     /// Refuses if this node has a mandate, but other nodes are back. Nothing has changed for other nodes yet.
-    pub(crate) async fn check_others_not_back(&self) -> Result<(), Error> {
+    pub(crate) async fn check_lost_nodes_not_back_if_recovering(&self) -> Result<(), Error> {
         let Some(SignedMandate { mandate, .. }) = self.service.ledger.pending_mandate() else { return Ok(()) };
         self.audit.check_log_against_ledger_head(&self.service.ledger.view())?;
         if mandate.is_rehearsal() {
@@ -560,7 +570,7 @@ impl Unsealer {
 
     /// Refuses if this node could not be opened after its generation has begun, because that cannot be undone. First applies the whole log.
     async fn check_openable_after_recovery(&self) -> Result<(), Error> {
-        self.service.ledger.read_index(BEGIN_WAIT).await.map_err(crate::service::to_unavailable_error)?;
+        self.service.ledger.wait_for_read_index(BEGIN_WAIT).await.map_err(crate::service::to_unavailable_error)?;
         if !self.service.ledger.is_state_trusted() {
             return Err(UnavailableReason::Unproven.into());
         }
@@ -570,16 +580,16 @@ impl Unsealer {
     /// Begins the generation of this node's mandate, if it has one, with the opened root key. No request is served
     /// before. All members that the mandate does not name leave the cluster with this, so it checks once more for other
     /// nodes.
-    pub(crate) async fn begin_generation(&self, root: &RootKey) -> Result<(), Error> {
+    pub(crate) async fn begin_generation_if_mandate_pending(&self, root: &RootKey) -> Result<(), Error> {
         let Some(mandate) = self.service.ledger.pending_mandate() else { return Ok(()) };
         self.check_openable_after_recovery().await?;
-        self.check_others_not_back().await?;
+        self.check_lost_nodes_not_back_if_recovering().await?;
         let signed = {
             let (view, chain) = (self.service.ledger.view(), self.service.ledger.config_chain());
             let opened = UnsealedKeys::decrypt_for_temporary_use(root.copy(), &view)?;
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
             let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
-            let txn = decide::begin_generation(
+            let txn = decide::begin_generation_from_mandate(
                 &txn_ctx,
                 mandate,
                 &self.service.config.identity,
@@ -587,8 +597,8 @@ impl Unsealer {
                 &opened.root,
                 &mut drbg,
             )?;
-            let generation = chain.head().map_or(0, |signed_config| signed_config.config.generation);
-            let signer = opened.keyring.txn_key().number;
+            let generation = chain.newest_config().map_or(0, |signed_config| signed_config.config.generation);
+            let signer = opened.keyring.public_txn_key().number;
             opened.keyring.sign_batch(TxnBatch {
                 lineage: opened.lineage,
                 generation,
@@ -598,7 +608,7 @@ impl Unsealer {
             })
         };
         match self.service.ledger.propose_signed(signed, BEGIN_WAIT).await {
-            Ok(TxnOutcome::Accepted(_)) if self.service.ledger.is_rehearsal() => {
+            Ok(TxnOutcome::Accepted(_)) if self.service.ledger.is_restore_rehearsal() => {
                 tracing::info!("the restore was rehearsed; this does not affect the real cluster");
                 Ok(())
             }
@@ -617,7 +627,7 @@ impl Unsealer {
 }
 
 /// True if these nodes can decide: a majority of each set of voters. There are two sets while the membership changes.
-fn is_quorum(votes: &[BTreeSet<NodeId>], reached: &BTreeSet<NodeId>) -> bool {
+fn is_majority_of_every_voter_set(votes: &[BTreeSet<NodeId>], reached: &BTreeSet<NodeId>) -> bool {
     let most = |set: &BTreeSet<NodeId>| set.intersection(reached).count() > set.len() / 2;
     !votes.is_empty() && votes.iter().all(most)
 }
@@ -644,7 +654,7 @@ const OLD_RELEASES: &str = "some members may run a release that cannot read such
                             afterwards";
 
 /// Replaces the message about an initialized cluster with one about restoring a snapshot.
-fn reword_already_initialized(error: Error) -> Error {
+fn reword_initialized_error_for_restore(error: Error) -> Error {
     match error {
         Error::InvalidRequest(InvalidRequest::AlreadyInitialized) => InvalidRequest::FailedPrecondition(
             "this node belongs to a cluster already: restore onto one that was never initialized",

@@ -1,7 +1,7 @@
 //! Replaces the custodians' shares: creates new ones, collects the holders' consent, and puts them into use.
 
 use super::Unsealer;
-use super::init::{check_custodians, encrypt_share_file};
+use super::init::{encrypt_share_file, validate_custodian_keys};
 use crate::service::change::{OptionalIdempotencyKey, ReplayableResult};
 use crate::service::{ReadOptions, RequestContext};
 use claviger_core::custody::resharing::PendingResharing;
@@ -65,7 +65,7 @@ impl ReplayableResult for PendingResharing {
 
 impl Unsealer {
     /// Creates new shares. The old ones open the cluster until the holders have consented.
-    pub async fn begin_resharing(
+    pub async fn deal_pending_new_shares(
         &self,
         ctx: &RequestContext,
         req: ReshareRequest,
@@ -73,7 +73,7 @@ impl Unsealer {
         let (BegunResharing { pending, shares }, version) = self
             .service
             .commit_change::<BeginResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
-                check_custodians(&req.custodians)?;
+                validate_custodian_keys(&req.custodians)?;
                 decide::begin_resharing(txn_ctx, permit, &req, stamp, drbg)
             })
             .await?;
@@ -82,11 +82,11 @@ impl Unsealer {
     }
 
     /// The new shares that are not in use yet. For callers with a cluster role, and for the new holders.
-    pub async fn get_resharing(&self, ctx: &RequestContext, (): ()) -> Result<PendingReshare, Error> {
+    pub async fn get_pending_resharing(&self, ctx: &RequestContext, (): ()) -> Result<PendingReshare, Error> {
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let permit = self.service.authorize::<GetResharing>(ctx.caller()?, Cluster, &read_view)?;
         let underway = decide::pending_or_agreed_resharing(
-            &read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now()),
+            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now()),
         )?;
         drop(read_view);
         let theirs = |underway: &PendingResharing| {
@@ -101,7 +101,7 @@ impl Unsealer {
     }
 
     /// Records the consent of a holder, or an administrator's decision to finish without some holders. The latter returns no progress.
-    pub async fn handle_reshare_consent(
+    pub async fn dispatch_holder_or_admin_reshare_consent(
         &self,
         ctx: &RequestContext,
         consent: ReshareConsent,
@@ -126,14 +126,16 @@ impl Unsealer {
         let (underway, version) = self
             .service
             .commit_change::<ConsentToResharing, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
-                decide::agree_to_resharing(txn_ctx, permit, &req, stamp, drbg)
+                decide::add_resharing_proof_or_consent(txn_ctx, permit, &req, stamp, drbg)
             })
             .await?;
-        let in_place =
-            || self.service.custodians(&self.service.ledger.view()).as_ref() == Some(&underway.resharing().next);
-        if underway.is_complete() {
+        let in_place = || {
+            self.service.read_custodians_record(&self.service.ledger.view()).as_ref()
+                == Some(&underway.resharing().next)
+        };
+        if underway.has_all_proofs_and_enough_consents() {
             self.reshare_agreed.notify_one();
-            let mut position = self.service.ledger.subscribe();
+            let mut position = self.service.ledger.subscribe_to_applied_position();
             // An unreachable node may delay this. The change then completes after this call has returned.
             let _ = runtime::timeout(ACTIVATION_WAIT, position.wait_for(|_| in_place().then_some(()))).await;
         }
@@ -147,17 +149,19 @@ impl Unsealer {
         ctx: &RequestContext,
         (req, request): (&UnprovenSharesRequest, OptionalIdempotencyKey),
     ) -> Result<(u64, Version), Error> {
-        if let Some(done) = self.service.find_earlier_result::<ConsentToResharing, u64>(ctx, &request).await? {
+        if let Some(done) =
+            self.service.find_result_by_idempotency_key::<ConsentToResharing, u64>(ctx, &request).await?
+        {
             return Ok(done);
         }
         // Checked before custodians are asked to approve.
         {
-            let read_view = self.service.authorize_cluster_call::<ConsentToResharing>(ctx).await?;
-            let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
-            decide::check_can_finish_unproven(&txn_ctx, ctx.caller()?.identity(), req)?;
+            let read_view = self.service.await_view_and_authorize_cluster_call::<ConsentToResharing>(ctx).await?;
+            let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
+            decide::check_can_finish_with_unproven_shares(&txn_ctx, ctx.caller()?.identity(), req)?;
         }
         self.commit_with_new_root::<ConsentToResharing>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::finish_resharing_unproven(txn_ctx, permit, (req, next), stamp, drbg)
+            decide::finish_resharing_with_unproven_shares(txn_ctx, permit, (req, next), stamp, drbg)
         })
         .await
     }
@@ -167,25 +171,25 @@ impl Unsealer {
         let (opened, view) = (self.service.seal.unsealed_keys().ok(), self.service.ledger.view());
         let underway = opened
             .and_then(|opened| decide::pending_resharing(&opened.txn_ctx(&view, self.service.env.clock.now())).ok()?);
-        underway.is_some_and(|underway| underway.is_complete())
+        underway.is_some_and(|underway| underway.has_all_proofs_and_enough_consents())
     }
 
     /// Puts the new shares into use if all needed consents are there. Any open node may do this at any time; one of several attempts is
     /// accepted.
-    pub(crate) async fn finish_resharing(&self) -> Result<(), Error> {
+    pub(crate) async fn activate_new_shares_if_agreed(&self) -> Result<(), Error> {
         let _rotation_guard = self.root_rotation_lock.lock().await;
         if !self.is_resharing_agreed().await? {
             return Ok(());
         }
-        let next = self.distribute_next_root(None).await?;
+        let next = self.generate_and_distribute_next_root(None).await?;
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let txn = {
-            let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
-            decide::finish_resharing(&txn_ctx, &next, &mut entropy::new_drbg(&*self.service.env.entropy))?
+            let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
+            decide::finish_resharing_if_complete(&txn_ctx, &next, &mut entropy::new_drbg(&*self.service.env.entropy))?
         };
         drop(read_view);
         if let Some(txn) = txn
-            && self.service.try_commit_internal(txn).await?
+            && self.service.try_commit_once(txn).await?
         {
             tracing::info!("new shares have replaced the old ones");
         }
@@ -194,9 +198,10 @@ impl Unsealer {
 
     async fn is_resharing_agreed(&self) -> Result<bool, Error> {
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
-        let underway =
-            decide::pending_resharing(&read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now()))?;
-        Ok(underway.is_some_and(|underway| underway.is_complete()))
+        let underway = decide::pending_resharing(
+            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now()),
+        )?;
+        Ok(underway.is_some_and(|underway| underway.has_all_proofs_and_enough_consents()))
     }
 }
 

@@ -25,8 +25,8 @@ impl Unsealer {
         ctx: &RequestContext,
         (node, request): (NodeId, OptionalIdempotencyKey),
     ) -> Result<RetireOutcome, Error> {
-        ctx.set_subject(subject::for_node(node));
-        drop(self.service.authorize_cluster_call::<RetireMember>(ctx).await?);
+        ctx.set_audit_subject(subject::for_node(node));
+        drop(self.service.await_view_and_authorize_cluster_call::<RetireMember>(ctx).await?);
         if node == self.service.config.node {
             return Err(UnavailableReason::CannotRetireSelf.into());
         }
@@ -35,9 +35,15 @@ impl Unsealer {
             ctx,
             request,
             Some(node),
-            |txn_ctx, permit, next, stamp, drbg| decide::retire_member(txn_ctx, permit, node, next, stamp, drbg),
+            |txn_ctx, permit, next, stamp, drbg| {
+                decide::retire_learner_and_rotate_root(txn_ctx, permit, node, next, stamp, drbg)
+            },
         );
         let (epoch, revision) = retired.await?;
-        Ok(RetireOutcome { epoch, unconfirmed: self.membership.members_without_newest_config().await, revision })
+        Ok(RetireOutcome {
+            epoch,
+            unconfirmed: self.membership.await_config_spread_and_list_laggards().await,
+            revision,
+        })
     }
 }

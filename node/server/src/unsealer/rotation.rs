@@ -21,7 +21,10 @@ impl Unsealer {
     ///
     /// # Errors
     /// `Sealed`; `NotTaken` if an open node does not accept it.
-    pub(crate) async fn distribute_next_root(&self, leaving: Option<NodeId>) -> Result<NextRootKey, Error> {
+    pub(crate) async fn generate_and_distribute_next_root(
+        &self,
+        leaving: Option<NodeId>,
+    ) -> Result<NextRootKey, Error> {
         let number =
             self.service.seal.unsealed_keys()?.root.number().checked_add(1).ok_or(UnavailableReason::Contended)?;
         let next = RootKey::new(number, Secret32::from_fresh(entropy::draw_fresh(&*self.service.env.entropy)));
@@ -29,7 +32,7 @@ impl Unsealer {
             return Err(UnavailableReason::Contended.into());
         }
         let share_age = self.seal_history.lock().opening_share_age();
-        let mut others = self.other_members();
+        let mut others = self.other_active_members();
         others.retain(|member| Some(member.node) != leaving);
         let given = join_all(others.iter().map(|member| async {
             let taken = self.send_root_with_retries(member, share_age, TransferReason::NextRoot(&next)).await;

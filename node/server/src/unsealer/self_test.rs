@@ -3,7 +3,7 @@
 use age::armor::ArmoredReader;
 use age::x25519;
 use claviger_core::error::InternalError;
-use claviger_core::selftest::self_test;
+use claviger_core::selftest::self_test_all_algorithms;
 use std::io::Read;
 
 /// A test identity that decrypts only the file below.
@@ -25,7 +25,7 @@ WThtS1BNYWlPOVFveG5jWEhmaE8rZHMK4F3cYWmcmkKxdBhKLOVL/53QSDM7PD+T
 /// # Errors
 /// An algorithm gives a wrong answer: this machine must hold no keys.
 pub(crate) fn run_known_answer_tests() -> Result<(), InternalError> {
-    self_test()?;
+    self_test_all_algorithms()?;
     let wrong = InternalError("age does not give its known answer");
     let identity: x25519::Identity = IDENTITY.parse().map_err(|_| wrong)?;
     let fresh_file = age::encrypt_and_armor(&identity.to_public(), CLEAR).map_err(|_| wrong)?;

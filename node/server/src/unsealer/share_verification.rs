@@ -39,7 +39,7 @@ impl ReplayableResult for ShareStatus {
 impl Unsealer {
     /// The holders of the present shares, and when each share was last verified.
     pub async fn list_shares(&self, ctx: &RequestContext, (): ()) -> Result<ShareListing, Error> {
-        let read_view = self.service.authorize_cluster_call::<ListShares>(ctx).await?;
+        let read_view = self.service.await_view_and_authorize_cluster_call::<ListShares>(ctx).await?;
         let shares = decide::read_share_status(&read_view.ledger)?;
         let time =
             decide::clamp_display_time(read_view.ledger.applied_position().cluster_time, self.service.env.clock.now());
@@ -51,14 +51,14 @@ impl Unsealer {
     }
 
     /// Records a custodian's signature, made with their share, that they have it.
-    pub async fn prove_share(
+    pub async fn record_share_possession_proof(
         &self,
         ctx: &RequestContext,
         req: ProveShareRequest,
     ) -> Result<(ShareStatus, Version), Error> {
         self.service
             .commit_change::<ProveShare, _>(ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
-                decide::prove_share(txn_ctx, permit, &req, stamp, drbg)
+                decide::verify_and_record_share_proof(txn_ctx, permit, &req, stamp, drbg)
             })
             .await
     }
@@ -77,7 +77,7 @@ impl Unsealer {
         ctx: &RequestContext,
         (): (),
     ) -> Result<(Vec<Transcript>, ClusterProof), Error> {
-        let read_view = self.service.authorize_cluster_call::<ListTranscripts>(ctx).await?;
+        let read_view = self.service.await_view_and_authorize_cluster_call::<ListTranscripts>(ctx).await?;
         Ok((
             decide::read_transcripts(&read_view.ledger),
             self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?,
@@ -95,11 +95,13 @@ impl Unsealer {
                 Err(why) if until.remaining().is_zero() => {
                     return tracing::error!(
                         %why,
-                        ceremony = %opening.id(),
+                        ceremony = %opening.ceremony_id(),
                         "the transcript of an opening could not be stored"
                     );
                 }
-                Err(why) => tracing::debug!(%why, ceremony = %opening.id(), "the transcript of an opening waits"),
+                Err(why) => {
+                    tracing::debug!(%why, ceremony = %opening.ceremony_id(), "the transcript of an opening waits")
+                }
             }
             drop(me);
             runtime::sleep(TRANSCRIPT_RETRY_DELAY).await;
@@ -107,15 +109,19 @@ impl Unsealer {
     }
 
     async fn try_store_transcript(&self, opening: &Transcript) -> Result<bool, Error> {
-        self.service.compare_clocks().await;
+        self.service.sync_cluster_time_with_voter_clocks().await;
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let txn = {
-            let txn_ctx = read_view.opened()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
-            decide::store_transcript(&txn_ctx, opening, &mut entropy::new_drbg(&*self.service.env.entropy))?
+            let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
+            decide::store_transcript_and_mark_shares(
+                &txn_ctx,
+                opening,
+                &mut entropy::new_drbg(&*self.service.env.entropy),
+            )?
         };
         drop(read_view);
         match txn {
-            Some(txn) => self.service.try_commit_internal(txn).await,
+            Some(txn) => self.service.try_commit_once(txn).await,
             None => Ok(true),
         }
     }

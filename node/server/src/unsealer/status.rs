@@ -53,11 +53,11 @@ impl Unsealer {
         // The list of present and missing custodians would tell a thief whom to target next.
         let may_see_ceremony =
             self.service.authorizer.authorize::<GetCeremony>(caller, Cluster, &view, opened.as_deref()).is_ok();
-        let custodians = self.service.custodians(&view);
+        let custodians = self.service.read_custodians_record(&view);
         let config = view.newest_config().map(|signed_config| &signed_config.config);
         Ok(SealStatus {
             raft_status: self.service.ledger.status(),
-            seal: self.service.seal.state_for_policy(&view),
+            seal: self.service.seal.node_seal_state(&view),
             health: self.service.check_health(),
             generation: config.map_or(0, |h| h.generation),
             seal_epoch: config.map_or(0, |h| h.seal_epoch),
@@ -69,9 +69,9 @@ impl Unsealer {
             region: self.service.config.region.clone(),
             slot_kind: self.service.config.unseal.as_str(),
             ceremony: self.hosted_ceremony_progress().filter(|_| may_see_ceremony),
-            hsm_up: self.auto_unseal.hsm_up(),
+            hsm_up: self.auto_unseal.last_hsm_probe_succeeded(),
             sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
-            rehearsal: self.service.ledger.is_rehearsal(),
+            rehearsal: self.service.ledger.is_restore_rehearsal(),
             version: self.service.config.version,
             commit: self.service.config.commit,
         })

@@ -64,7 +64,11 @@ pub struct OfferShareOutcome {
 }
 
 impl Unsealer {
-    pub async fn initialize(self: &Arc<Self>, ctx: &RequestContext, req: InitRequest) -> Result<InitOutcome, Error> {
+    pub async fn authorize_and_initialize_cluster(
+        self: &Arc<Self>,
+        ctx: &RequestContext,
+        req: InitRequest,
+    ) -> Result<InitOutcome, Error> {
         if let Some(outcome) = self.cached_init_outcome(ctx.caller()?.identity(), &req) {
             return Ok(outcome);
         }
@@ -74,7 +78,7 @@ impl Unsealer {
             &self.service.ledger.view(),
             None,
         )?;
-        self.init(req).await
+        self.init_cluster_in_detached_task(req).await
     }
 
     /// Clears an unfinished initialization.
@@ -85,12 +89,13 @@ impl Unsealer {
             &self.service.ledger.view(),
             None,
         )?;
-        self.abandon_on_all_nodes().await
+        self.abandon_unfinished_init_on_all_nodes().await
     }
 
     /// Returns the running ceremony, or hosts a new one.
-    pub async fn begin_unseal(&self, ctx: &RequestContext, (): ()) -> Result<RunningCeremony, Error> {
-        let (read_view, caller) = (self.service.authorize_cluster_call::<BeginUnseal>(ctx).await?, ctx.caller()?);
+    pub async fn find_or_host_unseal_ceremony(&self, ctx: &RequestContext, (): ()) -> Result<RunningCeremony, Error> {
+        let (read_view, caller) =
+            (self.service.await_view_and_authorize_cluster_call::<BeginUnseal>(ctx).await?, ctx.caller()?);
         if !self.service.config.unseal.is_by_custodians() {
             return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
         }
@@ -101,16 +106,16 @@ impl Unsealer {
         }
         self.check_ready_to_open().await?;
         // Custodians must not offer shares to a node that could not open with them.
-        drop(self.unlock_hsm_half(&view).await?);
-        self.host_ceremony(&opener, &view)?;
+        drop(self.unlock_hsm_half_of_root_if_needed(&view).await?);
+        self.host_ceremony_unless_running(&opener, &view)?;
         self.hosted_ceremony_with_proof()?.ok_or(UnavailableReason::Contended.into())
     }
 
     /// The progress of a ceremony on any node.
     pub async fn get_ceremony(&self, ctx: &RequestContext, id: CeremonyId) -> Result<CeremonyProgress, Error> {
-        drop(self.service.authorize_cluster_call::<GetCeremony>(ctx).await?);
+        drop(self.service.await_view_and_authorize_cluster_call::<GetCeremony>(ctx).await?);
         let progress = self
-            .collect_ceremonies()
+            .query_ceremonies_of_reachable_nodes()
             .await
             .into_iter()
             .map(|running_ceremony| running_ceremony.progress)
@@ -124,14 +129,15 @@ impl Unsealer {
         ctx: &RequestContext,
         req: OfferShareRequest,
     ) -> Result<OfferShareOutcome, Error> {
-        let (read_view, caller) = (self.service.authorize_cluster_call::<OfferShare>(ctx).await?, ctx.caller()?);
+        let (read_view, caller) =
+            (self.service.await_view_and_authorize_cluster_call::<OfferShare>(ctx).await?, ctx.caller()?);
         let bearer = caller.identity().clone();
         let view = read_view.ledger.clone();
         drop(read_view);
         let OfferShareRequest { ceremony, index, sealed_share, proofs } = req;
         let offer = ShareOffer { ceremony, index, sealed_share, proofs, bearer, passed_on: None };
         match self
-            .collect_ceremonies()
+            .query_ceremonies_of_reachable_nodes()
             .await
             .into_iter()
             .find(|running_ceremony| running_ceremony.progress.id == ceremony)
@@ -141,44 +147,45 @@ impl Unsealer {
                 let (progress, opened_nodes) = self.accept_share_and_try_open(&offer, &view).await?;
                 Ok(OfferShareOutcome { progress, opened_nodes })
             }
-            Some(running_ceremony) => self.relay_offer(running_ceremony.progress.host, offer).await,
+            Some(running_ceremony) => self.relay_share_offer_to_host(running_ceremony.progress.host, offer).await,
         }
     }
 
     /// Seals this node; its keys are wiped before the answer. Needs no majority, so that an isolated node can be sealed.
     pub async fn seal_node(&self, ctx: &RequestContext, (): ()) -> Result<(), Error> {
         drop(self.service.authorize_with_local_fallback::<SealNode>(ctx).await?);
-        self.seal_manually().await
+        self.seal_and_persist_manual_seal_marker().await
     }
 
     /// Seals every node of the region: each follows the new cluster config.
     pub async fn seal_all(&self, ctx: &RequestContext, (): ()) -> Result<(u64, u64), Error> {
-        let done = self.service.commit_change::<SealAll, u64>(ctx, Cluster, None, decide::seal_all).await?;
-        self.seal_on_request().await;
+        let done = self.service.commit_change::<SealAll, u64>(ctx, Cluster, None, decide::seal_all_nodes).await?;
+        self.end_ceremony_and_seal_on_request().await;
         Ok(done)
     }
 
     /// Refuses requests at once, and ends the hosted ceremony. A static slot does not open the node again before a restart. The future
     /// completes when the keys are wiped.
-    pub(crate) fn seal_on_request(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn end_ceremony_and_seal_on_request(&self) -> impl Future<Output = ()> + Send + 'static {
         self.end_ceremony_and_seal(None)
     }
 
-    /// As [`Unsealer::shut`], because this node lacks the root key of the newest cluster config. Peers that have it may open the node
-    /// again.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`], because this node lacks the root key of the newest cluster
+    /// config. Peers that have it may open the node again.
     pub(crate) fn seal_for_missing_root(&self) -> impl Future<Output = ()> + Send + 'static {
         self.seal_history.lock().record_automatic_seal();
         self.service.seal.seal_for_missing_root().wait_until_wiped()
     }
 
-    /// As [`Unsealer::shut`], because the node's HSM does not answer. The HSM or custodians may open the node again.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`], because the node's HSM does not answer. The HSM or custodians
+    /// may open the node again.
     pub(crate) fn seal_for_lost_hsm(&self) -> impl Future<Output = ()> + Send + 'static {
         self.seal_history.lock().record_automatic_seal();
         self.service.seal.seal().wait_until_wiped()
     }
 
-    /// As [`Unsealer::shut`], for this node instead of the whole region. If it was sealed by an operator before, and still is (`again`),
-    /// the running ceremony continues.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`], for this node instead of the whole region. If it was sealed
+    /// by an operator before, and still is (`again`), the running ceremony continues.
     pub(crate) fn seal_this_node_only(&self, again: bool) -> impl Future<Output = ()> + Send + 'static {
         let sealed = {
             // An opening takes the same lock.
@@ -186,7 +193,7 @@ impl Unsealer {
             let sealed = again && !self.service.seal.is_open();
             sealed.then(|| {
                 seal_history.record_repeated_seal_request();
-                self.service.seal.last_sealing()
+                self.service.seal.wipe_waiter_of_last_sealing()
             })
         };
         match sealed {
@@ -195,7 +202,8 @@ impl Unsealer {
         }
     }
 
-    /// As [`Unsealer::shut`]; `alone`: the time, if only this node is sealed and not the whole region.
+    /// As [`Unsealer::end_ceremony_and_seal_on_request`]; `alone`: the time, if only this node is sealed and not the
+    /// whole region.
     fn end_ceremony_and_seal(&self, alone: Option<Duration>) -> impl Future<Output = ()> + Send + 'static {
         *self.ceremony.lock() = None;
         self.pending_transfer.lock().clear();
@@ -243,7 +251,7 @@ impl Unsealer {
         let waits = |running_ceremony: &RunningCeremony| {
             !running_ceremony.progress.complete && lasts(&running_ceremony.progress)
         };
-        let running = self.collect_ceremonies().await.into_iter().filter(waits);
+        let running = self.query_ceremonies_of_reachable_nodes().await.into_iter().filter(waits);
         let furthest = |running_ceremony: &RunningCeremony| {
             (std::cmp::Reverse(running_ceremony.progress.accepted.len()), running_ceremony.progress.id)
         };
@@ -251,12 +259,12 @@ impl Unsealer {
     }
 
     /// The ceremonies of all nodes that can be reached.
-    pub(crate) async fn collect_ceremonies(&self) -> Vec<RunningCeremony> {
+    pub(crate) async fn query_ceremonies_of_reachable_nodes(&self) -> Vec<RunningCeremony> {
         let find = peer::CeremonyRequest { step: Some(ceremony_request::Step::Find(peer::Find {})) };
         let calls =
             self.service.ledger.other_nodes().into_iter().map(|node| {
                 let find = find.clone();
-                let limit = if self.service.ledger.is_silent(node) { FIND_WAIT / 4 } else { FIND_WAIT };
+                let limit = if self.service.ledger.is_peer_silent(node) { FIND_WAIT / 4 } else { FIND_WAIT };
                 async move {
                     self.service.call_peer::<_, peer::CeremonyResponse>(node, FrameKind::Ceremony, &find, limit).await
                 }
@@ -264,7 +272,7 @@ impl Unsealer {
         let mut all: Vec<RunningCeremony> = self.hosted_ceremony_with_proof().ok().flatten().into_iter().collect();
         let answers = join_all(calls).await;
         let view = self.service.ledger.view();
-        let known = self.service.ledger.cluster_proof().zip(self.service.custodians(&view));
+        let known = self.service.ledger.cluster_proof().zip(self.service.read_custodians_record(&view));
         for (from, message) in answers.into_iter().flatten() {
             if let Some(ceremony_response::Step::Found(found)) = message.step {
                 let running_ceremony = known.as_ref().and_then(|known| ceremony_from_proto(&found, known));
@@ -276,7 +284,11 @@ impl Unsealer {
         all
     }
 
-    pub(crate) async fn relay_offer(&self, host: NodeId, offer: ShareOffer) -> Result<OfferShareOutcome, Error> {
+    pub(crate) async fn relay_share_offer_to_host(
+        &self,
+        host: NodeId,
+        offer: ShareOffer,
+    ) -> Result<OfferShareOutcome, Error> {
         let step = ceremony_request::Step::Offer(peer::Offer {
             ceremony: offer.ceremony.0.to_vec().into(),
             index: offer.index.into(),
@@ -316,7 +328,7 @@ impl Unsealer {
     }
 
     /// Answers a peer that looks for a ceremony, or relays a share to this node's.
-    pub(crate) async fn handle_ceremony_request(self: &Arc<Self>, body: Bytes) -> Result<Bytes, String> {
+    pub(crate) async fn handle_peer_ceremony_find_or_offer(self: &Arc<Self>, body: Bytes) -> Result<Bytes, String> {
         let step = peers::decode_body::<peer::CeremonyRequest>(body)?.step.ok_or("the frame is empty")?;
         let answer = match step {
             ceremony_request::Step::Find(_) => {
@@ -349,7 +361,7 @@ impl Unsealer {
         let view = read_view.ledger.clone();
         drop(read_view);
         let taken = self.accept_share_and_try_open(&offer, &view).await;
-        self.service.record_relayed_share(&offer.bearer, &taken).map_err(|e| e.to_string())?;
+        self.service.audit_relayed_share(&offer.bearer, &taken).map_err(|e| e.to_string())?;
         match taken {
             Ok((progress, opened)) => Ok(ceremony_response::Step::Offered(peer::Offered {
                 progress: Some(progress_to_proto(&progress)),
@@ -382,9 +394,9 @@ fn is_authentic_ceremony(running_ceremony: &RunningCeremony, from: &PeerCertific
     };
     let key = &running_ceremony.signed_key.key;
     let host = member_list.member(from.claimed_id).filter(|m| m.key == from.key);
-    host.is_some_and(|m| running_ceremony.signed_key.verify(&m.key) && running_ceremony.host_key == m.key)
+    host.is_some_and(|m| running_ceremony.signed_key.is_signed_by(&m.key) && running_ceremony.host_key == m.key)
         && (key.host, running_ceremony.progress.host, running_ceremony.progress.id)
-            == (from.claimed_id, from.claimed_id, key.id())
+            == (from.claimed_id, from.claimed_id, key.ceremony_id())
         && (key.lineage, key.generation) == (config.lineage, config.generation)
         && key.seal_epoch == config.seal_epoch
 }

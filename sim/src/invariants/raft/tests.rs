@@ -35,18 +35,18 @@ fn encode_append(by: LeaderId, previous: Option<pb::RaftLogId>, entries: Vec<pb:
 }
 
 /// Delivers a request without delay.
-fn deliver(raft: &RaftChecker, from: u64, to: u64, body: &[u8]) {
-    raft.check_request(NodeId(from), NodeId(to), Instant::now(), body);
+fn show_request_to_checker(raft: &RaftChecker, from: u64, to: u64, body: &[u8]) {
+    raft.check_raft_request_is_safe(NodeId(from), NodeId(to), Instant::now(), body);
 }
 
 /// A candidate asks a voter for its vote, and the voter replies with `granted`.
-fn request_vote(raft: &RaftChecker, voter: u64, candidate: LeaderId, granted: bool) {
+fn show_vote_exchange_to_checker(raft: &RaftChecker, voter: u64, candidate: LeaderId, granted: bool) {
     let request = pb::RaftVoteRequest { vote: vote_proto(candidate, false), last: None, leadership_transfer: false };
     let question = encode_request(raft_request::Body::Vote(request));
-    deliver(raft, candidate.1, voter, &question);
+    show_request_to_checker(raft, candidate.1, voter, &question);
     let reply = pb::RaftVoteReply { vote: vote_proto(candidate, false), granted, last: None };
     let reply = pb::RaftReply { envelope: None, body: Some(raft_reply::Body::Vote(reply)) };
-    raft.check_reply(NodeId(voter), NodeId(candidate.1), &question, &reply.encode_to_vec());
+    raft.check_reply_keeps_votes_monotonic(NodeId(voter), NodeId(candidate.1), &question, &reply.encode_to_vec());
 }
 
 /// The invariants that a scenario violates.
@@ -65,21 +65,21 @@ fn violated_invariants(scenario: impl AsyncFnOnce(&RaftChecker, &SimDisk)) -> Ve
 const A: LeaderId = (2, 1);
 const B: LeaderId = (2, 3);
 
-fn play_valid_history(raft: &RaftChecker) {
-    request_vote(raft, 2, A, true);
-    deliver(raft, 1, 2, &encode_append(A, None, vec![log_entry(1, A, "x"), log_entry(2, A, "y")]));
-    deliver(raft, 1, 3, &encode_append(A, log_id(1, A), vec![log_entry(2, A, "y")]));
+fn show_valid_history_to_checker(raft: &RaftChecker) {
+    show_vote_exchange_to_checker(raft, 2, A, true);
+    show_request_to_checker(raft, 1, 2, &encode_append(A, None, vec![log_entry(1, A, "x"), log_entry(2, A, "y")]));
+    show_request_to_checker(raft, 1, 3, &encode_append(A, log_id(1, A), vec![log_entry(2, A, "y")]));
     // A node with a higher number may take over in the same term.
-    request_vote(raft, 2, B, true);
-    deliver(raft, 3, 2, &encode_append(B, log_id(1, A), vec![log_entry(2, B, "z")]));
-    request_vote(raft, 2, A, false);
-    raft.check_status(NodeId(2), 1, 2, 1);
-    raft.check_status(NodeId(2), 2, 3, 2);
+    show_vote_exchange_to_checker(raft, 2, B, true);
+    show_request_to_checker(raft, 3, 2, &encode_append(B, log_id(1, A), vec![log_entry(2, B, "z")]));
+    show_vote_exchange_to_checker(raft, 2, A, false);
+    raft.check_term_and_applied_never_go_back(NodeId(2), 1, 2, 1);
+    raft.check_term_and_applied_never_go_back(NodeId(2), 2, 3, 2);
 }
 
 #[test]
 fn foreign_leader_id_or_mismatched_log_is_a_violation() {
-    assert_eq!(violated_invariants(async |raft, _| play_valid_history(raft)), []);
+    assert_eq!(violated_invariants(async |raft, _| show_valid_history_to_checker(raft)), []);
     let wrong = [
         (3, encode_append(A, log_id(1, A), vec![])),
         (1, encode_append(A, None, vec![log_entry(1, A, "other")])),
@@ -87,8 +87,8 @@ fn foreign_leader_id_or_mismatched_log_is_a_violation() {
     ];
     for (from, body) in wrong {
         let scenario = async |raft: &RaftChecker, _: &SimDisk| {
-            play_valid_history(raft);
-            deliver(raft, from, 2, &body);
+            show_valid_history_to_checker(raft);
+            show_request_to_checker(raft, from, 2, &body);
         };
         assert_eq!(violated_invariants(scenario), [Invariant::RaftSafety]);
     }
@@ -98,19 +98,23 @@ fn foreign_leader_id_or_mismatched_log_is_a_violation() {
 fn vote_term_and_applied_index_must_not_go_back() {
     let after = |then: &dyn Fn(&RaftChecker)| {
         violated_invariants(async |raft, _| {
-            play_valid_history(raft);
+            show_valid_history_to_checker(raft);
             then(raft);
         })
     };
-    assert_eq!(after(&|raft| request_vote(raft, 2, (2, 2), true)), [Invariant::RaftSafety]);
-    assert_eq!(after(&|raft| request_vote(raft, 2, (1, 3), true)), [Invariant::RaftSafety]);
-    assert_eq!(after(&|raft| raft.check_status(NodeId(2), 2, 2, 2)), [Invariant::RaftSafety]);
-    assert_eq!(after(&|raft| raft.check_status(NodeId(2), 2, 3, 1)), [Invariant::RaftSafety]);
-    assert_eq!(after(&|raft| raft.check_status(NodeId(2), 3, 3, 1)), [Invariant::Durability]);
-    assert_eq!(after(&|raft| raft.check_status(NodeId(2), 3, 2, 2)), [], "a term that it had sent to no other node");
+    assert_eq!(after(&|raft| show_vote_exchange_to_checker(raft, 2, (2, 2), true)), [Invariant::RaftSafety]);
+    assert_eq!(after(&|raft| show_vote_exchange_to_checker(raft, 2, (1, 3), true)), [Invariant::RaftSafety]);
+    assert_eq!(after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 2, 2, 2)), [Invariant::RaftSafety]);
+    assert_eq!(after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 2, 3, 1)), [Invariant::RaftSafety]);
+    assert_eq!(after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 3, 3, 1)), [Invariant::Durability]);
+    assert_eq!(
+        after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 3, 2, 2)),
+        [],
+        "a term that it had sent to no other node"
+    );
     let wiped = |raft: &RaftChecker| {
         raft.forget_node(NodeId(2));
-        raft.check_status(NodeId(2), 3, 0, 0);
+        raft.check_term_and_applied_never_go_back(NodeId(2), 3, 0, 0);
     };
     assert_eq!(after(&wiped), []);
 }
@@ -129,12 +133,12 @@ async fn store_entries_and_vote(disk: &SimDisk, entries: &[pb::RaftEntry], voted
 fn committed_entry_must_not_change() {
     let with = |third: pb::RaftEntry, incarnation: u64, node: u64| {
         violated_invariants(async |raft, disk| {
-            raft.check_status(NodeId(1), 1, 2, 3);
+            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 3);
             store_entries_and_vote(disk, &[log_entry(1, A, "x"), log_entry(2, A, "y"), log_entry(3, A, "z")], A).await;
-            raft.check_disk(NodeId(1), 3, disk);
-            raft.check_status(NodeId(node), incarnation, 2, 3);
+            raft.check_log_and_vote_on_disk(NodeId(1), 3, disk);
+            raft.check_term_and_applied_never_go_back(NodeId(node), incarnation, 2, 3);
             store_entries_and_vote(disk, std::slice::from_ref(&third), A).await;
-            raft.check_disk(NodeId(node), 3, disk);
+            raft.check_log_and_vote_on_disk(NodeId(node), 3, disk);
         })
     };
     assert_eq!(with(log_entry(3, A, "z"), 1, 2), []);
@@ -145,15 +149,15 @@ fn committed_entry_must_not_change() {
 #[test]
 fn entries_replaced_by_a_snapshot_are_ignored() {
     let scenario = async |raft: &RaftChecker, disk: &SimDisk| {
-        raft.check_status(NodeId(1), 1, 2, 5);
+        raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 5);
         store_entries_and_vote(disk, &[1, 2, 3, 4, 5, 6].map(|index| log_entry(index, A, "x")), A).await;
-        raft.check_disk(NodeId(1), 5, disk);
+        raft.check_log_and_vote_on_disk(NodeId(1), 5, disk);
         let mut gap = Batch::default();
         gap.delete(Space::Log, 4_u64.to_be_bytes().to_vec());
         disk.write(gap).await.unwrap();
         store_entries_and_vote(disk, &[log_entry(2, B, "never committed")], A).await;
-        raft.check_disk(NodeId(2), 5, disk);
-        raft.check_disk(NodeId(2), 4, disk);
+        raft.check_log_and_vote_on_disk(NodeId(2), 5, disk);
+        raft.check_log_and_vote_on_disk(NodeId(2), 4, disk);
     };
     assert_eq!(violated_invariants(scenario), []);
 }
@@ -162,9 +166,9 @@ fn entries_replaced_by_a_snapshot_are_ignored() {
 fn granted_vote_must_be_on_disk() {
     let with = |voted| {
         violated_invariants(async |raft, disk| {
-            request_vote(raft, 2, B, true);
+            show_vote_exchange_to_checker(raft, 2, B, true);
             store_entries_and_vote(disk, &[], voted).await;
-            raft.check_disk(NodeId(2), 0, disk);
+            raft.check_log_and_vote_on_disk(NodeId(2), 0, disk);
         })
     };
     assert_eq!(with(B), []);
@@ -177,16 +181,16 @@ fn stored_vote_must_not_decrease() {
     let after = |then: pb::RaftVote, forgotten: bool| {
         violated_invariants(async |raft, disk| {
             store_entries_and_vote(disk, &[], B).await;
-            raft.check_disk(NodeId(2), 0, disk);
+            raft.check_log_and_vote_on_disk(NodeId(2), 0, disk);
             let mut batch = Batch::default();
             batch.put(Space::Raft, &b"vote"[..], then.encode_to_vec());
             disk.write(batch).await.unwrap();
-            disk.crash();
+            disk.simulate_power_cut();
             if forgotten {
                 raft.forget_node(NodeId(2));
             }
-            raft.check_disk(NodeId(2), 0, disk);
-            raft.check_disk(NodeId(2), 0, disk);
+            raft.check_log_and_vote_on_disk(NodeId(2), 0, disk);
+            raft.check_log_and_vote_on_disk(NodeId(2), 0, disk);
         })
     };
     assert_eq!(after(vote_proto(B, true).unwrap(), false), []);
@@ -205,11 +209,11 @@ fn stored_vote_must_not_decrease() {
 fn deleted_vote_is_a_violation() {
     let scenario = async |raft: &RaftChecker, disk: &SimDisk| {
         store_entries_and_vote(disk, &[], A).await;
-        raft.check_disk(NodeId(2), 0, disk);
+        raft.check_log_and_vote_on_disk(NodeId(2), 0, disk);
         let mut gone = Batch::default();
         gone.delete(Space::Raft, &b"vote"[..]);
         disk.write(gone).await.unwrap();
-        raft.check_disk(NodeId(2), 0, disk);
+        raft.check_log_and_vote_on_disk(NodeId(2), 0, disk);
     };
     assert_eq!(violated_invariants(scenario), [Invariant::RaftSafety]);
 }
@@ -220,10 +224,10 @@ fn leader_ids_must_not_decrease_along_a_log() {
         violated_invariants(async |raft, disk| {
             // Written in two parts, as a log grows. The second part is compared with the last entry of the first.
             store_entries_and_vote(disk, &entries[..2], A).await;
-            raft.check_status(NodeId(1), 1, 2, applied);
-            raft.check_disk(NodeId(1), applied, disk);
+            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, applied);
+            raft.check_log_and_vote_on_disk(NodeId(1), applied, disk);
             store_entries_and_vote(disk, &entries[2..], A).await;
-            raft.check_disk(NodeId(1), applied, disk);
+            raft.check_log_and_vote_on_disk(NodeId(1), applied, disk);
         })
     };
     let old = (1, 3);
@@ -247,7 +251,7 @@ fn purged_entries_are_ignored() {
             let mut batch = Batch::default();
             batch.put(Space::Raft, &b"purged"[..], log_id(purged, A).unwrap().encode_to_vec());
             disk.write(batch).await.unwrap();
-            raft.check_disk(NodeId(1), 0, disk);
+            raft.check_log_and_vote_on_disk(NodeId(1), 0, disk);
         })
     };
     assert_eq!(with(1), []);
@@ -260,7 +264,7 @@ fn entry_must_be_stored_under_its_own_index() {
         let mut batch = Batch::default();
         batch.put(Space::Log, 2_u64.to_be_bytes().to_vec(), log_entry(1, A, "x").encode_to_vec());
         disk.write(batch).await.unwrap();
-        raft.check_disk(NodeId(1), 0, disk);
+        raft.check_log_and_vote_on_disk(NodeId(1), 0, disk);
     };
     assert_eq!(violated_invariants(scenario), [Invariant::RaftSafety]);
 }
@@ -269,22 +273,24 @@ fn entry_must_be_stored_under_its_own_index() {
 fn rolled_back_node_must_not_vote_or_lead() {
     let after = |then: &dyn Fn(&RaftChecker)| {
         violated_invariants(async |raft, _| {
-            play_valid_history(raft);
+            show_valid_history_to_checker(raft);
             raft.on_disk_rollback(NodeId(2));
-            raft.check_status(NodeId(1), 1, 2, 3);
+            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 3);
             tokio::time::advance(FLIGHT_TIME).await;
             then(raft);
         })
     };
-    assert_eq!(after(&|raft| request_vote(raft, 3, (5, 1), true)), [], "others vote");
-    assert_eq!(after(&|raft| request_vote(raft, 2, (5, 1), true)), [Invariant::RaftSafety]);
+    assert_eq!(after(&|raft| show_vote_exchange_to_checker(raft, 3, (5, 1), true)), [], "others vote");
+    assert_eq!(after(&|raft| show_vote_exchange_to_checker(raft, 2, (5, 1), true)), [Invariant::RaftSafety]);
     assert_eq!(
-        after(&|raft| request_vote(raft, 2, (5, 1), false)),
+        after(&|raft| show_vote_exchange_to_checker(raft, 2, (5, 1), false)),
         [Invariant::RaftSafety],
         "it is asked, and answers"
     );
     let leads = encode_append((2, 2), None, vec![]);
-    assert_eq!(after(&|raft| deliver(raft, 2, 1, &leads)), [Invariant::RaftSafety]);
-    let earlier = |raft: &RaftChecker| raft.check_request(NodeId(2), NodeId(1), Instant::now() - FLIGHT_TIME, &leads);
+    assert_eq!(after(&|raft| show_request_to_checker(raft, 2, 1, &leads)), [Invariant::RaftSafety]);
+    let earlier = |raft: &RaftChecker| {
+        raft.check_raft_request_is_safe(NodeId(2), NodeId(1), Instant::now() - FLIGHT_TIME, &leads)
+    };
     assert_eq!(after(&earlier), [], "it sent this before the rollback");
 }

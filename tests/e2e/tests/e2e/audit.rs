@@ -1,7 +1,7 @@
 //! The audit log of a real node: on a disk that fills up, and while other programs remove its files.
 
-use claviger_harness::audit_log::{audit_log_files, verify_audit_log_in};
-use claviger_harness::dev_node::{DevBanner, start_dev, wait_for_banner};
+use claviger_harness::audit_log::{audit_log_files, verify_audit_log_in_folder};
+use claviger_harness::dev_node::{DevBanner, spawn_dev_node, wait_until_open_and_parse_banner};
 use claviger_harness::disk::SmallDisk;
 use claviger_harness::folder::Folder;
 use claviger_harness::process::LOOK_EVERY;
@@ -21,14 +21,14 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Tries one encryption. Returns its error message, or `None` if it succeeds.
-fn encrypt_error(program: &Tool) -> Option<String> {
+fn try_encrypt_and_get_error(program: &Tool) -> Option<String> {
     let result = program.run_with_input(&["--deadline-ms", "1000", "encrypt", "--key", "k"], b"hello").unwrap();
     (result.code != 0).then_some(result.stderr)
 }
 
 /// Verifies the audit log of a development node, and returns its number of records.
-fn count_audit_records(tool: &Tool, home: &Path) -> u64 {
-    verify_audit_log_in(tool, &home.join("tls/peer.pem"), &home.join("data")).unwrap()
+fn verify_and_count_audit_records(tool: &Tool, home: &Path) -> u64 {
+    verify_audit_log_in_folder(tool, &home.join("tls/peer.pem"), &home.join("data")).unwrap()
 }
 
 fn read_log(path: &Path) -> String {
@@ -39,45 +39,47 @@ fn read_log(path: &Path) -> String {
 fn full_audit_disk_refuses_calls_until_space_is_freed() {
     let folder = Folder::new("audit-full").unwrap();
     // If this process may not mount, the server's own tests cover this case with an in-memory disk.
-    let Some(disk) = SmallDisk::mount(&folder, 48).unwrap() else { return };
+    let Some(disk) = SmallDisk::mount_if_permitted(&folder, 48).unwrap() else { return };
     let home = disk.path().join("dev");
-    let mut process = start_dev(&folder, &home).unwrap();
-    let DevBanner { administrator, program, .. } = wait_for_banner(&folder, &mut process).unwrap();
+    let mut process = spawn_dev_node(&folder, &home).unwrap();
+    let DevBanner { administrator, program, .. } = wait_until_open_and_parse_banner(&folder, &mut process).unwrap();
     administrator.must(&["key", "create", "k"]).unwrap();
     disk.fill().unwrap();
     let mut message = String::new();
-    wait_until("a call is refused", || encrypt_error(&program).inspect(|output| message = output.clone()).is_some());
+    wait_until("a call is refused", || {
+        try_encrypt_and_get_error(&program).inspect(|output| message = output.clone()).is_some()
+    });
     assert!(message.contains("the audit log cannot be written"), "{message}");
-    disk.free_space().unwrap();
-    wait_until("calls are answered again", || encrypt_error(&program).is_none());
+    disk.undo_fill().unwrap();
+    wait_until("calls are answered again", || try_encrypt_and_get_error(&program).is_none());
 
     let log = read_log(process.log());
     assert_eq!(log.matches("make room on the disk").count(), 1, "{log}");
     assert_eq!(log.matches("the audit log can be written again").count(), 1, "{log}");
     assert!(process.stop(WITHIN).unwrap().success());
-    assert!(count_audit_records(&program, &home) > 2);
+    assert!(verify_and_count_audit_records(&program, &home) > 2);
 }
 
 #[test]
 fn node_rewrites_an_audit_file_that_was_removed() {
     let folder = Folder::new("audit-removed").unwrap();
     let home = folder.join("dev");
-    let mut process = start_dev(&folder, &home).unwrap();
-    let DevBanner { administrator, program, .. } = wait_for_banner(&folder, &mut process).unwrap();
+    let mut process = spawn_dev_node(&folder, &home).unwrap();
+    let DevBanner { administrator, program, .. } = wait_until_open_and_parse_banner(&folder, &mut process).unwrap();
     administrator.must(&["key", "create", "k"]).unwrap();
-    assert_eq!(encrypt_error(&program), None);
+    assert_eq!(try_encrypt_and_get_error(&program), None);
     let newest = audit_log_files(&home.join("data")).unwrap().pop().unwrap();
     std::fs::remove_file(&newest).unwrap();
-    assert_eq!(encrypt_error(&program), None);
+    assert_eq!(try_encrypt_and_get_error(&program), None);
     wait_until("the log reports the removal", || {
         read_log(process.log()).contains("was removed while this node writes it")
     });
-    assert_eq!(encrypt_error(&program), None);
+    assert_eq!(try_encrypt_and_get_error(&program), None);
 
     assert!(process.stop(WITHIN).unwrap().success());
-    assert!(count_audit_records(&program, &home) > 3);
+    assert!(verify_and_count_audit_records(&program, &home) > 3);
     std::fs::remove_file(process.log()).unwrap();
-    let mut again = start_dev(&folder, &home).unwrap();
-    wait_for_banner(&folder, &mut again).unwrap();
+    let mut again = spawn_dev_node(&folder, &home).unwrap();
+    wait_until_open_and_parse_banner(&folder, &mut again).unwrap();
     again.kill().unwrap();
 }

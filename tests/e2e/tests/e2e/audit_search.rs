@@ -1,7 +1,7 @@
 //! Searches in the audit logs of a real cluster, and granting and revoking single rights.
 
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::fixture::{encrypt, ensure_key, run_test};
+use claviger_harness::fixture::{block_on_test_with_timeout, encrypt_as_service, ensure_key};
 use claviger_harness::pki::identity_uri;
 use claviger_harness::tool::Tool;
 use serde_json::Value;
@@ -22,13 +22,13 @@ fn node_ids(records: &[Value]) -> BTreeSet<u64> {
 
 #[test]
 fn audit_search_queries_all_nodes_and_names_an_unreachable_one() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "audit-search").await.unwrap();
         ensure_key(&cluster, KEY).await.unwrap();
         for node in [3, 1, 2] {
-            encrypt(&cluster, node, KEY, b"in confidence").await.unwrap();
+            encrypt_as_service(&cluster, node, KEY, b"in confidence").await.unwrap();
         }
-        let auditor = cluster.tool(&cluster.auditor);
+        let auditor = cluster.cli_as(&cluster.auditor);
         let uses = ["--key", "invoices", "--operation", "encrypt"];
         let (records, stderr) = search_audit_log(&auditor, &uses, 0);
         let order: Vec<_> = records.iter().map(|record| record["node"].as_u64().unwrap()).collect();
@@ -43,7 +43,7 @@ fn audit_search_queries_all_nodes_and_names_an_unreachable_one() {
             nothing.is_empty() && stderr.contains("found 0 of") && stderr.contains("tenants/default/keys/other"),
             "{stderr}"
         );
-        let one = cluster.tool_at(1, &cluster.auditor).unwrap();
+        let one = cluster.cli_at_node_as(1, &cluster.auditor).unwrap();
         assert!(search_audit_log(&one, &uses, 1).1.contains("records of nodes 2 and 3 are missing"));
 
         cluster.node_mut(2).unwrap().kill().unwrap();
@@ -56,7 +56,7 @@ fn audit_search_queries_all_nodes_and_names_an_unreachable_one() {
         assert!(refused.code == 1 && refused.stderr.contains("audit search"), "{}", refused.stderr);
 
         // The removed node's address stays in the auditor's address list.
-        cluster.tool(&cluster.administrator).must(&["operator", "remove", "2"]).unwrap();
+        cluster.cli_as(&cluster.administrator).must(&["operator", "remove", "2"]).unwrap();
         let (records, stderr) = search_audit_log(&auditor, &uses, 0);
         assert!(node_ids(&records) == BTreeSet::from([1, 3]) && stderr.contains("node 2 left the cluster"), "{stderr}");
     });
@@ -64,9 +64,9 @@ fn audit_search_queries_all_nodes_and_names_an_unreachable_one() {
 
 #[test]
 fn role_grants_and_revokes_single_rights_and_protects_custodians() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(1, "rights").await.unwrap();
-        let administrator = cluster.tool(&cluster.administrator);
+        let administrator = cluster.cli_as(&cluster.administrator);
         let (app, ada) = (identity_uri("service", "app"), cluster.custodians[0].uri());
         let role = |args: &[&str]| {
             let result = administrator.run(&[&["--output", "json", "role"], args].concat()).unwrap();
@@ -91,7 +91,7 @@ fn role_grants_and_revokes_single_rights_and_protects_custodians() {
         role(&["set", &ada, "--kind", "auditor", "--kind", "custodian"]).unwrap();
         role(&["set", &ada, "--kind", "auditor", "--drop-custodian"]).unwrap();
 
-        let auditor = cluster.tool(&cluster.auditor);
+        let auditor = cluster.cli_as(&cluster.auditor);
         let (records, _) = search_audit_log(&auditor, &["--rights", "--role", &app], 0);
         let changes: Vec<_> = records.iter().map(|record| record["destination_name"].as_str().unwrap()).collect();
         assert_eq!(changes[0], "gave decrypt tenants/default/keys/invoices");

@@ -1,7 +1,7 @@
 //! `claviger audit unusual` on a real cluster, as a timer runs it.
 
 use claviger_harness::ProcessCluster;
-use claviger_harness::fixture::{decrypt_as, encrypt, ensure_key};
+use claviger_harness::fixture::{decrypt_as, encrypt_as_service, ensure_key};
 use claviger_harness::pki::{identity_uri, path};
 use serde_json::{Value, json};
 
@@ -11,9 +11,9 @@ const KEY: &str = "tenants/default/keys/invoices";
 async fn audit_unusual_shows_findings_once_and_reads_a_missed_node_later() {
     let mut cluster = ProcessCluster::start_open(3, "unusual").await.unwrap();
     ensure_key(&cluster, KEY).await.unwrap();
-    let sealed = encrypt(&cluster, 1, KEY, b"x").await.unwrap();
+    let sealed = encrypt_as_service(&cluster, 1, KEY, b"x").await.unwrap();
     let (auditor, state, metrics) =
-        (cluster.tool(&cluster.auditor), cluster.folder.join("state"), cluster.folder.join("metrics"));
+        (cluster.cli_as(&cluster.auditor), cluster.folder.join("state"), cluster.folder.join("metrics"));
     assert!(auditor.must(&["audit", "unusual"]).unwrap().stderr.contains("still learning"));
     let export = auditor.must(&["audit", "search", "--output", "json"]).unwrap().stdout;
     assert!(
@@ -45,8 +45,8 @@ async fn audit_unusual_shows_findings_once_and_reads_a_missed_node_later() {
     decrypt_as(&cluster, 3, &cluster.service, KEY, &sealed).await.unwrap();
     cluster.node_mut(3).unwrap().kill().unwrap();
     assert!(run(1, 0).stderr.contains("records of node 3 are missing"));
-    cluster.restart_node(3).await.unwrap();
-    cluster.open().await.unwrap();
+    cluster.start_stopped_node(3).await.unwrap();
+    cluster.open_with_shares().await.unwrap();
     let finding = run(4, 1).json().unwrap();
     assert_eq!(
         [&finding["rule"], &finding["caller"], &finding["key"]],

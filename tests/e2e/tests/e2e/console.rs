@@ -21,7 +21,7 @@ struct ConsoleProcess {
 impl ConsoleProcess {
     fn start(folder: &Folder, tool: &Tool) -> ConsoleProcess {
         let (address, mut command) = (ports::free().unwrap(), Command::new(binary("claviger").unwrap()));
-        tool.apply_env(command.args(["console", "--port", &address.port().to_string()]));
+        tool.apply_env_to(command.args(["console", "--port", &address.port().to_string()]));
         let console = ConsoleProcess {
             process: Process::start(folder, &format!("console-{}", address.port()), &mut command).unwrap(),
             address,
@@ -36,25 +36,25 @@ impl ConsoleProcess {
         printed.lines().rfind(|line| line.starts_with("http://")).map(str::to_owned)
     }
 
-    fn open_browser(&self, folder: &Folder, scripts: bool) -> Browser {
+    fn open_in_new_browser(&self, folder: &Folder, scripts: bool) -> Browser {
         let browser = Browser::start(folder, scripts).unwrap();
-        browser.open(&self.url().unwrap()).unwrap();
+        browser.go_to_url(&self.url().unwrap()).unwrap();
         browser
     }
 }
 
-fn run_ok(tool: &Tool, command_line: &str) -> String {
+fn run_line_expecting_success(tool: &Tool, command_line: &str) -> String {
     tool.must(&command_line.split(' ').collect::<Vec<_>>()).unwrap().text()
 }
 
 /// Follows a link or presses a button by keyboard, and checks that the new page contains `expected`. Returns its text.
 #[track_caller]
-fn follow_link(browser: &Browser, name: &str, expected: &str) -> String {
-    browser.evaluate("document.body.dataset.left = 1").unwrap();
+fn follow_link_and_assert_page(browser: &Browser, name: &str, expected: &str) -> String {
+    browser.evaluate_javascript("document.body.dataset.left = 1").unwrap();
     browser.tab_to(name).unwrap();
     browser.press_keys(ENTER).unwrap();
     let is_new = "document.readyState == 'complete' && !document.body.dataset.left";
-    wait_until("another page", || browser.evaluate(is_new).is_ok_and(|new| new == true)).unwrap();
+    wait_until("another page", || browser.evaluate_javascript(is_new).is_ok_and(|new| new == true)).unwrap();
     let text = browser.page_text().unwrap();
     assert!(text.contains(expected), "no {expected:?} in:\n{text}");
     assert_accessible(browser);
@@ -67,38 +67,43 @@ fn assert_accessible(browser: &Browser) {
     let tree = browser.accessibility_tree().unwrap();
     let count = |role: &str| tree.iter().filter(|(found, _)| found == role).count();
     assert_eq!((count("main"), count("navigation"), count("LayoutTable")), (1, 1, 0));
-    assert_eq!(Value::from(count("table")), browser.evaluate("document.querySelectorAll('table').length").unwrap());
+    assert_eq!(
+        Value::from(count("table")),
+        browser.evaluate_javascript("document.querySelectorAll('table').length").unwrap()
+    );
     assert!(count("columnheader") >= 2 * count("table") && count("rowheader") >= count("table"));
     for (role, name) in &tree {
         let needs_name = ["link", "button", "textbox", "checkbox", "table", "heading", "region", "columnheader"]
             .contains(&role.as_str());
         assert!(!needs_name || !name.trim().is_empty(), "a {role} has no name");
     }
-    let levels = browser.evaluate("[...document.querySelectorAll('h1,h2,h3,h4')].map(one => +one.tagName[1])").unwrap();
+    let levels = browser
+        .evaluate_javascript("[...document.querySelectorAll('h1,h2,h3,h4')].map(one => +one.tagName[1])")
+        .unwrap();
     let levels: Vec<u8> = serde_json::from_value(levels).unwrap();
     assert!(levels[0] == 1 && levels.windows(2).all(|pair| (2..=pair[0] + 1).contains(&pair[1])), "{levels:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn console_shows_ceremony_progress_while_the_cluster_is_sealed() {
-    let cluster = ProcessCluster::start(3, "console-ceremony").await.unwrap();
+    let cluster = ProcessCluster::start_uninitialized(3, "console-ceremony").await.unwrap();
     cluster.initialize().unwrap();
-    let console = ConsoleProcess::start(&cluster.folder, &cluster.tool(&cluster.custodians[4].credentials));
-    let browser = console.open_browser(&cluster.folder, true);
+    let console = ConsoleProcess::start(&cluster.folder, &cluster.cli_as(&cluster.custodians[4].credentials));
+    let browser = console.open_in_new_browser(&cluster.folder, true);
     assert!(browser.wait_for_text("0 of 3 nodes open, 3 sealed.").unwrap().contains("No ceremony runs"));
     let ada = &cluster.custodians[0];
-    ada.offer_share(cluster.node(1).unwrap().address(), &cluster.share_path(ada)).unwrap();
+    ada.offer_share(cluster.node(1).unwrap().client_address(), &cluster.share_path(ada)).unwrap();
     let text = browser.wait_for_text("Ceremony: 1 of 3 shares.").unwrap();
     assert!(text.contains("custodian/ada\thas come") && text.contains("custodian/ben\tmissing"), "{text}");
     assert_accessible(&browser);
-    cluster.open().await.unwrap();
+    cluster.open_with_shares().await.unwrap();
     browser.wait_for_text("3 of 3 nodes open, 0 sealed.").unwrap();
     assert_eq!(
-        browser.evaluate("document.querySelector('[role=status]').textContent").unwrap(),
+        browser.evaluate_javascript("document.querySelector('[role=status]').textContent").unwrap(),
         "3 of 3 nodes open, 0 sealed."
     );
-    follow_link(&browser, "Ceremonies", "ada, ben, cleo");
-    let text = follow_link(&browser, "Access", "No call waits.");
+    follow_link_and_assert_page(&browser, "Ceremonies", "ada, ben, cleo");
+    let text = follow_link_and_assert_page(&browser, "Access", "No call waits.");
     assert!(
         text.contains("custodian/eve may not call ListRoles"),
         "the node checks the role of the console's owner: {text}"
@@ -108,79 +113,80 @@ async fn console_shows_ceremony_progress_while_the_cluster_is_sealed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     let mut cluster = ProcessCluster::start_open(3, "console-pages").await.unwrap();
-    let (root, service) = (cluster.tool(&cluster.administrator), cluster.tool(&cluster.service));
+    let (root, service) = (cluster.cli_as(&cluster.administrator), cluster.cli_as(&cluster.service));
     for line in [
         "key create invoices",
         "key create tenants/acme/keys/orders",
         "approval policy --approvals 2 --operation RotateRoot",
     ] {
-        run_ok(&root, line);
+        run_line_expecting_success(&root, line);
     }
     let sealed = service.run_with_input(&["encrypt", "--key", "invoices"], b"x").unwrap().stdout;
     assert_eq!(service.run_with_input(&["decrypt", "--key", "invoices"], &sealed).unwrap().stdout, b"x");
     let number = parse_approval_id(&root.run(&["operator", "rotate-root"]).unwrap()).unwrap();
     // An administrator, who could change everything, under a name that makes no other call.
     let viewer = identity_uri("operator", "viewer");
-    run_ok(&root, &format!("role grant {viewer} administrator"));
+    run_line_expecting_success(&root, &format!("role grant {viewer} administrator"));
     let console =
-        ConsoleProcess::start(&cluster.folder, &cluster.tool(&cluster.callers.issue("operator", "viewer").unwrap()));
-    let browser = console.open_browser(&cluster.folder, false);
+        ConsoleProcess::start(&cluster.folder, &cluster.cli_as(&cluster.callers.issue("operator", "viewer").unwrap()));
+    let browser = console.open_in_new_browser(&cluster.folder, false);
     browser.wait_for_text("3 of 3 nodes open").unwrap();
     assert_accessible(&browser);
-    assert_eq!(browser.evaluate("matchMedia('(scripting: none)').matches").unwrap(), true);
+    assert_eq!(browser.evaluate_javascript("matchMedia('(scripting: none)').matches").unwrap(), true);
     browser.press_keys(&format!("{TAB}{ENTER}")).unwrap();
     assert_eq!(
-        browser.evaluate("document.activeElement.tagName").unwrap(),
+        browser.evaluate_javascript("document.activeElement.tagName").unwrap(),
         "MAIN",
         "the first link skips to the content"
     );
 
-    follow_link(&browser, "Ceremonies", "Any 3 of these open the cluster");
-    follow_link(&browser, "Keys", "invoices\tenabled\taes_256_gcm");
-    follow_link(&browser, "acme", "orders");
+    follow_link_and_assert_page(&browser, "Ceremonies", "Any 3 of these open the cluster");
+    follow_link_and_assert_page(&browser, "Keys", "invoices\tenabled\taes_256_gcm");
+    follow_link_and_assert_page(&browser, "acme", "orders");
     browser.tab_to("Tenant").unwrap();
     browser.press_keys("default").unwrap();
-    follow_link(&browser, "Show keys", "Tenant default");
-    let text = follow_link(&browser, "invoices", "service/billing\tencrypt,decrypt");
+    follow_link_and_assert_page(&browser, "Show keys", "Tenant default");
+    let text = follow_link_and_assert_page(&browser, "invoices", "service/billing\tencrypt,decrypt");
     let disable = text.lines().find(|line| line.starts_with("claviger key disable")).unwrap().to_owned();
-    follow_link(&browser, "Calls about this key in the last 7 days", "CreateKey");
+    follow_link_and_assert_page(&browser, "Calls about this key in the last 7 days", "CreateKey");
     browser.tab_to("Call (decrypt, RotateKey, …)").unwrap();
     browser.press_keys("decrypt").unwrap();
-    assert!(!follow_link(&browser, "Search", "1 record, oldest first").contains("CreateKey"));
+    assert!(!follow_link_and_assert_page(&browser, "Search", "1 record, oldest first").contains("CreateKey"));
     browser.tab_to("Until").unwrap();
     browser.press_keys("soon").unwrap();
-    follow_link(&browser, "Search", "\"soon\" is not a time");
-    follow_link(&browser, "Access", &format!("claviger approval sign {number}"));
-    follow_link(&browser, "Report", "On a busy cluster");
-    follow_link(&browser, "Make the report", "2 approvals of each call of RotateRoot");
+    follow_link_and_assert_page(&browser, "Search", "\"soon\" is not a time");
+    follow_link_and_assert_page(&browser, "Access", &format!("claviger approval sign {number}"));
+    follow_link_and_assert_page(&browser, "Report", "On a busy cluster");
+    follow_link_and_assert_page(&browser, "Make the report", "2 approvals of each call of RotateRoot");
 
-    let calls = run_ok(&root, &format!("audit search --caller {viewer} --output csv"));
+    let calls = run_line_expecting_success(&root, &format!("audit search --caller {viewer} --output csv"));
     let calls: BTreeSet<&str> = calls.lines().skip(1).filter_map(|line| line.split(',').nth(3)).collect();
     assert!(
         calls.len() > 10
             && calls.iter().all(|call| call.starts_with("Get") || call.starts_with("List") || *call == "TailAudit"),
         "{calls:?}"
     );
-    run_ok(&root, disable.strip_prefix("claviger ").unwrap());
+    run_line_expecting_success(&root, disable.strip_prefix("claviger ").unwrap());
     cluster.node_mut(3).unwrap().kill().unwrap();
-    follow_link(&browser, "Keys", "invoices\tdisabled");
-    follow_link(&browser, "Audit log", "Every field is optional");
-    follow_link(&browser, "Search", "records of node 3 are missing");
-    follow_link(&browser, "Cluster", "2 of 3 nodes open");
+    follow_link_and_assert_page(&browser, "Keys", "invoices\tdisabled");
+    follow_link_and_assert_page(&browser, "Audit log", "Every field is optional");
+    follow_link_and_assert_page(&browser, "Search", "records of node 3 are missing");
+    follow_link_and_assert_page(&browser, "Cluster", "2 of 3 nodes open");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn console_escapes_html_and_refuses_requests_without_a_session() {
     const HTML: &str = "\"><img src=x onerror=alert(1)>';<b>";
     let cluster = ProcessCluster::start_open(1, "console-html").await.unwrap();
-    let (root, name) = (cluster.tool(&cluster.administrator), "x".repeat(HTML.len()));
-    run_ok(&root, &format!("key create {name} --label note={name}"));
-    run_ok(&root, &format!("role grant {} {name}=decrypt", identity_uri("service", &name)));
-    run_ok(&root, "approval policy --approvals 2 --operation UpdateKey");
+    let (root, name) = (cluster.cli_as(&cluster.administrator), "x".repeat(HTML.len()));
+    run_line_expecting_success(&root, &format!("key create {name} --label note={name}"));
+    run_line_expecting_success(&root, &format!("role grant {} {name}=decrypt", identity_uri("service", &name)));
+    run_line_expecting_success(&root, "approval policy --approvals 2 --operation UpdateKey");
     parse_approval_id(&root.run(&["key", "update", &name, "--no-labels"]).unwrap()).unwrap();
-    let proxy = MitmProxy::start(cluster.node(1).unwrap().address(), &cluster.callers, &cluster.auditor).await.unwrap();
+    let proxy =
+        MitmProxy::start(cluster.node(1).unwrap().client_address(), &cluster.callers, &cluster.auditor).await.unwrap();
     proxy.replace_in_responses(&name, HTML);
-    let auditor = cluster.tool(&cluster.auditor).with("CLAVIGER_ADDR", proxy.address.to_string());
+    let auditor = cluster.cli_as(&cluster.auditor).with("CLAVIGER_ADDR", proxy.address.to_string());
     let console = ConsoleProcess::start(&cluster.folder, &auditor);
 
     let first = console.url().unwrap();
@@ -209,11 +215,11 @@ async fn console_escapes_html_and_refuses_requests_without_a_session() {
             .0;
     assert!(posted.starts_with("HTTP/1.1 405"));
 
-    let (browser, file) = (console.open_browser(&cluster.folder, true), cluster.folder.join("report.html"));
+    let (browser, file) = (console.open_in_new_browser(&cluster.folder, true), cluster.folder.join("report.html"));
     let assert_escaped = |url: &str, expected: &str| {
-        browser.open(url).unwrap();
+        browser.go_to_url(url).unwrap();
         assert!(browser.page_text().unwrap().contains(expected), "{url}: {}", browser.page_text().unwrap());
-        assert_eq!(browser.evaluate("document.querySelectorAll('img, b, hr').length").unwrap(), 0, "{url}");
+        assert_eq!(browser.evaluate_javascript("document.querySelectorAll('img, b, hr').length").unwrap(), 0, "{url}");
     };
     let page = |page: &str| format!("http://{}{home}{page}", console.address);
     for one in ["keys", &format!("key?name=tenants/default/keys/{name}"), "access", "audit?since=1h", "report?since=1h"]
@@ -223,7 +229,7 @@ async fn console_escapes_html_and_refuses_requests_without_a_session() {
     for typed in ["keys?tenant=", "audit?since=", "report?since="] {
         assert_escaped(&page(&format!("{typed}%22%3E%3Cb%3E")), "><b>");
     }
-    let json = run_ok(&auditor, &format!("report --output json --html {}", path(&file)));
+    let json = run_line_expecting_success(&auditor, &format!("report --output json --html {}", path(&file)));
     assert!(serde_json::from_str::<Value>(&json).unwrap().to_string().contains(&HTML.replace('"', "\\\"")));
     assert_escaped(&format!("file://{}", file.display()), HTML);
     proxy.replace_in_responses("demo", "<hr>");

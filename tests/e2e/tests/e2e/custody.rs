@@ -1,12 +1,14 @@
 //! Root key rotation, resharing, transcripts and approvals with real processes, while callers keep working.
 
 use claviger_core::custody::duties::DUTIES;
-use claviger_harness::approval::{approve, parse_approval_id};
+use claviger_harness::approval::{approve_as_custodian, parse_approval_id};
 use claviger_harness::attempts;
-use claviger_harness::ceremony::forge_share_file;
+use claviger_harness::ceremony::forged_share_file_text;
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
 use claviger_harness::custodian::TestCustodian;
-use claviger_harness::fixture::{TEST_KEY, check_round_trip, decrypt_as, encrypt, ensure_key, run_test};
+use claviger_harness::fixture::{
+    TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service, ensure_key,
+};
 use claviger_harness::load::{
     LoadWorker, new_client, new_client_for_nodes, spawn_create_key_worker, spawn_encrypt_worker,
 };
@@ -23,7 +25,7 @@ use std::time::Instant;
 const CALLS_BETWEEN_ROTATIONS: u64 = 30;
 
 /// Starts one encrypting worker per node. Each knows only its node, so failover cannot hide an error.
-fn start_workers(cluster: &ProcessCluster) -> Vec<LoadWorker> {
+fn start_encrypt_worker_per_node(cluster: &ProcessCluster) -> Vec<LoadWorker> {
     let begin = |node: u64| {
         let caller = new_client_for_nodes(cluster, &[node], &cluster.service).unwrap();
         spawn_encrypt_worker(caller, TEST_KEY, &cluster.folder.join(format!("caller-{node}.jsonl"))).unwrap()
@@ -31,61 +33,61 @@ fn start_workers(cluster: &ProcessCluster) -> Vec<LoadWorker> {
     (1..=3).map(begin).collect()
 }
 
-async fn assert_no_call_failed(workers: Vec<LoadWorker>) {
+async fn stop_workers_and_assert_no_failure(workers: Vec<LoadWorker>) {
     for worker in workers {
-        let failed: Vec<_> = attempts::read_journal(&worker.stop().await.unwrap()).unwrap();
+        let failed: Vec<_> = attempts::read_journal(&worker.stop_and_get_journal_path().await.unwrap()).unwrap();
         let failed: Vec<_> = failed.into_iter().filter(|attempt| !attempt.ok).collect();
         assert!(failed.is_empty(), "{failed:?}");
     }
 }
 
 /// Restarts all nodes at once, so that no open node is left to pass the root key on.
-async fn restart_all_nodes(cluster: &mut ProcessCluster) {
+async fn kill_all_nodes_then_restart(cluster: &mut ProcessCluster) {
     cluster.nodes.iter_mut().for_each(|node| _ = node.kill().unwrap());
     cluster.start_nodes().await.unwrap();
 }
 
 async fn assert_all_nodes_decrypt(cluster: &ProcessCluster, sealed: &[u8]) {
     let open = |nodes: &[NodeStatus]| nodes.iter().all(|node| node.state() == SealState::Open);
-    cluster.wait_for_nodes("every node is open", open).await.unwrap();
+    cluster.wait_for_node_statuses("every node is open", open).await.unwrap();
     for node in 1..=3 {
         assert_eq!(decrypt_as(cluster, node, &cluster.service, TEST_KEY, sealed).await.unwrap(), b"before");
     }
-    check_round_trip(cluster).await.unwrap();
+    check_all_open_nodes_decrypt(cluster).await.unwrap();
 }
 
 #[test]
 fn root_key_rotates_under_load_without_a_failed_request() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "rotate-root").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
         let (creator, journal) =
             (new_client(&cluster, &cluster.administrator).unwrap(), cluster.folder.join("creator.jsonl"));
-        let mut workers = start_workers(&cluster);
+        let mut workers = start_encrypt_worker_per_node(&cluster);
         workers.push(spawn_create_key_worker(creator, "tenants/default/keys/w", &journal).unwrap());
-        let administrator = cluster.tool(&cluster.administrator);
+        let administrator = cluster.cli_as(&cluster.administrator);
         for root in 2..=4 {
             let output = administrator.must(&["operator", "rotate-root", "--output", "json"]).unwrap().json().unwrap();
             assert_eq!(output["root"], root);
             for worker in &workers {
-                worker.wait_for_successes(CALLS_BETWEEN_ROTATIONS).await.unwrap();
+                worker.wait_for_more_successes(CALLS_BETWEEN_ROTATIONS).await.unwrap();
             }
         }
-        assert_no_call_failed(workers).await;
-        restart_all_nodes(&mut cluster).await;
-        cluster.open().await.unwrap();
+        stop_workers_and_assert_no_failure(workers).await;
+        kill_all_nodes_then_restart(&mut cluster).await;
+        cluster.open_with_shares().await.unwrap();
         assert_all_nodes_decrypt(&cluster, &sealed).await;
     });
 }
 
 /// Runs `custodian accept` with these share files.
-fn accept_shares(cluster: &ProcessCluster, who: &TestCustodian, shares: &[&Path], digest: Option<&str>) -> Ran {
+fn run_custodian_accept(cluster: &ProcessCluster, who: &TestCustodian, shares: &[&Path], digest: Option<&str>) -> Ran {
     let mut args = vec!["--output", "json", "custodian", "accept"];
     args.extend(shares.iter().map(|share| path(share)));
     args.extend(["--identity", path(&who.private)]);
     args.extend(digest.iter().flat_map(|digest| ["--resharing", digest]));
-    cluster.tool(&who.credentials).must(&args).unwrap()
+    cluster.cli_as(&who.credentials).must(&args).unwrap()
 }
 
 /// Starts a rekey for `holders` with threshold 2. Returns the folder of the new share files and the resharing's digest.
@@ -94,42 +96,43 @@ fn begin_rekey(cluster: &ProcessCluster, holders: &[&TestCustodian]) -> (PathBuf
     let mut args = vec!["--output", "json", "operator", "rekey", "--threshold", "2", "--few-spares"];
     args.extend(["--out", path(&folder)]);
     args.extend(holders.iter().flat_map(|who| ["--custodian", path(&who.public)]));
-    let output = cluster.tool(&cluster.administrator).must(&args).unwrap().json().unwrap();
+    let output = cluster.cli_as(&cluster.administrator).must(&args).unwrap().json().unwrap();
     (folder.clone(), output["resharing"]["digest"].as_str().unwrap().to_owned())
 }
 
 #[test]
 fn rekey_replaces_the_shares_and_old_shares_no_longer_open() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "rekey").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
-        let tool = cluster.tool(&cluster.administrator);
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+        let tool = cluster.cli_as(&cluster.administrator);
         let zoe = TestCustodian::create(&tool, &cluster.callers, cluster.folder.join("zoe"), "zoe").unwrap();
         let [ada, ben, third] = [0, 1, 2].map(|n: usize| cluster.custodians[n].clone());
-        let workers = start_workers(&cluster);
+        let workers = start_encrypt_worker_per_node(&cluster);
         let (folder, digest) = begin_rekey(&cluster, &[&ada, &ben, &zoe]);
         let new = |who: &TestCustodian| folder.join(format!("{}.share", who.name));
         let done = |result: Ran| result.json().unwrap()["progress"]["done"].clone();
-        assert_eq!(done(accept_shares(&cluster, &zoe, &[&new(&zoe)], None)), Value::Bool(false));
-        let shown = accept_shares(&cluster, &ada, &[&new(&ada), &cluster.share_path(&ada)], None).json().unwrap();
+        assert_eq!(done(run_custodian_accept(&cluster, &zoe, &[&new(&zoe)], None)), Value::Bool(false));
+        let shown =
+            run_custodian_accept(&cluster, &ada, &[&new(&ada), &cluster.share_path(&ada)], None).json().unwrap();
         assert_eq!((&shown["signed"], shown["resharing"]["digest"].as_str()), (&Value::Bool(false), Some(&*digest)));
         for who in [&ada, &ben] {
-            let both = accept_shares(&cluster, who, &[&cluster.share_path(who), &new(who)], Some(&digest));
+            let both = run_custodian_accept(&cluster, who, &[&cluster.share_path(who), &new(who)], Some(&digest));
             assert_eq!(done(both), Value::Bool(false), "two of three agree");
         }
         assert_eq!(
-            done(accept_shares(&cluster, &third, &[&cluster.share_path(&third)], Some(&digest))),
+            done(run_custodian_accept(&cluster, &third, &[&cluster.share_path(&third)], Some(&digest))),
             Value::Bool(true)
         );
         let over = tool.run(&["operator", "resharing"]).unwrap();
         assert!(over.code == 1 && over.stderr.contains("no new shares wait for signatures"), "{}", over.stderr);
         for worker in &workers {
-            worker.wait_for_successes(CALLS_BETWEEN_ROTATIONS).await.unwrap();
+            worker.wait_for_more_successes(CALLS_BETWEEN_ROTATIONS).await.unwrap();
         }
-        assert_no_call_failed(workers).await;
-        restart_all_nodes(&mut cluster).await;
-        let node = cluster.node(2).unwrap().address();
+        stop_workers_and_assert_no_failure(workers).await;
+        kill_all_nodes_then_restart(&mut cluster).await;
+        let node = cluster.node(2).unwrap().client_address();
         let old = ada.offer_share(node, &cluster.share_path(&ada)).unwrap();
         assert!(old.code == 1 && old.stderr.contains("opens nothing now"), "{}", old.stderr);
         assert_eq!(
@@ -146,11 +149,11 @@ fn rekey_replaces_the_shares_and_old_shares_no_longer_open() {
 
 #[test]
 fn custody_drill_passes() {
-    run_test(async { claviger_demo::drill::run_custody().await.unwrap() });
+    block_on_test_with_timeout(async { claviger_demo::drill::run_custody_drill().await.unwrap() });
 }
 
 /// Waits until a ceremony has accepted this many shares. Returns its host.
-async fn wait_for_accepted_shares(cluster: &ProcessCluster, shares: usize) -> u64 {
+async fn wait_for_ceremony_host_with_shares(cluster: &ProcessCluster, shares: usize) -> u64 {
     let since = Instant::now();
     loop {
         for node in 1..=3 {
@@ -168,17 +171,17 @@ async fn wait_for_accepted_shares(cluster: &ProcessCluster, shares: usize) -> u6
 /// Accepted shares exist only in the memory of the ceremony's host.
 #[test]
 fn offer_with_stay_resends_the_share_when_the_ceremony_host_dies() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "stay").await.unwrap();
-        restart_all_nodes(&mut cluster).await;
-        let addresses = [1, 2, 3].map(|n| cluster.node(n).unwrap().address());
+        kill_all_nodes_then_restart(&mut cluster).await;
+        let addresses = [1, 2, 3].map(|n| cluster.node(n).unwrap().client_address());
         let [ada, ben, cleo] = [0, 1, 2].map(|n| cluster.custodians[n].clone());
         let stays =
             |who: &TestCustodian| who.spawn_offer_share(&addresses, &cluster.share_path(who), &["--stay"]).unwrap();
         let mut staying = vec![stays(&ada)];
-        wait_for_accepted_shares(&cluster, 1).await;
+        wait_for_ceremony_host_with_shares(&cluster, 1).await;
         staying.push(stays(&ben));
-        let host = wait_for_accepted_shares(&cluster, 2).await;
+        let host = wait_for_ceremony_host_with_shares(&cluster, 2).await;
         cluster.node_mut(host).unwrap().kill().unwrap();
         let left = addresses.iter().zip(1..).find(|(_, n)| *n != host).unwrap().0;
         let since = Instant::now();
@@ -197,9 +200,9 @@ fn offer_with_stay_resends_the_share_when_the_ceremony_host_dies() {
 
 #[test]
 fn transcripts_prove_custodian_actions_given_the_lineage() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "transcripts").await.unwrap();
-        let tool = cluster.tool(&cluster.administrator);
+        let tool = cluster.cli_as(&cluster.administrator);
         let status = tool.must(&["--output", "json", "operator", "status"]).unwrap().json().unwrap();
         let lineage = status["cluster"]["lineage"].as_str().unwrap().to_owned();
         let (one, two) = (cluster.folder.join("one.transcripts"), cluster.folder.join("two.transcripts"));
@@ -212,11 +215,11 @@ fn transcripts_prove_custodian_actions_given_the_lineage() {
             actions[1..].to_vec()
         };
         // The transcript is stored shortly after the cluster has opened.
-        let first = wait_for_entries(1, || opened(&one)).await;
+        let first = poll_until_entry_count(1, || opened(&one)).await;
         let participants: Vec<String> = cluster.custodians[..3].iter().map(TestCustodian::uri).collect();
         assert_eq!((&first[0]["deed"], &first[0]["by"]), (&"opened".into(), &serde_json::json!(participants)));
         let (ada, bad) = (&cluster.custodians[0], cluster.folder.join("made-up.share"));
-        std::fs::write(&bad, forge_share_file(ada, &cluster.share_path(ada)).unwrap()).unwrap();
+        std::fs::write(&bad, forged_share_file_text(ada, &cluster.share_path(ada)).unwrap()).unwrap();
         let verifies = |share: &Path, more: &[&str]| {
             tool.run(&[&["custodian", "verify", path(share), "--identity", path(&ada.private)], more].concat()).unwrap()
         };
@@ -228,9 +231,9 @@ fn transcripts_prove_custodian_actions_given_the_lineage() {
             "{}",
             refused.stderr
         );
-        restart_all_nodes(&mut cluster).await;
-        cluster.open().await.unwrap();
-        wait_for_entries(2, || opened(&two)).await;
+        kill_all_nodes_then_restart(&mut cluster).await;
+        cluster.open_with_shares().await.unwrap();
+        poll_until_entry_count(2, || opened(&two)).await;
         let whole = std::fs::read(&two).unwrap();
         // The file ends with the last host's signature, the length of the duties text, and that text.
         let signature = whole.len() - DUTIES.len() - 5;
@@ -251,7 +254,7 @@ fn transcripts_prove_custodian_actions_given_the_lineage() {
 
 /// Path and text of the `.seen` file, in which a custodian's tool records the cluster state that it last saw. `None`
 /// until every node has reported its audit log.
-fn read_seen_file(who: &TestCustodian) -> Option<(PathBuf, String)> {
+fn read_seen_file_if_complete(who: &TestCustodian) -> Option<(PathBuf, String)> {
     let files = std::fs::read_dir(who.private.parent().unwrap()).unwrap().map(|file| file.unwrap().path());
     let begins = format!("{}.", path(&who.private));
     let seen = files.into_iter().find(|file| path(file).starts_with(&begins) && path(file).ends_with(".seen"))?;
@@ -261,18 +264,18 @@ fn read_seen_file(who: &TestCustodian) -> Option<(PathBuf, String)> {
 
 /// Edits the `.seen` file to claim longer audit logs than exist, so that the cluster appears rolled back.
 fn inflate_seen_audit_lengths(who: &TestCustodian) {
-    let (seen, text) = read_seen_file(who).unwrap();
+    let (seen, text) = read_seen_file_if_complete(who).unwrap();
     let (before, lengths) = text.split_once("pages = ").unwrap();
     std::fs::write(seen, format!("{before}pages = {}", lengths.replace(':', ":9"))).unwrap();
 }
 
 #[test]
 fn custodian_refuses_a_rolled_back_cluster_and_a_ceremony_they_did_not_name() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "gone-back").await.unwrap();
         let eve = cluster.custodians[4].clone();
         let share = cluster.share_path(&eve);
-        let tool = cluster.tool(&eve.credentials);
+        let tool = cluster.cli_as(&eve.credentials);
         let rehearses = |more: &[&str]| {
             let args = ["custodian", "rehearse", path(&share), "--identity", path(&eve.private)];
             tool.run(&[&args, more].concat()).unwrap()
@@ -280,7 +283,7 @@ fn custodian_refuses_a_rolled_back_cluster_and_a_ceremony_they_did_not_name() {
         const PROVEN: &str = "claviger_share_proven_time_seconds{share=\"5\"}";
         assert_eq!(read_metric(&cluster, 1, PROVEN).unwrap(), Some(0.0));
         let since = Instant::now();
-        while read_seen_file(&eve).is_none() {
+        while read_seen_file_if_complete(&eve).is_none() {
             assert!(since.elapsed() < SETTLED_WITHIN, "the cluster does not show all of its audit logs");
             assert_eq!(rehearses(&[]).code, 0);
         }
@@ -293,9 +296,9 @@ fn custodian_refuses_a_rolled_back_cluster_and_a_ceremony_they_did_not_name() {
         assert!(refused.code == 1 && refused.stderr.contains("older than when you last saw it"), "{}", refused.stderr);
         assert_eq!(rehearses(&["--rolled-back"]).code, 0);
 
-        restart_all_nodes(&mut cluster).await;
+        kill_all_nodes_then_restart(&mut cluster).await;
         inflate_seen_audit_lengths(&eve);
-        let addresses = [1, 2, 3].map(|n| cluster.node(n).unwrap().address());
+        let addresses = [1, 2, 3].map(|n| cluster.node(n).unwrap().client_address());
         let offer_until_error = |more: &[&str], expected: &str| {
             let since = Instant::now();
             loop {
@@ -315,7 +318,7 @@ fn custodian_refuses_a_rolled_back_cluster_and_a_ceremony_they_did_not_name() {
     });
 }
 
-async fn wait_for_entries(count: usize, fetch: impl Fn() -> Vec<Value>) -> Vec<Value> {
+async fn poll_until_entry_count(count: usize, fetch: impl Fn() -> Vec<Value>) -> Vec<Value> {
     let started = Instant::now();
     loop {
         let found = fetch();
@@ -329,9 +332,9 @@ async fn wait_for_entries(count: usize, fetch: impl Fn() -> Vec<Value>) -> Vec<V
 
 #[test]
 fn call_waits_for_custodian_approvals_and_runs_once() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "approvals").await.unwrap();
-        let administrator = cluster.tool(&cluster.administrator);
+        let administrator = cluster.cli_as(&cluster.administrator);
         let roles = ["--operation", "SetRole", "--operation", "DeleteRole"];
         let policy = [&["approval", "policy", "--approvals", "2"][..], &roles].concat();
         administrator.must(&policy).unwrap();
@@ -343,10 +346,10 @@ fn call_waits_for_custodian_approvals_and_runs_once() {
             number,
             "nobody has approved it yet"
         );
-        approve(&cluster, ada, &number).unwrap();
-        approve(&cluster, ada, &number).unwrap();
+        approve_as_custodian(&cluster, ada, &number).unwrap();
+        approve_as_custodian(&cluster, ada, &number).unwrap();
         assert_eq!(parse_approval_id(&administrator.run(&grant).unwrap()).unwrap(), number, "one person counts once");
-        assert_eq!(approve(&cluster, ben, &number).unwrap().code, 0);
+        assert_eq!(approve_as_custodian(&cluster, ben, &number).unwrap().code, 0);
         let other = ["role", "set", &identity_uri("operator", "other"), "--kind", "operator"];
         assert_ne!(
             parse_approval_id(&administrator.run(&other).unwrap()).unwrap(),
@@ -370,18 +373,18 @@ fn call_waits_for_custodian_approvals_and_runs_once() {
         // A custodian who is also an administrator cannot approve their own call.
         let both = ["role", "set", &cleo.uri(), "--kind", "administrator", "--kind", "custodian"];
         let number = parse_approval_id(&administrator.run(&both).unwrap()).unwrap();
-        [ada, ben].iter().for_each(|who| assert_eq!(approve(&cluster, who, &number).unwrap().code, 0));
+        [ada, ben].iter().for_each(|who| assert_eq!(approve_as_custodian(&cluster, who, &number).unwrap().code, 0));
         administrator.must(&both).unwrap();
-        let number = parse_approval_id(&cluster.tool(&cleo.credentials).run(&grant).unwrap()).unwrap();
-        let own = approve(&cluster, cleo, &number).unwrap();
+        let number = parse_approval_id(&cluster.cli_as(&cleo.credentials).run(&grant).unwrap()).unwrap();
+        let own = approve_as_custodian(&cluster, cleo, &number).unwrap();
         assert!(own.code == 1 && own.stderr.contains("you cannot approve your own call"), "{}", own.stderr);
 
         // Lowering the number of approvals needs the custodians' approval; raising it does not.
         administrator.must(&[&["approval", "policy", "--approvals", "3"][..], &roles].concat()).unwrap();
         parse_approval_id(&administrator.run(&policy).unwrap()).unwrap();
         let number = parse_approval_id(&administrator.run(&["approval", "policy", "--none"]).unwrap()).unwrap();
-        cluster.tool(&ben.credentials).must(&["approval", "withdraw", &number]).unwrap();
-        let gone = cluster.tool(&ben.credentials).run(&["approval", "show", &number]).unwrap();
+        cluster.cli_as(&ben.credentials).must(&["approval", "withdraw", &number]).unwrap();
+        let gone = cluster.cli_as(&ben.credentials).run(&["approval", "show", &number]).unwrap();
         assert!(gone.stderr.contains("no call waits"), "{}", gone.stderr);
     });
 }

@@ -4,7 +4,7 @@
 use claviger_client::{Client, Config, Files};
 use claviger_demo::demo::report::DemoReport;
 use claviger_harness::connection::NodeConnection;
-use claviger_harness::fixture::run_test;
+use claviger_harness::fixture::block_on_test_with_timeout;
 use claviger_harness::load::{self, LoadWorker};
 use claviger_harness::pki::{TestCredentials, identity_uri};
 use claviger_harness::process::send_signal;
@@ -104,7 +104,7 @@ fn read_client_address(folder: &Path, node: u64) -> SocketAddrV4 {
 }
 
 /// Runs the demo in a temporary folder, so that its leftovers can be found even if it fails.
-fn run_demo() -> (DemoReport, DemoCluster) {
+fn run_demo_and_keep_cluster() -> (DemoReport, DemoCluster) {
     let home = tempfile::tempdir().unwrap();
     let mut cluster =
         DemoCluster { home, folder: PathBuf::new(), addresses: BTreeMap::new(), processes: BTreeMap::new() };
@@ -123,7 +123,7 @@ fn run_demo() -> (DemoReport, DemoCluster) {
 }
 
 /// Time and key name of each successful attempt in a journal. Parses it without the harness's types.
-fn read_successes(journal: &Path) -> Vec<(u64, String)> {
+fn read_journal_successes(journal: &Path) -> Vec<(u64, String)> {
     let text = std::fs::read_to_string(journal).unwrap();
     let lines = text.lines().map(|l| serde_json::from_str::<serde_json::Value>(l).unwrap());
     let good = lines.filter(|l| l["ok"].as_bool().unwrap());
@@ -131,8 +131,8 @@ fn read_successes(journal: &Path) -> Vec<(u64, String)> {
 }
 
 /// The longest gap between two successes that ends after the kill, in milliseconds.
-fn longest_gap_ms(journal: &Path, killed_us: u64) -> f64 {
-    let times: Vec<u64> = read_successes(journal).into_iter().map(|(at, _)| at).collect();
+fn longest_success_gap_after_kill_ms(journal: &Path, killed_us: u64) -> f64 {
+    let times: Vec<u64> = read_journal_successes(journal).into_iter().map(|(at, _)| at).collect();
     assert!(times.iter().any(|t| *t < killed_us), "no success before the kill");
     let mut longest = None;
     for (earlier, later) in times.iter().zip(&times[1..]) {
@@ -145,10 +145,10 @@ fn longest_gap_ms(journal: &Path, killed_us: u64) -> f64 {
 
 #[test]
 fn demo_claims_are_confirmed_independently() {
-    run_test(async {
-        let (report, mut cluster) = run_demo();
+    block_on_test_with_timeout(async {
+        let (report, mut cluster) = run_demo_and_keep_cluster();
         assert_report_matches_cluster(&report, &cluster).await;
-        assert_survives_leader_kill(&mut cluster).await;
+        kill_leader_and_assert_failover(&mut cluster).await;
         let (folder, pids) = (cluster.folder.clone(), cluster.processes.clone());
         drop(cluster);
         assert!(!folder.exists());
@@ -192,7 +192,7 @@ async fn assert_report_matches_cluster(report: &DemoReport, cluster: &DemoCluste
     for (journal, reported) in
         [(&report.gaps.encrypt_journal, report.gaps.encrypt_ms), (&report.gaps.create_journal, report.gaps.create_ms)]
     {
-        let ours = longest_gap_ms(journal, killed.at_us);
+        let ours = longest_success_gap_after_kill_ms(journal, killed.at_us);
         assert!((ours - reported).abs() < 0.01 && ours < LONGEST_GAP_MS, "reported {reported} ms, found {ours} ms");
     }
     assert_acknowledged_keys_exist(cluster, &report.gaps.create_journal).await;
@@ -201,19 +201,19 @@ async fn assert_report_matches_cluster(report: &DemoReport, cluster: &DemoCluste
 /// Asserts that every key whose creation the journal records as acknowledged can be read.
 async fn assert_acknowledged_keys_exist(cluster: &DemoCluster, journal: &Path) {
     let admin = cluster.client(cluster.credentials("operator", "root"));
-    let acknowledged = read_successes(journal);
+    let acknowledged = read_journal_successes(journal);
     assert!(!acknowledged.is_empty());
     for (_, name) in acknowledged {
         admin.get_key(&name).await.unwrap_or_else(|e| panic!("{name} was acknowledged and is lost: {e}"));
     }
 }
 
-async fn assert_survives_leader_kill(cluster: &mut DemoCluster) {
+async fn kill_leader_and_assert_failover(cluster: &mut DemoCluster) {
     let all = [1, 2, 3];
     let (leader, term) = cluster.wait_for_agreed_leader(&all).await;
-    let (encrypting, creating) = start_workers(cluster).await;
-    encrypting.wait_for_successes(20).await.unwrap();
-    creating.wait_for_successes(20).await.unwrap();
+    let (encrypting, creating) = start_encrypt_and_create_workers(cluster).await;
+    encrypting.wait_for_more_successes(20).await.unwrap();
+    creating.wait_for_more_successes(20).await.unwrap();
 
     let at_us = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros()).unwrap();
     let pid = cluster.processes.remove(&leader).unwrap();
@@ -223,11 +223,12 @@ async fn assert_survives_leader_kill(cluster: &mut DemoCluster) {
     let survivors: Vec<u64> = all.into_iter().filter(|n| *n != leader).collect();
     let (next, next_term) = cluster.wait_for_agreed_leader(&survivors).await;
     assert!(next != leader && next_term > term, "leader {leader} of term {term}, then {next} of {next_term}");
-    encrypting.wait_for_successes(20).await.unwrap();
-    creating.wait_for_successes(20).await.unwrap();
-    let (encrypted, created) = (encrypting.stop().await.unwrap(), creating.stop().await.unwrap());
+    encrypting.wait_for_more_successes(20).await.unwrap();
+    creating.wait_for_more_successes(20).await.unwrap();
+    let (encrypted, created) =
+        (encrypting.stop_and_get_journal_path().await.unwrap(), creating.stop_and_get_journal_path().await.unwrap());
     for journal in [&encrypted, &created] {
-        let gap = longest_gap_ms(journal, at_us);
+        let gap = longest_success_gap_after_kill_ms(journal, at_us);
         assert!(gap < LONGEST_GAP_MS, "{}: {gap} ms without a success", journal.display());
     }
     assert_acknowledged_keys_exist(cluster, &created).await;
@@ -238,7 +239,7 @@ async fn assert_survives_leader_kill(cluster: &mut DemoCluster) {
     }
 }
 
-async fn start_workers(cluster: &DemoCluster) -> (LoadWorker, LoadWorker) {
+async fn start_encrypt_and_create_workers(cluster: &DemoCluster) -> (LoadWorker, LoadWorker) {
     const KEY: &str = "tenants/default/keys/outside";
     let admin = cluster.client(cluster.credentials("operator", "root"));
     admin.create_key(CreateKeyRequest { name: KEY.into(), ..Default::default() }).await.unwrap();

@@ -1,6 +1,6 @@
 //! `clavigerd dev`: one process for trying the API. The instructions in its banner must work.
 
-use claviger_harness::dev_node::{DevBanner, READY_WITHIN, start_dev, wait_for_banner};
+use claviger_harness::dev_node::{DevBanner, READY_WITHIN, spawn_dev_node, wait_until_open_and_parse_banner};
 use claviger_harness::folder::Folder;
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use std::time::Duration;
 fn dev_works_as_its_banner_says() {
     let folder = Folder::new("dev").unwrap();
     let data = folder.join("data");
-    let mut process = start_dev(&folder, &data).unwrap();
-    let DevBanner { text, administrator, program } = wait_for_banner(&folder, &mut process).unwrap();
+    let mut process = spawn_dev_node(&folder, &data).unwrap();
+    let DevBanner { text, administrator, program } = wait_until_open_and_parse_banner(&folder, &mut process).unwrap();
     assert!(text.contains("DEVELOPMENT"), "the banner does not say what this is: {text}");
     administrator.must(&["key", "create", "first"]).unwrap();
     let sealed = program.run_with_input(&["encrypt", "--key", "first"], b"in confidence").unwrap();
@@ -19,8 +19,8 @@ fn dev_works_as_its_banner_says() {
 
     assert!(process.stop(Duration::from_secs(20)).unwrap().success());
     std::fs::remove_file(process.log()).unwrap();
-    let mut again = start_dev(&folder, &data).unwrap();
-    let DevBanner { program, .. } = wait_for_banner(&folder, &mut again).unwrap();
+    let mut again = spawn_dev_node(&folder, &data).unwrap();
+    let DevBanner { program, .. } = wait_until_open_and_parse_banner(&folder, &mut again).unwrap();
     let opened = program.run_with_input(&["decrypt", "--key", "first"], &sealed.stdout).unwrap();
     assert_eq!(&opened.stdout[..], b"in confidence", "what was encrypted before a restart: {}", opened.stderr);
     again.kill().unwrap();
@@ -32,7 +32,7 @@ fn refuses_a_data_folder_with_foreign_files() {
     let data = folder.join("data");
     std::fs::create_dir(&data).unwrap();
     std::fs::write(data.join("letter.txt"), b"somebody's").unwrap();
-    let mut process = start_dev(&folder, &data).unwrap();
+    let mut process = spawn_dev_node(&folder, &data).unwrap();
     let ended = process.wait(READY_WITHIN).unwrap();
     assert_eq!(ended.code(), Some(1));
     let log = std::fs::read_to_string(process.log()).unwrap();
@@ -42,16 +42,16 @@ fn refuses_a_data_folder_with_foreign_files() {
     assert_eq!(std::fs::read(data.join("letter.txt")).unwrap(), b"somebody's");
 
     std::fs::remove_file(data.join("letter.txt")).unwrap();
-    let mut valid = start_dev(&folder, &data).unwrap();
-    wait_for_banner(&folder, &mut valid).unwrap();
+    let mut valid = spawn_dev_node(&folder, &data).unwrap();
+    wait_until_open_and_parse_banner(&folder, &mut valid).unwrap();
     valid.kill().unwrap();
 }
 
 #[test]
 fn messages_name_the_missing_right_the_mistyped_tenant_and_who_denied() {
     let folder = Folder::new("messages").unwrap();
-    let mut process = start_dev(&folder, &folder.join("data")).unwrap();
-    let DevBanner { administrator, program, .. } = wait_for_banner(&folder, &mut process).unwrap();
+    let mut process = spawn_dev_node(&folder, &folder.join("data")).unwrap();
+    let DevBanner { administrator, program, .. } = wait_until_open_and_parse_banner(&folder, &mut process).unwrap();
     let must = |line: &str| administrator.must(&line.split(' ').collect::<Vec<_>>()).unwrap();
     let app = "spiffe://example.org/claviger/service/app";
 

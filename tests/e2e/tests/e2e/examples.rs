@@ -1,8 +1,8 @@
 //! Runs the examples of the client library and the Python example against a real node.
 
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::dev_node::{DevBanner, start_dev, wait_for_banner};
-use claviger_harness::fixture::{TEST_KEY, ensure_key, run_test};
+use claviger_harness::dev_node::{DevBanner, spawn_dev_node, wait_until_open_and_parse_banner};
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, ensure_key};
 use claviger_harness::folder::Folder;
 use claviger_harness::process::Process;
 use claviger_harness::tool::{Tool, example_path};
@@ -21,31 +21,34 @@ struct DevNodeFixture {
 }
 
 /// A development node with a key.
-fn start_dev_node(name: &str) -> DevNodeFixture {
+fn start_dev_node_with_key(name: &str) -> DevNodeFixture {
     let folder = Folder::new(name).unwrap();
-    let mut node = start_dev(&folder, &folder.join("data")).unwrap();
-    let DevBanner { administrator, program, .. } = wait_for_banner(&folder, &mut node).unwrap();
+    let mut node = spawn_dev_node(&folder, &folder.join("data")).unwrap();
+    let DevBanner { administrator, program, .. } = wait_until_open_and_parse_banner(&folder, &mut node).unwrap();
     administrator.must(&["key", "create", "shown"]).unwrap();
     DevNodeFixture { node, administrator, program, folder }
 }
 
 /// Runs a program with the identity of `who`, asserts that it succeeds, and returns its standard output.
-fn run_program(who: &Tool, command: &mut Command) -> String {
-    let out = who.apply_env(command).output().unwrap();
+fn run_as_caller_expecting_success(who: &Tool, command: &mut Command) -> String {
+    let out = who.apply_env_to(command).output().unwrap();
     let stdout = String::from_utf8_lossy(&out.stdout).into_owned();
     assert!(out.status.success(), "{command:?}: {stdout}\n{}", String::from_utf8_lossy(&out.stderr));
     stdout
 }
 
 fn run_example(who: &Tool, name: &str, argument: &str) -> String {
-    run_program(who, Command::new(example_path(name).unwrap()).arg(argument))
+    run_as_caller_expecting_success(who, Command::new(example_path(name).unwrap()).arg(argument))
 }
 
 #[test]
 fn examples_of_the_client_library_do_what_they_say() {
-    let mut fixture = start_dev_node("examples");
+    let mut fixture = start_dev_node_with_key("examples");
     let (administrator, program) = (&fixture.administrator, &fixture.program);
-    let output = run_program(program, Command::new(example_path("encrypt").unwrap()).args([KEY, "in confidence"]));
+    let output = run_as_caller_expecting_success(
+        program,
+        Command::new(example_path("encrypt").unwrap()).args([KEY, "in confidence"]),
+    );
     assert!(output.contains("opened: in confidence\n") && output.contains("without its context: refused"), "{output}");
 
     let output = run_example(administrator, "keys", "twice");
@@ -78,8 +81,8 @@ fn the_manual_shows_the_service_config_that_the_example_uses() {
 fn has_python_dependencies() -> bool {
     let missing = [
         (!Path::new(PYTHON).exists()).then_some("python3"),
-        (!can_import("grpc")).then_some("python3-grpcio"),
-        (!can_import("google.protobuf")).then_some("python3-protobuf"),
+        (!python_can_import("grpc")).then_some("python3-grpcio"),
+        (!python_can_import("google.protobuf")).then_some("python3-protobuf"),
         (!Path::new("/usr/bin/protoc").exists()).then_some("protobuf-compiler"),
         (!Path::new("/usr/bin/grpc_python_plugin").exists()).then_some("protobuf-compiler-grpc"),
         (!Path::new("/usr/include/google/protobuf/timestamp.proto").exists()).then_some("libprotobuf-dev"),
@@ -92,7 +95,7 @@ fn has_python_dependencies() -> bool {
     missing.is_empty()
 }
 
-fn can_import(module: &str) -> bool {
+fn python_can_import(module: &str) -> bool {
     Command::new(PYTHON).args(["-c", &format!("import {module}")]).output().is_ok_and(|out| out.status.success())
 }
 
@@ -101,11 +104,14 @@ fn the_python_example_does_what_it_says() {
     if !has_python_dependencies() {
         return;
     }
-    let mut fixture = start_dev_node("python");
+    let mut fixture = start_dev_node_with_key("python");
     let script: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "..", "client", "python", "example.py"].iter().collect();
     // `-B` keeps Python from writing bytecode files into the repository.
     let run = |who: &Tool, arguments: &[&str]| {
-        run_program(who, Command::new(PYTHON).arg("-B").arg(&script).args(arguments).current_dir(fixture.folder.path()))
+        run_as_caller_expecting_success(
+            who,
+            Command::new(PYTHON).arg("-B").arg(&script).args(arguments).current_dir(fixture.folder.path()),
+        )
     };
     let output = run(&fixture.program, &[KEY]);
     assert!(output.starts_with("141 bytes under version 1, at revision "), "{output}");
@@ -144,14 +150,14 @@ fn plain_grpc_client_fails_over_from_a_sealed_node_that_then_hangs() {
     if !has_python_dependencies() {
         return;
     }
-    run_test(async {
+    block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "plain-grpc").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        cluster.tool_at(2, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
-        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.address().to_string()).collect();
+        cluster.cli_at_node_as(2, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
+        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.client_address().to_string()).collect();
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/python");
         let (target, pid) = (format!("ipv4:{}", addresses.join(",")), cluster.node(2).unwrap().pid().unwrap());
         let args = ["-B", "-c", KEEP_ENCRYPTING, folder, &target, TEST_KEY, &pid.to_string()];
-        run_program(&cluster.tool(&cluster.service), Command::new(PYTHON).args(args));
+        run_as_caller_expecting_success(&cluster.cli_as(&cluster.service), Command::new(PYTHON).args(args));
     });
 }

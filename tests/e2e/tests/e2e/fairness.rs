@@ -1,7 +1,7 @@
 //! One caller's load must neither starve other callers nor exhaust the node's memory.
 
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
-use claviger_harness::fixture::{TEST_KEY, ensure_key, run_test};
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, ensure_key};
 use claviger_harness::flood::{CallFlood, ReadMode};
 use claviger_harness::memory::resident_bytes;
 use claviger_harness::metrics::read_metric;
@@ -40,7 +40,7 @@ const CALLS: usize = 1_000;
 const BUFFERED_RESPONSES_MIN: usize = 64;
 
 /// A node with so many keys that their list is about 250 KiB long.
-async fn start_node_with_keys(purpose: &str) -> ProcessCluster {
+async fn start_node_with_full_page_of_keys(purpose: &str) -> ProcessCluster {
     let cluster = ProcessCluster::start_open(1, purpose).await.unwrap();
     ensure_key(&cluster, TEST_KEY).await.unwrap();
     let connection = cluster.connect(1, &cluster.administrator).await.unwrap();
@@ -57,8 +57,8 @@ async fn start_node_with_keys(purpose: &str) -> ProcessCluster {
 }
 
 /// Sends `CALLS` list requests at once.
-async fn send_list_calls(cluster: &ProcessCluster, who: &TestCredentials, read_mode: ReadMode) -> CallFlood {
-    send_calls(cluster, who, (LIST, &list_request()), read_mode).await
+async fn flood_with_list_calls(cluster: &ProcessCluster, who: &TestCredentials, read_mode: ReadMode) -> CallFlood {
+    flood_with_call(cluster, who, (LIST, &list_request()), read_mode).await
 }
 
 fn list_request() -> ListKeysRequest {
@@ -66,14 +66,14 @@ fn list_request() -> ListKeysRequest {
 }
 
 /// Sends the same call `CALLS` times at once.
-async fn send_calls(
+async fn flood_with_call(
     cluster: &ProcessCluster,
     who: &TestCredentials,
     call: (&str, &impl Message),
     read_mode: ReadMode,
 ) -> CallFlood {
-    let to = (cluster.node(1).unwrap().address(), &*cluster.callers.cert_path(), who);
-    CallFlood::send(to, call, CALLS, read_mode).await.unwrap()
+    let to = (cluster.node(1).unwrap().client_address(), &*cluster.callers.cert_path(), who);
+    CallFlood::connect_and_send_calls(to, call, CALLS, read_mode).await.unwrap()
 }
 
 fn requests_in_flight(cluster: &ProcessCluster) -> usize {
@@ -82,14 +82,14 @@ fn requests_in_flight(cluster: &ProcessCluster) -> usize {
 }
 
 /// Latencies of another caller's sequential `GetKey` calls while `call` is sent two thousand times.
-async fn measure_latencies_during_flood(cluster: &ProcessCluster, call: (&str, &impl Message)) -> Vec<Duration> {
+async fn measure_other_caller_during_flood(cluster: &ProcessCluster, call: (&str, &impl Message)) -> Vec<Duration> {
     let other = cluster.connect(1, &cluster.service).await.unwrap();
     let mut reading = Vec::new();
     for _ in 0..2 {
-        let mut calls = send_calls(cluster, &cluster.auditor, call, ReadMode::All).await;
+        let mut calls = flood_with_call(cluster, &cluster.auditor, call, ReadMode::All).await;
         reading.push(tokio::spawn(async move {
             for _ in 0..CALLS {
-                calls.next_response().await.unwrap().expect("the connection stays");
+                calls.wait_for_next_response_end().await.unwrap().expect("the connection stays");
             }
         }));
     }
@@ -105,16 +105,16 @@ async fn measure_latencies_during_flood(cluster: &ProcessCluster, call: (&str, &
 
 #[test]
 fn two_thousand_lists_of_one_caller_do_not_keep_others_waiting() {
-    run_test(async {
-        let cluster = start_node_with_keys("lists").await;
-        let waits = measure_latencies_during_flood(&cluster, (LIST, &list_request())).await;
+    block_on_test_with_timeout(async {
+        let cluster = start_node_with_full_page_of_keys("lists").await;
+        let waits = measure_other_caller_during_flood(&cluster, (LIST, &list_request())).await;
         assert!(waits.len() >= 50, "{} calls of another were answered while {} lists were", waits.len(), 2 * CALLS);
     });
 }
 
 #[test]
 fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "looks").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         let connection = cluster.connect(1, &cluster.service).await.unwrap();
@@ -123,7 +123,7 @@ fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
             let name = format!("tenants/default/keys/none{n}");
             connection.keys().get_key(GetKeyRequest { name, ..Default::default() }).await.unwrap_err();
         }
-        let longest = measure_latencies_during_flood(&cluster, (STATUS, &GetClusterStatusRequest {}))
+        let longest = measure_other_caller_during_flood(&cluster, (STATUS, &GetClusterStatusRequest {}))
             .await
             .into_iter()
             .max()
@@ -131,7 +131,7 @@ fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
         assert!(longest < WAIT_MAX, "another waited {longest:?} while statuses were made");
         // None of these calls may be refused. Some were, before callers took turns.
         let tail = TailAuditRequest { last: RECORDS, ..Default::default() };
-        let waits = measure_latencies_during_flood(&cluster, (TAIL, &tail)).await;
+        let waits = measure_other_caller_during_flood(&cluster, (TAIL, &tail)).await;
         assert!(waits.len() >= 20, "{} calls of another were answered while {} tails were", waits.len(), 2 * CALLS);
     });
 }
@@ -139,13 +139,13 @@ fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
 /// One caller stops reading, while another reads a decrypted file slowly the whole time.
 #[test]
 fn node_bounds_unread_responses_and_closes_their_connection() {
-    run_test(async {
-        let cluster = start_node_with_keys("unread").await;
+    block_on_test_with_timeout(async {
+        let cluster = start_node_with_full_page_of_keys("unread").await;
         let pid = cluster.node(1).unwrap().pid().unwrap();
         // Warm up, so that one-time allocations such as buffers and thread heaps are not counted.
-        let mut first = send_list_calls(&cluster, &cluster.auditor, ReadMode::All).await;
+        let mut first = flood_with_list_calls(&cluster, &cluster.auditor, ReadMode::All).await;
         for _ in 0..CALLS {
-            first.next_response().await.unwrap().expect("the connection stays");
+            first.wait_for_next_response_end().await.unwrap().expect("the connection stays");
         }
         drop(first);
         let before = resident_bytes(pid).unwrap();
@@ -153,9 +153,9 @@ fn node_bounds_unread_responses_and_closes_their_connection() {
         let plaintext: Vec<u8> = (0..24 << 20_u32).map(|n: u32| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
         let (file, sealed) = (cluster.folder.join("file"), cluster.folder.join("file.clav"));
         std::fs::write(&file, &plaintext).unwrap();
-        let tool = cluster.tool(&cluster.service);
+        let tool = cluster.cli_as(&cluster.service);
         tool.must(&["encrypt", "--key", TEST_KEY, path(&file), "-o", path(&sealed)]).unwrap();
-        let mut opening = tool.start(&["decrypt", "--key", TEST_KEY, path(&sealed)]).unwrap();
+        let mut opening = tool.spawn_piped(&["decrypt", "--key", TEST_KEY, path(&sealed)]).unwrap();
         let mut from = opening.stdout.take().unwrap();
         let unread = Arc::new(());
         let still = Arc::downgrade(&unread);
@@ -172,9 +172,9 @@ fn node_bounds_unread_responses_and_closes_their_connection() {
             }
         });
 
-        let mut calls = send_list_calls(&cluster, &cluster.auditor, ReadMode::Stalled).await;
+        let mut calls = flood_with_list_calls(&cluster, &cluster.auditor, ReadMode::Stalled).await;
         let (begun, mut most) = (Instant::now(), 0);
-        let ended = async { while calls.next_response().await.unwrap().is_some() {} };
+        let ended = async { while calls.wait_for_next_response_end().await.unwrap().is_some() {} };
         let watching = async {
             loop {
                 most = most.max(resident_bytes(pid).unwrap());
@@ -211,7 +211,7 @@ fn node_bounds_unread_responses_and_closes_their_connection() {
     });
 }
 
-fn encrypt_item(id: u64, bytes: usize) -> PipelineRequest {
+fn pipeline_encrypt_request(id: u64, bytes: usize) -> PipelineRequest {
     let plaintext = vec![1; bytes].into();
     PipelineRequest {
         id,
@@ -229,7 +229,7 @@ fn signal_node(cluster: &ProcessCluster, node: u64, signal: Signal) {
 /// stream it reads every response.
 #[test]
 fn node_bounds_unread_stream_items_and_ends_the_stream_with_a_reason() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "items").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         let pid = cluster.node(1).unwrap().pid().unwrap();
@@ -244,7 +244,7 @@ fn node_bounds_unread_stream_items_and_ends_the_stream_with_a_reason() {
                     let sent = sent.clone();
                     stream::iter(0..64).map(move |id| {
                         sent.fetch_add(1, Ordering::Relaxed);
-                        encrypt_item(id, 64 << 10)
+                        pipeline_encrypt_request(id, 64 << 10)
                     })
                 });
                 unread.push(connection.crypto().pipeline(items.chain(stream::pending())).await.unwrap().into_inner());
@@ -272,7 +272,7 @@ fn node_bounds_unread_stream_items_and_ends_the_stream_with_a_reason() {
         let (mut expired, begun) = (0.0, Instant::now());
         loop {
             for id in 0..100 {
-                requests.send(encrypt_item(id, 32)).await.unwrap();
+                requests.send(pipeline_encrypt_request(id, 32)).await.unwrap();
                 let answer = timeout(Duration::from_secs(10), answers.message()).await.expect("an answer in time");
                 assert!(matches!(answer.unwrap().unwrap().outcome, Some(Outcome::Encrypt(_))));
             }

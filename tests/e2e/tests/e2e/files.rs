@@ -2,7 +2,7 @@
 //! reordered, doubled, or extended. Data keys.
 
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::fixture::{SharedCluster, TEST_KEY, check_round_trip};
+use claviger_harness::fixture::{SharedCluster, TEST_KEY, check_all_open_nodes_decrypt};
 use claviger_harness::load::new_client;
 use claviger_harness::tool::{Tool, binary};
 use claviger_proto::v1::{self, crypto_client::CryptoClient};
@@ -50,13 +50,13 @@ impl BlockGenerator {
 }
 
 /// Peak resident memory of a process, in KiB. `None` once it has exited.
-fn peak_kib(pid: u32) -> Option<u64> {
+fn peak_resident_kib(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     line.trim().strip_suffix(" kB")?.parse().ok()
 }
 
-fn write_blocks(mut to: ChildStdin, blocks: u64) {
+fn write_generated_blocks(mut to: ChildStdin, blocks: u64) {
     let mut generator = BlockGenerator::new();
     for _ in 0..blocks {
         to.write_all(generator.next()).expect("the tool takes all of it");
@@ -64,32 +64,32 @@ fn write_blocks(mut to: ChildStdin, blocks: u64) {
 }
 
 /// Copies until end of file. Returns the number of bytes, and the peak memory of `from_pid` in KiB.
-fn copy_pipe(mut from: ChildStdout, mut to: ChildStdin, from_pid: u32) -> (u64, u64) {
+fn copy_pipe_tracking_peak_memory(mut from: ChildStdout, mut to: ChildStdin, from_pid: u32) -> (u64, u64) {
     let (mut buffer, mut bytes, mut peak) = (vec![0; BLOCK_BYTES], 0, 0);
     loop {
         let count = from.read(&mut buffer).unwrap();
         if count == 0 {
             return (bytes, peak);
         }
-        peak = peak_kib(from_pid).unwrap_or(peak);
+        peak = peak_resident_kib(from_pid).unwrap_or(peak);
         to.write_all(&buffer[..count]).expect("the other tool takes all of it");
         bytes += count as u64;
     }
 }
 
-/// Compares the output with what `write_blocks` wrote. Returns the number of blocks, and the peak memory of `pid` in
+/// Compares the output with what `write_generated_blocks` wrote. Returns the number of blocks, and the peak memory of `pid` in
 /// KiB.
-fn verify_blocks(mut from: ChildStdout, pid: u32) -> (u64, u64) {
+fn verify_blocks_tracking_peak_memory(mut from: ChildStdout, pid: u32) -> (u64, u64) {
     let (mut generator, mut block, mut peak) = (BlockGenerator::new(), vec![0; BLOCK_BYTES], 0);
     while from.read_exact(&mut block).is_ok() {
-        peak = peak_kib(pid).unwrap_or(peak);
+        peak = peak_resident_kib(pid).unwrap_or(peak);
         assert!(block == generator.next(), "another plaintext");
     }
     (generator.next, peak)
 }
 
-fn start_piped(tool: &Tool, verb: &str) -> (Child, ChildStdin, ChildStdout) {
-    let mut child = tool.start(&[verb, "--key", TEST_KEY]).unwrap();
+fn spawn_tool_with_pipes(tool: &Tool, verb: &str) -> (Child, ChildStdin, ChildStdout) {
+    let mut child = tool.spawn_piped(&[verb, "--key", TEST_KEY]).unwrap();
     let (stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     (child, stdin, stdout)
 }
@@ -101,18 +101,18 @@ fn assert_exits_ok(child: Child) {
 
 #[test]
 fn gigabytes_go_through_two_pipes_in_constant_memory() {
-    CLUSTER.run(async |cluster| {
+    CLUSTER.run_test_exclusively(async |cluster| {
         let gib: u64 = std::env::var(GIB_VARIABLE).map_or(3, |text| text.parse().expect("a number of GiB"));
         let blocks = gib << 10;
         let pids: Vec<u32> = cluster.nodes.iter().map(|node| node.pid().unwrap()).collect();
-        let before: Vec<u64> = pids.iter().map(|pid| peak_kib(*pid).unwrap()).collect();
-        let tool = cluster.tool(&cluster.service);
-        let (sealing, plain, sealed) = start_piped(&tool, "encrypt");
-        let (opening, ciphertext, opened) = start_piped(&tool, "decrypt");
+        let before: Vec<u64> = pids.iter().map(|pid| peak_resident_kib(*pid).unwrap()).collect();
+        let tool = cluster.cli_as(&cluster.service);
+        let (sealing, plain, sealed) = spawn_tool_with_pipes(&tool, "encrypt");
+        let (opening, ciphertext, opened) = spawn_tool_with_pipes(&tool, "decrypt");
         let (sealing_pid, opening_pid) = (sealing.id(), opening.id());
-        let feeding = thread::spawn(move || write_blocks(plain, blocks));
-        let copying = thread::spawn(move || copy_pipe(sealed, ciphertext, sealing_pid));
-        let (received_blocks, opening_kib) = verify_blocks(opened, opening_pid);
+        let feeding = thread::spawn(move || write_generated_blocks(plain, blocks));
+        let copying = thread::spawn(move || copy_pipe_tracking_peak_memory(sealed, ciphertext, sealing_pid));
+        let (received_blocks, opening_kib) = verify_blocks_tracking_peak_memory(opened, opening_pid);
         feeding.join().unwrap();
         let (sealed_bytes, sealing_kib) = copying.join().unwrap();
         assert_exits_ok(sealing);
@@ -123,10 +123,10 @@ fn gigabytes_go_through_two_pipes_in_constant_memory() {
         assert!(opening_kib > 0 && opening_kib < TOOL_KIB_MAX, "decrypt held {opening_kib} KiB");
         for (pid, before) in pids.iter().zip(before) {
             // The kernel counts pages by processor, and may report a little less than before.
-            let more = peak_kib(*pid).unwrap().saturating_sub(before);
+            let more = peak_resident_kib(*pid).unwrap().saturating_sub(before);
             assert!(more < NODE_KIB_MAX, "a node took {more} KiB more for {gib} GiB");
         }
-        check_round_trip(cluster).await.unwrap();
+        check_all_open_nodes_decrypt(cluster).await.unwrap();
     });
 }
 
@@ -156,7 +156,7 @@ impl TestFolder {
 fn encrypt_at_terminal(tool: &Tool, plain: &str, sealed: &str) -> String {
     let line = format!("{} encrypt --key {TEST_KEY} {plain} -o {sealed}", binary("claviger").unwrap().display());
     let mut script = Command::new("script");
-    tool.apply_env(script.args(["--quiet", "--return", "--command", &line, "/dev/null"]));
+    tool.apply_env_to(script.args(["--quiet", "--return", "--command", &line, "/dev/null"]));
     let result = script.env("TERM", "xterm").stdin(Stdio::null()).output().unwrap();
     assert!(result.status.success(), "{result:?}");
     String::from_utf8(result.stdout).unwrap()
@@ -165,7 +165,7 @@ fn encrypt_at_terminal(tool: &Tool, plain: &str, sealed: &str) -> String {
 #[test]
 fn file_progress_is_shown_only_at_a_terminal() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let (folder, tool) = (TestFolder::new(cluster, "looks"), cluster.tool(&cluster.service));
+        let (folder, tool) = (TestFolder::new(cluster, "looks"), cluster.cli_as(&cluster.service));
         let (plain, sealed) = (folder.path("plain"), folder.path("sealed"));
         fs::File::create(&plain).unwrap().set_len(1 << 30).unwrap();
         let seen = encrypt_at_terminal(&tool, &plain, &sealed);
@@ -177,10 +177,10 @@ fn file_progress_is_shown_only_at_a_terminal() {
 
 #[test]
 fn file_encryption_survives_loss_of_the_node_that_issued_its_key() {
-    CLUSTER.run(async |cluster| {
+    CLUSTER.run_test_exclusively(async |cluster| {
         let folder = TestFolder::new(cluster, "killed");
-        let tool = cluster.tool_at(2, &cluster.service).unwrap();
-        let mut child = tool.start(&["encrypt", "--key", TEST_KEY, "-o", &folder.path("out")]).unwrap();
+        let tool = cluster.cli_at_node_as(2, &cluster.service).unwrap();
+        let mut child = tool.spawn_piped(&["encrypt", "--key", TEST_KEY, "-o", &folder.path("out")]).unwrap();
         let (mut stdin, mut blocks) = (child.stdin.take().unwrap(), BlockGenerator::new());
         for _ in 0..64 {
             stdin.write_all(blocks.next()).unwrap();
@@ -193,18 +193,18 @@ fn file_encryption_survives_loss_of_the_node_that_issued_its_key() {
         }
         drop(stdin);
         assert_exits_ok(child);
-        cluster.restart_node(2).await.unwrap();
-        cluster.open().await.unwrap();
-        let back = cluster.tool(&cluster.service).must(&["decrypt", "--key", TEST_KEY, &folder.path("out")]).unwrap();
+        cluster.start_stopped_node(2).await.unwrap();
+        cluster.open_with_shares().await.unwrap();
+        let back = cluster.cli_as(&cluster.service).must(&["decrypt", "--key", TEST_KEY, &folder.path("out")]).unwrap();
         let mut generator = BlockGenerator::new();
         assert_eq!(back.stdout.len(), 128 * BLOCK_BYTES);
         assert!(back.stdout.chunks(BLOCK_BYTES).all(|block| block == generator.next()));
-        check_round_trip(cluster).await.unwrap();
+        check_all_open_nodes_decrypt(cluster).await.unwrap();
     });
 }
 
 /// Sends all frames on a streaming call, and concatenates the bytes of the responses.
-async fn call_stream<Frame, Answer>(
+async fn send_frames_and_collect_bytes<Frame, Answer>(
     frames: Vec<Frame>,
     call: impl AsyncFnOnce(tokio_stream::Iter<std::vec::IntoIter<Frame>>) -> Result<Response<Streaming<Answer>>, Status>,
     bytes: impl Fn(Answer) -> Vec<u8>,
@@ -239,9 +239,11 @@ fn client_and_node_decrypt_each_others_streams() {
         parts.extend(rest.chunks(60_000).map(|piece| to_open::Part::Ciphertext(piece.to_vec().into())));
         let frames = parts.into_iter().map(|part| v1::DecryptStreamRequest { part: Some(part) }).collect();
         let call = async |frames| CryptoClient::new(channel.clone()).decrypt_stream(frames).await;
-        let opened = call_stream(frames, call, |answer: v1::DecryptStreamResponse| match answer.part.unwrap() {
-            opened::Part::Started(_) => Vec::new(),
-            opened::Part::Plaintext(bytes) => bytes.to_vec(),
+        let opened = send_frames_and_collect_bytes(frames, call, |answer: v1::DecryptStreamResponse| {
+            match answer.part.unwrap() {
+                opened::Part::Started(_) => Vec::new(),
+                opened::Part::Plaintext(bytes) => bytes.to_vec(),
+            }
         });
         assert!(opened.await == plain);
 
@@ -250,9 +252,11 @@ fn client_and_node_decrypt_each_others_streams() {
         parts.extend(plain.chunks(60_000).map(|piece| to_seal::Part::Plaintext(piece.to_vec().into())));
         let frames = parts.into_iter().map(|part| v1::EncryptStreamRequest { part: Some(part) }).collect();
         let call = async |frames| CryptoClient::new(channel.clone()).encrypt_stream(frames).await;
-        let there = call_stream(frames, call, |answer: v1::EncryptStreamResponse| match answer.part.unwrap() {
-            sealed::Part::Started(started) => started.header.to_vec(),
-            sealed::Part::Ciphertext(bytes) => bytes.to_vec(),
+        let there = send_frames_and_collect_bytes(frames, call, |answer: v1::EncryptStreamResponse| {
+            match answer.part.unwrap() {
+                sealed::Part::Started(started) => started.header.to_vec(),
+                sealed::Part::Ciphertext(bytes) => bytes.to_vec(),
+            }
         })
         .await;
         let mut back = Vec::new();
@@ -266,7 +270,7 @@ fn client_and_node_decrypt_each_others_streams() {
 #[test]
 fn data_key_decrypts_only_with_its_context() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let tool = cluster.tool(&cluster.service);
+        let tool = cluster.cli_as(&cluster.service);
         let result =
             tool.must(&["datakey", "--key", TEST_KEY, "--context", "table=users", "--output", "json"]).unwrap();
         let data_key: serde_json::Value = serde_json::from_slice(&result.stdout).unwrap();
@@ -287,7 +291,7 @@ fn data_key_decrypts_only_with_its_context() {
 #[test]
 fn refuses_modified_streams_and_leaves_no_output_file() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let (folder, tool) = (TestFolder::new(cluster, "changed"), cluster.tool(&cluster.service));
+        let (folder, tool) = (TestFolder::new(cluster, "changed"), cluster.cli_as(&cluster.service));
         let mut blocks = BlockGenerator::new();
         let plain = &blocks.next()[..200_000];
         fs::write(folder.path("plain"), plain).unwrap();

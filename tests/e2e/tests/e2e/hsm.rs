@@ -3,7 +3,7 @@
 
 use claviger_harness::approval::run_with_approvals;
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN, THRESHOLD};
-use claviger_harness::fixture::{TEST_KEY, decrypt_as, encrypt, ensure_key, run_test};
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, decrypt_as, encrypt_as_service, ensure_key};
 use claviger_harness::hsm::HsmToken;
 use claviger_harness::metrics::read_metric;
 use claviger_harness::process::LOOK_EVERY;
@@ -14,18 +14,18 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 /// Three nodes, each with an HSM that may open it.
-async fn start_cluster_with_hsms(purpose: &str) -> (ProcessCluster, Vec<HsmToken>) {
-    let mut cluster = ProcessCluster::prepare(3, purpose).unwrap();
-    let tokens = cluster.nodes.iter_mut().map(|node| HsmToken::install(node, false).unwrap()).collect();
+async fn start_open_cluster_with_hsm_slots(purpose: &str) -> (ProcessCluster, Vec<HsmToken>) {
+    let mut cluster = ProcessCluster::prepare_without_starting(3, purpose).unwrap();
+    let tokens = cluster.nodes.iter_mut().map(|node| HsmToken::create_for_node(node, false).unwrap()).collect();
     cluster.nodes.iter().for_each(|node| HsmToken::generate_key(node).unwrap());
     cluster.start_nodes().await.unwrap();
     cluster.initialize().unwrap();
-    cluster.open().await.unwrap();
+    cluster.open_with_shares().await.unwrap();
     cluster.grant_default_roles().await.unwrap();
-    let several = cluster.tool(&cluster.administrator).run(&["operator", "slot", "add"]).unwrap();
+    let several = cluster.cli_as(&cluster.administrator).run(&["operator", "slot", "add"]).unwrap();
     assert!(several.code == 1 && several.stderr.contains("the HSM of which node?"), "{}", several.stderr);
     for node in 1..=3 {
-        let tool = cluster.tool_at(node, &cluster.administrator).unwrap();
+        let tool = cluster.cli_at_node_as(node, &cluster.administrator).unwrap();
         let output = tool.must(&["--output", "json", "operator", "slot", "add"]).unwrap().json().unwrap();
         assert_eq!(output["slot"], node + 1);
     }
@@ -36,7 +36,7 @@ fn kill_all_nodes(cluster: &mut ProcessCluster) {
     cluster.nodes.iter_mut().for_each(|node| _ = node.kill().unwrap());
 }
 
-async fn restart_all_nodes(cluster: &mut ProcessCluster) {
+async fn kill_all_nodes_then_restart(cluster: &mut ProcessCluster) {
     kill_all_nodes(cluster);
     cluster.start_nodes().await.unwrap();
 }
@@ -45,13 +45,13 @@ async fn restart_all_nodes(cluster: &mut ProcessCluster) {
 async fn restart_and_wait_for_log(cluster: &mut ProcessCluster, node: u64, text: &str) {
     cluster.node_mut(node).unwrap().kill().unwrap();
     let before = count_in_log(cluster, node, text);
-    cluster.restart_node(node).await.unwrap();
+    cluster.start_stopped_node(node).await.unwrap();
     wait_for_log(cluster, node, text, before + 1).await;
 }
 
 async fn wait_until_all_open(cluster: &ProcessCluster) {
     let open = |nodes: &[NodeStatus]| nodes.iter().all(|node| node.state() == SealState::Open);
-    cluster.wait_for_nodes("every node is open", open).await.unwrap();
+    cluster.wait_for_node_statuses("every node is open", open).await.unwrap();
 }
 
 /// Waits until a node reports this state of its HSM.
@@ -75,21 +75,21 @@ async fn wait_for_log(cluster: &ProcessCluster, node: u64, text: &str, times: us
 
 #[test]
 fn hsms_open_the_cluster_after_a_power_cut() {
-    run_test(async {
-        let (mut cluster, tokens) = start_cluster_with_hsms("hsm").await;
+    block_on_test_with_timeout(async {
+        let (mut cluster, tokens) = start_open_cluster_with_hsm_slots("hsm").await;
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
-        restart_all_nodes(&mut cluster).await;
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+        kill_all_nodes_then_restart(&mut cluster).await;
         wait_until_all_open(&cluster).await;
         tokens[1].unplug().unwrap();
         wait_for_hsm_state(&cluster, 2, "away").await;
         for node in 1..=3 {
             assert_eq!(decrypt_as(&cluster, node, &cluster.service, TEST_KEY, &sealed).await.unwrap(), b"before");
         }
-        let shown = cluster.tool(&cluster.operator).must(&["operator", "status"]).unwrap().text();
+        let shown = cluster.cli_as(&cluster.operator).must(&["operator", "status"]).unwrap().text();
         assert!(shown.contains("open; its HSM cannot be used"), "{shown}");
         cluster.node_mut(2).unwrap().kill().unwrap();
-        assert_eq!(cluster.restart_node(2).await.unwrap(), SealState::Sealed);
+        assert_eq!(cluster.start_stopped_node(2).await.unwrap(), SealState::Sealed);
         wait_for_hsm_state(&cluster, 2, "away").await;
         tokens[1].plug_in().unwrap();
         wait_until_all_open(&cluster).await;
@@ -98,9 +98,9 @@ fn hsms_open_the_cluster_after_a_power_cut() {
 
 /// A systemd credential exists only while the node runs, and its file on disk belongs to root.
 #[test]
-fn hsm_key_reads_the_pin_from_standard_input() {
-    let mut cluster = ProcessCluster::prepare(1, "hsm-key").unwrap();
-    let _token = HsmToken::install(&mut cluster.nodes[0], false).unwrap();
+fn hsm_key_command_reads_the_pin_from_standard_input() {
+    let mut cluster = ProcessCluster::prepare_without_starting(1, "hsm-key").unwrap();
+    let _token = HsmToken::create_for_node(&mut cluster.nodes[0], false).unwrap();
     let node = &cluster.nodes[0];
     let pin_file = node.config_path().with_file_name("hsm.pin");
     let pin = std::fs::read(&pin_file).unwrap();
@@ -116,17 +116,17 @@ fn hsm_key_reads_the_pin_from_standard_input() {
 
 #[test]
 fn hsm_does_not_open_a_node_sealed_by_an_operator() {
-    run_test(async {
-        let (mut cluster, _tokens) = start_cluster_with_hsms("hsm-sealed").await;
-        cluster.tool_at(3, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
+    block_on_test_with_timeout(async {
+        let (mut cluster, _tokens) = start_open_cluster_with_hsm_slots("hsm-sealed").await;
+        cluster.cli_at_node_as(3, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
         restart_and_wait_for_log(&mut cluster, 3, "it was sealed by hand").await;
-        let (tool, since) = (cluster.tool(&cluster.operator), Instant::now());
+        let (tool, since) = (cluster.cli_as(&cluster.operator), Instant::now());
         let says_why = |shown: String| shown.contains("sealed; it was sealed by hand: custodians must open it");
         while !says_why(tool.run(&["operator", "status"]).unwrap().text()) {
             assert!(since.elapsed() < SETTLED_WITHIN);
         }
-        cluster.open().await.unwrap();
-        cluster.tool(&cluster.operator).must(&["operator", "seal", "--all"]).unwrap();
+        cluster.open_with_shares().await.unwrap();
+        cluster.cli_as(&cluster.operator).must(&["operator", "seal", "--all"]).unwrap();
         kill_all_nodes(&mut cluster);
         // Node 3 may not have recorded yet that custodians had opened it.
         let as_a_whole = "the cluster was sealed as a whole";
@@ -137,21 +137,21 @@ fn hsm_does_not_open_a_node_sealed_by_an_operator() {
         }
         let sealed = cluster.status().await.unwrap().nodes;
         assert!(sealed.iter().all(|node| node.state() == SealState::Sealed), "{sealed:?}");
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         let listed = |cluster: &ProcessCluster| {
-            cluster.tool(&cluster.operator).must(&["operator", "slot", "list"]).unwrap().text()
+            cluster.cli_as(&cluster.operator).must(&["operator", "slot", "list"]).unwrap().text()
         };
         let since = Instant::now();
         while listed(&cluster).contains("after custodians have opened") {
             assert!(since.elapsed() < SETTLED_WITHIN, "{}", listed(&cluster));
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        restart_all_nodes(&mut cluster).await;
+        kill_all_nodes_then_restart(&mut cluster).await;
         wait_until_all_open(&cluster).await;
-        let administrator = cluster.tool(&cluster.administrator);
+        let administrator = cluster.cli_as(&cluster.administrator);
         assert_eq!(administrator.run(&["operator", "slot", "remove", "1"]).unwrap().code, 1, "the custodians'");
         administrator.must(&["operator", "slot", "remove", "4"]).unwrap();
-        restart_all_nodes(&mut cluster).await;
+        kill_all_nodes_then_restart(&mut cluster).await;
         wait_for_log(&cluster, 3, "unlocks none of the slots", 1).await;
         let nodes = cluster.status().await.unwrap().nodes;
         assert!(nodes.iter().any(|node| node.node == 3 && node.state() == SealState::Sealed), "{nodes:?}");
@@ -159,12 +159,12 @@ fn hsm_does_not_open_a_node_sealed_by_an_operator() {
 }
 
 #[test]
-fn require_both_needs_custodians_and_an_hsm_together() {
-    run_test(async {
-        let (mut cluster, tokens) = start_cluster_with_hsms("hsm-both").await;
+fn slot_require_both_opens_only_with_custodians_and_an_hsm_together() {
+    block_on_test_with_timeout(async {
+        let (mut cluster, tokens) = start_open_cluster_with_hsm_slots("hsm-both").await;
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
-        let administrator = cluster.tool(&cluster.administrator);
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+        let administrator = cluster.cli_as(&cluster.administrator);
         run_with_approvals(&cluster, &cluster.custodians[..THRESHOLD], &["operator", "slot", "require", "both"])
             .unwrap();
         let listed = administrator.must(&["operator", "slot", "list"]).unwrap().text();
@@ -176,19 +176,22 @@ fn require_both_needs_custodians_and_an_hsm_together() {
         run_with_approvals(&cluster, &cluster.custodians[..THRESHOLD], &["operator", "slot", "remove", "4"]).unwrap();
         let last = administrator.run(&["operator", "slot", "remove", "3"]).unwrap();
         assert!(last.code == 1 && last.stderr.contains("its loss would lose all keys"), "{}", last.stderr);
-        restart_all_nodes(&mut cluster).await;
+        kill_all_nodes_then_restart(&mut cluster).await;
         for node in 1..=3 {
             wait_for_log(&cluster, node, "only custodians and an HSM together open", 1).await;
         }
         let ada = &cluster.custodians[0];
-        let third = ada.offer_share(cluster.node(3).unwrap().address(), &cluster.share_path(ada)).unwrap();
+        let third = ada.offer_share(cluster.node(3).unwrap().client_address(), &cluster.share_path(ada)).unwrap();
         assert!(third.code != 0 && third.stderr.contains("this node has none that can"), "{}", third.stderr);
         tokens[0].unplug().unwrap();
         wait_for_hsm_state(&cluster, 1, "away").await;
-        let first = ada.offer_share(cluster.node(1).unwrap().address(), &cluster.share_path(ada)).unwrap();
+        let first = ada.offer_share(cluster.node(1).unwrap().client_address(), &cluster.share_path(ada)).unwrap();
         assert!(first.code != 0 && first.stderr.contains("does not work"), "{}", first.stderr);
         for who in &cluster.custodians[..THRESHOLD] {
-            assert_eq!(who.offer_share(cluster.node(2).unwrap().address(), &cluster.share_path(who)).unwrap().code, 0);
+            assert_eq!(
+                who.offer_share(cluster.node(2).unwrap().client_address(), &cluster.share_path(who)).unwrap().code,
+                0
+            );
         }
         wait_until_all_open(&cluster).await;
         for node in 1..=3 {
@@ -199,25 +202,25 @@ fn require_both_needs_custodians_and_an_hsm_together() {
 
 #[test]
 fn peers_open_a_restarted_node_unless_an_operator_sealed_it() {
-    run_test(async {
-        let mut cluster = ProcessCluster::prepare(3, "by-peers").unwrap();
+    block_on_test_with_timeout(async {
+        let mut cluster = ProcessCluster::prepare_without_starting(3, "by-peers").unwrap();
         for node in &mut cluster.nodes {
             node.environment.push(("CLAVIGERD_UNSEAL_BY_PEERS".into(), "clone-risk".into()));
         }
         cluster.start_nodes().await.unwrap();
         cluster.initialize().unwrap();
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         cluster.grant_default_roles().await.unwrap();
         wait_for_log(&cluster, 2, "from now on other nodes open this node", 1).await;
         cluster.node_mut(2).unwrap().kill().unwrap();
-        cluster.restart_node(2).await.unwrap();
+        cluster.start_stopped_node(2).await.unwrap();
         wait_for_log(&cluster, 2, "other nodes have opened this node", 1).await;
         // A node that did not initialize the cluster runs the known-answer tests when it is opened.
         wait_for_log(&cluster, 2, "every algorithm gives its known answer", 2).await;
         let gave = |node| read_metric(&cluster, node, "claviger_peers_reopened_total").unwrap() > Some(0.0);
         assert!(gave(1) || gave(3), "the node that sent the root key counts it");
         let audit_records = |node| {
-            let auditor = cluster.tool_at(node, &cluster.auditor).unwrap();
+            let auditor = cluster.cli_at_node_as(node, &cluster.auditor).unwrap();
             auditor.must(&["--output", "json", "audit", "tail", "--last", "100"]).unwrap().text()
         };
         assert!(
@@ -225,7 +228,7 @@ fn peers_open_a_restarted_node_unless_an_operator_sealed_it() {
                 && (audit_records(1) + &audit_records(3)).contains("root_given")
         );
         wait_until_all_open(&cluster).await;
-        cluster.tool_at(3, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
+        cluster.cli_at_node_as(3, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
         restart_and_wait_for_log(&mut cluster, 3, "it was sealed by hand").await;
         let nodes = cluster.status().await.unwrap().nodes;
         assert!(nodes.iter().any(|node| node.node == 3 && node.state() == SealState::Sealed), "{nodes:?}");

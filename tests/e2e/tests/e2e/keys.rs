@@ -4,8 +4,8 @@ use claviger_client::v1;
 use claviger_core::record::Table;
 use claviger_harness::approval::run_with_approvals;
 use claviger_harness::cluster::{ProcessCluster, THRESHOLD};
-use claviger_harness::dev_node::{DevBanner, start_dev_with_options, wait_for_banner};
-use claviger_harness::fixture::{TEST_KEY, encrypt, ensure_key, run_test};
+use claviger_harness::dev_node::{DevBanner, spawn_dev_node_with_options, wait_until_open_and_parse_banner};
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, encrypt_as_service, ensure_key};
 use claviger_harness::folder::Folder;
 use claviger_harness::load::new_client_for_nodes;
 use claviger_harness::pki::path;
@@ -19,14 +19,14 @@ use std::time::{Duration, Instant};
 
 const REPOSITORY_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-fn start_dev_node(folder: &Folder) -> (Process, DevBanner) {
-    let mut node = start_dev_with_options(folder, &folder.join("node"), &["--short-periods"]).unwrap();
-    let banner = wait_for_banner(folder, &mut node).unwrap();
+fn start_dev_node_with_short_periods(folder: &Folder) -> (Process, DevBanner) {
+    let mut node = spawn_dev_node_with_options(folder, &folder.join("node"), &["--short-periods"]).unwrap();
+    let banner = wait_until_open_and_parse_banner(folder, &mut node).unwrap();
     (node, banner)
 }
 
 /// Runs a script in the folder of a development node. It can call `admin`, `app`, and `refused TEXT COMMAND...`.
-fn run_script(folder: &Folder, script: &str) {
+fn run_bash_script_expecting_success(folder: &Folder, script: &str) {
     const FUNCTIONS: &str = r#"
         admin() ( . node/env && "$PROGRAM" "$@" )
         app() ( . node/env-app && "$PROGRAM" "$@" )
@@ -47,8 +47,8 @@ fn run_script(folder: &Folder, script: &str) {
 #[test]
 fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
     let folder = Folder::new("openssl").unwrap();
-    let _node = start_dev_node(&folder);
-    run_script(
+    let _node = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
         &folder,
         r#"
         admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
@@ -117,8 +117,8 @@ fn openssl_agrees_with_imported_keys_and_weak_ones_are_refused() {
 #[test]
 fn keys_of_other_tools_import_directly_or_as_the_error_advises() {
     let folder = Folder::new("other-tools").unwrap();
-    let _node = start_dev_node(&folder);
-    run_script(
+    let _node = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
         &folder,
         r#"
         admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
@@ -162,9 +162,9 @@ print(kind.to_jwk(kind.prepare_key(sys.stdin.read())))' $1; }
 #[test]
 fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
     let folder = Folder::new("format-2").unwrap();
-    run_script(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/keys.tar.gz""#);
-    let _node = start_dev_node(&folder);
-    run_script(
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/keys.tar.gz""#);
+    let _node = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
         &folder,
         r#"
         admin operator snapshot save --out now.snapshot
@@ -185,9 +185,9 @@ fn keys_that_were_stored_in_format_2_open_also_without_claviger() {
 #[test]
 fn python_reader_opens_bound_streams_and_distinguishes_keys_with_one_id() {
     let folder = Folder::new("reader").unwrap();
-    run_script(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/security-keys.tar.gz""#);
-    let _node = start_dev_node(&folder);
-    run_script(
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-2/security-keys.tar.gz""#);
+    let _node = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
         &folder,
         r#"
         admin key create generated; admin key create wrapper -a rsa_oaep_4096_sha256_aes_256
@@ -213,9 +213,9 @@ fn python_reader_opens_bound_streams_and_distinguishes_keys_with_one_id() {
 #[test]
 fn data_stored_at_feature_level_7_still_opens() {
     let folder = Folder::new("format-3").unwrap();
-    run_script(&folder, r#"tar -xzf "$TOP/tests/compat/format-3/level-7.tar.gz""#);
-    let _node = start_dev_node(&folder);
-    run_script(
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-3/level-7.tar.gz""#);
+    let _node = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
         &folder,
         r#"
         admin operator snapshot save --out now.snapshot
@@ -234,13 +234,13 @@ fn data_stored_at_feature_level_7_still_opens() {
 }
 
 #[test]
-fn rsa_delays_neither_raft_nor_other_calls() {
-    run_test(async {
+fn slow_rsa_decryption_delays_neither_raft_nor_other_calls() {
+    block_on_test_with_timeout(async {
         let cluster =
             ProcessCluster::start_open_with_env(3, "rsa", &[("CLAVIGERD_LIMITS_THREADS", "1")]).await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         let (name, (leader, _)) = ("tenants/default/keys/rsa", cluster.wait_for_leader(None).await.unwrap());
-        let tool = cluster.tool_at(leader, &cluster.administrator).unwrap();
+        let tool = cluster.cli_at_node_as(leader, &cluster.administrator).unwrap();
         tool.must(&["key", "create", name, "--algorithm", "rsa_decrypt_oaep_4096_sha256"]).unwrap();
         let client = new_client_for_nodes(&cluster, &[leader], &cluster.service).unwrap();
         let ciphertext = client.encrypt(name, "text", &[]).await.unwrap().ciphertext;
@@ -272,7 +272,7 @@ fn rsa_delays_neither_raft_nor_other_calls() {
             while slow.try_join_next().map(Result::unwrap).is_some() {}
         }
         assert!(writes > BATCHES / 2, "only {writes} writes beside {BATCHES} batches");
-        encrypt(&cluster, leader, TEST_KEY, b"still here").await.unwrap();
+        encrypt_as_service(&cluster, leader, TEST_KEY, b"still here").await.unwrap();
     });
 }
 
@@ -280,10 +280,10 @@ const BATCHES: usize = 30;
 
 #[test]
 fn export_always_needs_approval_and_import_does_when_role_changes_do() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(1, "export").await.unwrap();
         let (tool, [to, out]) =
-            (cluster.tool(&cluster.administrator), ["to.pem", "out"].map(|name| cluster.folder.join(name)));
+            (cluster.cli_as(&cluster.administrator), ["to.pem", "out"].map(|name| cluster.folder.join(name)));
         tool.must(&["key", "create", "free", "--exportable"]).unwrap();
         tool.must(&["key", "create", "to", "--algorithm", "rsa_decrypt_oaep_3072_sha256"]).unwrap();
         fs::write(&to, tool.must(&["key", "public", "to"]).unwrap().stdout).unwrap();
@@ -323,8 +323,8 @@ fn is_in_any_file(folder: &Path, bytes: &[u8]) -> bool {
 #[test]
 fn destroyed_material_leaves_the_log_and_the_table_files() {
     let folder = Folder::new("destroyed").unwrap();
-    let (node, DevBanner { administrator, .. }) = start_dev_node(&folder);
-    run_script(
+    let (node, DevBanner { administrator, .. }) = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
         &folder,
         "admin key create doomed --destroy-after 1s; admin operator snapshot save --out before.snapshot",
     );
@@ -352,8 +352,8 @@ fn destroyed_material_leaves_the_log_and_the_table_files() {
 #[test]
 fn pyjwt_accepts_each_token_with_the_key_set_from_before_the_last_rotation() {
     let folder = Folder::new("jwt").unwrap();
-    let _node = start_dev_node(&folder);
-    run_script(
+    let _node = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
         &folder,
         r#"
         part() { basenc -w0 --base64url | tr -d =; }

@@ -1,10 +1,10 @@
 //! Searches a node's memory as root: the keys are there while the node is open, and gone when it is sealed.
 
 use claviger_harness::canaries::{MemoryCanaries, MemoryCanary, derive_canaries};
-use claviger_harness::ceremony::open_share;
+use claviger_harness::ceremony::decrypt_share_file;
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::fixture::{TEST_KEY, encrypt, ensure_key, run_test};
-use claviger_harness::memory::search_memory;
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, encrypt_as_service, ensure_key};
+use claviger_harness::memory::find_values_in_process_memory;
 use claviger_harness::pki::path;
 use claviger_proto::v1::SealState;
 use std::io::Write;
@@ -24,9 +24,13 @@ fn node_pid(cluster: &ProcessCluster, node: u64) -> u32 {
 }
 
 /// The canaries that occur in a node's memory, with their addresses.
-fn find_canaries(cluster: &ProcessCluster, node: u64, canaries: &[&MemoryCanary]) -> Vec<(&'static str, Vec<u64>)> {
+fn find_canaries_in_node_memory(
+    cluster: &ProcessCluster,
+    node: u64,
+    canaries: &[&MemoryCanary],
+) -> Vec<(&'static str, Vec<u64>)> {
     let wanted: Vec<_> = canaries.iter().map(|canary| canary.bytes).collect();
-    let places = search_memory(node_pid(cluster, node), &wanted).unwrap();
+    let places = find_values_in_process_memory(node_pid(cluster, node), &wanted).unwrap();
     canaries.iter().map(|canary| canary.name).zip(places).filter(|(_, places)| !places.is_empty()).collect()
 }
 
@@ -38,7 +42,7 @@ fn read_cmdline_environ_and_log(cluster: &ProcessCluster, node: u64) -> Vec<u8> 
 }
 
 /// The encodings in which a secret could leak: raw, hexadecimal, base64, and Rust's `Debug` of bytes.
-fn leak_encodings(bytes: &[u8]) -> Vec<Vec<u8>> {
+fn encodings_a_secret_could_leak_in(bytes: &[u8]) -> Vec<Vec<u8>> {
     let base64 = |table: [u8; 2]| {
         let digits = (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(table).collect::<Vec<u8>>();
         let of_three = |three: &[u8]| {
@@ -56,9 +60,9 @@ fn leak_encodings(bytes: &[u8]) -> Vec<Vec<u8>> {
 
 #[test]
 fn diagnose_reports_the_actual_hardening_of_local_nodes() {
-    run_test(async {
-        let cluster = ProcessCluster::start(3, "diagnose").await.unwrap();
-        let result = cluster.tool(&cluster.operator).run(&["--output", "json", "operator", "diagnose"]).unwrap();
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::start_uninitialized(3, "diagnose").await.unwrap();
+        let result = cluster.cli_as(&cluster.operator).run(&["--output", "json", "operator", "diagnose"]).unwrap();
         let nodes = result.json().unwrap()["nodes"].as_array().unwrap().clone();
         let mut missing = false;
         for node in 1..=3 {
@@ -87,35 +91,42 @@ fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
     if !can_read_process_memory() {
         return;
     }
-    run_test(async {
+    block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "memory").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         let snapshot = cluster.folder.join("state.snapshot");
-        cluster.tool(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)]).unwrap();
+        cluster.cli_as(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)]).unwrap();
         let MemoryCanaries { unsealing, held } = derive_canaries(&cluster, &snapshot, TEST_KEY).unwrap();
         let all: Vec<&MemoryCanary> = held.iter().chain([&unsealing]).collect();
         for node in 1..=3 {
-            encrypt(&cluster, node, TEST_KEY, b"so that its key is there").await.unwrap();
-            let open = find_canaries(&cluster, node, &all);
+            encrypt_as_service(&cluster, node, TEST_KEY, b"so that its key is there").await.unwrap();
+            let open = find_canaries_in_node_memory(&cluster, node, &all);
             let names: Vec<_> = open.iter().map(|(name, _)| *name).collect();
             let meant: Vec<_> = held.iter().map(|canary| canary.name).collect();
             assert_eq!(names, meant, "node {node}: an open node has its keys, but never the unsealing secret");
         }
         for node in 1..=3 {
             // The command returns after the keys are wiped.
-            cluster.tool_at(node, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
+            cluster.cli_at_node_as(node, &cluster.operator).unwrap().must(&["operator", "seal"]).unwrap();
         }
-        cluster.wait_for_nodes("sealed", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed)).await.unwrap();
-        let share = |custodian| open_share(custodian, &cluster.share_path(custodian)).unwrap().to_payload();
+        cluster
+            .wait_for_node_statuses("sealed", |nodes| nodes.iter().all(|n| n.state() == SealState::Sealed))
+            .await
+            .unwrap();
+        let share = |custodian| decrypt_share_file(custodian, &cluster.share_path(custodian)).unwrap().to_payload();
         let last = |payload: &[u8]| MemoryCanary { name: "a share", bytes: *payload.last_chunk().unwrap() };
         let shares: Vec<MemoryCanary> = cluster.custodians.iter().map(|one| last(share(one).expose())).collect();
         let all: Vec<&MemoryCanary> = all.into_iter().chain(&shares).collect();
         for node in 1..=3 {
-            assert_eq!(find_canaries(&cluster, node, &all), [], "left in the memory of node {node}, which is sealed");
+            assert_eq!(
+                find_canaries_in_node_memory(&cluster, node, &all),
+                [],
+                "left in the memory of node {node}, which is sealed"
+            );
             let shown = read_cmdline_environ_and_log(&cluster, node);
-            for (canary, form) in
-                all.iter().flat_map(|canary| leak_encodings(&canary.bytes).into_iter().map(move |f| (canary, f)))
-            {
+            for (canary, form) in all.iter().flat_map(|canary| {
+                encodings_a_secret_could_leak_in(&canary.bytes).into_iter().map(move |f| (canary, f))
+            }) {
                 assert!(!shown.windows(form.len()).any(|window| window == form), "{} is shown", canary.name);
             }
         }

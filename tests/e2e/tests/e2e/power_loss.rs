@@ -2,8 +2,10 @@
 
 use claviger_client::{Client, Error, Pipeline};
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
-use claviger_harness::connection::code_and_reason;
-use claviger_harness::fixture::{SharedCluster, TEST_KEY, VisibleState, check_round_trip, decrypt_as, encrypt};
+use claviger_harness::connection::error_code_and_reason;
+use claviger_harness::fixture::{
+    SharedCluster, TEST_KEY, VisibleState, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service,
+};
 use claviger_harness::load;
 use claviger_harness::metrics::read_metric;
 use claviger_harness::process::LOOK_EVERY;
@@ -22,7 +24,7 @@ const CALLERS: usize = 12;
 
 async fn assert_refuses_as_sealed(cluster: &ProcessCluster, node: u64) {
     let connection = cluster.connect(node, &cluster.service).await.unwrap();
-    let refused = code_and_reason(
+    let refused = error_code_and_reason(
         connection.crypto().encrypt(EncryptRequest { name: TEST_KEY.into(), ..Default::default() }).await,
     );
     assert_eq!(refused, Some((Code::Unavailable, "sealed".into())), "node {node}");
@@ -30,7 +32,7 @@ async fn assert_refuses_as_sealed(cluster: &ProcessCluster, node: u64) {
 
 /// Exit status of `claviger operator status` at one node.
 fn status_exit_code(cluster: &ProcessCluster, node: u64) -> i32 {
-    cluster.tool_at(node, &cluster.operator).unwrap().run(&["operator", "status"]).unwrap().code
+    cluster.cli_at_node_as(node, &cluster.operator).unwrap().run(&["operator", "status"]).unwrap().code
 }
 
 /// A gauge, as Prometheus reads it.
@@ -39,7 +41,7 @@ fn read_gauge(cluster: &ProcessCluster, node: u64, name: &str) -> f64 {
 }
 
 /// Pipeline streams opened so far, at all nodes together.
-fn count_opened_streams(cluster: &ProcessCluster) -> f64 {
+fn count_opened_pipeline_streams(cluster: &ProcessCluster) -> f64 {
     const OPENED: &str = "claviger_requests_total{operation=\"Pipeline\",outcome=\"ok\"}";
     cluster.nodes.iter().filter_map(|node| read_metric(cluster, node.id(), OPENED).unwrap()).sum()
 }
@@ -69,15 +71,16 @@ async fn wait_for_more_responses(done: &AtomicUsize, count: usize) {
 /// Concurrent calls share a stream. If its node dies, another node answers the calls that were in flight.
 #[test]
 fn calls_on_a_shared_stream_survive_a_killed_leader() {
-    CLUSTER.run(async |cluster| {
-        let ((leader, _), before) = (cluster.wait_for_leader(None).await.unwrap(), count_opened_streams(cluster));
+    CLUSTER.run_test_exclusively(async |cluster| {
+        let ((leader, _), before) =
+            (cluster.wait_for_leader(None).await.unwrap(), count_opened_pipeline_streams(cluster));
         // Each client picks its first node at random, and its stream goes to that node.
         let clients = [(); CLIENTS].map(|()| load::new_client(cluster, &cluster.service).unwrap());
         let (ended, done) = (Arc::default(), Arc::default());
         let callers = clients.iter().flat_map(|client| std::iter::repeat_n(client, CALLERS));
         let calling: Vec<_> = callers.map(|client| spawn_encrypt_loop(client, &ended, &done)).collect();
         wait_for_more_responses(&done, 500).await;
-        assert!(count_opened_streams(cluster) >= before + 3.0, "most clients have opened a stream");
+        assert!(count_opened_pipeline_streams(cluster) >= before + 3.0, "most clients have opened a stream");
         cluster.node_mut(leader).unwrap().kill().unwrap();
         wait_for_more_responses(&done, 500).await;
         ended.store(true, Ordering::Release);
@@ -85,22 +88,22 @@ fn calls_on_a_shared_stream_survive_a_killed_leader() {
         for one in calling {
             ciphertexts.extend(one.await.unwrap());
         }
-        cluster.restart_node(leader).await.unwrap();
-        cluster.open().await.unwrap();
+        cluster.start_stopped_node(leader).await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         for one in ciphertexts.iter().step_by(ciphertexts.len() / 50) {
             let opened = decrypt_as(cluster, leader, &cluster.service, TEST_KEY, one).await.unwrap();
             assert_eq!(opened, b"before or after");
         }
-        check_round_trip(cluster).await.unwrap();
+        check_all_open_nodes_decrypt(cluster).await.unwrap();
     });
 }
 
 /// A stream that the caller opened itself ends with its node: each item gets a response, or the caller gets an error.
 #[test]
 fn pipeline_returns_an_error_when_its_node_is_killed() {
-    CLUSTER.run(async |cluster| {
+    CLUSTER.run_test_exclusively(async |cluster| {
         let (leader, _) = cluster.wait_for_leader(None).await.unwrap();
-        let address = cluster.node(leader).unwrap().address().to_string();
+        let address = cluster.node(leader).unwrap().client_address().to_string();
         let client = load::new_client(cluster, &cluster.service).unwrap();
         let own = client.each().into_iter().find(|(endpoint, _)| endpoint.to_string() == address);
         let Pipeline { asks, mut answers } = own.unwrap().1.pipeline().await.unwrap();
@@ -128,17 +131,17 @@ fn pipeline_returns_an_error_when_its_node_is_killed() {
         let Pipeline { asks, mut answers } = client.pipeline().await.unwrap();
         asks.encrypt(1, TEST_KEY, b"x".to_vec(), &[]).await.unwrap();
         assert_eq!(answers.next().await.unwrap().unwrap().id, 1);
-        cluster.restart_node(leader).await.unwrap();
-        cluster.open().await.unwrap();
-        check_round_trip(cluster).await.unwrap();
+        cluster.start_stopped_node(leader).await.unwrap();
+        cluster.open_with_shares().await.unwrap();
+        check_all_open_nodes_decrypt(cluster).await.unwrap();
     });
 }
 
 #[test]
 fn power_cut_loses_no_data_and_leaves_all_nodes_sealed() {
-    CLUSTER.run(async |cluster| {
+    CLUSTER.run_test_exclusively(async |cluster| {
         let before = VisibleState::read(cluster).await.unwrap();
-        let sealed = encrypt(cluster, 2, TEST_KEY, b"before").await.unwrap();
+        let sealed = encrypt_as_service(cluster, 2, TEST_KEY, b"before").await.unwrap();
         assert_eq!(read_gauge(cluster, 2, "claviger_seal_open"), 1.0);
         assert_eq!(status_exit_code(cluster, 2), 0);
         for node in &mut cluster.nodes {
@@ -154,9 +157,9 @@ fn power_cut_loses_no_data_and_leaves_all_nodes_sealed() {
             assert_eq!(read_gauge(cluster, node, "claviger_seal_open"), 0.0, "node {node}");
         }
 
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         assert_eq!(before, VisibleState::read(cluster).await.unwrap());
         assert_eq!(decrypt_as(cluster, 1, &cluster.service, TEST_KEY, &sealed).await.unwrap(), b"before");
-        check_round_trip(cluster).await.unwrap();
+        check_all_open_nodes_decrypt(cluster).await.unwrap();
     });
 }

@@ -1,9 +1,9 @@
 //! Callers with missing or invalid certificates, and callers that exceed their limits.
 
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
-use claviger_harness::connection::{CodeAndReason, NodeConnection, code_and_reason};
-use claviger_harness::fixture::{SharedCluster, TEST_KEY, encrypt};
-use claviger_harness::flood::{flood_with_streams, open_silent_connections, open_unfinished_requests};
+use claviger_harness::connection::{CodeAndReason, NodeConnection, error_code_and_reason};
+use claviger_harness::fixture::{SharedCluster, TEST_KEY, encrypt_as_service};
+use claviger_harness::flood::{open_silent_connections, open_streams_and_count_refused, open_unfinished_requests};
 use claviger_harness::forge;
 use claviger_harness::pki::{CertificateAuthority, TestCredentials, identity_uri, path};
 use claviger_harness::process::LOOK_EVERY;
@@ -26,7 +26,7 @@ enum CallOutcome {
 }
 
 async fn try_encrypt(cluster: &ProcessCluster, who: Option<&TestCredentials>) -> CallOutcome {
-    let address = cluster.node(1).unwrap().address();
+    let address = cluster.node(1).unwrap().client_address();
     let Ok(connection) = NodeConnection::open(address, &cluster.callers.cert_path(), who).await else {
         return CallOutcome::HandshakeFailed;
     };
@@ -35,11 +35,11 @@ async fn try_encrypt(cluster: &ProcessCluster, who: Option<&TestCredentials>) ->
         Ok(_) => CallOutcome::Served,
         // A status that the transport made has a source; one that a node sent has none.
         Err(status) if std::error::Error::source(&status).is_some() => CallOutcome::HandshakeFailed,
-        Err(status) => CallOutcome::Refused(code_and_reason::<()>(Err(status)).expect("an error has a code")),
+        Err(status) => CallOutcome::Refused(error_code_and_reason::<()>(Err(status)).expect("an error has a code")),
     }
 }
 
-fn forge_certificate(cluster: &ProcessCluster, uris: &[&str], expired: bool, name: &str) -> TestCredentials {
+fn issue_certificate_with_uris(cluster: &ProcessCluster, uris: &[&str], expired: bool, name: &str) -> TestCredentials {
     forge::issue_with_uris(&cluster.callers, uris, expired, cluster.folder.path(), name).unwrap()
 }
 
@@ -74,9 +74,10 @@ fn refuses_certificates_of_a_foreign_authority() {
 #[test]
 fn refuses_expired_certificates() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let expired = forge_certificate(cluster, &[&identity_uri("service", "billing")], true, "expired");
+        let expired = issue_certificate_with_uris(cluster, &[&identity_uri("service", "billing")], true, "expired");
         assert_eq!(try_encrypt(cluster, Some(&expired)).await, CallOutcome::HandshakeFailed);
-        let same_but_valid = forge_certificate(cluster, &[&identity_uri("service", "billing")], false, "valid");
+        let same_but_valid =
+            issue_certificate_with_uris(cluster, &[&identity_uri("service", "billing")], false, "valid");
         assert_eq!(try_encrypt(cluster, Some(&same_but_valid)).await, CallOutcome::Served);
     });
 }
@@ -85,9 +86,9 @@ fn refuses_expired_certificates() {
 fn refuses_two_identities_in_one_certificate() {
     CLUSTER.run_expecting_no_change(async |cluster| {
         let (billing, root) = (identity_uri("service", "billing"), identity_uri("operator", "root"));
-        let two = forge_certificate(cluster, &[&billing, &root], false, "two");
+        let two = issue_certificate_with_uris(cluster, &[&billing, &root], false, "two");
         assert_eq!(try_encrypt(cluster, Some(&two)).await, unauthenticated_outcome());
-        let foreign_form = forge_certificate(cluster, &[&billing, "https://example.org/"], false, "beside");
+        let foreign_form = issue_certificate_with_uris(cluster, &[&billing, "https://example.org/"], false, "beside");
         assert_eq!(try_encrypt(cluster, Some(&foreign_form)).await, unauthenticated_outcome());
     });
 }
@@ -95,9 +96,10 @@ fn refuses_two_identities_in_one_certificate() {
 #[test]
 fn refuses_certificates_without_an_identity() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let none = forge_certificate(cluster, &[], false, "none");
+        let none = issue_certificate_with_uris(cluster, &[], false, "none");
         assert_eq!(try_encrypt(cluster, Some(&none)).await, unauthenticated_outcome());
-        let odd = forge_certificate(cluster, &["spiffe://example.org/elsewhere/service/billing"], false, "odd");
+        let odd =
+            issue_certificate_with_uris(cluster, &["spiffe://example.org/elsewhere/service/billing"], false, "odd");
         assert_eq!(try_encrypt(cluster, Some(&odd)).await, unauthenticated_outcome());
     });
 }
@@ -107,7 +109,7 @@ fn refuses_denied_certificates() {
     CLUSTER.run_expecting_no_change(async |cluster| {
         let denied = cluster.callers.issue("service", "lost").unwrap();
         let role = ["role", "set", &identity_uri("service", "lost"), "--grant", "*=encrypt,decrypt"];
-        let tool = cluster.tool(&cluster.administrator);
+        let tool = cluster.cli_as(&cluster.administrator);
         tool.must(&role).unwrap();
         assert_eq!(try_encrypt(cluster, Some(&denied)).await, CallOutcome::Served);
         let open_connection = cluster.connect(1, &denied).await.unwrap();
@@ -121,7 +123,7 @@ fn refuses_denied_certificates() {
         assert_eq!(try_encrypt(cluster, Some(&denied)).await, CallOutcome::Refused(wanted.clone()), "a new connection");
         let request = EncryptRequest { name: TEST_KEY.into(), ..Default::default() };
         assert_eq!(
-            code_and_reason(open_connection.crypto().encrypt(request).await),
+            error_code_and_reason(open_connection.crypto().encrypt(request).await),
             Some(wanted),
             "a connection that was open"
         );
@@ -136,11 +138,11 @@ fn refuses_denied_certificates() {
 #[test]
 fn refuses_to_let_half_open_connections_block_valid_callers() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let address = cluster.node(1).unwrap().address();
+        let address = cluster.node(1).unwrap().client_address();
         let held = open_silent_connections(address, 4_000).await.unwrap();
         assert_eq!(held.len(), 4_000);
         let started = Instant::now();
-        encrypt(cluster, 1, TEST_KEY, b"a good client").await.unwrap();
+        encrypt_as_service(cluster, 1, TEST_KEY, b"a good client").await.unwrap();
         let waited = started.elapsed();
         assert!(waited < Duration::from_secs(2), "a good client waited {waited:?}");
         drop(held);
@@ -150,10 +152,11 @@ fn refuses_to_let_half_open_connections_block_valid_callers() {
 #[test]
 fn refuses_too_many_streams() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let address = cluster.node(1).unwrap().address();
+        let address = cluster.node(1).unwrap().client_address();
         let limit = 1_024;
-        let flood =
-            flood_with_streams(address, &cluster.callers.cert_path(), &cluster.service, limit + 64).await.unwrap();
+        let flood = open_streams_and_count_refused(address, &cluster.callers.cert_path(), &cluster.service, limit + 64)
+            .await
+            .unwrap();
         assert!(flood.refused >= 64, "{flood:?}");
         assert!(flood.refused < limit, "streams within the limit were refused: {flood:?}");
         let other = cluster.connect(1, &cluster.operator).await.unwrap();
@@ -165,7 +168,7 @@ fn refuses_too_many_streams() {
 #[test]
 fn refuses_excess_unfinished_requests_and_still_serves_other_callers() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let (address, mut held) = (cluster.node(1).unwrap().address(), Vec::new());
+        let (address, mut held) = (cluster.node(1).unwrap().client_address(), Vec::new());
         let full = |outcome: &CallOutcome| matches!(outcome, CallOutcome::Refused((Code::ResourceExhausted, _)));
         while !full(&try_encrypt(cluster, Some(&cluster.service)).await) {
             assert!(held.len() < 50, "the node accepts unfinished requests without a limit");
@@ -176,7 +179,7 @@ fn refuses_excess_unfinished_requests_and_still_serves_other_callers() {
             );
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        let others = cluster.tool_at(1, &cluster.administrator).unwrap();
+        let others = cluster.cli_at_node_as(1, &cluster.administrator).unwrap();
         others.must(&["key", "list"]).unwrap();
         drop(held);
         let ended = Instant::now();

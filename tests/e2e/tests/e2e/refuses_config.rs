@@ -1,7 +1,7 @@
 //! Invalid configurations: all errors are reported at once with file, line and key, before the node touches anything.
 
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::fixture::run_test;
+use claviger_harness::fixture::block_on_test_with_timeout;
 use claviger_harness::tool::binary;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -30,33 +30,33 @@ fn assert_config_refused(cluster: &ProcessCluster, text: &str, expected: &[&str]
     assert_eq!(good.status.code(), Some(0), "{}", String::from_utf8_lossy(&good.stderr));
 }
 
-fn location_in_config(text: &str, part: &str) -> String {
+fn config_file_and_line_of(text: &str, part: &str) -> String {
     let number = text.lines().position(|l| l.contains(part)).unwrap() + 1;
     format!("bad.toml:{number}")
 }
 
 #[test]
 fn refuses_a_configuration_with_a_typo() {
-    run_test(async {
-        let cluster = ProcessCluster::prepare(3, "config").unwrap();
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::prepare_without_starting(3, "config").unwrap();
         let good = cluster.nodes[0].settings.to_toml();
         let typo = good.replace("data_dir", "data_dri");
         assert_config_refused(
             &cluster,
             &typo,
-            &[&location_in_config(&typo, "data_dri"), "node.data_dri", "did you mean node.data_dir"],
+            &[&config_file_and_line_of(&typo, "data_dri"), "node.data_dri", "did you mean node.data_dir"],
         );
         let section = good.replace("[founders]", "[fuonders]");
         assert_config_refused(
             &cluster,
             &section,
-            &[&location_in_config(&section, "administrators = "), "did you mean founders.administrators"],
+            &[&config_file_and_line_of(&section, "administrators = "), "did you mean founders.administrators"],
         );
         let kind = good.replace("id = 1", "id = \"one\"");
         assert_config_refused(
             &cluster,
             &kind,
-            &[&location_in_config(&kind, "id = \"one\""), "node.id", "a whole number"],
+            &[&config_file_and_line_of(&kind, "id = \"one\""), "node.id", "a whole number"],
         );
         let syntax = good.replace("[listen]", "[listen");
         assert_config_refused(&cluster, &syntax, &["bad.toml:", "not TOML"]);
@@ -75,8 +75,8 @@ fn refuses_a_configuration_with_a_typo() {
 
 #[test]
 fn refuses_files_that_are_missing_or_readable_by_others() {
-    run_test(async {
-        let cluster = ProcessCluster::prepare(3, "files").unwrap();
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::prepare_without_starting(3, "files").unwrap();
         let good = cluster.nodes[0].settings.to_toml();
         let missing = good.replace("node-1.crt", "node-9.crt");
         assert_config_refused(&cluster, &missing, &["node-9.crt"]);
@@ -95,9 +95,9 @@ fn refuses_files_that_are_missing_or_readable_by_others() {
 }
 
 #[test]
-fn a_checked_configuration_shows_no_secret() {
-    run_test(async {
-        let cluster = ProcessCluster::prepare(3, "shown").unwrap();
+fn check_command_prints_the_key_path_but_not_the_private_key() {
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::prepare_without_starting(3, "shown").unwrap();
         let out = run_clavigerd("check", &cluster.nodes[0].config_path());
         let shown = String::from_utf8_lossy(&out.stdout).into_owned();
         assert_eq!(out.status.code(), Some(0));

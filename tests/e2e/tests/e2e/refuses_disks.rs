@@ -3,11 +3,14 @@
 
 use claviger_client::{Client, v1::CreateKeyRequest};
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::connection::code_and_reason;
+use claviger_harness::connection::error_code_and_reason;
 use claviger_harness::disk::{DiskFault, FaultyDisk, SmallDisk};
-use claviger_harness::fixture::{TEST_KEY, VisibleState, check_round_trip, decrypt_as, encrypt, ensure_key, run_test};
+use claviger_harness::fixture::{
+    TEST_KEY, VisibleState, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service,
+    ensure_key,
+};
 use claviger_harness::load;
-use claviger_harness::load::list_all_keys;
+use claviger_harness::load::list_default_tenant_key_names;
 use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::process::LOOK_EVERY;
 use claviger_proto::v1::{EncryptRequest, InitializeRequest, SealState};
@@ -19,12 +22,12 @@ const SHIM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/shim.c");
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts an open cluster. `prepare` runs first, and may give the third node another disk.
-async fn start_open_cluster(purpose: &str, prepare: impl FnOnce(&mut ProcessCluster)) -> ProcessCluster {
-    let mut cluster = ProcessCluster::prepare(3, purpose).unwrap();
+async fn start_customized_cluster_with_key(purpose: &str, prepare: impl FnOnce(&mut ProcessCluster)) -> ProcessCluster {
+    let mut cluster = ProcessCluster::prepare_without_starting(3, purpose).unwrap();
     prepare(&mut cluster);
     cluster.start_nodes().await.unwrap();
     cluster.initialize().unwrap();
-    cluster.open().await.unwrap();
+    cluster.open_with_shares().await.unwrap();
     cluster.grant_default_roles().await.unwrap();
     ensure_key(&cluster, TEST_KEY).await.unwrap();
     cluster
@@ -54,7 +57,7 @@ async fn assert_recovers_from_disk_failure(
     repair: impl FnOnce(),
 ) {
     let client = load::new_client(&cluster, &cluster.administrator).unwrap();
-    let before = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+    let before = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
     fail();
     let mut created = Vec::new();
     {
@@ -66,51 +69,63 @@ async fn assert_recovers_from_disk_failure(
     assert!(expected.iter().any(|w| log.contains(w)), "the log does not name the cause ({expected:?}): {log}");
     let mut more = 0..5;
     created.extend(create_keys_until(&client, "after", || more.next().is_none()).await);
-    check_round_trip(&cluster).await.unwrap();
+    check_all_open_nodes_decrypt(&cluster).await.unwrap();
     assert_keys_exist(&cluster, &created).await;
 
     repair();
-    assert_eq!(cluster.restart_node(3).await.unwrap(), SealState::Sealed);
-    cluster.open().await.unwrap();
+    assert_eq!(cluster.start_stopped_node(3).await.unwrap(), SealState::Sealed);
+    cluster.open_with_shares().await.unwrap();
     assert_keys_exist(&cluster, &created).await;
     let opened = decrypt_as(&cluster, 3, &cluster.service, TEST_KEY, &before).await.unwrap();
     assert_eq!(opened, b"before");
-    check_round_trip(&cluster).await.unwrap();
+    check_all_open_nodes_decrypt(&cluster).await.unwrap();
 }
 
 async fn assert_keys_exist(cluster: &ProcessCluster, created: &[String]) {
-    let present = list_all_keys(cluster).await.unwrap();
+    let present = list_default_tenant_key_names(cluster).await.unwrap();
     let lost: Vec<_> = created.iter().filter(|name| !present.contains(*name)).collect();
     assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
 }
 
 #[test]
 fn refuses_to_continue_after_a_failed_fsync() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut disk = None;
-        let cluster = start_open_cluster("fsync", |cluster| {
+        let cluster = start_customized_cluster_with_key("fsync", |cluster| {
             let third = cluster.nodes.last_mut().unwrap();
             disk = Some(FaultyDisk::install(third, &cluster.folder, Path::new(SHIM), DiskFault::SyncFails).unwrap());
         })
         .await;
         let disk = disk.unwrap();
         let expected = ["Input/output error", "os error 5"];
-        assert_recovers_from_disk_failure(cluster, &expected, || disk.fail().unwrap(), || disk.repair().unwrap()).await;
+        assert_recovers_from_disk_failure(
+            cluster,
+            &expected,
+            || disk.start_failing().unwrap(),
+            || disk.repair().unwrap(),
+        )
+        .await;
     });
 }
 
 #[test]
 fn refuses_to_continue_when_writes_fail_with_enospc() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut disk = None;
-        let cluster = start_open_cluster("enospc", |cluster| {
+        let cluster = start_customized_cluster_with_key("enospc", |cluster| {
             let third = cluster.nodes.last_mut().unwrap();
             disk = Some(FaultyDisk::install(third, &cluster.folder, Path::new(SHIM), DiskFault::Full).unwrap());
         })
         .await;
         let disk = disk.unwrap();
         let expected = ["No space left on device", "os error 28"];
-        assert_recovers_from_disk_failure(cluster, &expected, || disk.fail().unwrap(), || disk.repair().unwrap()).await;
+        assert_recovers_from_disk_failure(
+            cluster,
+            &expected,
+            || disk.start_failing().unwrap(),
+            || disk.repair().unwrap(),
+        )
+        .await;
     });
 }
 
@@ -119,10 +134,10 @@ fn refuses_to_continue_when_writes_fail_with_enospc() {
 /// case.
 #[test]
 fn refuses_requests_when_the_file_system_is_full() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut disk = None;
-        let mut cluster = start_open_cluster("full", |cluster| {
-            disk = SmallDisk::mount(&cluster.folder, 256).unwrap();
+        let mut cluster = start_customized_cluster_with_key("full", |cluster| {
+            disk = SmallDisk::mount_if_permitted(&cluster.folder, 256).unwrap();
             if let Some(disk) = &disk {
                 let third = cluster.nodes.last_mut().unwrap();
                 third.settings.data = disk.path().join("data");
@@ -131,32 +146,32 @@ fn refuses_requests_when_the_file_system_is_full() {
         })
         .await;
         let Some(disk) = disk else { return };
-        let before = encrypt(&cluster, 3, TEST_KEY, b"before").await.unwrap();
+        let before = encrypt_as_service(&cluster, 3, TEST_KEY, b"before").await.unwrap();
         disk.fill().unwrap();
-        wait_for_disk_full_error(&mut cluster).await;
+        wait_for_disk_full_refusal_or_exit(&mut cluster).await;
         let client = load::new_client(&cluster, &cluster.administrator).unwrap();
         let mut more = 0..5;
         let created = create_keys_until(&client, "full", || more.next().is_none()).await;
         assert_keys_exist(&cluster, &created).await;
 
         cluster.node_mut(3).unwrap().kill().unwrap();
-        disk.free_space().unwrap();
-        assert_eq!(cluster.restart_node(3).await.unwrap(), SealState::Sealed);
-        cluster.open().await.unwrap();
+        disk.undo_fill().unwrap();
+        assert_eq!(cluster.start_stopped_node(3).await.unwrap(), SealState::Sealed);
+        cluster.open_with_shares().await.unwrap();
         assert_keys_exist(&cluster, &created).await;
         assert_eq!(decrypt_as(&cluster, 3, &cluster.service, TEST_KEY, &before).await.unwrap(), b"before");
-        check_round_trip(&cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&cluster).await.unwrap();
     });
 }
 
 /// Waits until the third node refuses a call because its disk is full, or has exited and logged that cause.
-async fn wait_for_disk_full_error(cluster: &mut ProcessCluster) {
+async fn wait_for_disk_full_refusal_or_exit(cluster: &mut ProcessCluster) {
     let started = Instant::now();
     while !cluster.node_mut(3).unwrap().has_exited().unwrap() {
         assert!(started.elapsed() < EXIT_TIMEOUT, "a node with a full disk goes on");
         let Ok(connection) = cluster.connect(3, &cluster.service).await else { continue };
         let request = EncryptRequest { name: TEST_KEY.into(), ..Default::default() };
-        match code_and_reason(connection.crypto().encrypt(request).await) {
+        match error_code_and_reason(connection.crypto().encrypt(request).await) {
             Some((Code::Unavailable, reason)) if reason == "book_full" => return,
             None | Some(_) => {}
         }
@@ -167,15 +182,15 @@ async fn wait_for_disk_full_error(cluster: &mut ProcessCluster) {
 
 #[test]
 fn refuses_a_wiped_disk_with_an_old_id() {
-    run_test(async {
-        let mut cluster = start_open_cluster("wiped", |_| {}).await;
+    block_on_test_with_timeout(async {
+        let mut cluster = start_customized_cluster_with_key("wiped", |_| {}).await;
         let before = VisibleState::read(&cluster).await.unwrap();
         let node = &mut cluster.nodes[2];
         node.kill().unwrap();
         let (data, aside) = (node.settings.data.clone(), node.settings.data.with_extension("aside"));
         std::fs::rename(&data, &aside).unwrap();
 
-        node.start(&cluster.folder).unwrap();
+        node.spawn(&cluster.folder).unwrap();
         let client = load::new_client(&cluster, &cluster.administrator).unwrap();
         let mut rounds = 0..20;
         let created = create_keys_until(&client, "wiped", || rounds.next().is_none()).await;
@@ -187,15 +202,15 @@ fn refuses_a_wiped_disk_with_an_old_id() {
             ensure_key(&cluster, "tenants/default/keys/of-one").await.is_err(),
             "a wiped node has voted or acknowledged"
         );
-        cluster.restart_node(2).await.unwrap();
+        cluster.start_stopped_node(2).await.unwrap();
 
         cluster.node_mut(3).unwrap().kill().unwrap();
         std::fs::remove_dir_all(&data).unwrap();
         std::fs::rename(&aside, &data).unwrap();
-        assert_eq!(cluster.restart_node(3).await.unwrap(), SealState::Sealed, "with its own disk it is back");
-        cluster.open().await.unwrap();
+        assert_eq!(cluster.start_stopped_node(3).await.unwrap(), SealState::Sealed, "with its own disk it is back");
+        cluster.open_with_shares().await.unwrap();
         assert_keys_exist(&cluster, &created).await;
-        check_round_trip(&cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&cluster).await.unwrap();
         assert_ne!(before, VisibleState::read(&cluster).await.unwrap(), "the twenty keys are there");
     });
 }
@@ -225,10 +240,10 @@ async fn assert_wiped_node_is_excluded(cluster: &mut ProcessCluster) {
 
 #[test]
 fn refuses_a_data_folder_of_another_cluster_or_node() {
-    run_test(async {
-        let mut cluster = start_open_cluster("folders", |_| {}).await;
+    block_on_test_with_timeout(async {
+        let mut cluster = start_customized_cluster_with_key("folders", |_| {}).await;
         let before = VisibleState::read(&cluster).await.unwrap();
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
         let node = cluster.node_mut(3).unwrap();
         node.kill().unwrap();
 
@@ -245,26 +260,26 @@ fn refuses_a_data_folder_of_another_cluster_or_node() {
         cluster.node(3).unwrap().write_config().unwrap();
 
         for id in [2, 3] {
-            assert_eq!(cluster.restart_node(id).await.unwrap(), SealState::Sealed);
+            assert_eq!(cluster.start_stopped_node(id).await.unwrap(), SealState::Sealed);
         }
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         assert_eq!(before, VisibleState::read(&cluster).await.unwrap());
         assert_eq!(decrypt_as(&cluster, 3, &cluster.service, TEST_KEY, &sealed).await.unwrap(), b"before");
-        check_round_trip(&cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&cluster).await.unwrap();
     });
 }
 
 /// Two clusters with the same name still differ in their lineage.
 #[test]
 fn refuses_a_data_folder_of_a_cluster_with_the_same_name() {
-    run_test(async {
-        let other = start_open_cluster("namesake", |_| {}).await;
+    block_on_test_with_timeout(async {
+        let other = start_customized_cluster_with_key("namesake", |_| {}).await;
         let foreign = other.node(3).unwrap().settings.data.clone();
-        let mut cluster = start_open_cluster("same-name", |_| {}).await;
+        let mut cluster = start_customized_cluster_with_key("same-name", |_| {}).await;
         let (before, ours) = (VisibleState::read(&cluster).await.unwrap(), cluster.status().await.unwrap().lineage);
         let own = cluster.node(3).unwrap().settings.data.clone();
         cluster.node_mut(3).unwrap().kill().unwrap();
-        stop_and_keep_data_folder(other, &foreign, &own.with_extension("foreign"));
+        kill_cluster_and_move_data_folder(other, &foreign, &own.with_extension("foreign"));
 
         cluster.node_mut(3).unwrap().settings.data = own.with_extension("foreign");
         cluster.node(3).unwrap().write_config().unwrap();
@@ -272,15 +287,15 @@ fn refuses_a_data_folder_of_a_cluster_with_the_same_name() {
 
         cluster.node_mut(3).unwrap().settings.data = own;
         cluster.node(3).unwrap().write_config().unwrap();
-        assert_eq!(cluster.restart_node(3).await.unwrap(), SealState::Sealed);
-        cluster.open().await.unwrap();
+        assert_eq!(cluster.start_stopped_node(3).await.unwrap(), SealState::Sealed);
+        cluster.open_with_shares().await.unwrap();
         assert_eq!(before, VisibleState::read(&cluster).await.unwrap());
-        check_round_trip(&cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&cluster).await.unwrap();
     });
 }
 
 /// Stops a cluster, and moves one of its data folders to `keep`.
-fn stop_and_keep_data_folder(mut cluster: ProcessCluster, data: &Path, keep: &Path) {
+fn kill_cluster_and_move_data_folder(mut cluster: ProcessCluster, data: &Path, keep: &Path) {
     for node in &mut cluster.nodes {
         node.kill().unwrap();
     }
@@ -290,8 +305,8 @@ fn stop_and_keep_data_folder(mut cluster: ProcessCluster, data: &Path, keep: &Pa
 /// Asserts that the third node, started on another cluster's data folder, exits or keeps that cluster's lineage.
 async fn assert_foreign_node_is_excluded(cluster: &mut ProcessCluster, ours: &[u8]) {
     let (folder, node) = (&cluster.folder, &mut cluster.nodes[2]);
-    node.start(folder).unwrap();
-    let Ok(status) = node.wait_until_ready(&cluster.callers, &cluster.operator).await else {
+    node.spawn(folder).unwrap();
+    let Ok(status) = node.wait_until_answering(&cluster.callers, &cluster.operator).await else {
         assert!(node.has_exited().unwrap());
         return;
     };
@@ -300,7 +315,7 @@ async fn assert_foreign_node_is_excluded(cluster: &mut ProcessCluster, ours: &[u
     let client = load::new_client(cluster, &cluster.administrator).unwrap();
     client.get_key(TEST_KEY).await.expect("two nodes are a majority");
     let share = cluster.share_path(&cluster.custodians[0]);
-    let offered = cluster.custodians[0].offer_share(cluster.nodes[2].address(), &share).unwrap();
+    let offered = cluster.custodians[0].offer_share(cluster.nodes[2].client_address(), &share).unwrap();
     assert_eq!(offered.code, 1, "a custodian's tool gave a share to a foreign cluster: {}", offered.stderr);
     cluster.node_mut(3).unwrap().kill().unwrap();
 }
@@ -309,7 +324,7 @@ async fn assert_exits_naming_folder_owner(cluster: &mut ProcessCluster, owner: &
     let folder = &cluster.folder;
     let node = cluster.nodes.iter_mut().find(|n| n.id() == 3).unwrap();
     node.write_config().unwrap();
-    node.start(folder).unwrap();
+    node.spawn(folder).unwrap();
     let log_offset = node.read_log().unwrap().len();
     let (code, log) = node.wait_for_exit(EXIT_TIMEOUT).unwrap();
     assert_eq!(code, 3, "an operator must look before it is restarted");
@@ -319,10 +334,10 @@ async fn assert_exits_naming_folder_owner(cluster: &mut ProcessCluster, owner: &
 
 #[test]
 fn refuses_to_keep_voting_after_its_data_folder_is_deleted() {
-    run_test(async {
-        let mut cluster = start_open_cluster("deleted", |_| ()).await;
+    block_on_test_with_timeout(async {
+        let mut cluster = start_customized_cluster_with_key("deleted", |_| ()).await;
         let third = cluster.node_mut(3).unwrap();
-        delete_folder(&third.settings.data);
+        delete_folder_until_gone(&third.settings.data);
         let (code, log) = third.wait_for_exit(EXIT_TIMEOUT).unwrap();
         assert_eq!(code, 3, "its supervisor must not restart it: {log}");
         assert!(log.contains("ERROR") && log.contains("if it was deleted, replace the node"), "{log}");
@@ -332,10 +347,10 @@ fn refuses_to_keep_voting_after_its_data_folder_is_deleted() {
 
 #[test]
 fn single_node_still_saves_a_snapshot_after_its_data_folder_is_deleted() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(1, "deleted-alone").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        delete_folder(&cluster.node(1).unwrap().settings.data);
+        delete_folder_until_gone(&cluster.node(1).unwrap().settings.data);
         cluster
             .node(1)
             .unwrap()
@@ -343,13 +358,13 @@ fn single_node_still_saves_a_snapshot_after_its_data_folder_is_deleted() {
             .await
             .unwrap();
         let file = cluster.folder.join("saved.snapshot");
-        cluster.tool(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&file)]).unwrap();
+        cluster.cli_as(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&file)]).unwrap();
         assert!(!cluster.node_mut(1).unwrap().has_exited().unwrap(), "it still serves");
     });
 }
 
 /// `rm -r`, while a node writes there.
-fn delete_folder(folder: &Path) {
+fn delete_folder_until_gone(folder: &Path) {
     let started = Instant::now();
     while folder.exists() {
         assert!(started.elapsed() < EXIT_TIMEOUT, "{} stays", folder.display());

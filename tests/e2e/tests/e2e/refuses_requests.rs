@@ -1,8 +1,8 @@
 //! Invalid requests: each gets its own clear error, and nothing is lost.
 
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::connection::{NodeConnection, code_and_reason, with_deadline};
-use claviger_harness::fixture::{SharedCluster, encrypt, ensure_key};
+use claviger_harness::connection::{NodeConnection, error_code_and_reason, with_deadline};
+use claviger_harness::fixture::{SharedCluster, encrypt_as_service, ensure_key};
 use claviger_harness::pki::{TestCredentials, identity_uri};
 use claviger_proto::v1::{
     ContextPair, CreateKeyRequest, CustodianKeys, DecryptRequest, DisableKeyRequest, EnableKeyRequest, EncryptRequest,
@@ -15,7 +15,7 @@ static CLUSTER: SharedCluster = SharedCluster::new("asks");
 
 const KEY: &str = "tenants/default/keys/asked";
 
-async fn connect(cluster: &ProcessCluster, who: &TestCredentials) -> NodeConnection {
+async fn connect_to_first_node(cluster: &ProcessCluster, who: &TestCredentials) -> NodeConnection {
     cluster.connect(1, who).await.unwrap()
 }
 
@@ -38,8 +38,10 @@ fn decrypt_request(ciphertext: &[u8], context: Vec<ContextPair>) -> DecryptReque
 #[test]
 fn refuses_malformed_names() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let (admin, service) =
-            (connect(cluster, &cluster.administrator).await, connect(cluster, &cluster.service).await);
+        let (admin, service) = (
+            connect_to_first_node(cluster, &cluster.administrator).await,
+            connect_to_first_node(cluster, &cluster.service).await,
+        );
         let long = format!("tenants/default/keys/{}", "x".repeat(64));
         let names = [
             "",
@@ -61,11 +63,11 @@ fn refuses_malformed_names() {
         for name in names {
             let name = name.to_owned();
             let made = admin.keys().create_key(CreateKeyRequest { name: name.clone(), ..Default::default() }).await;
-            assert_eq!(code_and_reason(made), wanted, "create {name:?}");
+            assert_eq!(error_code_and_reason(made), wanted, "create {name:?}");
             let request = EncryptRequest { name: name.clone(), ..Default::default() };
-            assert_eq!(code_and_reason(service.crypto().encrypt(request).await), wanted, "encrypt {name:?}");
+            assert_eq!(error_code_and_reason(service.crypto().encrypt(request).await), wanted, "encrypt {name:?}");
             let request = GetKeyRequest { name: name.clone(), ..Default::default() };
-            assert_eq!(code_and_reason(admin.keys().get_key(request).await), wanted, "get {name:?}");
+            assert_eq!(error_code_and_reason(admin.keys().get_key(request).await), wanted, "get {name:?}");
         }
     });
 }
@@ -76,9 +78,9 @@ fn refuses_only_the_bad_items_of_a_batch() {
     fn format_item_error(error: &ItemError) -> String {
         format!("{:?} {}", Code::from(error.code), error.reason)
     }
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
+        let service = connect_to_first_node(cluster, &cluster.service).await;
         let absent = EncryptRequest { name: "tenants/default/keys/absent".into(), ..Default::default() };
         let no_name = EncryptRequest { name: "no name".into(), ..Default::default() };
         let items = vec![
@@ -122,11 +124,11 @@ fn refuses_only_the_bad_items_of_a_batch() {
         assert_eq!(outcomes, ["one", "InvalidArgument undecryptable", "two"]);
 
         let too_many = BatchEncryptRequest { requests: vec![encrypt_request(b"x", vec![]); 101], read: None };
-        let refused = code_and_reason(service.crypto().batch_encrypt(too_many).await);
+        let refused = error_code_and_reason(service.crypto().batch_encrypt(too_many).await);
         assert_eq!(refused, expected_refusal(Code::InvalidArgument, "too_many"));
         let none = BatchEncryptRequest::default();
         assert_eq!(
-            code_and_reason(service.crypto().batch_encrypt(none).await),
+            error_code_and_reason(service.crypto().batch_encrypt(none).await),
             expected_refusal(Code::InvalidArgument, "bad_request")
         );
     });
@@ -135,25 +137,30 @@ fn refuses_only_the_bad_items_of_a_batch() {
 #[test]
 fn refuses_unknown_names() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let (admin, service) =
-            (connect(cluster, &cluster.administrator).await, connect(cluster, &cluster.service).await);
+        let (admin, service) = (
+            connect_to_first_node(cluster, &cluster.administrator).await,
+            connect_to_first_node(cluster, &cluster.service).await,
+        );
         let absent = || "tenants/default/keys/absent".to_owned();
         let request = EncryptRequest { name: absent(), ..Default::default() };
         assert_eq!(
-            code_and_reason(service.crypto().encrypt(request).await),
+            error_code_and_reason(service.crypto().encrypt(request).await),
             expected_refusal(Code::NotFound, "not_found")
         );
         let request = GetKeyRequest { name: absent(), ..Default::default() };
-        assert_eq!(code_and_reason(admin.keys().get_key(request).await), expected_refusal(Code::NotFound, "not_found"));
+        assert_eq!(
+            error_code_and_reason(admin.keys().get_key(request).await),
+            expected_refusal(Code::NotFound, "not_found")
+        );
         let request = RotateKeyRequest { name: absent(), ..Default::default() };
         assert_eq!(
-            code_and_reason(admin.keys().rotate_key(request).await),
+            error_code_and_reason(admin.keys().rotate_key(request).await),
             expected_refusal(Code::NotFound, "not_found")
         );
         // A caller without the right cannot tell a missing key from a forbidden one.
         let request = EncryptRequest { name: "tenants/others/keys/absent".into(), ..Default::default() };
         assert_eq!(
-            code_and_reason(service.crypto().encrypt(request).await),
+            error_code_and_reason(service.crypto().encrypt(request).await),
             expected_refusal(Code::PermissionDenied, "denied")
         );
     });
@@ -161,65 +168,65 @@ fn refuses_unknown_names() {
 
 #[test]
 fn refuses_a_name_that_is_taken() {
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let admin = connect(cluster, &cluster.administrator).await;
+        let admin = connect_to_first_node(cluster, &cluster.administrator).await;
         let made = admin.keys().create_key(CreateKeyRequest { name: KEY.into(), ..Default::default() }).await;
-        assert_eq!(code_and_reason(made), expected_refusal(Code::AlreadyExists, "already_exists"));
+        assert_eq!(error_code_and_reason(made), expected_refusal(Code::AlreadyExists, "already_exists"));
     });
 }
 
 #[test]
 fn refuses_oversize_plaintext() {
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
+        let service = connect_to_first_node(cluster, &cluster.service).await;
         let largest = service.crypto().encrypt(encrypt_request(&vec![7; 65_536], vec![])).await.unwrap().into_inner();
         assert_eq!(largest.ciphertext.len(), 65_536 + 128);
         let over = service.crypto().encrypt(encrypt_request(&vec![7; 65_537], vec![])).await;
-        assert_eq!(code_and_reason(over), expected_refusal(Code::InvalidArgument, "too_long"));
+        assert_eq!(error_code_and_reason(over), expected_refusal(Code::InvalidArgument, "too_long"));
         let over = service.crypto().decrypt(decrypt_request(&vec![7; 65_536 + 129], vec![])).await;
-        assert_eq!(code_and_reason(over).unwrap().0, Code::InvalidArgument);
+        assert_eq!(error_code_and_reason(over).unwrap().0, Code::InvalidArgument);
     });
 }
 
 #[test]
 fn refuses_oversize_contexts() {
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
+        let service = connect_to_first_node(cluster, &cluster.service).await;
         let pairs = |count: usize| (0..count).map(|i| context_pair(&format!("n{i}"), "v")).collect::<Vec<_>>();
-        assert_eq!(code_and_reason(service.crypto().encrypt(encrypt_request(b"x", pairs(64))).await), None);
+        assert_eq!(error_code_and_reason(service.crypto().encrypt(encrypt_request(b"x", pairs(64))).await), None);
         let many = service.crypto().encrypt(encrypt_request(b"x", pairs(65))).await;
-        assert_eq!(code_and_reason(many), expected_refusal(Code::InvalidArgument, "too_many"));
+        assert_eq!(error_code_and_reason(many), expected_refusal(Code::InvalidArgument, "too_many"));
         let long = service.crypto().encrypt(encrypt_request(b"x", vec![context_pair("n", &"v".repeat(8 << 10))])).await;
-        assert_eq!(code_and_reason(long), expected_refusal(Code::InvalidArgument, "bad_request"));
+        assert_eq!(error_code_and_reason(long), expected_refusal(Code::InvalidArgument, "bad_request"));
         let twice =
             service.crypto().encrypt(encrypt_request(b"x", vec![context_pair("n", "1"), context_pair("n", "2")])).await;
-        assert_eq!(code_and_reason(twice), expected_refusal(Code::InvalidArgument, "bad_request"));
+        assert_eq!(error_code_and_reason(twice), expected_refusal(Code::InvalidArgument, "bad_request"));
     });
 }
 
 #[test]
 fn refuses_oversize_messages() {
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
+        let service = connect_to_first_node(cluster, &cluster.service).await;
         let over = service.crypto().encrypt(encrypt_request(&vec![7; (4 << 20) + 1], vec![])).await;
-        assert_eq!(code_and_reason(over), expected_refusal(Code::InvalidArgument, "too_long"));
+        assert_eq!(error_code_and_reason(over), expected_refusal(Code::InvalidArgument, "too_long"));
     });
 }
 
 #[test]
 fn refuses_flipped_ciphertexts() {
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
-        let good = encrypt(cluster, 1, KEY, b"true").await.unwrap();
+        let service = connect_to_first_node(cluster, &cluster.service).await;
+        let good = encrypt_as_service(cluster, 1, KEY, b"true").await.unwrap();
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 1 << (at % 8);
-            let answer = code_and_reason(service.crypto().decrypt(decrypt_request(&bad, vec![])).await);
+            let answer = error_code_and_reason(service.crypto().decrypt(decrypt_request(&bad, vec![])).await);
             assert_eq!(answer, expected_refusal(Code::InvalidArgument, "undecryptable"), "byte {at}");
         }
     });
@@ -227,16 +234,17 @@ fn refuses_flipped_ciphertexts() {
 
 #[test]
 fn refuses_truncated_ciphertexts() {
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
-        let good = encrypt(cluster, 1, KEY, b"whole").await.unwrap();
+        let service = connect_to_first_node(cluster, &cluster.service).await;
+        let good = encrypt_as_service(cluster, 1, KEY, b"whole").await.unwrap();
         for length in 0..good.len() {
-            let answer = code_and_reason(service.crypto().decrypt(decrypt_request(&good[..length], vec![])).await);
+            let answer =
+                error_code_and_reason(service.crypto().decrypt(decrypt_request(&good[..length], vec![])).await);
             assert_eq!(answer, expected_refusal(Code::InvalidArgument, "undecryptable"), "the first {length} bytes");
         }
         let longer = [&good[..], b"x"].concat();
-        let answer = code_and_reason(service.crypto().decrypt(decrypt_request(&longer, vec![])).await);
+        let answer = error_code_and_reason(service.crypto().decrypt(decrypt_request(&longer, vec![])).await);
         assert_eq!(answer, expected_refusal(Code::InvalidArgument, "undecryptable"));
     });
 }
@@ -244,16 +252,16 @@ fn refuses_truncated_ciphertexts() {
 #[test]
 fn refuses_ciphertexts_of_another_key_or_format() {
     const OTHER: &str = "tenants/default/keys/other";
-    CLUSTER.run(async |cluster| {
+    CLUSTER.run_test_exclusively(async |cluster| {
         ensure_key(cluster, KEY).await.unwrap();
         ensure_key(cluster, OTHER).await.unwrap();
     });
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
-        let foreign = encrypt(cluster, 1, OTHER, b"theirs").await.unwrap();
-        let answer = code_and_reason(service.crypto().decrypt(decrypt_request(&foreign, vec![])).await);
+        let service = connect_to_first_node(cluster, &cluster.service).await;
+        let foreign = encrypt_as_service(cluster, 1, OTHER, b"theirs").await.unwrap();
+        let answer = error_code_and_reason(service.crypto().decrypt(decrypt_request(&foreign, vec![])).await);
         assert_eq!(answer, expected_refusal(Code::InvalidArgument, "undecryptable"));
-        let answer = code_and_reason(
+        let answer = error_code_and_reason(
             service.crypto().decrypt(decrypt_request(b"-----BEGIN AGE ENCRYPTED FILE-----", vec![])).await,
         );
         assert_eq!(answer, expected_refusal(Code::InvalidArgument, "undecryptable"));
@@ -262,9 +270,9 @@ fn refuses_ciphertexts_of_another_key_or_format() {
 
 #[test]
 fn refuses_the_wrong_context() {
-    CLUSTER.run(async |cluster| ensure_key(cluster, KEY).await.unwrap());
+    CLUSTER.run_test_exclusively(async |cluster| ensure_key(cluster, KEY).await.unwrap());
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
+        let service = connect_to_first_node(cluster, &cluster.service).await;
         let (a, b) = (context_pair("invoice", "17"), context_pair("year", "2026"));
         let good =
             service.crypto().encrypt(encrypt_request(b"x", vec![a.clone(), b.clone()])).await.unwrap().into_inner();
@@ -277,8 +285,9 @@ fn refuses_the_wrong_context() {
             vec![a.clone(), context_pair("Year", "2026")],
         ];
         for context in wrong {
-            let answer =
-                code_and_reason(service.crypto().decrypt(decrypt_request(&good.ciphertext, context.clone())).await);
+            let answer = error_code_and_reason(
+                service.crypto().decrypt(decrypt_request(&good.ciphertext, context.clone())).await,
+            );
             assert_eq!(answer, expected_refusal(Code::InvalidArgument, "undecryptable"), "{context:?}");
         }
         let swapped =
@@ -289,9 +298,9 @@ fn refuses_the_wrong_context() {
 
 #[test]
 fn refuses_disabled_keys_on_every_node() {
-    CLUSTER.run(async |cluster| {
+    CLUSTER.run_test_exclusively(async |cluster| {
         ensure_key(cluster, KEY).await.unwrap();
-        let sealed = encrypt(cluster, 2, KEY, b"x").await.unwrap();
+        let sealed = encrypt_as_service(cluster, 2, KEY, b"x").await.unwrap();
         let admin = cluster.connect(2, &cluster.administrator).await.unwrap();
         let before = admin.keys().get_key(GetKeyRequest { name: KEY.into(), ..Default::default() }).await.unwrap();
         let mut connections = Vec::new();
@@ -302,12 +311,12 @@ fn refuses_disabled_keys_on_every_node() {
         for (node, connection) in &connections {
             let wanted = expected_refusal(Code::FailedPrecondition, "disabled");
             assert_eq!(
-                code_and_reason(connection.crypto().encrypt(encrypt_request(b"x", vec![])).await),
+                error_code_and_reason(connection.crypto().encrypt(encrypt_request(b"x", vec![])).await),
                 wanted,
                 "encrypt at node {node}"
             );
             assert_eq!(
-                code_and_reason(connection.crypto().decrypt(decrypt_request(&sealed, vec![])).await),
+                error_code_and_reason(connection.crypto().decrypt(decrypt_request(&sealed, vec![])).await),
                 wanted,
                 "decrypt at node {node}"
             );
@@ -327,20 +336,20 @@ fn refuses_disabled_keys_on_every_node() {
 #[test]
 fn refuses_what_no_role_allows() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
+        let service = connect_to_first_node(cluster, &cluster.service).await;
         let denied = expected_refusal(Code::PermissionDenied, "denied");
         let made = service.keys().create_key(CreateKeyRequest { name: KEY.into(), ..Default::default() }).await;
-        assert_eq!(code_and_reason(made), denied, "a program makes a key");
-        let admin = connect(cluster, &cluster.administrator).await;
+        assert_eq!(error_code_and_reason(made), denied, "a program makes a key");
+        let admin = connect_to_first_node(cluster, &cluster.administrator).await;
         assert_eq!(
-            code_and_reason(admin.crypto().encrypt(encrypt_request(b"x", vec![])).await),
+            error_code_and_reason(admin.crypto().encrypt(encrypt_request(b"x", vec![])).await),
             denied,
             "an administrator encrypts"
         );
         let nobody = cluster.callers.issue("service", "nobody").unwrap();
-        let nobody = connect(cluster, &nobody).await;
+        let nobody = connect_to_first_node(cluster, &nobody).await;
         assert_eq!(
-            code_and_reason(nobody.crypto().encrypt(encrypt_request(b"x", vec![])).await),
+            error_code_and_reason(nobody.crypto().encrypt(encrypt_request(b"x", vec![])).await),
             denied,
             "somebody without a role"
         );
@@ -354,11 +363,11 @@ fn refuses_what_no_role_allows() {
 fn refuses_requests_past_their_deadline() {
     CLUSTER.run_expecting_no_change(async |cluster| {
         // A small call could finish within one timer tick. Three megabytes there and back take longer.
-        let (service, started) = (connect(cluster, &cluster.service).await, Instant::now());
+        let (service, started) = (connect_to_first_node(cluster, &cluster.service).await, Instant::now());
         let requests = vec![encrypt_request(&[7; 64 << 10], vec![]); 47];
         let request =
             with_deadline(claviger_proto::v1::BatchEncryptRequest { requests, read: None }, Duration::from_micros(1));
-        let (code, _) = code_and_reason(service.crypto().batch_encrypt(request).await).unwrap();
+        let (code, _) = error_code_and_reason(service.crypto().batch_encrypt(request).await).unwrap();
         assert!(matches!(code, Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable), "{code:?}");
         assert!(started.elapsed() < Duration::from_secs(2));
     });
@@ -369,11 +378,12 @@ fn refuses_requests_past_their_deadline() {
 #[test]
 fn refuses_a_min_revision_ahead_of_the_cluster() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let service = connect(cluster, &cluster.service).await;
+        let service = connect_to_first_node(cluster, &cluster.service).await;
         let read = Some(ReadOptions { min_revision: u64::MAX, allow_stale_ms: 0 });
         let request = EncryptRequest { read, ..encrypt_request(b"x", vec![]) };
         let (code, _) =
-            code_and_reason(service.crypto().encrypt(with_deadline(request, Duration::from_secs(10))).await).unwrap();
+            error_code_and_reason(service.crypto().encrypt(with_deadline(request, Duration::from_secs(10))).await)
+                .unwrap();
         assert_eq!(code, Code::InvalidArgument);
     });
 }
@@ -383,14 +393,14 @@ fn refuses_a_min_revision_ahead_of_the_cluster() {
 #[test]
 fn refuses_to_create_a_key_twice_when_retried_after_a_timeout() {
     const LATE: &str = "tenants/default/keys/late";
-    CLUSTER.run(async |cluster| {
-        let admin = connect(cluster, &cluster.administrator).await;
+    CLUSTER.run_test_exclusively(async |cluster| {
+        let admin = connect_to_first_node(cluster, &cluster.administrator).await;
         let request_id: Vec<u8> = (16..32).collect();
         let request =
             || CreateKeyRequest { name: LATE.into(), request_id: request_id.clone().into(), ..Default::default() };
         for micros in 0..20 {
             let late = admin.keys().create_key(with_deadline(request(), Duration::from_micros(50 * micros + 1))).await;
-            if let Some((code, _)) = code_and_reason(late) {
+            if let Some((code, _)) = error_code_and_reason(late) {
                 assert!(matches!(code, Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable), "{code:?}");
             }
         }
@@ -405,7 +415,7 @@ fn refuses_to_create_a_key_twice_when_retried_after_a_timeout() {
 #[test]
 fn refuses_a_second_init() {
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let result = cluster.tool(&cluster.administrator).run(&cluster.init_args()).unwrap();
+        let result = cluster.cli_as(&cluster.administrator).run(&cluster.init_args()).unwrap();
         assert_eq!(result.code, 1, "{}", result.stderr);
         let custodians = cluster.custodians.iter().map(|c| CustodianKeys {
             identity: c.uri(),
@@ -422,7 +432,7 @@ fn refuses_a_second_init() {
         };
         for node in 1..=3 {
             let admin = cluster.connect(node, &cluster.administrator).await.unwrap();
-            let answer = code_and_reason(admin.seal().initialize(request.clone()).await);
+            let answer = error_code_and_reason(admin.seal().initialize(request.clone()).await);
             assert_eq!(answer, expected_refusal(Code::FailedPrecondition, "already_founded"), "node {node}");
         }
     });
@@ -437,15 +447,15 @@ fn refuses_a_request_id_with_another_body() {
         request_id: request_id.clone().into(),
         ..Default::default()
     };
-    CLUSTER.run(async |cluster| {
-        let admin = connect(cluster, &cluster.administrator).await;
+    CLUSTER.run_test_exclusively(async |cluster| {
+        let admin = connect_to_first_node(cluster, &cluster.administrator).await;
         let once = admin.keys().create_key(request(FIRST)).await.unwrap().into_inner();
         let twice = admin.keys().create_key(request(FIRST)).await.unwrap().into_inner();
         assert_eq!(once.key, twice.key, "the same call again gets the same answer");
     });
     CLUSTER.run_expecting_no_change(async |cluster| {
-        let admin = connect(cluster, &cluster.administrator).await;
-        let answer = code_and_reason(admin.keys().create_key(request("tenants/default/keys/second")).await);
+        let admin = connect_to_first_node(cluster, &cluster.administrator).await;
+        let answer = error_code_and_reason(admin.keys().create_key(request("tenants/default/keys/second")).await);
         assert_eq!(answer, expected_refusal(Code::InvalidArgument, "request_reused"));
     });
 }

@@ -4,7 +4,9 @@
 use claviger_client::v1::CreateKeyRequest;
 use claviger_env::disk::{Batch, Disk, DiskReader, Space};
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::fixture::{TEST_KEY, check_round_trip, decrypt_as, encrypt, ensure_key, run_test};
+use claviger_harness::fixture::{
+    TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service, ensure_key,
+};
 use claviger_harness::load;
 use claviger_harness::pki::path;
 use claviger_proto::v1::SealState;
@@ -19,11 +21,11 @@ const EXIT_NEEDS_OPERATOR: i32 = 3;
 /// The node whose disk the tests tamper with.
 const VICTIM: u64 = 3;
 
-async fn start_open_cluster(purpose: &str) -> ProcessCluster {
-    let mut cluster = ProcessCluster::prepare(3, purpose).unwrap();
+async fn start_open_cluster_with_key(purpose: &str) -> ProcessCluster {
+    let mut cluster = ProcessCluster::prepare_without_starting(3, purpose).unwrap();
     cluster.start_nodes().await.unwrap();
     cluster.initialize().unwrap();
-    cluster.open().await.unwrap();
+    cluster.open_with_shares().await.unwrap();
     cluster.grant_default_roles().await.unwrap();
     ensure_key(&cluster, TEST_KEY).await.unwrap();
     cluster
@@ -40,7 +42,7 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 /// Moves `other` to `place`. Returns the path to which the folder at `place` was moved.
-fn replace_folder(place: &Path, other: &Path) -> PathBuf {
+fn swap_in_folder_keeping_old(place: &Path, other: &Path) -> PathBuf {
     let aside = place.with_extension("aside");
     std::fs::rename(place, &aside).unwrap();
     std::fs::rename(other, place).unwrap();
@@ -57,11 +59,11 @@ async fn create_ten_keys(cluster: &ProcessCluster, prefix: &str) {
 }
 
 /// Starts the victim, and asserts that it exits by itself and logs all of `expected`.
-fn assert_victim_exits_with(cluster: &mut ProcessCluster, expected: &[&str]) {
+fn start_victim_and_assert_refusal(cluster: &mut ProcessCluster, expected: &[&str]) {
     let folder = &cluster.folder;
     let node = cluster.nodes.iter_mut().find(|node| node.id() == VICTIM).unwrap();
     let log_offset = node.read_log().unwrap().len();
-    node.start(folder).unwrap();
+    node.spawn(folder).unwrap();
     let (code, log) = node.wait_for_exit(EXIT_TIMEOUT).unwrap();
     assert_eq!(code, EXIT_NEEDS_OPERATOR, "{log}");
     for part in expected {
@@ -71,64 +73,64 @@ fn assert_victim_exits_with(cluster: &mut ProcessCluster, expected: &[&str]) {
 
 /// Briefly starts the victim on its own disk to raise its start counter. The copy has used the same start number, so
 /// peers that saw the copy refuse this start. They accept the next one.
-async fn advance_start_counter(cluster: &mut ProcessCluster) {
-    let _refused = cluster.restart_node(VICTIM).await;
+async fn start_and_kill_victim_to_bump_counter(cluster: &mut ProcessCluster) {
+    let _refused = cluster.start_stopped_node(VICTIM).await;
     // It may have exited by itself.
     let _ended = cluster.node_mut(VICTIM).unwrap().kill();
 }
 
-async fn assert_victim_rejoins(cluster: &mut ProcessCluster, sealed: &[u8]) {
-    assert_eq!(cluster.restart_node(VICTIM).await.unwrap(), SealState::Sealed, "with its own disk it is back");
-    cluster.open().await.unwrap();
+async fn restart_victim_and_assert_it_rejoins(cluster: &mut ProcessCluster, sealed: &[u8]) {
+    assert_eq!(cluster.start_stopped_node(VICTIM).await.unwrap(), SealState::Sealed, "with its own disk it is back");
+    cluster.open_with_shares().await.unwrap();
     assert_eq!(decrypt_as(cluster, VICTIM, &cluster.service, TEST_KEY, sealed).await.unwrap(), b"before");
-    check_round_trip(cluster).await.unwrap();
+    check_all_open_nodes_decrypt(cluster).await.unwrap();
 }
 
 #[test]
 fn refuses_an_old_copy_of_its_own_disk() {
-    run_test(async {
-        let mut cluster = start_open_cluster("old-copy").await;
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+    block_on_test_with_timeout(async {
+        let mut cluster = start_open_cluster_with_key("old-copy").await;
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
         let (own, old) = (victim_data_folder(&cluster), victim_data_folder(&cluster).with_extension("old"));
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
         copy_folder(&own, &old);
-        cluster.restart_node(VICTIM).await.unwrap();
-        cluster.open().await.unwrap();
+        cluster.start_stopped_node(VICTIM).await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         create_ten_keys(&cluster, "with").await;
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
 
-        let aside = replace_folder(&own, &old);
-        assert_victim_exits_with(
+        let aside = swap_in_folder_keeping_old(&own, &old);
+        start_victim_and_assert_refusal(
             &mut cluster,
             &["this disk went back in time", "knows; put the right disk back, or replace the node"],
         );
         create_ten_keys(&cluster, "without").await;
-        assert_victim_exits_with(&mut cluster, &["this disk went back in time"]);
+        start_victim_and_assert_refusal(&mut cluster, &["this disk went back in time"]);
 
         std::fs::remove_dir_all(&own).unwrap();
         std::fs::rename(aside, &own).unwrap();
-        advance_start_counter(&mut cluster).await;
-        assert_victim_rejoins(&mut cluster, &sealed).await;
+        start_and_kill_victim_to_bump_counter(&mut cluster).await;
+        restart_victim_and_assert_it_rejoins(&mut cluster, &sealed).await;
     });
 }
 
 #[test]
-fn refuses_tables_that_are_older_than_their_mark() {
-    run_test(async {
-        let mut cluster = start_open_cluster("old-tables").await;
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+fn refuses_tables_that_are_older_than_the_mark_file() {
+    block_on_test_with_timeout(async {
+        let mut cluster = start_open_cluster_with_key("old-tables").await;
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
         let (own, old) =
             (victim_data_folder(&cluster).join("tables"), victim_data_folder(&cluster).with_extension("old"));
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
         copy_folder(&own, &old);
-        cluster.restart_node(VICTIM).await.unwrap();
+        cluster.start_stopped_node(VICTIM).await.unwrap();
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
 
-        let aside = replace_folder(&own, &old);
-        assert_victim_exits_with(&mut cluster, &["this disk went back in time", "its mark says"]);
+        let aside = swap_in_folder_keeping_old(&own, &old);
+        start_victim_and_assert_refusal(&mut cluster, &["this disk went back in time", "its mark says"]);
         std::fs::remove_dir_all(&own).unwrap();
         std::fs::rename(aside, &own).unwrap();
-        assert_victim_rejoins(&mut cluster, &sealed).await;
+        restart_victim_and_assert_it_rejoins(&mut cluster, &sealed).await;
     });
 }
 
@@ -146,27 +148,27 @@ fn move_files(files: &[PathBuf], to: &Path) {
 #[test]
 fn refuses_to_open_after_its_audit_log_was_lost() {
     const LOST: &str = "the audit log lacks records that the cluster knows";
-    run_test(async {
-        let mut cluster = start_open_cluster("new-book").await;
-        let sealed = encrypt(&cluster, VICTIM, TEST_KEY, b"before").await.unwrap();
-        cluster.node_mut(VICTIM).unwrap().stop(EXIT_TIMEOUT).unwrap();
+    block_on_test_with_timeout(async {
+        let mut cluster = start_open_cluster_with_key("new-book").await;
+        let sealed = encrypt_as_service(&cluster, VICTIM, TEST_KEY, b"before").await.unwrap();
+        cluster.node_mut(VICTIM).unwrap().stop_gracefully(EXIT_TIMEOUT).unwrap();
         let (files, aside) =
             (victim_data_folder(&cluster).join("files"), victim_data_folder(&cluster).with_extension("book"));
         let audit_files = audit_log_files(&files);
         move_files(&audit_files, &aside);
-        assert_eq!(cluster.restart_node(VICTIM).await.unwrap(), SealState::Sealed, "it votes and stores");
+        assert_eq!(cluster.start_stopped_node(VICTIM).await.unwrap(), SealState::Sealed, "it votes and stores");
         assert!(cluster.node(VICTIM).unwrap().read_log().unwrap().contains(LOST), "it says so at once");
         // Each refusal writes an audit record, so the new audit log grows longer than the old one.
         for _ in 0..200 {
             decrypt_as(&cluster, VICTIM, &cluster.service, TEST_KEY, &sealed).await.unwrap_err();
         }
-        assert!(cluster.open().await.unwrap_err().to_string().contains(LOST));
+        assert!(cluster.open_with_shares().await.unwrap_err().to_string().contains(LOST));
         create_ten_keys(&cluster, "with").await;
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
 
         move_files(&audit_log_files(&files), &aside.join("new"));
         move_files(&audit_log_files(&aside), &files);
-        assert_victim_rejoins(&mut cluster, &sealed).await;
+        restart_victim_and_assert_it_rejoins(&mut cluster, &sealed).await;
     });
 }
 
@@ -187,12 +189,12 @@ async fn corrupt_last_record(data: &Path) -> Batch {
 
 #[test]
 fn refuses_a_corrupt_record_that_passes_the_table_checksums() {
-    run_test(async {
-        let mut cluster = start_open_cluster("record").await;
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+    block_on_test_with_timeout(async {
+        let mut cluster = start_open_cluster_with_key("record").await;
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
         let back = corrupt_last_record(&victim_data_folder(&cluster)).await;
-        assert_victim_exits_with(
+        start_victim_and_assert_refusal(
             &mut cluster,
             &["the data folder is damaged: the state does not match its hash", "replace the node"],
         );
@@ -200,15 +202,15 @@ fn refuses_a_corrupt_record_that_passes_the_table_checksums() {
         let disk = RocksDisk::open(&victim_data_folder(&cluster), Box::new(|failed| panic!("{failed}"))).unwrap();
         disk.write(back).await.unwrap();
         drop(disk);
-        assert_victim_rejoins(&mut cluster, &sealed).await;
+        restart_victim_and_assert_it_rejoins(&mut cluster, &sealed).await;
     });
 }
 
 #[test]
-fn refuses_a_mark_that_is_damaged_or_gone() {
-    run_test(async {
-        let mut cluster = start_open_cluster("marks").await;
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+fn refuses_to_start_with_a_damaged_or_missing_mark_file() {
+    block_on_test_with_timeout(async {
+        let mut cluster = start_open_cluster_with_key("marks").await;
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
         cluster.node_mut(VICTIM).unwrap().kill().unwrap();
         let files =
             std::fs::read_dir(victim_data_folder(&cluster).join("files")).unwrap().map(|entry| entry.unwrap().path());
@@ -219,38 +221,39 @@ fn refuses_a_mark_that_is_damaged_or_gone() {
         let mut flipped = whole.clone();
         flipped[40] ^= 4;
         std::fs::write(&mark, &flipped).unwrap();
-        assert_victim_exits_with(
+        start_victim_and_assert_refusal(
             &mut cluster,
             &["the data folder is damaged: the marks of the log", "replace the node"],
         );
         std::fs::remove_file(&mark).unwrap();
-        assert_victim_exits_with(&mut cluster, &["the data folder is damaged: the mark of the log is gone"]);
+        start_victim_and_assert_refusal(&mut cluster, &["the data folder is damaged: the mark of the log is gone"]);
         std::fs::write(&mark, &whole).unwrap();
-        assert_victim_rejoins(&mut cluster, &sealed).await;
+        restart_victim_and_assert_it_rejoins(&mut cluster, &sealed).await;
     });
 }
 
 /// Runs a command at node 9 that must fail, and returns its error message.
 fn command_error_at_node_9(cluster: &ProcessCluster, args: &[&str]) -> String {
-    let result = cluster.tool_at(9, &cluster.administrator).unwrap().run(args).unwrap();
+    let result = cluster.cli_at_node_as(9, &cluster.administrator).unwrap().run(args).unwrap();
     assert_ne!(result.code, 0, "{args:?}: {}", result.text());
     result.stderr
 }
 
 #[test]
 fn refuses_recovery_from_a_snapshot_without_asking_its_members() {
-    run_test(async {
-        let mut cluster = start_open_cluster("beside").await;
+    block_on_test_with_timeout(async {
+        let mut cluster = start_open_cluster_with_key("beside").await;
         let file = cluster.folder.join("monday.snapshot");
-        let saved = cluster.tool(&cluster.administrator).must(&["operator", "snapshot", "save", "--out", path(&file)]);
+        let saved =
+            cluster.cli_as(&cluster.administrator).must(&["operator", "snapshot", "save", "--out", path(&file)]);
         let peers = cluster.node(1).unwrap().settings.members.clone();
         for (node, address) in &peers {
             let line = format!("{node} = \"{address}\"");
             assert!(saved.as_ref().unwrap().text().contains(&line), "a restore needs {line}");
         }
-        cluster.add_node(9).unwrap();
-        cluster.restart_node(9).await.unwrap();
-        let new = cluster.tool_at(9, &cluster.administrator).unwrap();
+        cluster.add_stopped_node(9).unwrap();
+        cluster.start_stopped_node(9).await.unwrap();
+        let new = cluster.cli_at_node_as(9, &cluster.administrator).unwrap();
         let restore = ["operator", "snapshot", "restore", path(&file)];
         new.must(&restore).unwrap();
         let message = command_error_at_node_9(&cluster, &["operator", "recover"]);
@@ -264,14 +267,14 @@ fn refuses_recovery_from_a_snapshot_without_asking_its_members() {
         let ada = &cluster.custodians[0];
         let share = cluster.share_path(ada);
         let consent = ["custodian", "consent", path(&share), "--identity", path(&ada.private)];
-        let shown = cluster.tool_at(9, &ada.credentials).unwrap().must(&consent).unwrap().text();
+        let shown = cluster.cli_at_node_as(9, &ada.credentials).unwrap().must(&consent).unwrap().text();
         assert!(shown.contains("NOT ASKED   nodes 1, 2, 3"), "a custodian reads it before they sign: {shown}");
         // With the members' addresses in its configuration, the node finds that they still run.
         let node = cluster.node_mut(9).unwrap();
         node.kill().unwrap();
         node.settings.members.extend(peers);
         node.write_config().unwrap();
-        cluster.restart_node(9).await.unwrap();
+        cluster.start_stopped_node(9).await.unwrap();
         new.must(&restore).unwrap();
         let message = command_error_at_node_9(&cluster, &["operator", "recover", "--unasked", "1,2,3"]);
         assert!(message.contains("most nodes of the cluster still answer"), "{message}");

@@ -3,11 +3,13 @@
 
 use claviger_core::custody::share::{Share, ShareContext};
 use claviger_core::secret::Secret32;
-use claviger_harness::ceremony::{CeremonyParticipant, flip_last_bit, new_drbg, open_share};
+use claviger_harness::ceremony::{CeremonyParticipant, decrypt_share_file, flip_last_bit, new_drbg};
 use claviger_harness::cluster::{ProcessCluster, THRESHOLD};
-use claviger_harness::connection::code_and_reason;
+use claviger_harness::connection::error_code_and_reason;
 use claviger_harness::custodian::TestCustodian;
-use claviger_harness::fixture::{SharedCluster, VisibleState, check_round_trip, run_test};
+use claviger_harness::fixture::{
+    SharedCluster, VisibleState, block_on_test_with_timeout, check_all_open_nodes_decrypt,
+};
 use claviger_harness::proxy::MitmProxy;
 use claviger_proto::v1::{
     BeginUnsealRequest, NodeStatus, OfferShareRequest, OfferShareResponse, SealAllRequest, SealState,
@@ -26,52 +28,56 @@ fn are_all_sealed(nodes: &[NodeStatus]) -> bool {
 async fn seal_all(cluster: &ProcessCluster) {
     let operator = cluster.connect(2, &cluster.operator).await.unwrap();
     operator.seal().seal_all(SealAllRequest {}).await.unwrap();
-    cluster.wait_for_nodes("sealed", are_all_sealed).await.unwrap();
+    cluster.wait_for_node_statuses("sealed", are_all_sealed).await.unwrap();
 }
 
 /// Seals all nodes, runs `test`, opens with three valid shares, and asserts that the state is unchanged.
-fn run_while_sealed(test: impl AsyncFnOnce(&mut ProcessCluster)) {
-    CLUSTER.run(async |cluster| {
+fn run_sealed_and_assert_no_change(test: impl AsyncFnOnce(&mut ProcessCluster)) {
+    CLUSTER.run_test_exclusively(async |cluster| {
         let before = VisibleState::read(cluster).await.unwrap();
         seal_all(cluster).await;
         test(cluster).await;
         assert!(are_all_sealed(&cluster.status().await.unwrap().nodes), "a wrong share opened something");
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         assert_eq!(before, VisibleState::read(cluster).await.unwrap(), "a refusal changed something");
-        check_round_trip(cluster).await.unwrap();
+        check_all_open_nodes_decrypt(cluster).await.unwrap();
     });
 }
 
 fn decrypt_own_share(cluster: &ProcessCluster, custodian: &TestCustodian) -> Share {
-    open_share(custodian, &cluster.share_path(custodian)).unwrap()
+    decrypt_share_file(custodian, &cluster.share_path(custodian)).unwrap()
 }
 
 /// Asserts that the share was refused with a message that names its bearer and contains `expected`.
 fn assert_share_refused(answer: Result<OfferShareResponse, Status>, bearer: &TestCustodian, expected: &str) {
     let status = answer.expect_err("a wrong share was accepted");
-    assert_eq!(code_and_reason::<()>(Err(status.clone())), Some((Code::InvalidArgument, "share".into())));
+    assert_eq!(error_code_and_reason::<()>(Err(status.clone())), Some((Code::InvalidArgument, "share".into())));
     assert!(status.message().contains(&bearer.uri()), "the bearer is not named: {}", status.message());
     assert!(status.message().contains(expected), "wanted {expected:?}: {}", status.message());
 }
 
 #[test]
 fn refuses_a_flipped_share() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let ben = cluster.custodians[1].clone();
-        let participant = CeremonyParticipant::join(cluster, 1, &ben).await.unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ben).await.unwrap();
         let forged = flip_last_bit(&decrypt_own_share(cluster, &ben)).unwrap();
-        assert_share_refused(participant.offer(&forged).await.unwrap(), &ben, "not the share that was dealt");
+        assert_share_refused(
+            participant.build_and_send_offer(&forged).await.unwrap(),
+            &ben,
+            "not the share that was dealt",
+        );
         // The valid share is still accepted afterwards.
-        let progress = participant.offer(&decrypt_own_share(cluster, &ben)).await.unwrap().unwrap();
+        let progress = participant.build_and_send_offer(&decrypt_own_share(cluster, &ben)).await.unwrap().unwrap();
         assert_eq!(progress.ceremony.unwrap().accepted.len(), 1);
     });
 }
 
 #[test]
 fn refuses_a_sealed_share_that_was_flipped_or_truncated() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ada).await.unwrap();
         let good = participant.build_offer(&decrypt_own_share(cluster, &ada)).unwrap();
         for at in [0, 40, 1_119, good.sealed_share.len() - 1] {
             let mut sealed = good.sealed_share.to_vec();
@@ -93,12 +99,12 @@ fn refuses_a_sealed_share_that_was_flipped_or_truncated() {
 
 #[test]
 fn refuses_a_duplicate_share() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
-        participant.offer(&decrypt_own_share(cluster, &ada)).await.unwrap().unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ada).await.unwrap();
+        participant.build_and_send_offer(&decrypt_own_share(cluster, &ada)).await.unwrap().unwrap();
         assert_share_refused(
-            participant.offer(&decrypt_own_share(cluster, &ada)).await.unwrap(),
+            participant.build_and_send_offer(&decrypt_own_share(cluster, &ada)).await.unwrap(),
             &ada,
             "accepted before",
         );
@@ -107,15 +113,15 @@ fn refuses_a_duplicate_share() {
 
 #[test]
 fn refuses_an_offer_replayed_from_an_earlier_ceremony() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ada).await.unwrap();
         let taken = participant.build_offer(&decrypt_own_share(cluster, &ada)).unwrap();
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         seal_all(cluster).await;
-        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ada).await.unwrap();
         assert_eq!(
-            code_and_reason(participant.send_offer(taken.clone()).await),
+            error_code_and_reason(participant.send_offer(taken.clone()).await),
             Some((Code::NotFound, "no_ceremony".into()))
         );
         let ceremony = participant.build_offer(&decrypt_own_share(cluster, &ada)).unwrap().ceremony;
@@ -129,11 +135,11 @@ fn refuses_an_offer_replayed_from_an_earlier_ceremony() {
 
 #[test]
 fn refuses_another_custodians_share() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let (ada, ben) = (cluster.custodians[0].clone(), cluster.custodians[1].clone());
-        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ada).await.unwrap();
         assert_share_refused(
-            participant.offer(&decrypt_own_share(cluster, &ben)).await.unwrap(),
+            participant.build_and_send_offer(&decrypt_own_share(cluster, &ben)).await.unwrap(),
             &ada,
             "another custodian holds",
         );
@@ -142,32 +148,36 @@ fn refuses_another_custodians_share() {
 
 #[test]
 fn refuses_a_share_of_another_cluster() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let ada = cluster.custodians[0].clone();
-        let participant = CeremonyParticipant::join(cluster, 1, &ada).await.unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ada).await.unwrap();
         let mine = decrypt_own_share(cluster, &ada);
         let lineage = claviger_core::name::Lineage([7; 32]);
         let context = ShareContext::new(lineage, mine.context().region().clone(), 1, 3, 5).unwrap();
         let foreign = Share::new(context, mine.index(), Secret32::from_fresh(new_drbg().unwrap().fresh())).unwrap();
-        assert_share_refused(participant.offer(&foreign).await.unwrap(), &ada, "an older or a newer share");
+        assert_share_refused(
+            participant.build_and_send_offer(&foreign).await.unwrap(),
+            &ada,
+            "an older or a newer share",
+        );
     });
 }
 
 #[test]
 fn refuses_a_ceremony_to_a_custodian_without_a_share() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let mallory = cluster.callers.issue("custodian", "mallory").unwrap();
         let connection = cluster.connect(1, &mallory).await.unwrap();
-        let answer = code_and_reason(connection.seal().begin_unseal(BeginUnsealRequest {}).await);
+        let answer = error_code_and_reason(connection.seal().begin_unseal(BeginUnsealRequest {}).await);
         assert_eq!(answer, Some((Code::PermissionDenied, "denied".into())));
     });
 }
 
 #[test]
 fn refuses_a_share_relayed_by_a_man_in_the_middle() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let (ada, ben) = (cluster.custodians[0].clone(), cluster.custodians[1].clone());
-        let node = cluster.node(1).unwrap().address();
+        let node = cluster.node(1).unwrap().client_address();
         let proxy = MitmProxy::start(node, &cluster.callers, &ben.credentials).await.unwrap();
         let share = cluster.share_path(&ada);
         let (address, bearer) = (proxy.address, ada.clone());
@@ -177,10 +187,10 @@ fn refuses_a_share_relayed_by_a_man_in_the_middle() {
         // A sealed share alone is longer than a kilobyte.
         assert!(traffic.len() > 2_000, "only {} bytes went by", traffic.len());
         assert!(!traffic.windows(32).any(|window| secret.expose().ends_with(window)), "the share went by in clear");
-        let response = CeremonyParticipant::join(cluster, 1, &ben)
+        let response = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ben)
             .await
             .unwrap()
-            .offer(&decrypt_own_share(cluster, &ben))
+            .build_and_send_offer(&decrypt_own_share(cluster, &ben))
             .await
             .unwrap()
             .unwrap();
@@ -190,15 +200,15 @@ fn refuses_a_share_relayed_by_a_man_in_the_middle() {
 
 #[test]
 fn refuses_to_begin_a_second_ceremony_however_often_it_is_asked() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         let stranger = cluster.connect(1, &cluster.service).await.unwrap();
         for _ in 0..BEGIN_UNSEAL_ATTEMPTS {
-            let answer = code_and_reason(stranger.seal().begin_unseal(BeginUnsealRequest {}).await);
+            let answer = error_code_and_reason(stranger.seal().begin_unseal(BeginUnsealRequest {}).await);
             assert_eq!(answer, Some((Code::PermissionDenied, "denied".into())));
         }
         let ben = cluster.custodians[1].clone();
-        let participant = CeremonyParticipant::join(cluster, 1, &ben).await.unwrap();
-        participant.offer(&decrypt_own_share(cluster, &ben)).await.unwrap().unwrap();
+        let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, &ben).await.unwrap();
+        participant.build_and_send_offer(&decrypt_own_share(cluster, &ben)).await.unwrap().unwrap();
         for n in 0..BEGIN_UNSEAL_ATTEMPTS {
             let operator = cluster.connect(1 + n % 3, &cluster.operator).await.unwrap();
             let begun = operator.seal().begin_unseal(BeginUnsealRequest {}).await.unwrap().into_inner();
@@ -209,10 +219,11 @@ fn refuses_to_begin_a_second_ceremony_however_often_it_is_asked() {
 
 #[test]
 fn refuses_to_open_with_too_few_shares() {
-    run_while_sealed(async |cluster| {
+    run_sealed_and_assert_no_change(async |cluster| {
         for custodian in &cluster.custodians[..THRESHOLD - 1] {
-            let participant = CeremonyParticipant::join(cluster, 1, custodian).await.unwrap();
-            let answer = participant.offer(&decrypt_own_share(cluster, custodian)).await.unwrap().unwrap();
+            let participant = CeremonyParticipant::begin_or_join_ceremony(cluster, 1, custodian).await.unwrap();
+            let answer =
+                participant.build_and_send_offer(&decrypt_own_share(cluster, custodian)).await.unwrap().unwrap();
             assert!(!answer.opened && answer.opened_nodes.is_empty());
         }
         let status = cluster.status().await.unwrap();
@@ -222,8 +233,8 @@ fn refuses_to_open_with_too_few_shares() {
 
 #[test]
 fn refuses_share_files_that_were_changed() {
-    run_test(async {
-        let cluster = ProcessCluster::start(3, "files").await.unwrap();
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::start_uninitialized(3, "files").await.unwrap();
         cluster.initialize().unwrap();
         let ada = &cluster.custodians[0];
         let (file, bad) = (cluster.share_path(ada), cluster.folder.join("bad.share"));
@@ -238,11 +249,12 @@ fn refuses_share_files_that_were_changed() {
         for (what, changed) in changes {
             assert_ne!(changed, text, "{what} changes nothing");
             std::fs::write(&bad, changed).unwrap();
-            let result = ada.offer_share(cluster.nodes[0].address(), &bad).unwrap();
+            let result = ada.offer_share(cluster.nodes[0].client_address(), &bad).unwrap();
             assert_eq!(result.code, 1, "{what}: {}", result.stderr);
         }
-        let theirs = ada.offer_share(cluster.nodes[0].address(), &cluster.share_path(&cluster.custodians[1])).unwrap();
+        let theirs =
+            ada.offer_share(cluster.nodes[0].client_address(), &cluster.share_path(&cluster.custodians[1])).unwrap();
         assert_eq!(theirs.code, 1, "somebody else's file opens with one's own key: {}", theirs.stderr);
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
     });
 }

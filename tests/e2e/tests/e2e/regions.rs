@@ -3,7 +3,7 @@
 
 use claviger_harness::attempts;
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN, THRESHOLD};
-use claviger_harness::fixture::{TEST_KEY, decrypt_as, encrypt, ensure_key, run_test};
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, decrypt_as, encrypt_as_service, ensure_key};
 use claviger_harness::load::{new_client, new_client_for_nodes, spawn_create_key_worker};
 use claviger_harness::ports;
 use claviger_harness::process::LOOK_EVERY;
@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn member_list_shows_locations_even_of_unreachable_nodes() {
-    run_test(async {
-        let mut cluster = ProcessCluster::prepare(3, "regions").unwrap();
+    block_on_test_with_timeout(async {
+        let mut cluster = ProcessCluster::prepare_without_starting(3, "regions").unwrap();
         for (node, location) in [(1, "eu-west"), (3, "us-east")] {
             let environment = &mut cluster.node_mut(node).unwrap().environment;
             environment.push(("CLAVIGERD_NODE_LOCATION".into(), location.into()));
         }
         cluster.start_nodes().await.unwrap();
         cluster.initialize().unwrap();
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         cluster.grant_default_roles().await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
 
-        let tool = cluster.tool_at(1, &cluster.operator).unwrap();
+        let tool = cluster.cli_at_node_as(1, &cluster.operator).unwrap();
         let located = |verb: &str, nodes: &str| {
             let output = tool.run(&["--output", "json", "operator", verb]).unwrap().json().unwrap();
             let nodes = output.pointer(nodes).unwrap().as_array().unwrap().clone();
@@ -43,9 +43,9 @@ fn member_list_shows_locations_even_of_unreachable_nodes() {
         let lost = shown.lines().find(|line| line.starts_with('3')).unwrap();
         assert!(lost.contains("unreachable") && lost.ends_with("us-east"), "{shown}");
 
-        let far = cluster.node(2).unwrap().address();
-        let addresses = format!("{},{};{far}", cluster.node(3).unwrap().address(), ports::free().unwrap());
-        let tool = cluster.tool(&cluster.service).with("CLAVIGER_ADDR", addresses);
+        let far = cluster.node(2).unwrap().client_address();
+        let addresses = format!("{},{};{far}", cluster.node(3).unwrap().client_address(), ports::free().unwrap());
+        let tool = cluster.cli_as(&cluster.service).with("CLAVIGER_ADDR", addresses);
         let sealed = tool.run_with_input(&["encrypt", "--key", TEST_KEY], b"from afar").unwrap();
         assert_eq!(sealed.code, 0, "{}", sealed.stderr);
     });
@@ -56,12 +56,13 @@ const FAR_MS: u64 = 150;
 
 #[test]
 fn a_node_on_another_continent_follows_and_answers() {
-    run_test(async {
-        let (mut cluster, mut regions) = Regions::start("continents", Vec::new()).await.unwrap();
+    block_on_test_with_timeout(async {
+        let (mut cluster, mut regions) =
+            Regions::start_cluster_in_first_region("continents", Vec::new()).await.unwrap();
         regions.link.set_round_trip_ms(FAR_MS);
-        regions.join_nodes(&mut cluster, SimulatedRegion::Second, &[4]).await.unwrap();
+        regions.join_and_open_learners(&mut cluster, SimulatedRegion::Second, &[4]).await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        let sealed = encrypt(&cluster, 1, TEST_KEY, b"from here").await.unwrap();
+        let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"from here").await.unwrap();
         let sent_at = Instant::now();
         let clear = decrypt_as(&cluster, 4, &cluster.service, TEST_KEY, &sealed).await.unwrap();
         assert_eq!(clear, b"from here");
@@ -74,17 +75,17 @@ fn a_node_on_another_continent_follows_and_answers() {
 const TOO_LATE_MS: u64 = 1_500;
 
 /// Kills `lost` while both regions vote, and follows the runbook `region-lost` with `left`.
-async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64; 3]) {
-    let (mut cluster, mut regions) = Regions::start(purpose, Vec::new()).await.unwrap();
+async fn check_recovery_from_loss_mid_switch(purpose: &str, lost: [u64; 3], left: [u64; 3]) {
+    let (mut cluster, mut regions) = Regions::start_cluster_in_first_region(purpose, Vec::new()).await.unwrap();
     regions.link.set_round_trip_ms(40);
-    regions.join_nodes(&mut cluster, SimulatedRegion::Second, &[4, 5, 6]).await.unwrap();
+    regions.join_and_open_learners(&mut cluster, SimulatedRegion::Second, &[4, 5, 6]).await.unwrap();
     ensure_key(&cluster, TEST_KEY).await.unwrap();
-    let sealed = encrypt(&cluster, 1, TEST_KEY, b"before").await.unwrap();
-    cluster.wait_for_feature_level().await.unwrap();
+    let sealed = encrypt_as_service(&cluster, 1, TEST_KEY, b"before").await.unwrap();
+    cluster.wait_for_newest_feature_level().await.unwrap();
     let near = new_client_for_nodes(&cluster, &[1, 2, 3], &cluster.administrator).unwrap();
     let writer =
         spawn_create_key_worker(near.clone(), "tenants/default/keys/k", &cluster.folder.join("logs/k.jsonl")).unwrap();
-    writer.wait_for_successes(20).await.unwrap();
+    writer.wait_for_more_successes(20).await.unwrap();
 
     near.move_votes(&[4, 5, 6], &[1, 2, 3]).await.unwrap();
     regions.link.set_round_trip_ms(TOO_LATE_MS);
@@ -96,7 +97,7 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
         cluster.node_mut(node).unwrap().kill().unwrap();
     }
     cluster.nodes.retain(|node| left.contains(&node.id()));
-    let journal = writer.stop().await.unwrap();
+    let journal = writer.stop_and_get_journal_path().await.unwrap();
 
     let status = cluster.status().await.unwrap();
     let furthest = status.nodes.iter().max_by_key(|node| (node.last_log_index, node.node == status.leader));
@@ -105,8 +106,10 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
     let stay: Vec<u64> = left.into_iter().filter(|node| *node != survivor).collect();
     let digest = recovery::request_mandate(&cluster, survivor, &stay).unwrap();
     let others = format!("{},{}", stay[0], stay[1]);
-    let shown =
-        cluster.tool_at(survivor, &cluster.administrator).unwrap().must(&["operator", "recover", "--with", &others]);
+    let shown = cluster
+        .cli_at_node_as(survivor, &cluster.administrator)
+        .unwrap()
+        .must(&["operator", "recover", "--with", &others]);
     let location = &status.nodes.iter().find(|node| node.node == survivor).unwrap().location;
     assert!(
         shown.unwrap().text().contains(&format!("\nlocation    {location},")),
@@ -116,9 +119,9 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
         recovery::sign_mandate(&cluster, survivor, who, &cluster.share_path(who), &digest).unwrap();
     }
     recovery::restart_after_mandate(&mut cluster, survivor).await.unwrap();
-    cluster.open().await.unwrap();
+    cluster.open_with_shares().await.unwrap();
     let promoted = format!("{},{}", stay[0], stay[1]);
-    cluster.tool(&cluster.administrator).must(&["operator", "promote", &promoted, "--wait", "60"]).unwrap();
+    cluster.cli_as(&cluster.administrator).must(&["operator", "promote", &promoted, "--wait", "60"]).unwrap();
 
     let reader = new_client(&cluster, &cluster.administrator).unwrap();
     for written in attempts::read_journal(&journal).unwrap().into_iter().filter(|attempt| attempt.ok) {
@@ -132,10 +135,10 @@ async fn lose_a_region_during_a_switch(purpose: &str, lost: [u64; 3], left: [u64
 
 #[test]
 fn old_region_recovers_when_the_new_one_is_lost_during_a_switch() {
-    run_test(lose_a_region_during_a_switch("new-lost", [4, 5, 6], [1, 2, 3]));
+    block_on_test_with_timeout(check_recovery_from_loss_mid_switch("new-lost", [4, 5, 6], [1, 2, 3]));
 }
 
 #[test]
 fn new_region_recovers_when_the_old_one_is_lost_during_a_switch() {
-    run_test(lose_a_region_during_a_switch("old-lost", [1, 2, 3], [4, 5, 6]));
+    block_on_test_with_timeout(check_recovery_from_loss_mid_switch("old-lost", [1, 2, 3], [4, 5, 6]));
 }

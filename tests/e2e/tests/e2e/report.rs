@@ -2,7 +2,7 @@
 
 use claviger_harness::ProcessCluster;
 use claviger_harness::approval::run_with_approvals;
-use claviger_harness::dev_node::{start_dev, wait_for_banner};
+use claviger_harness::dev_node::{spawn_dev_node, wait_until_open_and_parse_banner};
 use claviger_harness::folder::Folder;
 use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::security_key::{FakeSecurityKey, PIN};
@@ -10,7 +10,7 @@ use claviger_harness::tool::Tool;
 use serde_json::Value;
 
 /// The report, and the ids of its lines that are `missing`.
-fn run_report(tool: &Tool, options: &[&str], exit: i32) -> (Value, String) {
+fn run_report_and_list_missing(tool: &Tool, options: &[&str], exit: i32) -> (Value, String) {
     let result = tool.run(&[&["report", "--output", "json"], options].concat()).unwrap();
     assert_eq!(result.code, exit, "{}", result.stderr);
     let report = result.json().unwrap();
@@ -23,20 +23,20 @@ fn run_report(tool: &Tool, options: &[&str], exit: i32) -> (Value, String) {
     (report, missing)
 }
 
-fn report_line<'a>(report: &'a Value, id: &str) -> &'a Value {
+fn find_report_line_by_id<'a>(report: &'a Value, id: &str) -> &'a Value {
     report["lines"].as_array().unwrap().iter().find(|line| line["id"] == id).unwrap()
 }
 
 #[tokio::test]
 async fn report_shows_fixed_gaps_and_trusts_no_incomplete_log() {
     let mut cluster = ProcessCluster::start_open(3, "evidence").await.unwrap();
-    cluster.wait_for_feature_level().await.unwrap();
-    let (device, auditor) = (FakeSecurityKey::new(&cluster.folder).unwrap(), cluster.tool(&cluster.auditor));
+    cluster.wait_for_newest_feature_level().await.unwrap();
+    let (device, auditor) = (FakeSecurityKey::new(&cluster.folder).unwrap(), cluster.cli_as(&cluster.auditor));
     let (root, billing) =
-        (device.with_pin(cluster.tool(&cluster.administrator), PIN), identity_uri("service", "billing"));
-    let (before, missing) = run_report(&auditor, &[], 0);
+        (device.plug_into_with_pin(cluster.cli_as(&cluster.administrator), PIN), identity_uri("service", "billing"));
+    let (before, missing) = run_report_and_list_missing(&auditor, &[], 0);
     assert_eq!(missing.replace("signed_logs ", ""), "named_keys second_factor shares_verified dual_control snapshots");
-    assert!(cluster.tool(&cluster.service).run(&["report"]).unwrap().stderr.contains("may not call"));
+    assert!(cluster.cli_as(&cluster.service).run(&["report"]).unwrap().stderr.contains("may not call"));
 
     let (key, snapshot) =
         (device.generate_key("claviger", "-t ed25519-sk -O verify-required").unwrap(), cluster.folder.join("snapshot"));
@@ -54,29 +54,30 @@ async fn report_shows_fixed_gaps_and_trusts_no_incomplete_log() {
         let args =
             ["custodian", "rehearse", path(&cluster.share_path(custodian)), "--identity", path(&custodian.private)]
                 .map(String::from);
-        cluster.tool(&custodian.credentials).must(&args).unwrap();
+        cluster.cli_as(&custodian.credentials).must(&args).unwrap();
     }
-    let (after, missing) = run_report(&auditor, &[], 0);
+    let (after, missing) = run_report_and_list_missing(&auditor, &[], 0);
     assert_eq!(
-        (&*missing, &report_line(&after, "rights_changes")["details"][0]["call"]),
+        (&*missing, &find_report_line_by_id(&after, "rights_changes")["details"][0]["call"]),
         ("", &"SetSecurityKeyPolicy".into())
     );
-    assert_eq!(report_line(&after, "dual_control")["details"][0]["signatures_verified"], "dan and eve");
+    assert_eq!(find_report_line_by_id(&after, "dual_control")["details"][0]["signatures_verified"], "dan and eve");
 
     // Since the second report only the auditor has called. Since the first, the administrator has too, and the program got a right.
-    let (later, missing) = run_report(&auditor, &["--since", after["time"].as_str().unwrap()], 0);
+    let (later, missing) = run_report_and_list_missing(&auditor, &["--since", after["time"].as_str().unwrap()], 0);
     assert_eq!(
-        (&*missing, report_line(&later, "unused_roles")["details"].as_array().unwrap().len()),
+        (&*missing, find_report_line_by_id(&later, "unused_roles")["details"].as_array().unwrap().len()),
         ("unused_roles snapshots", 3)
     );
     assert_eq!(
-        run_report(&auditor, &["--since", before["time"].as_str().unwrap()], 0).0["lines"][2]["details"][0]["identity"],
+        run_report_and_list_missing(&auditor, &["--since", before["time"].as_str().unwrap()], 0).0["lines"][2]["details"]
+            [0]["identity"],
         identity_uri("operator", "olga")
     );
 
     cluster.node_mut(3).unwrap().kill().unwrap();
     let page = cluster.folder.join("report.html");
-    let (partial, missing) = run_report(&auditor, &["--html", path(&page)], 1);
+    let (partial, missing) = run_report_and_list_missing(&auditor, &["--html", path(&page)], 1);
     assert_eq!(missing, "unused_roles rights_changes signed_logs log_retention refused_calls replicas snapshots");
     assert_eq!(partial["incomplete"][0], "records of node 3 are missing");
     assert!(
@@ -88,8 +89,12 @@ async fn report_shows_fixed_gaps_and_trusts_no_incomplete_log() {
 #[test]
 fn report_of_a_development_node_lists_custody_as_missing() {
     let folder = Folder::new("evidence-dev").unwrap();
-    let mut node = start_dev(&folder, &folder.join("node")).unwrap();
-    let (report, missing) = run_report(&wait_for_banner(&folder, &mut node).unwrap().administrator, &[], 0);
+    let mut node = spawn_dev_node(&folder, &folder.join("node")).unwrap();
+    let (report, missing) = run_report_and_list_missing(
+        &wait_until_open_and_parse_banner(&folder, &mut node).unwrap().administrator,
+        &[],
+        0,
+    );
     assert!(
         missing.contains("split_root_key custodian_duties shares_verified dual_control")
             && missing.contains("replicas"),

@@ -3,7 +3,7 @@
 
 use claviger_harness::attempts;
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::fixture::{TEST_KEY, check_round_trip, ensure_key, run_test};
+use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, ensure_key};
 use claviger_harness::folder::Folder;
 use claviger_harness::load::{self, LoadWorker};
 use claviger_harness::tool::binary;
@@ -46,12 +46,12 @@ impl RestartScript {
         std::fs::set_permissions(&systemctl, PermissionsExt::from_mode(0o755)).unwrap();
         let programs = binary("claviger").unwrap();
         let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
-        let tool = cluster.tool(&cluster.operator).with("PATH", path).with("SYSTEMCTL", &systemctl);
+        let tool = cluster.cli_as(&cluster.operator).with("PATH", path).with("SYSTEMCTL", &systemctl);
         let tool = tool.with("LOOK_EVERY_S", "0.2").with("WAIT_OPEN_S", "120").with("WAIT_CAUGHT_UP_S", "120");
         let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/rolling-restart.sh"));
         let nodes = cluster.nodes.iter().map(|node| format!("{0}=unit:node-{0}", node.id()));
         command.args(nodes).current_dir(cluster.folder.path()).stdout(Stdio::piped());
-        let mut child = tool.apply_env(&mut command).spawn().unwrap();
+        let mut child = tool.apply_env_to(&mut command).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let (sender, output_lines) = mpsc::unbounded_channel();
         std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
@@ -77,17 +77,17 @@ fn write_pid_file(cluster: &ProcessCluster, id: u64) {
 }
 
 /// Restarts a node as its supervisor would, and tells the fake `systemctl`.
-async fn restart_node(cluster: &mut ProcessCluster, id: u64) {
-    cluster.node_mut(id).unwrap().stop(STOP_WITHIN).unwrap();
-    cluster.restart_node(id).await.unwrap();
+async fn restart_node_as_supervisor(cluster: &mut ProcessCluster, id: u64) {
+    cluster.node_mut(id).unwrap().stop_gracefully(STOP_WITHIN).unwrap();
+    cluster.start_stopped_node(id).await.unwrap();
     write_pid_file(cluster, id);
     std::fs::write(cluster.folder.join(format!("node-{id}.restarted")), "").unwrap();
 }
 
 /// Asserts that the worker still makes progress, and that none of its calls failed.
-async fn assert_no_call_failed(worker: LoadWorker) {
-    worker.wait_for_successes(3).await.unwrap();
-    let attempts = attempts::read_journal(&worker.stop().await.unwrap()).unwrap();
+async fn stop_worker_and_assert_no_failure(worker: LoadWorker) {
+    worker.wait_for_more_successes(3).await.unwrap();
+    let attempts = attempts::read_journal(&worker.stop_and_get_journal_path().await.unwrap()).unwrap();
     let failed: Vec<_> = attempts.iter().filter(|attempt| !attempt.ok).collect();
     assert!(failed.is_empty(), "of {} calls: {failed:?}", attempts.len());
 }
@@ -96,15 +96,15 @@ async fn assert_no_call_failed(worker: LoadWorker) {
 async fn add_and_remove_node(cluster: &mut ProcessCluster) {
     cluster.join_new_node(4).await.unwrap();
     let joined = |nodes: &[NodeStatus]| nodes.iter().any(|node| node.node == 4 && node.seated);
-    cluster.wait_for_nodes("joined", joined).await.unwrap();
-    cluster.tool(&cluster.administrator).must(&["operator", "remove", "4", "--yes"]).unwrap();
+    cluster.wait_for_node_statuses("joined", joined).await.unwrap();
+    cluster.cli_as(&cluster.administrator).must(&["operator", "remove", "4", "--yes"]).unwrap();
     cluster.node_mut(4).unwrap().wait_for_exit(STOP_WITHIN).unwrap();
     cluster.nodes.pop();
 }
 
 #[test]
 fn a_cluster_is_restarted_node_by_node_and_no_call_fails() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "rolling").await.unwrap();
         add_and_remove_node(&mut cluster).await;
         ensure_key(&cluster, TEST_KEY).await.unwrap();
@@ -123,17 +123,17 @@ fn a_cluster_is_restarted_node_by_node_and_no_call_fails() {
         let mut last = String::new();
         while let Some(line) = script.output_lines.recv().await {
             if line.contains("Custodians open it now") {
-                cluster.open().await.unwrap();
+                cluster.open_with_shares().await.unwrap();
             } else if let Some(id) = line.strip_suffix(" restarts").and_then(|line| line.rsplit(' ').next()) {
-                restart_node(&mut cluster, id.parse().unwrap()).await;
+                restart_node_as_supervisor(&mut cluster, id.parse().unwrap()).await;
             }
             last = line;
         }
         assert!(script.child.wait().unwrap().success(), "{last}");
         assert_eq!(last, "rolling-restart: done: the cluster is whole, and nodes 1 2 3 were restarted");
-        assert_no_call_failed(encrypting).await;
-        assert_no_call_failed(creating).await;
+        stop_worker_and_assert_no_failure(encrypting).await;
+        stop_worker_and_assert_no_failure(creating).await;
         assert!(cluster.nodes.iter().filter_map(|node| node.pid()).all(|pid| !before.contains(&pid)));
-        check_round_trip(&cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&cluster).await.unwrap();
     });
 }

@@ -3,38 +3,43 @@
 mod certificates;
 mod runbook_shell;
 
-use claviger_harness::ceremony::open_share;
+use claviger_harness::ceremony::decrypt_share_file;
 use claviger_harness::cluster::SETTLED_WITHIN;
-use claviger_harness::fixture::{TEST_KEY, check_round_trip, decrypt_as, encrypt, ensure_key, run_test};
+use claviger_harness::fixture::{
+    TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service, ensure_key,
+};
 use claviger_harness::node::NodeProcess;
 use claviger_harness::openpgp::GpgKeyring;
 use claviger_harness::pki::identity_uri;
 use claviger_harness::process::LOOK_EVERY;
 use claviger_harness::s3::S3Bucket;
 use claviger_proto::v1::{MemberRole, NodeStatus, SealState};
-use runbook_shell::{CodeBlock, RunbookShell, has_state, lineage_hex};
+use runbook_shell::{CodeBlock, RunbookShell, lineage_hex, node_has_seal_state};
 use std::path::Path;
 use std::time::Instant;
 
 #[test]
 fn a_node_that_was_restarted_is_opened() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-restarted").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-restarted").await;
         shell.cluster.node_mut(2).unwrap().kill().unwrap();
-        shell.cluster.restart_node(2).await.unwrap();
-        assert!(has_state(&shell.node_statuses().await, 2, SealState::Sealed));
+        shell.cluster.start_stopped_node(2).await.unwrap();
+        assert!(node_has_seal_state(&shell.node_statuses().await, 2, SealState::Sealed));
         shell.follow_runbook("restarted").await;
-        assert!(has_state(&shell.node_statuses().await, 2, SealState::Open));
-        check_round_trip(&shell.cluster).await.unwrap();
+        assert!(node_has_seal_state(&shell.node_statuses().await, 2, SealState::Open));
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 
 #[test]
 fn a_lost_node_is_replaced_and_the_new_one_is_opened() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-lost").await.with_variable("LOST", 3).with_variable("NEW", 4);
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
-        shell.roll_back_disk(3).await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-lost")
+            .await
+            .with_variable("LOST", 3)
+            .with_variable("NEW", 4);
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+        shell.roll_back_disk_and_assert_exit(3).await;
         shell.cluster.nodes.retain(|node| node.id() != 3);
         shell.follow_runbook("old-disk").await;
         shell.follow_runbook("lost-node").await;
@@ -47,18 +52,21 @@ fn a_lost_node_is_replaced_and_the_new_one_is_opened() {
 
 #[test]
 fn node_with_a_damaged_disk_reports_it_and_is_replaced() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-damaged").await.with_variable("LOST", 2).with_variable("NEW", 4);
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-damaged")
+            .await
+            .with_variable("LOST", 2)
+            .with_variable("NEW", 4);
         let node = shell.cluster.node_mut(2).unwrap();
         node.kill().unwrap();
         corrupt_manifests(&node.settings.data);
         let node = shell.cluster.nodes.iter_mut().find(|node| node.id() == 2).unwrap();
-        node.start(&shell.cluster.folder).unwrap();
+        node.spawn(&shell.cluster.folder).unwrap();
         let (status, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
         assert!(status == 3 && log.contains("is damaged"), "{status}: {log}");
         shell.cluster.nodes.retain(|node| node.id() != 2);
         shell.follow_runbook("lost-node").await;
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 
@@ -81,15 +89,15 @@ fn corrupt_manifests(data: &Path) {
 
 #[test]
 fn three_nodes_become_five_one_of_them_moves_and_another_leaves() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-five").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-five").await;
         for id in [4, 5] {
             shell = shell.with_variable("NEW", id);
             shell.follow_runbook("grow-to-five").await;
         }
         assert_eq!(shell.node_statuses().await.iter().filter(|node| node.votes).count(), 5);
         shell.follow_runbook("move-node").await;
-        assert!(has_state(&shell.node_statuses().await, 5, SealState::Open));
+        assert!(node_has_seal_state(&shell.node_statuses().await, 5, SealState::Open));
         shell = shell.with_variable("GONE", 2);
         shell.follow_runbook("remove-node").await;
         let (status, log) = shell.cluster.node_mut(2).unwrap().wait_for_exit(SETTLED_WITHIN).unwrap();
@@ -102,15 +110,17 @@ fn three_nodes_become_five_one_of_them_moves_and_another_leaves() {
 
 #[test]
 fn a_node_in_a_second_region_stores_and_answers_and_does_not_vote() {
-    run_test(async {
-        let mut shell =
-            RunbookShell::start("runbook-second-region").await.with_variable("CLAVIGERD_NODE_LOCATION", "eu-west");
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-second-region")
+            .await
+            .with_variable("CLAVIGERD_NODE_LOCATION", "eu-west");
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
         shell = shell.with_variable("NEW", 4);
         shell.follow_runbook("second-region").await;
         // The other nodes learn its location a moment later.
         let is_far = |node: &NodeStatus| node.node == 4 && !node.votes && node.location == "eu-west";
-        let found = shell.cluster.wait_for_nodes("in its region", |nodes| nodes.iter().any(is_far)).await.unwrap();
+        let found =
+            shell.cluster.wait_for_node_statuses("in its region", |nodes| nodes.iter().any(is_far)).await.unwrap();
         assert!(found.nodes.iter().any(|node| node.node == 4 && node.state() == SealState::Open));
         assert_eq!(decrypt_as(&shell.cluster, 4, &shell.cluster.service, TEST_KEY, &sealed).await.unwrap(), b"before");
     });
@@ -118,14 +128,16 @@ fn a_node_in_a_second_region_stores_and_answers_and_does_not_vote() {
 
 #[test]
 fn all_votes_move_to_other_nodes_and_back() {
-    run_test(async {
-        let mut shell =
-            RunbookShell::start("runbook-switch").await.with_variable("COME", "4,5,6").with_variable("GO", "1,2,3");
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-switch")
+            .await
+            .with_variable("COME", "4,5,6")
+            .with_variable("GO", "1,2,3");
         for id in [4, 5, 6] {
             shell.cluster.join_new_node(id).await.unwrap();
         }
         let joined = |nodes: &[NodeStatus]| nodes.iter().filter(|node| node.reachable && node.seated).count() == 6;
-        shell.cluster.wait_for_nodes("joined", joined).await.unwrap();
+        shell.cluster.wait_for_node_statuses("joined", joined).await.unwrap();
         shell.follow_runbook("switch-region").await;
         let voters: Vec<u64> =
             shell.node_statuses().await.iter().filter(|node| node.votes).map(|node| node.node).collect();
@@ -135,25 +147,27 @@ fn all_votes_move_to_other_nodes_and_back() {
 
 #[test]
 fn new_shares_are_dealt_and_open_a_node_that_was_restarted() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-new-shares").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-new-shares").await;
         shell.follow_runbook("new-shares").await;
         shell.cluster.node_mut(2).unwrap().kill().unwrap();
-        shell.cluster.restart_node(2).await.unwrap();
+        shell.cluster.start_stopped_node(2).await.unwrap();
         let ada = shell.cluster.custodians[0].clone();
-        let old = ada.offer_share(shell.cluster.node(2).unwrap().address(), &shell.cluster.share_path(&ada)).unwrap();
+        let old =
+            ada.offer_share(shell.cluster.node(2).unwrap().client_address(), &shell.cluster.share_path(&ada)).unwrap();
         assert!(old.code == 1 && old.stderr.contains("opens nothing now"), "{}", old.stderr);
         shell.follow_runbook("restarted").await;
-        assert!(has_state(&shell.node_statuses().await, 2, SealState::Open));
-        check_round_trip(&shell.cluster).await.unwrap();
+        assert!(node_has_seal_state(&shell.node_statuses().await, 2, SealState::Open));
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 
 #[test]
 fn a_cluster_whose_old_shares_were_destroyed_too_early_is_saved_while_it_is_open() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-shares-lost").await.with_variable("KEY", TEST_KEY);
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+    block_on_test_with_timeout(async {
+        let mut shell =
+            RunbookShell::start_with_open_cluster("runbook-shares-lost").await.with_variable("KEY", TEST_KEY);
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
         std::fs::write(shell.cluster.folder.join("letter.clav"), &sealed).unwrap();
         shell.destroy_old_shares_too_early();
         let late = shell.cluster.custodians[4].uri();
@@ -174,10 +188,10 @@ fn a_cluster_whose_old_shares_were_destroyed_too_early_is_saved_while_it_is_open
 
 #[test]
 fn a_share_is_read_with_age_and_gpg_alone() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-share").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-share").await;
         let (ada, ben) = (shell.cluster.custodians[0].clone(), shell.cluster.custodians[1].clone());
-        let shares = [&ada, &ben].map(|who| open_share(who, &shell.cluster.share_path(who)).unwrap());
+        let shares = [&ada, &ben].map(|who| decrypt_share_file(who, &shell.cluster.share_path(who)).unwrap());
         let (keys, folder) =
             (GpgKeyring::create(shell.cluster.folder.path()).unwrap(), shell.cluster.folder.path().to_owned());
         keys.generate_key("ben").unwrap();
@@ -194,24 +208,24 @@ fn a_share_is_read_with_age_and_gpg_alone() {
 
 #[test]
 fn nodes_with_hsms_open_unattended() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-hsm").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-hsm").await;
         shell.follow_runbook("hsm").await;
         shell.cluster.nodes.iter_mut().for_each(|node| _ = node.kill().unwrap());
         shell.cluster.start_nodes().await.unwrap();
         shell.wait_until_all_open().await;
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 
 #[test]
 fn cluster_is_backed_up_sealed_and_opened_again() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-seal").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-seal").await;
         let lineage = lineage_hex(&shell.cluster).await;
         shell = shell.with_variable("LINEAGE", lineage).with_variable("AUDITOR", identity_uri("operator", "audit"));
         shell.follow_runbook("keep-a-snapshot").await;
-        let bucket = S3Bucket::start(&shell.cluster.folder).unwrap();
+        let bucket = S3Bucket::start_server_and_create_bucket(&shell.cluster.folder).unwrap();
         for (name, value) in bucket.environment() {
             shell = shell.with_variable(name, value);
         }
@@ -230,34 +244,34 @@ fn cluster_is_backed_up_sealed_and_opened_again() {
         shell.run_block("a sealed cluster", &CodeBlock { who: "auditor".into(), code: sealed.into() });
         assert!([1, 2, 3].iter().all(|id| shell.cluster.node(*id).is_ok()));
         let nodes = shell.node_statuses().await;
-        assert!([1, 2, 3].iter().all(|id| has_state(&nodes, *id, SealState::Sealed)), "{nodes:?}");
+        assert!([1, 2, 3].iter().all(|id| node_has_seal_state(&nodes, *id, SealState::Sealed)), "{nodes:?}");
         shell.follow_runbook("restarted").await;
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 
 #[test]
 fn single_survivor_recovers_from_quorum_loss_and_grows_again() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-quorum").await;
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
-        let survivor = shell.cluster.node(1).unwrap().address();
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-quorum").await;
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+        let survivor = shell.cluster.node(1).unwrap().client_address();
         shell = shell.with_variable("SURVIVOR", survivor);
         let refused =
-            shell.tool_for("operator").run(&["operator", "recover", "--addr", &survivor.to_string()]).unwrap();
+            shell.tool_for_person("operator").run(&["operator", "recover", "--addr", &survivor.to_string()]).unwrap();
         assert!(refused.code != 0 && refused.stderr.contains("still answer"), "{}", refused.text());
         for id in [2, 3] {
             shell.cluster.node_mut(id).unwrap().kill().unwrap();
         }
-        let status = shell.tool_for("operator").run(&["operator", "status"]).unwrap();
+        let status = shell.tool_for_person("operator").run(&["operator", "status"]).unwrap();
         assert!(status.code == 3 && status.text().contains("NO MAJORITY: 2 of 3 nodes"), "{}", status.text());
         let mut lost = shell.cluster.nodes.split_off(1);
         shell.follow_runbook("quorum-lost").await;
         let clear = decrypt_as(&shell.cluster, 1, &shell.cluster.service, TEST_KEY, &sealed).await.unwrap();
         assert_eq!(clear, b"before");
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
         // The lost nodes come back together. By their own member list they would be a majority.
-        lost.iter_mut().for_each(|node| node.start(&shell.cluster.folder).unwrap());
+        lost.iter_mut().for_each(|node| node.spawn(&shell.cluster.folder).unwrap());
         for node in &mut lost {
             let (_, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
             assert!(log.contains("this node was removed from its cluster"), "{log}");
@@ -271,17 +285,19 @@ fn single_survivor_recovers_from_quorum_loss_and_grows_again() {
 
 #[test]
 fn second_region_recovers_when_the_first_is_lost() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-region-lost").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-region-lost").await;
         for id in [4, 5, 6] {
             shell.cluster.join_new_node(id).await.unwrap();
         }
-        let joined = |nodes: &[NodeStatus]| [4, 5, 6].iter().all(|id| has_state(nodes, *id, SealState::Sealed));
-        shell.cluster.wait_for_nodes("joined and sealed", joined).await.unwrap();
-        shell.cluster.open().await.unwrap();
-        let (sealed, since) = (encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap(), Instant::now());
+        let joined =
+            |nodes: &[NodeStatus]| [4, 5, 6].iter().all(|id| node_has_seal_state(nodes, *id, SealState::Sealed));
+        shell.cluster.wait_for_node_statuses("joined and sealed", joined).await.unwrap();
+        shell.cluster.open_with_shares().await.unwrap();
+        let (sealed, since) =
+            (encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap(), Instant::now());
         // Wait until all members can read the mandate, and the remote nodes have caught up.
-        while !shell.are_all_caught_up().await {
+        while !shell.are_all_ready_for_multi_node_mandate().await {
             assert!(since.elapsed() < SETTLED_WITHIN, "the remote nodes do not catch up");
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -294,7 +310,7 @@ fn second_region_recovers_when_the_first_is_lost() {
         let far = status.nodes.iter().filter(|node| node.reachable);
         let survivor = far.max_by_key(|node| node.last_log_index).unwrap().node;
         let stay: Vec<String> = [4, 5, 6].iter().filter(|id| **id != survivor).map(u64::to_string).collect();
-        let address = shell.cluster.node(survivor).unwrap().address();
+        let address = shell.cluster.node(survivor).unwrap().client_address();
         shell = shell.with_variable("SURVIVOR", address).with_variable("STAY", stay.join(","));
         shell.follow_runbook("region-lost").await;
         for id in [4, 5, 6] {
@@ -304,8 +320,8 @@ fn second_region_recovers_when_the_first_is_lost() {
         let voters: Vec<u64> =
             shell.node_statuses().await.iter().filter(|node| node.votes).map(|node| node.node).collect();
         assert_eq!(voters, [4, 5, 6]);
-        check_round_trip(&shell.cluster).await.unwrap();
-        lost.iter_mut().for_each(|node| node.start(&shell.cluster.folder).unwrap());
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
+        lost.iter_mut().for_each(|node| node.spawn(&shell.cluster.folder).unwrap());
         for node in &mut lost {
             let (_, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
             assert!(log.contains("this node was removed from its cluster"), "{log}");
@@ -315,9 +331,9 @@ fn second_region_recovers_when_the_first_is_lost() {
 
 #[test]
 fn two_separately_recovered_nodes_exit_when_they_meet_and_one_is_kept() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-torn").await;
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-torn").await;
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
         for id in [2, 3] {
             shell.cluster.node_mut(id).unwrap().kill().unwrap();
         }
@@ -326,28 +342,28 @@ fn two_separately_recovered_nodes_exit_when_they_meet_and_one_is_kept() {
         kept.kill().unwrap();
         lost.retain(|node| node.id() == 2);
         shell.cluster.nodes = lost;
-        shell.cluster.restart_node(2).await.unwrap();
+        shell.cluster.start_stopped_node(2).await.unwrap();
         let (mut shell, _) = shell.recover_single_node(2).await;
-        kept.start(&shell.cluster.folder).unwrap();
+        kept.spawn(&shell.cluster.folder).unwrap();
         for node in shell.cluster.nodes.iter_mut().chain([&mut kept]) {
             let (_, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
             assert!(log.contains("two nodes have each begun generation 2"), "{log}");
         }
-        let address = kept.address();
+        let address = kept.client_address();
         shell.cluster.nodes = vec![kept];
         shell = shell.with_variable("SURVIVOR", address);
         shell.follow_runbook("torn").await;
         let clear = decrypt_as(&shell.cluster, 1, &shell.cluster.service, TEST_KEY, &sealed).await.unwrap();
         assert_eq!(clear, b"before");
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 
 #[test]
 fn new_node_recovers_the_cluster_from_a_snapshot() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-restore").await;
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-restore").await;
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
         let lineage = lineage_hex(&shell.cluster).await;
         shell = shell.with_variable("LINEAGE", lineage).with_variable("NEW", 9);
         shell.follow_runbook("keep-a-snapshot").await;
@@ -361,15 +377,15 @@ fn new_node_recovers_the_cluster_from_a_snapshot() {
         shell.peers.clear();
         let clear = decrypt_as(&shell.cluster, 9, &shell.cluster.service, TEST_KEY, &sealed).await.unwrap();
         assert_eq!(clear, b"before");
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
         assert!(
-            encrypt(&shell.cluster, 9, "tenants/default/keys/after", b"x").await.is_err(),
+            encrypt_as_service(&shell.cluster, 9, "tenants/default/keys/after", b"x").await.is_err(),
             "what came after is lost"
         );
         shell.cluster.node_mut(9).unwrap().kill().unwrap();
-        shell.cluster.restart_node(9).await.unwrap();
+        shell.cluster.start_stopped_node(9).await.unwrap();
         let (ada, newer) = (shell.cluster.custodians[0].clone(), shell.cluster.folder.join("ada.newer"));
-        let newer = ada.offer_share(shell.cluster.node(9).unwrap().address(), &newer).unwrap();
+        let newer = ada.offer_share(shell.cluster.node(9).unwrap().client_address(), &newer).unwrap();
         assert!(
             newer.code == 1 && newer.stderr.contains("epoch"),
             "only the shares from the time of the snapshot open it: {}",
@@ -383,10 +399,12 @@ fn new_node_recovers_the_cluster_from_a_snapshot() {
 
 #[test]
 fn restore_rehearsal_does_not_disturb_the_running_cluster() {
-    run_test(async {
-        let mut shell =
-            RunbookShell::start("runbook-rehearsal").await.with_variable("KEY", TEST_KEY).with_variable("NEW", 9);
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"known").await.unwrap();
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-rehearsal")
+            .await
+            .with_variable("KEY", TEST_KEY)
+            .with_variable("NEW", 9);
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"known").await.unwrap();
         std::fs::write(shell.cluster.folder.join("letter.clav"), &sealed).unwrap();
         let lineage = lineage_hex(&shell.cluster).await;
         shell = shell.with_variable("LINEAGE", lineage).with_variable("BACKUPS", "backups");
@@ -397,20 +415,20 @@ fn restore_rehearsal_does_not_disturb_the_running_cluster() {
         assert_eq!(std::fs::read(shell.cluster.folder.join("letter.txt")).unwrap(), b"known");
         // Now the copy is in its second generation. The custodians' tools must not remember that.
         shell.cluster.node_mut(9).unwrap().kill().unwrap();
-        shell.cluster.restart_node(9).await.unwrap();
+        shell.cluster.start_stopped_node(9).await.unwrap();
         shell.follow_runbook("restarted").await;
         let mut copy = shell.cluster.nodes.remove(0);
         copy.kill().unwrap();
         copy.settings.members.extend_from_slice(&real[0].settings.members);
         copy.write_config().unwrap();
-        copy.start(&shell.cluster.folder).unwrap();
+        copy.spawn(&shell.cluster.folder).unwrap();
         let (status, log) = copy.wait_for_exit(SETTLED_WITHIN).unwrap();
         assert!(status == 3 && log.contains("has reached the real cluster"), "{status}: {log}");
         shell.cluster.nodes = real;
         shell.cluster.node_mut(2).unwrap().kill().unwrap();
-        shell.cluster.restart_node(2).await.unwrap();
+        shell.cluster.start_stopped_node(2).await.unwrap();
         shell.follow_runbook("restarted").await;
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 

@@ -3,7 +3,7 @@
 
 use claviger_harness::attempts;
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::fixture::run_test;
+use claviger_harness::fixture::block_on_test_with_timeout;
 use claviger_harness::load::{self, LoadWorker, new_client};
 use claviger_harness::process::LOOK_EVERY;
 use claviger_proto::v1::{GetKeyRequest, GetSealStatusRequest, SealState};
@@ -34,14 +34,14 @@ struct LoadedCluster {
 
 impl LoadedCluster {
     async fn start(purpose: &str, kept_entries: u64) -> LoadedCluster {
-        let mut cluster = ProcessCluster::prepare(3, purpose).unwrap();
+        let mut cluster = ProcessCluster::prepare_without_starting(3, purpose).unwrap();
         for node in &mut cluster.nodes {
             node.settings.extra_toml = format!("{SMALL_RAFT_LIMITS}keep_entries_max = {kept_entries}\n");
             node.write_config().unwrap();
         }
         cluster.start_nodes().await.unwrap();
         cluster.initialize().unwrap();
-        cluster.open().await.unwrap();
+        cluster.open_with_shares().await.unwrap();
         cluster.grant_default_roles().await.unwrap();
         let writers = (0..WRITERS).map(|n| {
             let journal = cluster.folder.join(format!("writer-{n}.jsonl"));
@@ -57,7 +57,7 @@ impl LoadedCluster {
     }
 
     /// Kills a follower, and waits until what it needs is gone from the log.
-    async fn kill_follower_and_compact_log(&mut self) -> u64 {
+    async fn kill_follower_and_await_compaction(&mut self) -> u64 {
         let (leader, _) = self.cluster.wait_for_leader(None).await.unwrap();
         let lagging = (1..=3).find(|id| *id != leader).unwrap();
         self.cluster.node_mut(lagging).unwrap().kill().unwrap();
@@ -130,14 +130,14 @@ impl LoadedCluster {
 
     /// Stops the writers, because with so short a log a busy follower keeps falling behind. Then opens the sealed
     /// nodes, and asserts that `node` has every key whose creation was acknowledged.
-    async fn assert_no_key_lost(self, node: u64) {
+    async fn stop_writers_and_assert_no_key_lost(self, node: u64) {
         let mut created = Vec::new();
         for writer in self.writers {
-            writer.wait_for_successes(1).await.expect("writes go on");
-            let attempts = attempts::read_journal(&writer.stop().await.unwrap()).unwrap();
+            writer.wait_for_more_successes(1).await.expect("writes go on");
+            let attempts = attempts::read_journal(&writer.stop_and_get_journal_path().await.unwrap()).unwrap();
             created.extend(attempts.into_iter().filter(|attempt| attempt.ok).map(|attempt| attempt.what));
         }
-        self.cluster.open().await.unwrap();
+        self.cluster.open_with_shares().await.unwrap();
         let connection = self.cluster.connect(node, &self.cluster.administrator).await.unwrap();
         assert!(created.len() as u64 > self.kept_entries, "{} keys", created.len());
         for name in created {
@@ -149,28 +149,28 @@ impl LoadedCluster {
 
 #[test]
 fn lagging_node_catches_up_by_snapshot_under_write_load() {
-    run_test(check_catch_up_by_snapshot());
+    block_on_test_with_timeout(check_catch_up_by_snapshot());
 }
 
 async fn check_catch_up_by_snapshot() {
     let mut fixture = LoadedCluster::start("snapshots", 40).await;
-    let lagging = fixture.kill_follower_and_compact_log().await;
-    fixture.cluster.restart_node(lagging).await.unwrap();
+    let lagging = fixture.kill_follower_and_await_compaction().await;
+    fixture.cluster.start_stopped_node(lagging).await.unwrap();
     let took = fixture.wait_until_caught_up(lagging).await;
     eprintln!("caught up in {took:?}");
     assert!(fixture.count_in_log(lagging, LOG_INSTALLED) >= 1, "it came by a snapshot, not by the log");
-    fixture.assert_no_key_lost(lagging).await;
+    fixture.stop_writers_and_assert_no_key_lost(lagging).await;
 }
 
 #[test]
-fn a_transfer_survives_the_death_of_either_end() {
-    run_test(check_transfer_survives_kills());
+fn snapshot_transfer_survives_a_killed_sender_or_receiver() {
+    block_on_test_with_timeout(check_transfer_survives_kills());
 }
 
 async fn check_transfer_survives_kills() {
     // Keep enough entries that the transfer is still worth resuming when its receiver is back.
     let mut fixture = LoadedCluster::start("snapshot-deaths", 1_000).await;
-    let lagging = fixture.kill_follower_and_compact_log().await;
+    let lagging = fixture.kill_follower_and_await_compaction().await;
     // Vary the receiver's uptime until one run receives part of the snapshot and the next run resumes there.
     let (mut starts, mut uptime) = (0, FIRST_UPTIME);
     loop {
@@ -179,7 +179,7 @@ async fn check_transfer_survives_kills() {
         let (starts_before, installs_before) =
             (fixture.count_in_log(lagging, LOG_RECEIVING), fixture.count_in_log(lagging, LOG_INSTALLED));
         let node = fixture.cluster.nodes.iter_mut().find(|node| node.id() == lagging).unwrap();
-        node.start(&fixture.cluster.folder).unwrap();
+        node.spawn(&fixture.cluster.folder).unwrap();
         let transfer_started = fixture.wait_for_transfer_start(lagging, starts_before).await;
         if fixture.max_resumed_chunks(lagging) > 0 {
             break;
@@ -197,20 +197,20 @@ async fn check_transfer_survives_kills() {
     eprintln!("a transfer resumed after {} chunks", fixture.max_resumed_chunks(lagging));
     let (leader, _) = fixture.cluster.wait_for_leader(None).await.unwrap();
     fixture.cluster.node_mut(leader).unwrap().kill().unwrap();
-    fixture.cluster.restart_node(leader).await.unwrap();
+    fixture.cluster.start_stopped_node(leader).await.unwrap();
     fixture.wait_until_caught_up(lagging).await;
-    fixture.assert_no_key_lost(lagging).await;
+    fixture.stop_writers_and_assert_no_key_lost(lagging).await;
 }
 
 #[test]
 fn snapshot_receiver_waits_for_a_checkpoint_and_opens_once_peers_return() {
-    run_test(check_receiver_waits_for_checkpoint());
+    block_on_test_with_timeout(check_receiver_waits_for_checkpoint());
 }
 
 async fn check_receiver_waits_for_checkpoint() {
     let mut fixture = LoadedCluster::start("snapshot-unproven", 40).await;
-    let lagging = fixture.kill_follower_and_compact_log().await;
-    fixture.cluster.restart_node(lagging).await.unwrap();
+    let lagging = fixture.kill_follower_and_await_compaction().await;
+    fixture.cluster.start_stopped_node(lagging).await.unwrap();
     let started = Instant::now();
     while fixture.count_in_log(lagging, LOG_INSTALLED) == 0 {
         assert!(started.elapsed() < CAUGHT_UP_WITHIN, "node {lagging} is sent no snapshot");
@@ -222,7 +222,7 @@ async fn check_receiver_waits_for_checkpoint() {
     }
     let mut last = None;
     for writer in std::mem::take(&mut fixture.writers) {
-        let attempts = attempts::read_journal(&writer.stop().await.unwrap()).unwrap();
+        let attempts = attempts::read_journal(&writer.stop_and_get_journal_path().await.unwrap()).unwrap();
         last = attempts.into_iter().rfind(|attempt| attempt.ok).map(|attempt| attempt.what).or(last);
     }
     let connection = fixture.cluster.connect(lagging, &fixture.cluster.operator).await.unwrap();
@@ -231,9 +231,9 @@ async fn check_receiver_waits_for_checkpoint() {
     // `node/ledger/src/tests/snapshots.rs` checks that shares cannot open the node before that. Here no running node
     // could accept a share.
     for id in others {
-        fixture.cluster.restart_node(id).await.unwrap();
+        fixture.cluster.start_stopped_node(id).await.unwrap();
     }
-    fixture.cluster.open().await.unwrap();
+    fixture.cluster.open_with_shares().await.unwrap();
     let connection = fixture.cluster.connect(lagging, &fixture.cluster.administrator).await.unwrap();
     let name = last.expect("something was created");
     connection.keys().get_key(GetKeyRequest { name, ..Default::default() }).await.unwrap();

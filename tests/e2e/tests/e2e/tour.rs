@@ -11,7 +11,7 @@ use std::process::Command;
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
 /// Runs all commands of a page in one shell that stops at the first failure. Returns the shell's trace.
-fn run_page(page: &Path) -> String {
+fn run_commands_of_doc_page(page: &Path) -> String {
     let programs = binary("claviger").unwrap();
     let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut tour = Command::new("bash");
@@ -27,7 +27,7 @@ fn run_page(page: &Path) -> String {
 
 #[test]
 fn the_tour_works_as_written() {
-    let trace = run_page(&Path::new(DOCS).join("tour.md"));
+    let trace = run_commands_of_doc_page(&Path::new(DOCS).join("tour.md"));
     for line in ["claviger operator init", "claviger custodian offer", "claviger audit tail"] {
         assert!(trace.contains(line), "the tour did not run {line:?}");
     }
@@ -35,7 +35,7 @@ fn the_tour_works_as_written() {
 
 #[test]
 fn the_tour_of_keys_works_as_written() {
-    let trace = run_page(&Path::new(DOCS).join("keys-tour.md"));
+    let trace = run_commands_of_doc_page(&Path::new(DOCS).join("keys-tour.md"));
     for line in ["openssl dgst", "claviger key restore", "claviger key import", "claviger key export"] {
         assert!(trace.contains(line), "the tour did not run {line:?}");
     }
@@ -72,7 +72,7 @@ fn migration_guide_works_as_written() {
     let text = fs::read_to_string(Path::new(DOCS).join("migrating.md")).unwrap();
     let before = MIGRATION_SETUP.replace("ADDRESS", &ports::free().unwrap().to_string());
     fs::write(&page, [&before, &text, MIGRATION_CHECKS].concat()).unwrap();
-    let trace = run_page(&page);
+    let trace = run_commands_of_doc_page(&page);
     assert!(trace.contains("not moved: old/3"), "{trace}");
 }
 
@@ -96,7 +96,7 @@ fn audit_guide_queries_work_as_written() {
     let before = AUDIT_SETUP.replace("ADDRESS", &ports::free().unwrap().to_string());
     fs::write(&page, [&before, &commands.join("\n"), "\n[ -s refused.csv ]\nkill $node; wait $node\n```\n"].concat())
         .unwrap();
-    let trace = run_page(&page);
+    let trace = run_commands_of_doc_page(&page);
     // The shell's trace omits redirections.
     let was_run = |line: &&str| trace.contains(line.split(" > ").next().unwrap_or_default());
     assert!(commands.iter().all(was_run), "{trace}");

@@ -1,7 +1,7 @@
 //! Every place that names the version names the commit too.
 
 use claviger_harness::ProcessCluster;
-use claviger_harness::fixture::run_test;
+use claviger_harness::fixture::block_on_test_with_timeout;
 use claviger_harness::metrics::read_metric;
 use claviger_harness::tool::binary;
 use std::process::Command;
@@ -29,9 +29,9 @@ fn every_program_prints_version_and_commit() {
 
 #[test]
 fn status_and_metrics_name_version_and_commit_of_each_node() {
-    run_test(async {
+    block_on_test_with_timeout(async {
         let (cluster, commit) = (ProcessCluster::start_open(3, "version").await.unwrap(), expected_commit());
-        let tool = cluster.tool(&cluster.operator);
+        let tool = cluster.cli_as(&cluster.operator);
         let table = tool.must(&["operator", "status"]).unwrap().text();
         assert_eq!(table.matches(&format!("{VERSION} ({commit})")).count(), 3, "{table}");
         let json = tool.must(&["operator", "status", "--output", "json"]).unwrap().json().unwrap();

@@ -6,7 +6,7 @@ mod relay;
 
 pub use relay::RegionLink;
 
-use crate::attempts::{longest_gap_ms, now_us, read_journal};
+use crate::attempts::{longest_success_gap_ms, now_us, read_journal};
 use crate::cluster::ProcessCluster;
 use crate::disk::compile_preload_library;
 use crate::error::{ErrorContext, Result};
@@ -33,14 +33,14 @@ pub enum SimulatedRegion {
 }
 
 impl SimulatedRegion {
-    fn address(self) -> Ipv4Addr {
+    fn loopback_ip(self) -> Ipv4Addr {
         match self {
             SimulatedRegion::First => Ipv4Addr::LOCALHOST,
             SimulatedRegion::Second => Ipv4Addr::new(127, 0, 0, 2),
         }
     }
 
-    fn location(self) -> &'static str {
+    fn location_name(self) -> &'static str {
         match self {
             SimulatedRegion::First => "eu-west",
             SimulatedRegion::Second => "us-east",
@@ -60,8 +60,11 @@ pub struct Regions {
 impl Regions {
     /// Starts an open cluster of three nodes in the first region, and grants the roles. All nodes get `environment`,
     /// including those that join later.
-    pub async fn start(purpose: &str, mut environment: Vec<(String, String)>) -> Result<(ProcessCluster, Regions)> {
-        let mut cluster = ProcessCluster::prepare(3, purpose)?;
+    pub async fn start_cluster_in_first_region(
+        purpose: &str,
+        mut environment: Vec<(String, String)>,
+    ) -> Result<(ProcessCluster, Regions)> {
+        let mut cluster = ProcessCluster::prepare_without_starting(3, purpose)?;
         environment.push(("LD_PRELOAD".into(), compile_preload_library(&cluster.folder, "detour", DETOUR_SOURCE)?));
         let mut regions = Regions { link: Arc::default(), environment, relays: Vec::new() };
         for node in &mut cluster.nodes {
@@ -69,13 +72,13 @@ impl Regions {
         }
         cluster.start_nodes().await?;
         cluster.initialize()?;
-        cluster.open().await?;
+        cluster.open_with_shares().await?;
         cluster.grant_default_roles().await?;
         Ok((cluster, regions))
     }
 
     /// Lets new nodes join as learners, and has custodians open them.
-    pub async fn join_nodes(
+    pub async fn join_and_open_learners(
         &mut self,
         cluster: &mut ProcessCluster,
         region: SimulatedRegion,
@@ -83,35 +86,35 @@ impl Regions {
     ) -> Result<()> {
         for id in nodes {
             let ticket = cluster.create_join_ticket(*id)?;
-            let node = cluster.add_node(*id)?;
+            let node = cluster.add_stopped_node(*id)?;
             node.ticket = Some(ticket);
             self.assign_region(node, region).await?;
-            cluster.restart_node(*id).await?;
+            cluster.start_stopped_node(*id).await?;
         }
         let joined = |all: &[NodeStatus]| {
             let is_sealed = |id: &u64| all.iter().any(|n| n.node == *id && n.state() == SealState::Sealed);
             nodes.iter().all(is_sealed)
         };
-        cluster.wait_for_nodes("joined", joined).await?;
+        cluster.wait_for_node_statuses("joined", joined).await?;
         for id in nodes {
             // A ticket is only for the first start.
             cluster.node_mut(*id)?.ticket = None;
         }
         let relayed = self.link.relayed_bytes() > 0;
         relayed.then_some(()).context("the regions reach each other without the relay between them")?;
-        cluster.open().await
+        cluster.open_with_shares().await
     }
 
     /// Puts a node that does not run yet into a region.
     async fn assign_region(&mut self, node: &mut NodeProcess, region: SimulatedRegion) -> Result<()> {
         let id = node.id();
-        node.settings.listen.peers.set_ip(region.address());
+        node.settings.listen.peers.set_ip(region.loopback_ip());
         let listens = node.settings.listen.peers;
         let own = node.settings.members.iter_mut().find(|(member, _)| *member == id);
         own.context("the node's configuration does not list the node itself")?.1 = listens;
         node.environment.extend(self.environment.iter().cloned());
-        node.environment.push(("CLAVIGER_SHIM_REGION".into(), region.address().to_string()));
-        node.environment.push(("CLAVIGERD_NODE_LOCATION".into(), region.location().into()));
+        node.environment.push(("CLAVIGER_SHIM_REGION".into(), region.loopback_ip().to_string()));
+        node.environment.push(("CLAVIGERD_NODE_LOCATION".into(), region.location_name().into()));
         node.write_config()?;
         let relay = SocketAddrV4::new(RELAY_ADDRESS, listens.port());
         self.relays.push(Relay::start(relay, listens, self.link.clone()).await?);
@@ -121,16 +124,16 @@ impl Regions {
 
 /// Moves the votes from the nodes `demoted` to the nodes `promoted` while a client writes. Returns the longest gap
 /// between acknowledged writes, in milliseconds.
-pub async fn move_votes_under_load(
+pub async fn move_votes_and_measure_write_gap(
     cluster: &ProcessCluster,
     writer: &LoadWorker,
     promoted: &str,
     demoted: &str,
 ) -> Result<f64> {
-    writer.wait_for_successes(WRITES).await?;
+    writer.wait_for_more_successes(WRITES).await?;
     let since = now_us();
     let args = ["operator", "promote", promoted, "--in-place-of", demoted, "--wait", "60"];
-    cluster.tool(&cluster.administrator).must(&args)?;
-    writer.wait_for_successes(WRITES).await?;
-    longest_gap_ms(&read_journal(&writer.journal)?, since).context("no write was acknowledged after the switch")
+    cluster.cli_as(&cluster.administrator).must(&args)?;
+    writer.wait_for_more_successes(WRITES).await?;
+    longest_success_gap_ms(&read_journal(&writer.journal)?, since).context("no write was acknowledged after the switch")
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 #[tokio::main]
 async fn main() -> ExitCode {
     let keep = std::env::var_os("KEEP").is_some_and(|value| value == "1");
-    match demo::run(keep).await {
+    match demo::run_demo(keep).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }

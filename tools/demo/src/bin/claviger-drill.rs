@@ -23,7 +23,7 @@ enum DrillKind {
 #[tokio::main]
 async fn main() -> ExitCode {
     let result = match DrillArgs::parse().drill {
-        DrillKind::Custody => drill::run_custody().await,
+        DrillKind::Custody => drill::run_custody_drill().await,
         DrillKind::Region => drill::run_region().await,
     };
     match result {

@@ -4,7 +4,7 @@ use super::DemoState;
 use super::keys::INVOICES;
 use claviger_harness::cluster::CUSTODIANS;
 use claviger_harness::error::{ErrorContext, Result};
-use claviger_harness::load::list_all_keys;
+use claviger_harness::load::list_default_tenant_key_names;
 use claviger_harness::pki::{identity_uri, path};
 use serde_json::Value;
 
@@ -12,15 +12,15 @@ use serde_json::Value;
 pub async fn check_auditor_report(demo: &mut DemoState) -> Result<()> {
     demo.narrator.begin_step("An auditor asks for evidence");
     let cluster = &demo.cluster;
-    cluster.wait_for_feature_level().await?;
+    cluster.wait_for_newest_feature_level().await?;
     let (snapshot, page) = (cluster.folder.join("demo.snapshot"), cluster.folder.join("report.html"));
-    cluster.tool(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)])?;
-    let auditor = cluster.tool(&cluster.auditor);
+    cluster.cli_as(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)])?;
+    let auditor = cluster.cli_as(&cluster.auditor);
     let report = auditor.must(&["report", "--html", path(&page), "--output", "json"])?.json()?;
     let lines = report["lines"].as_array().context("the report has no lines")?;
     let (ours, others): (Vec<&Value>, Vec<&Value>) = lines.iter().partition(|line| line["status"] != "not_from_here");
-    let expected = expected_report_lines(list_all_keys(cluster).await?.len());
-    demo.narrator.check_eq(
+    let expected = expected_report_lines(list_default_tenant_key_names(cluster).await?.len());
+    demo.narrator.check_eq_and_print(
         &(ours.len(), others.len()),
         &(expected.len(), 7),
         "claviger report; each line matches what the demo did:",
@@ -32,7 +32,7 @@ pub async fn check_auditor_report(demo: &mut DemoState) -> Result<()> {
         let mut details: Vec<String> = line["details"].as_array().context("no details")?.iter().map(cells).collect();
         details.sort();
         let summary = format!("{status:<7}  {}", line["title"].as_str().unwrap_or_default());
-        demo.narrator.check_eq(
+        demo.narrator.check_eq_and_print(
             &(&line["id"], &line["status"], details),
             &(&id.into(), &status.into(), sorted(rows)),
             summary,
@@ -43,9 +43,9 @@ pub async fn check_auditor_report(demo: &mut DemoState) -> Result<()> {
     for command in commands.filter(|command| !command.contains("audit verify")) {
         auditor.must(&command.trim_end_matches(" | head").split(' ').skip(1).collect::<Vec<_>>())?;
     }
-    demo.narrator.check(true, "the auditor can run the command of each line")?;
+    demo.narrator.check_and_print(true, "the auditor can run the command of each line")?;
     let both = format!("{report}{}", std::fs::read_to_string(&page)?).to_lowercase();
-    demo.narrator.check(
+    demo.narrator.check_and_print(
         !both.contains("complian"),
         format_args!("the report makes no claim of compliance; the page is {}", page.display()),
     )

@@ -75,11 +75,12 @@ impl DemoReport {
     pub fn record_nodes(&mut self, cluster: &ProcessCluster) {
         self.folder = cluster.folder.path().to_owned();
         let running = cluster.nodes.iter().filter_map(|n| Some((n, n.pid()?)));
-        self.nodes = running.map(|(n, pid)| NodeReport { id: n.id(), pid, address: n.address().to_string() }).collect();
+        self.nodes =
+            running.map(|(n, pid)| NodeReport { id: n.id(), pid, address: n.client_address().to_string() }).collect();
     }
 
     /// Writes `target/demo.json`; the folder is that of `CARGO_TARGET_DIR` where it is set.
-    pub fn write(&self) -> Result<PathBuf> {
+    pub fn write_json_file(&self) -> Result<PathBuf> {
         let path = report_path();
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder).context(folder.display())?;
@@ -89,7 +90,7 @@ impl DemoReport {
     }
 
     /// Reads `demo.json`.
-    pub fn read() -> Result<DemoReport> {
+    pub fn read_json_file() -> Result<DemoReport> {
         Ok(serde_json::from_slice(&std::fs::read(report_path()).context(report_path().display())?)?)
     }
 }

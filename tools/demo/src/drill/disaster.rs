@@ -13,8 +13,8 @@ pub async fn recover_single_survivor(drill: &mut DrillState) -> Result<()> {
         drill.cluster.node_mut(id)?.kill()?;
     }
     drill.cluster.nodes.truncate(1);
-    drill.recover(1, &[]).await?;
-    drill.narrator.note("node 1 has started generation 2");
+    drill.recover_node_under_mandate(1, &[]).await?;
+    drill.narrator.print_note("node 1 has started generation 2");
     drill.check_all_nodes_decrypt().await
 }
 
@@ -22,19 +22,19 @@ pub async fn recover_single_survivor(drill: &mut DrillState) -> Result<()> {
 pub async fn recover_from_snapshot(drill: &mut DrillState) -> Result<()> {
     drill.narrator.begin_step("Nothing is left but a snapshot");
     let file = drill.cluster.folder.join("drill.snapshot");
-    let tool = drill.cluster.tool(&drill.cluster.administrator);
+    let tool = drill.cluster.cli_as(&drill.cluster.administrator);
     tool.must(&["operator", "snapshot", "save", "--out", path(&file)])?;
     recovery::replace_all_with_empty_node(&mut drill.cluster, 9).await?;
     recovery::restore_snapshot(&drill.cluster, 9, &file)?;
-    drill.narrator.note("the snapshot was saved before the last node was lost; it is restored on the new node 9");
-    drill.recover(9, &[]).await?;
+    drill.narrator.print_note("the snapshot was saved before the last node was lost; it is restored on the new node 9");
+    drill.recover_node_under_mandate(9, &[]).await?;
     drill.check_all_nodes_decrypt().await
 }
 
 /// Verifies the record of the custodians' actions, with all nodes stopped.
 pub fn verify_transcripts(drill: &mut DrillState) -> Result<()> {
     drill.narrator.begin_step("The transcripts are verified");
-    let tool = drill.cluster.tool(&drill.cluster.administrator);
+    let tool = drill.cluster.cli_as(&drill.cluster.administrator);
     let status = tool.must(&["--output", "json", "operator", "status"])?.json()?;
     let lineage = status["cluster"]["lineage"].as_str().context("a lineage")?.to_owned();
     let file = drill.cluster.folder.join("drill.transcripts");
@@ -44,7 +44,7 @@ pub fn verify_transcripts(drill: &mut DrillState) -> Result<()> {
     }
     let verify = ["operator", "transcript", "verify", path(&file), "--lineage", &lineage];
     let output = tool.must(&verify)?.text();
-    output.lines().for_each(|line| drill.narrator.note(line));
+    output.lines().for_each(|line| drill.narrator.print_note(line));
     let actions = [
         "opened at node",
         "epoch 2; their duties",
@@ -52,7 +52,7 @@ pub fn verify_transcripts(drill: &mut DrillState) -> Result<()> {
         "node 1 alone, generation 2",
         "node 9 alone, generation 3",
     ];
-    drill.narrator.check(
+    drill.narrator.check_and_print(
         actions.iter().all(|action| output.contains(action)),
         "the transcripts prove every action of the custodians",
     )

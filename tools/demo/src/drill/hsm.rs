@@ -12,19 +12,19 @@ use std::time::Instant;
 pub async fn open_unattended_after_power_cut(drill: &mut DrillState) -> Result<()> {
     drill.narrator.begin_step("A power cut, with no custodian present");
     for node in 1..=3 {
-        let address = drill.cluster.node(node)?.address().to_string();
+        let address = drill.cluster.node(node)?.client_address().to_string();
         run_with_approvals(
             &drill.cluster,
             &drill.holders[..drill.threshold],
             &["operator", "slot", "add", "--addr", &address],
         )?;
     }
-    drill.narrator.note("each node's HSM may open it");
+    drill.narrator.print_note("each node's HSM may open it");
     for node in &mut drill.cluster.nodes {
         node.kill()?;
     }
     drill.cluster.start_nodes().await?;
-    drill.check_all_open("all nodes were killed and started again: they opened without custodians").await?;
+    drill.wait_until_no_node_sealed("all nodes were killed and started again: they opened without custodians").await?;
     drill.check_all_nodes_decrypt().await
 }
 
@@ -33,22 +33,24 @@ pub async fn unplug_and_replug_token(drill: &mut DrillState) -> Result<()> {
     drill.narrator.begin_step("A node loses its HSM");
     drill.tokens[1].unplug()?;
     wait_for_hsm_state(drill, 2, "away").await?;
-    drill.narrator.note("node 2 reports that its HSM is unavailable");
+    drill.narrator.print_note("node 2 reports that its HSM is unavailable");
     drill.check_all_nodes_decrypt().await?;
     drill.cluster.node_mut(2)?.kill()?;
-    drill.cluster.restart_node(2).await?;
+    drill.cluster.start_stopped_node(2).await?;
     drill.cluster.node(2)?.wait_for_log("other nodes have opened this node", 1).await?;
-    drill.check_all_open("node 2 is killed and restarted without its HSM: the other two nodes open it").await?;
+    drill
+        .wait_until_no_node_sealed("node 2 is killed and restarted without its HSM: the other two nodes open it")
+        .await?;
     drill.tokens[1].plug_in()?;
     wait_for_hsm_state(drill, 2, "ready").await?;
-    drill.narrator.check(true, "the HSM is plugged in again, and the node uses it without a restart")
+    drill.narrator.check_and_print(true, "the HSM is plugged in again, and the node uses it without a restart")
 }
 
 /// Requires both custodians and an HSM for opening, and then allows either again.
-pub async fn require_custodians_and_hsm(drill: &mut DrillState) -> Result<()> {
+pub async fn require_both_slots_then_either(drill: &mut DrillState) -> Result<()> {
     drill.narrator.begin_step("Opening requires both custodians and an HSM");
     run_with_approvals(&drill.cluster, &drill.holders[..drill.threshold], &["operator", "slot", "require", "both"])?;
-    drill.narrator.note("four custodians have approved that both are required from now on");
+    drill.narrator.print_note("four custodians have approved that both are required from now on");
     for node in &mut drill.cluster.nodes {
         node.kill()?;
     }
@@ -57,16 +59,18 @@ pub async fn require_custodians_and_hsm(drill: &mut DrillState) -> Result<()> {
     drill.cluster.node(1)?.wait_for_log("only custodians and an HSM together open", 1).await?;
     drill
         .narrator
-        .note("all nodes were killed and started again: their HSMs are available, but cannot open them alone");
+        .print_note("all nodes were killed and started again: their HSMs are available, but cannot open them alone");
     drill.tokens[1].unplug()?;
     wait_for_hsm_state(drill, 2, "away").await?;
     let ada = &drill.holders[1];
-    let without = ada.offer_share(drill.cluster.node(2)?.address(), &drill.share_path(ada))?;
+    let without = ada.offer_share(drill.cluster.node(2)?.client_address(), &drill.share_path(ada))?;
     let refused = without.stderr.contains("HSM does not work");
-    drill.narrator.check(refused, format_args!("{}'s share is refused at a node without its HSM", ada.name))?;
+    drill
+        .narrator
+        .check_and_print(refused, format_args!("{}'s share is refused at a node without its HSM", ada.name))?;
     drill.tokens[1].plug_in()?;
-    drill.offer_shares(1)?;
-    drill.check_all_open("four shares at a node that has its HSM open all three").await?;
+    drill.offer_threshold_of_shares(1)?;
+    drill.wait_until_no_node_sealed("four shares at a node that has its HSM open all three").await?;
     run_with_approvals(&drill.cluster, &drill.holders[..drill.threshold], &["operator", "slot", "require", "either"])?;
     drill.check_all_nodes_decrypt().await
 }

@@ -42,10 +42,11 @@ struct DrillState {
 }
 
 /// Runs the whole drill for custodians. A failure names its step.
-pub async fn run_custody() -> Result<()> {
+pub async fn run_custody_drill() -> Result<()> {
     let mut narrator = Narrator::default();
     print_line("A drill for custodians: three nodes on this machine, five people, then seven.");
-    let mut drill = set_up_cluster(&mut narrator).await.inspect_err(|error| narrator.report_failure(error))?;
+    let mut drill =
+        start_open_cluster_with_hsms(&mut narrator).await.inspect_err(|error| narrator.report_failure(error))?;
     let result = run_steps(&mut drill).await;
     if let Err(error) = &result {
         drill.narrator.report_failure(error);
@@ -53,31 +54,32 @@ pub async fn run_custody() -> Result<()> {
     result
 }
 
-async fn set_up_cluster(narrator: &mut Narrator) -> Result<DrillState> {
+async fn start_open_cluster_with_hsms(narrator: &mut Narrator) -> Result<DrillState> {
     narrator.begin_step("A cluster is initialized and opened");
-    let mut cluster = ProcessCluster::prepare(3, "drill")?;
-    let tokens = cluster.nodes.iter_mut().map(|node| HsmToken::install(node, false)).collect::<Result<_>>()?;
+    let mut cluster = ProcessCluster::prepare_without_starting(3, "drill")?;
+    let tokens = cluster.nodes.iter_mut().map(|node| HsmToken::create_for_node(node, false)).collect::<Result<_>>()?;
     cluster.nodes.iter().try_for_each(HsmToken::generate_key)?;
     for node in &mut cluster.nodes {
         node.environment.push(("CLAVIGERD_UNSEAL_BY_PEERS".into(), "clone-risk".into()));
     }
     cluster.start_nodes().await?;
-    cluster.tool(&cluster.administrator).must(&cluster.init_args())?;
-    narrator.note(format_args!("{} hold a share each; {THRESHOLD} of them open the cluster", CUSTODIANS.join(", ")));
-    cluster.open().await?;
+    cluster.cli_as(&cluster.administrator).must(&cluster.init_args())?;
+    narrator
+        .print_note(format_args!("{} hold a share each; {THRESHOLD} of them open the cluster", CUSTODIANS.join(", ")));
+    cluster.open_with_shares().await?;
     cluster.grant_default_roles().await?;
-    narrator.note("all three nodes are open");
+    narrator.print_note("all three nodes are open");
     Ok(DrillState { tokens, ..DrillState::new(cluster, narrator) })
 }
 
 async fn run_steps(drill: &mut DrillState) -> Result<()> {
-    shares::verify_shares(drill).await?;
-    shares::rotate_root_key(drill).await?;
+    shares::rehearse_shares_and_create_first_key(drill).await?;
+    shares::rotate_root_key_with_approvals(drill).await?;
     shares::refresh_shares(drill).await?;
     shares::rekey_to_four_of_seven(drill).await?;
     hsm::open_unattended_after_power_cut(drill).await?;
     hsm::unplug_and_replug_token(drill).await?;
-    hsm::require_custodians_and_hsm(drill).await?;
+    hsm::require_both_slots_then_either(drill).await?;
     disaster::recover_single_survivor(drill).await?;
     disaster::recover_from_snapshot(drill).await?;
     disaster::verify_transcripts(drill)?;
@@ -101,7 +103,7 @@ impl DrillState {
     }
 
     /// Starts one encrypting worker per node. Each knows only its node, so failover cannot hide an error.
-    fn start_workers(&self, phase: &str) -> Result<Vec<LoadWorker>> {
+    fn start_encrypt_worker_per_node(&self, phase: &str) -> Result<Vec<LoadWorker>> {
         let nodes = self.cluster.nodes.iter().map(|node| node.id());
         let begin = |node: u64| {
             let caller = new_client_for_nodes(&self.cluster, &[node], &self.cluster.service)?;
@@ -111,18 +113,18 @@ impl DrillState {
     }
 
     /// Lets the workers run a little longer, stops them, and checks that no call failed.
-    async fn check_no_call_failed(&self, callers: Vec<LoadWorker>) -> Result<()> {
+    async fn stop_workers_and_check_no_failure(&self, callers: Vec<LoadWorker>) -> Result<()> {
         for caller in &callers {
-            caller.wait_for_successes(CALLS_DURING_CHANGE).await?;
+            caller.wait_for_more_successes(CALLS_DURING_CHANGE).await?;
         }
         let (mut answered, mut failed) = (0, 0);
         for caller in callers {
-            for attempt in claviger_harness::attempts::read_journal(&caller.stop().await?)? {
+            for attempt in claviger_harness::attempts::read_journal(&caller.stop_and_get_journal_path().await?)? {
                 answered += usize::from(attempt.ok);
                 failed += usize::from(!attempt.ok);
             }
         }
-        self.narrator.check_eq(
+        self.narrator.check_eq_and_print(
             &failed,
             &0,
             format_args!("meanwhile {answered} encryptions at three nodes, and none failed"),
@@ -130,19 +132,19 @@ impl DrillState {
     }
 
     /// A threshold of holders offer their shares to a node.
-    fn offer_shares(&self, node: u64) -> Result<()> {
-        let address = self.cluster.node(node)?.address();
+    fn offer_threshold_of_shares(&self, node: u64) -> Result<()> {
+        let address = self.cluster.node(node)?.client_address();
         for who in &self.holders[..self.threshold] {
             let result = who.offer_share(address, &self.share_path(who))?;
-            self.narrator.check(result.code == 0, format_args!("{} offers a share", who.name))?;
+            self.narrator.check_and_print(result.code == 0, format_args!("{} offers a share", who.name))?;
         }
         Ok(())
     }
 
-    async fn check_all_open(&self, what: &str) -> Result<()> {
+    async fn wait_until_no_node_sealed(&self, what: &str) -> Result<()> {
         let open = |nodes: &[NodeStatus]| nodes.iter().all(|n| !n.reachable || n.state() != SealState::Sealed);
-        self.cluster.wait_for_nodes("open", open).await?;
-        self.narrator.check(true, what)
+        self.cluster.wait_for_node_statuses("open", open).await?;
+        self.narrator.check_and_print(true, what)
     }
 
     async fn check_all_nodes_decrypt(&self) -> Result<()> {
@@ -152,21 +154,21 @@ impl DrillState {
                 return Err(HarnessError::new(format!("node {} decrypts to something else", node.id())));
             }
         }
-        self.narrator.check(true, "every node decrypts the ciphertext from the start of the drill")
+        self.narrator.check_and_print(true, "every node decrypts the ciphertext from the start of the drill")
     }
 
     /// Recovers `node`, together with the nodes `with`, under the custodians' mandate. The node exits, is restarted,
     /// and is opened.
-    async fn recover(&mut self, node: u64, with: &[u64]) -> Result<()> {
+    async fn recover_node_under_mandate(&mut self, node: u64, with: &[u64]) -> Result<()> {
         let digest = recovery::request_mandate(&self.cluster, node, with)?;
-        self.narrator.note(format_args!("node {node} asks for a mandate: {}..", &digest[..16]));
+        self.narrator.print_note(format_args!("node {node} asks for a mandate: {}..", &digest[..16]));
         for who in &self.holders[..self.threshold] {
             recovery::sign_mandate(&self.cluster, node, who, &self.share_path(who), &digest)?;
-            self.narrator.note(format_args!("{} signs it", who.name));
+            self.narrator.print_note(format_args!("{} signs it", who.name));
         }
         recovery::restart_after_mandate(&mut self.cluster, node).await?;
-        self.narrator.check(true, "the node exited after the last signature, and was restarted")?;
-        self.offer_shares(node)?;
-        self.check_all_open("the node is open").await
+        self.narrator.check_and_print(true, "the node exited after the last signature, and was restarted")?;
+        self.offer_threshold_of_shares(node)?;
+        self.wait_until_no_node_sealed("the node is open").await
     }
 }

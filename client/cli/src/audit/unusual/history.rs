@@ -1,6 +1,6 @@
 //! Turns audit records into counts. It counts each record once, and notices records that are missing.
 
-use crate::display::{audit_record_subjects, is_refusal, to_unix_ms};
+use crate::display::{audit_record_subjects, is_refusal_outcome, to_unix_ms};
 use claviger_client::v1;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
@@ -59,7 +59,7 @@ impl UsageHistory {
             (to_hour(to_unix_ms(record.time.as_ref())), &record.caller, &audit_record_subjects(record));
         let is = |operations: &[Operation]| operations.iter().any(|operation| operation.as_str() == record.operation);
         let event = match record.outcome.as_str() {
-            outcome if is_refusal(outcome) => UsageEvent::Refused { caller, calls: record.count },
+            outcome if is_refusal_outcome(outcome) => UsageEvent::Refused { caller, calls: record.count },
             "ok" if subject.is_empty() => UsageEvent::Other,
             "ok" if is(&DECRYPTS) => UsageEvent::Used { caller, key: subject, decryptions: record.count },
             "ok" if is(&USES) => UsageEvent::Used { caller, key: subject, decryptions: 0 },
@@ -67,7 +67,7 @@ impl UsageHistory {
             "ok" if is(&[Operation::SetRole]) => UsageEvent::RightsChanged { identity: subject },
             _ => UsageEvent::Other,
         };
-        self.usage.add(hour, event);
+        self.usage.record_event(hour, event);
         self.newest = self.newest.max(hour);
     }
 
@@ -89,7 +89,7 @@ impl UsageHistory {
     }
 
     /// Describes the records that are missing between those that were counted, if any. Each gap is reported once.
-    pub fn take_gaps(&mut self) -> Option<String> {
+    pub fn take_gap_description(&mut self) -> Option<String> {
         let mut gaps = Vec::new();
         for (node, runs) in &mut self.counted {
             gaps.extend(runs.values().zip(runs.keys().skip(1)).map(|(last, next)| (*node, last + 1, next - 1)));

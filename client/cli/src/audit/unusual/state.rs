@@ -44,7 +44,7 @@ impl UnusualState {
     pub fn write(&mut self, path: &Path, read_until: Option<UnixMs>, from: UnixMs) -> Result<(), Failure> {
         (self.format, self.read_until) = (FORMAT, read_until.map(|until| until.0).or(self.read_until));
         let day = to_hour(self.read_until().map_or(from, |until| until.min(from))) / 24;
-        self.history.usage.compact(day);
+        self.history.usage.drop_counts_not_needed_from_day(day);
         self.shown.retain(|(shown, ..)| *shown >= day);
         files::write_atomically(path, &serde_json::to_vec(self).map_err(|e| file_error(path, e))?, ReadableBy::Owner)
     }
@@ -54,7 +54,7 @@ impl UnusualState {
     }
 
     /// Fails if the counts are those of another cluster.
-    pub fn check_cluster(&mut self, status: &v1::GetSealStatusResponse) -> Result<(), Failure> {
+    pub fn remember_or_check_cluster(&mut self, status: &v1::GetSealStatusResponse) -> Result<(), Failure> {
         let current = (hex::encode(&status.lineage), status.generation);
         match status.lineage.is_empty() || *self.cluster.get_or_insert_with(|| current.clone()) == current {
             true => Ok(()),
@@ -64,7 +64,7 @@ impl UnusualState {
     }
 
     /// Marks the finding as shown. False if the same finding was already shown for that day.
-    pub fn mark_shown(&mut self, finding: &Finding) -> bool {
+    pub fn mark_shown_if_new(&mut self, finding: &Finding) -> bool {
         self.shown.insert((finding.hour / 24, finding.rule, finding.caller.clone(), finding.key.clone()))
     }
 }

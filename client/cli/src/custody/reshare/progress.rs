@@ -129,15 +129,19 @@ pub fn describe_discard_loss(state: &v1::Resharing) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn uri(name: &str) -> String {
+    fn custodian_uri(name: &str) -> String {
         format!("spiffe://example.org/claviger/custodian/{name}")
     }
 
     /// New shares for ada, ben, cleo and dan. Any two of the old ones open the cluster.
     fn resharing_state(proven: &[&str], agreed: &[&str]) -> v1::Resharing {
-        let signer = |name: &&str| v1::Signer { identity: uri(name), time: None };
+        let signer = |name: &&str| v1::Signer { identity: custodian_uri(name), time: None };
         let others = |have: &[&str]| {
-            ["ada", "ben", "cleo", "dan"].iter().filter(|name| !have.contains(name)).map(|name| uri(name)).collect()
+            ["ada", "ben", "cleo", "dan"]
+                .iter()
+                .filter(|name| !have.contains(name))
+                .map(|name| custodian_uri(name))
+                .collect()
         };
         v1::Resharing {
             proven: proven.iter().map(signer).collect(),
@@ -173,14 +177,22 @@ mod tests {
 
     #[test]
     fn old_holder_who_signs_only_with_the_new_share_is_reminded_to_consent() {
-        assert_eq!(consent_reminder(&resharing_state(&["ada"], &[]), &uri("ada")), CONSENT_REMINDER);
-        assert_eq!(consent_reminder(&resharing_state(&["ada"], &["ada"]), &uri("ada")), "", "it was done before");
+        assert_eq!(consent_reminder(&resharing_state(&["ada"], &[]), &custodian_uri("ada")), CONSENT_REMINDER);
         assert_eq!(
-            consent_reminder(&resharing_state(&["ada"], &["ben", "cleo"]), &uri("ada")),
+            consent_reminder(&resharing_state(&["ada"], &["ada"]), &custodian_uri("ada")),
+            "",
+            "it was done before"
+        );
+        assert_eq!(
+            consent_reminder(&resharing_state(&["ada"], &["ben", "cleo"]), &custodian_uri("ada")),
             "",
             "enough others agree"
         );
-        assert_eq!(consent_reminder(&resharing_state(&["eve"], &[]), &uri("eve")), "", "eve holds no old share");
+        assert_eq!(
+            consent_reminder(&resharing_state(&["eve"], &[]), &custodian_uri("eve")),
+            "",
+            "eve holds no old share"
+        );
     }
 
     #[test]

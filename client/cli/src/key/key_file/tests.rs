@@ -20,7 +20,7 @@ fn pem(label: &str) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64.encode(&pkcs8()))
 }
 
-fn parse(content: &[u8], may_be_bare: bool) -> Result<Vec<u8>, String> {
+fn parse_ed25519_key(content: &[u8], may_be_bare: bool) -> Result<Vec<u8>, String> {
     let key = parse_private_key(content, Algorithm::EcSignEd25519, may_be_bare);
     key.map(SecretBytes::expose_owned).map_err(|failure| failure.message)
 }
@@ -39,11 +39,11 @@ fn reads_the_same_key_from_each_text_format() {
         jwk(PUBLIC_KEY),
         format!(r#"{{"keys": [{}]}}"#, jwk(PUBLIC_KEY)),
     ] {
-        for saved in text_encoding::editor_encodings(&text) {
-            assert_eq!(parse(&saved, false), Ok(pkcs8()), "{text}");
+        for saved in text_encoding::as_saved_by_each_editor(&text) {
+            assert_eq!(parse_ed25519_key(&saved, false), Ok(pkcs8()), "{text}");
         }
     }
-    assert_eq!(parse(SEED.as_bytes(), true), Ok(pkcs8()));
+    assert_eq!(parse_ed25519_key(SEED.as_bytes(), true), Ok(pkcs8()));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn error_names_what_an_unusable_key_file_holds() {
         (pem(PRIVATE)[..60].into(), "cut off"),
         ("Dear Ada,".into(), "is text"),
     ] {
-        let message = parse(text.as_bytes(), false).unwrap_err();
+        let message = parse_ed25519_key(text.as_bytes(), false).unwrap_err();
         assert!(message.contains(what) && !message.contains(SEED), "{message}");
     }
     let misfit = parse_private_key(&pkcs8(), Algorithm::EcdhX25519, false).err().unwrap();

@@ -55,7 +55,7 @@ fn seal_in_pieces(salt: u8, plaintext: &[u8], piece_bytes: usize) -> Vec<u8> {
     let mut out = sealer.header().as_bytes().to_vec();
     for mut piece in plaintext.chunks(piece_bytes) {
         while let Some(chunk) = chunker.next_chunk(&mut piece) {
-            let (sealed, next) = sealer.seal(&material, &chunk).unwrap();
+            let (sealed, next) = sealer.seal_middle_chunk(&material, &chunk).unwrap();
             out.extend(sealed);
             sealer = next;
         }
@@ -74,7 +74,7 @@ fn open_stream_with(material: &Material, context: &EncryptionContext, stream: &[
     let mut opener = StreamOpener::begin(material, context, header).ok()?;
     let (mut out, mut chunker) = (Vec::new(), Chunker::new(SEALED));
     while let Some(chunk) = chunker.next_chunk(&mut rest) {
-        let (plaintext, next) = opener.open(material, chunk.expose()).ok()?;
+        let (plaintext, next) = opener.open_middle_chunk(material, chunk.expose()).ok()?;
         out.extend_from_slice(plaintext.expose());
         opener = next;
     }
@@ -203,7 +203,7 @@ fn refuses_chunks_of_another_stream() {
 fn refuses_an_empty_chunk_behind_a_full_one() {
     let (material, sealer) = (test_material(), new_sealer(6));
     let head = *sealer.header().as_bytes();
-    let (first, next) = sealer.seal(&material, &to_secret(&test_plaintext(CHUNK_BYTES))).unwrap();
+    let (first, next) = sealer.seal_middle_chunk(&material, &to_secret(&test_plaintext(CHUNK_BYTES))).unwrap();
     assert_eq!(next.seal_last(&material, &to_secret(b"")).err(), Some(ChunkSealError::WrongLength));
     // Sealed by a writer that has the key but ignores our rules.
     let header = StreamHeader::parse(&head).unwrap();
@@ -218,7 +218,7 @@ fn refuses_chunks_of_wrong_length() {
     let material = test_material();
     for bytes in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES + 1] {
         assert_eq!(
-            new_sealer(6).seal(&material, &to_secret(&test_plaintext(bytes))).err(),
+            new_sealer(6).seal_middle_chunk(&material, &to_secret(&test_plaintext(bytes))).err(),
             Some(ChunkSealError::WrongLength)
         );
     }
@@ -249,13 +249,13 @@ fn refuses_another_context_and_other_material() {
 }
 
 #[test]
-fn refuses_another_version_in_the_middle() {
+fn refuses_another_key_version_in_mid_stream() {
     let (ours, theirs) = (test_material(), Material::generate(material_context(4), Fresh::from_entropy([5; 32])));
     let chunk = || to_secret(&test_plaintext(CHUNK_BYTES));
-    let (first, sealer) = new_sealer(6).seal(&ours, &chunk()).unwrap();
+    let (first, sealer) = new_sealer(6).seal_middle_chunk(&ours, &chunk()).unwrap();
     assert_eq!(sealer.seal_last(&theirs, &chunk()).err(), Some(ChunkSealError::OtherMaterial));
     let opener = StreamOpener::begin(&ours, &test_context(), *new_sealer(6).header()).ok().unwrap();
-    assert!(opener.open(&theirs, &first).is_err());
+    assert!(opener.open_middle_chunk(&theirs, &first).is_err());
 }
 
 #[test]
@@ -290,14 +290,17 @@ fn highest_chunk_number_is_only_for_last_chunk() {
     let material = test_material();
     let full = || to_secret(&test_plaintext(CHUNK_BYTES));
     let at = |number| StreamSealer(StreamState { number, ..new_sealer(6).0 });
-    let (_, last) = at(u32::MAX - 1).seal(&material, &full()).unwrap();
+    let (_, last) = at(u32::MAX - 1).seal_middle_chunk(&material, &full()).unwrap();
     let sealed = last.seal_last(&material, &full()).unwrap();
-    assert_eq!(at(u32::MAX).seal(&material, &full()).err(), Some(ChunkSealError::TooLong));
+    assert_eq!(at(u32::MAX).seal_middle_chunk(&material, &full()).err(), Some(ChunkSealError::TooLong));
     let opener = |number| {
         let opener = StreamOpener::begin(&material, &test_context(), *new_sealer(6).header()).ok().unwrap();
         StreamOpener(StreamState { number, ..opener.0 })
     };
     assert!(opener(u32::MAX).open_last(&material, &sealed).is_ok());
     let middle = at(u32::MAX).seal_chunk(&material, &full(), ChunkPosition::Middle).unwrap();
-    assert!(opener(u32::MAX).open(&material, &middle).is_err(), "there is no number for what would follow");
+    assert!(
+        opener(u32::MAX).open_middle_chunk(&material, &middle).is_err(),
+        "there is no number for what would follow"
+    );
 }

@@ -46,7 +46,7 @@ impl CeremonyKey {
 
     /// The first half of the digest. A different ceremony has a different id, so people can compare ceremonies by reading their
     /// ids out.
-    pub fn id(&self) -> CeremonyId {
+    pub fn ceremony_id(&self) -> CeremonyId {
         CeremonyId(*self.digest().0.first_chunk().expect("half of a digest"))
     }
 
@@ -55,8 +55,8 @@ impl CeremonyKey {
         crypto::sha256(&[&self.signed_bytes()])
     }
 
-    /// What `bearer` signs with share `index` to prove that they have it: see `Share::prove`.
-    pub fn challenge(&self, index: u8, bearer: &Identity) -> Vec<u8> {
+    /// What `bearer` signs with share `index` to prove that they have it: see `Share::sign_challenge`.
+    pub fn possession_challenge(&self, index: u8, bearer: &Identity) -> Vec<u8> {
         let mut w = Writer::default();
         w.raw(&self.digest().0).u8(index);
         bearer.write(&mut w);
@@ -64,7 +64,7 @@ impl CeremonyKey {
     }
 
     fn presence_signed_bytes(&self, index: u8, bearer: &Identity, no_forwarding: bool) -> Vec<u8> {
-        [PRESENCE_DOMAIN, &self.challenge(index, bearer), &[u8::from(no_forwarding)]].concat()
+        [PRESENCE_DOMAIN, &self.possession_challenge(index, bearer), &[u8::from(no_forwarding)]].concat()
     }
 
     /// True if shares may be forwarded from `other`: both ceremonies have the same cluster, seal epoch and custodians,
@@ -182,7 +182,7 @@ pub struct SignedCeremonyKey {
 
 impl SignedCeremonyKey {
     /// True if the host's identity key signed it.
-    pub fn verify(&self, host: &VerifyingKey) -> bool {
+    pub fn is_signed_by(&self, host: &VerifyingKey) -> bool {
         crypto::verify(host, &self.key.signed_bytes(), &self.signature)
     }
 
@@ -210,7 +210,7 @@ impl SignedCeremonyKey {
         let member =
             chain.member_list().and_then(|r| r.member(self.key.host)).filter(|m| m.role != MemberRole::Retired);
         let host = valid_mandate.map(|mandate| &mandate.survivor).or(member).ok_or(UntrustedCeremony::UnknownHost)?;
-        if !self.verify(&host.key) {
+        if !self.is_signed_by(&host.key) {
             return Err(UntrustedCeremony::NotSigned);
         }
         if self.key.expires <= now {

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 const NOW: UnixMs = UnixMs(5_000);
 
 fn test_ceremony_key(lineage: Lineage) -> CeremonyKey {
-    let public = KemSecret::from_seed(Secret32::from_fresh(Fresh::from_entropy([2; 32]))).public();
+    let public = KemSecret::from_seed(Secret32::from_fresh(Fresh::from_entropy([2; 32]))).public_key();
     CeremonyKey {
         lineage,
         generation: 1,
@@ -42,7 +42,7 @@ fn prove_possession_with_key(
     (no_forwarding, own): (bool, SigningKey),
 ) -> PossessionProof {
     let presence = PresenceProof::sign(key, (share.index(), bearer), no_forwarding, |message| sign(&own, message));
-    PossessionProof { proof: share.prove(&key.challenge(share.index(), bearer)), presence }
+    PossessionProof { proof: share.sign_challenge(&key.possession_challenge(share.index(), bearer)), presence }
 }
 
 /// An initialized cluster, its ceremony, and copies of its shares.
@@ -54,32 +54,33 @@ struct CeremonyFixture {
 impl CeremonyFixture {
     fn new() -> CeremonyFixture {
         let cluster = TestCluster::new();
-        let ceremony = Ceremony::open(test_ceremony_key(cluster.lineage), &read_custodians(&cluster)).unwrap();
+        let ceremony =
+            Ceremony::for_custodians(test_ceremony_key(cluster.lineage), &read_custodians(&cluster)).unwrap();
         CeremonyFixture { cluster, ceremony }
     }
 
-    fn share(&self, index: u8) -> Share {
+    fn copy_of_dealt_share(&self, index: u8) -> Share {
         let dealt = &self.cluster.dealt_shares[usize::from(index) - 1];
         Share::from_payload(dealt.share.to_payload().expose()).unwrap()
     }
 
-    fn id(&self) -> CeremonyId {
-        self.ceremony.key().id()
+    fn ceremony_id(&self) -> CeremonyId {
+        self.ceremony.ceremony_key().ceremony_id()
     }
 
-    fn proof(&self, share: &Share, bearer: &Identity) -> PossessionProof {
-        prove_possession(self.ceremony.key(), share, bearer)
+    fn possession_proof(&self, share: &Share, bearer: &Identity) -> PossessionProof {
+        prove_possession(self.ceremony.ceremony_key(), share, bearer)
     }
 
     /// Offers the real share `index` as custodian `name`.
     fn offer_real_share(&mut self, name: &str, index: u8) -> Result<CeremonyProgress, ShareRefused> {
-        let (bearer, share) = (custodian_identity(name), self.share(index));
-        let proof = self.proof(&share, &bearer);
-        self.ceremony.offer_share(NOW, &self.id(), &bearer, index, share, &proof)
+        let (bearer, share) = (custodian_identity(name), self.copy_of_dealt_share(index));
+        let proof = self.possession_proof(&share, &bearer);
+        self.ceremony.offer_share(NOW, &self.ceremony_id(), &bearer, index, share, &proof)
     }
 
     /// Asserts the refusal, that the ceremony is unchanged, and that the next real share is accepted.
-    fn assert_refused(
+    fn assert_refused_and_still_usable(
         mut self,
         reason: ShareRefusalReason,
         offer: impl FnOnce(&mut CeremonyFixture) -> Result<CeremonyProgress, ShareRefused>,
@@ -111,8 +112,9 @@ fn ceremony_completes_with_three_of_five_shares() {
     assert_eq!(arrivals, [(2, "bob", NOW), (5, "erin", NOW), (3, "carol", NOW)]);
     assert_eq!(three.missing, [custodian_identity("alice"), custodian_identity("dave")]);
     let unsealing = fixture.ceremony.combine_shares().unwrap().unwrap();
-    let others: Vec<Share> = [1, 2, 4].map(|i| fixture.share(i)).into();
-    let same = share::combine(&others, fixture.ceremony.context(), &read_custodians(&fixture.cluster).holders).unwrap();
+    let others: Vec<Share> = [1, 2, 4].map(|i| fixture.copy_of_dealt_share(i)).into();
+    let same =
+        share::combine(&others, fixture.ceremony.share_context(), &read_custodians(&fixture.cluster).holders).unwrap();
     assert_eq!(unsealing.expose(), same.expose());
     // Only once: the shares are wiped, the progress stays.
     assert!(fixture.ceremony.combine_shares().is_none());
@@ -121,10 +123,11 @@ fn ceremony_completes_with_three_of_five_shares() {
 }
 
 #[test]
-fn refuses_a_duplicate() {
+fn refuses_a_share_that_was_already_accepted() {
     let mut fixture = CeremonyFixture::new();
     fixture.offer_real_share("alice", 1).unwrap();
-    let refused = fixture.assert_refused(ShareRefusalReason::Duplicate, |fixture| fixture.offer_real_share("alice", 1));
+    let refused = fixture
+        .assert_refused_and_still_usable(ShareRefusalReason::Duplicate, |fixture| fixture.offer_real_share("alice", 1));
     assert_eq!(refused.holder, Some(custodian_identity("alice")));
 }
 
@@ -133,11 +136,11 @@ fn refuses_a_forged_share() {
     let forge = |fixture: &mut CeremonyFixture| {
         let bearer = custodian_identity("alice");
         let y = Secret32::from_fresh(Fresh::from_entropy([1; 32]));
-        let forged = Share::new(fixture.ceremony.context().clone(), 1, y).unwrap();
-        let proof = fixture.proof(&forged, &bearer);
-        fixture.ceremony.offer_share(NOW, &fixture.id(), &bearer, 1, forged, &proof)
+        let forged = Share::new(fixture.ceremony.share_context().clone(), 1, y).unwrap();
+        let proof = fixture.possession_proof(&forged, &bearer);
+        fixture.ceremony.offer_share(NOW, &fixture.ceremony_id(), &bearer, 1, forged, &proof)
     };
-    let refused = CeremonyFixture::new().assert_refused(ShareRefusalReason::Forged, forge);
+    let refused = CeremonyFixture::new().assert_refused_and_still_usable(ShareRefusalReason::Forged, forge);
     assert_eq!((refused.holder, refused.bearer), (Some(custodian_identity("alice")), custodian_identity("alice")));
 }
 
@@ -149,33 +152,35 @@ fn refuses_a_share_of_another_cluster_or_epoch() {
             let context = ShareContext::new(lineage, "north".parse().unwrap(), epoch, 3, 5).unwrap();
             let mut drbg = Drbg::from_seed(Fresh::from_entropy([1; 32]));
             let share = share::deal(&Secret32::from_fresh(Fresh::from_entropy([2; 32])), &context, &mut drbg).remove(0);
-            let proof = fixture.proof(&share, &bearer);
-            fixture.ceremony.offer_share(NOW, &fixture.id(), &bearer, 1, share, &proof)
+            let proof = fixture.possession_proof(&share, &bearer);
+            fixture.ceremony.offer_share(NOW, &fixture.ceremony_id(), &bearer, 1, share, &proof)
         };
-        CeremonyFixture::new().assert_refused(ShareRefusalReason::Foreign, foreign);
+        CeremonyFixture::new().assert_refused_and_still_usable(ShareRefusalReason::Foreign, foreign);
     }
 }
 
 #[test]
 fn refuses_a_share_of_another_custodian() {
-    let refused = CeremonyFixture::new()
-        .assert_refused(ShareRefusalReason::NotTheHolder, |fixture| fixture.offer_real_share("alice", 2));
+    let refused = CeremonyFixture::new().assert_refused_and_still_usable(ShareRefusalReason::NotTheHolder, |fixture| {
+        fixture.offer_real_share("alice", 2)
+    });
     assert_eq!((refused.holder, refused.bearer), (Some(custodian_identity("bob")), custodian_identity("alice")));
-    CeremonyFixture::new()
-        .assert_refused(ShareRefusalReason::NotACustodian, |fixture| fixture.offer_real_share("mallory", 2));
+    CeremonyFixture::new().assert_refused_and_still_usable(ShareRefusalReason::NotACustodian, |fixture| {
+        fixture.offer_real_share("mallory", 2)
+    });
 }
 
 #[test]
 fn refuses_a_wrong_share_index() {
     let offer = |claimed: u8, inside: u8| {
         move |fixture: &mut CeremonyFixture| {
-            let (bearer, share) = (custodian_identity("alice"), fixture.share(inside));
-            let proof = fixture.proof(&share, &bearer);
-            fixture.ceremony.offer_share(NOW, &fixture.id(), &bearer, claimed, share, &proof)
+            let (bearer, share) = (custodian_identity("alice"), fixture.copy_of_dealt_share(inside));
+            let proof = fixture.possession_proof(&share, &bearer);
+            fixture.ceremony.offer_share(NOW, &fixture.ceremony_id(), &bearer, claimed, share, &proof)
         }
     };
     for (claimed, inside) in [(0, 1), (6, 1), (255, 1), (1, 2)] {
-        CeremonyFixture::new().assert_refused(ShareRefusalReason::WrongIndex, offer(claimed, inside));
+        CeremonyFixture::new().assert_refused_and_still_usable(ShareRefusalReason::WrongIndex, offer(claimed, inside));
     }
 }
 
@@ -183,30 +188,33 @@ fn refuses_a_wrong_share_index() {
 fn refuses_proofs_for_another_bearer_ceremony_or_share() {
     type Prove = fn(&CeremonyFixture, &Share) -> PossessionProof;
     let wrong: [Prove; 6] = [
-        |fixture, share| fixture.proof(share, &custodian_identity("bob")),
+        |fixture, share| fixture.possession_proof(share, &custodian_identity("bob")),
         |fixture, share| {
             prove_possession(
-                &CeremonyKey { incarnation: 2, ..fixture.ceremony.key().clone() },
+                &CeremonyKey { incarnation: 2, ..fixture.ceremony.ceremony_key().clone() },
                 share,
                 &custodian_identity("alice"),
             )
         },
         |fixture, share| {
-            let proof = share.prove(&fixture.ceremony.key().challenge(2, &custodian_identity("alice")));
-            PossessionProof { proof, ..fixture.proof(share, &custodian_identity("alice")) }
+            let proof = share
+                .sign_challenge(&fixture.ceremony.ceremony_key().possession_challenge(2, &custodian_identity("alice")));
+            PossessionProof { proof, ..fixture.possession_proof(share, &custodian_identity("alice")) }
         },
         |fixture, share| {
-            let proof = fixture.share(2).prove(&fixture.ceremony.key().challenge(1, &custodian_identity("alice")));
-            PossessionProof { proof, ..fixture.proof(share, &custodian_identity("alice")) }
+            let proof = fixture
+                .copy_of_dealt_share(2)
+                .sign_challenge(&fixture.ceremony.ceremony_key().possession_challenge(1, &custodian_identity("alice")));
+            PossessionProof { proof, ..fixture.possession_proof(share, &custodian_identity("alice")) }
         },
         |fixture, share| PossessionProof {
             proof: Signature([0; 64]),
-            ..fixture.proof(share, &custodian_identity("alice"))
+            ..fixture.possession_proof(share, &custodian_identity("alice"))
         },
         // The host has the share, but not its holder's own key.
         |fixture, share| {
             prove_possession_with_key(
-                fixture.ceremony.key(),
+                fixture.ceremony.ceremony_key(),
                 share,
                 &custodian_identity("alice"),
                 (false, signing_key_from_seed(1)),
@@ -214,10 +222,10 @@ fn refuses_proofs_for_another_bearer_ceremony_or_share() {
         },
     ];
     for prove in wrong {
-        CeremonyFixture::new().assert_refused(ShareRefusalReason::WrongProof, |fixture| {
-            let (bearer, share) = (custodian_identity("alice"), fixture.share(1));
+        CeremonyFixture::new().assert_refused_and_still_usable(ShareRefusalReason::WrongProof, |fixture| {
+            let (bearer, share) = (custodian_identity("alice"), fixture.copy_of_dealt_share(1));
             let proof = prove(fixture, &share);
-            fixture.ceremony.offer_share(NOW, &fixture.id(), &bearer, 1, share, &proof)
+            fixture.ceremony.offer_share(NOW, &fixture.ceremony_id(), &bearer, 1, share, &proof)
         });
     }
 }
@@ -226,14 +234,17 @@ fn refuses_proofs_for_another_bearer_ceremony_or_share() {
 fn refuses_shares_that_are_late_or_for_another_ceremony() {
     let offer_at = |now: UnixMs, id: CeremonyId| {
         move |fixture: &mut CeremonyFixture| {
-            let (bearer, share) = (custodian_identity("alice"), fixture.share(1));
-            let proof = fixture.proof(&share, &bearer);
+            let (bearer, share) = (custodian_identity("alice"), fixture.copy_of_dealt_share(1));
+            let proof = fixture.possession_proof(&share, &bearer);
             fixture.ceremony.offer_share(now, &id, &bearer, 1, share, &proof)
         }
     };
+    CeremonyFixture::new().assert_refused_and_still_usable(
+        ShareRefusalReason::Expired,
+        offer_at(UnixMs(10_000), CeremonyFixture::new().ceremony_id()),
+    );
     CeremonyFixture::new()
-        .assert_refused(ShareRefusalReason::Expired, offer_at(UnixMs(10_000), CeremonyFixture::new().id()));
-    CeremonyFixture::new().assert_refused(ShareRefusalReason::WrongCeremony, offer_at(NOW, CeremonyId([0; 16])));
+        .assert_refused_and_still_usable(ShareRefusalReason::WrongCeremony, offer_at(NOW, CeremonyId([0; 16])));
 }
 
 #[test]
@@ -305,7 +316,12 @@ fn a_refusal_names_holder_and_bearer() {
          spiffe://example.org/claviger/custodian/bob: another custodian holds the share with that number"
     );
     assert_eq!(
-        fixture.ceremony.precheck_offer(NOW, &fixture.id(), &custodian_identity("bob"), 2).unwrap().keys.identity,
+        fixture
+            .ceremony
+            .precheck_offer(NOW, &fixture.ceremony_id(), &custodian_identity("bob"), 2)
+            .unwrap()
+            .keys
+            .identity,
         custodian_identity(CUSTODIANS[1])
     );
     assert_ne!(parse_identity(&custodian_identity("bob").to_string()), custodian_identity("alice"));

@@ -8,7 +8,7 @@
 use super::root_key::KeyringUpdate;
 use super::seal::newest_config;
 use crate::custody::key_slot::RootKey;
-use crate::decide::draft::{TxnDraft, background_txn};
+use crate::decide::draft::{TxnDraft, build_background_txn};
 use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -52,7 +52,7 @@ pub fn reseal_next_records(
     }
     let next = next.or_else(|| found.last().filter(|_| found.len() == SCANNED_RECORDS_MAX).map(|(key, _)| *key));
     let txn = (!puts.is_empty())
-        .then(|| Txn { effect: Effect::Reseal, ..background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg) });
+        .then(|| Txn { effect: Effect::Reseal, ..build_background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg) });
     Ok(ResealStep { txn, next })
 }
 
@@ -72,14 +72,14 @@ pub fn rotate_barrier(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
-    if txn_ctx.keyring.term_count() > 1 {
+    if txn_ctx.keyring.barrier_term_count() > 1 {
         return Err(InvalidRequest::BadRequest(RESEAL_IN_PROGRESS).into());
     }
     let next = keyring_with_new_term(txn_ctx, drbg)?;
     let update = KeyringUpdate::with_same_root(txn_ctx, root, &next, |_| {}, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
-    Ok(draft.finish_with_number(metadata, next.current_term().0.into(), drbg))
+    Ok(draft.finish_with_number_outcome(metadata, next.current_barrier_term_and_key().0.into(), drbg))
 }
 
 const RESEAL_IN_PROGRESS: &str = "a cluster whose records are all encrypted under the newest barrier term; that is still \
@@ -87,17 +87,18 @@ const RESEAL_IN_PROGRESS: &str = "a cluster whose records are all encrypted unde
 
 /// As [`rotate_barrier`], if the newest term is at least `TERM_MS` old; else none.
 pub fn rotate_barrier_if_due(txn_ctx: &TxnContext<'_>, root: &RootKey, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
-    if txn_ctx.now.since_ms(txn_ctx.keyring.term_started_at()) < TERM_MS {
+    if txn_ctx.now.ms_since(txn_ctx.keyring.term_started_at()) < TERM_MS {
         return Ok(None);
     }
     let next = keyring_with_new_term(txn_ctx, drbg)?;
     let KeyringUpdate { puts, preconditions } = KeyringUpdate::with_same_root(txn_ctx, root, &next, |_| {}, drbg)?;
-    Ok(Some(background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
+    Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 
 fn keyring_with_new_term(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Keyring, InvalidRequest> {
     let room = txn_ctx.keyring.has_room_for_a_term();
-    room.then(|| txn_ctx.keyring.with_new_term(txn_ctx.now, drbg)).ok_or(InvalidRequest::TooMany("barrier terms"))
+    room.then(|| txn_ctx.keyring.with_new_barrier_term(txn_ctx.now, drbg))
+        .ok_or(InvalidRequest::TooMany("barrier terms"))
 }
 
 /// Deletes every barrier term but the newest from the keyring, which `root` locks. Before this, the caller must have
@@ -116,9 +117,9 @@ pub fn delete_older_terms(
     if newest.config.number != since {
         return Ok(None);
     }
-    let left = txn_ctx.keyring.with_only_newest_term();
+    let left = txn_ctx.keyring.with_only_newest_barrier_term();
     let KeyringUpdate { puts, preconditions } = KeyringUpdate::with_same_root(txn_ctx, root, &left, |_| {}, drbg)?;
-    Ok(Some(background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
+    Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 
 #[cfg(test)]
@@ -172,14 +173,14 @@ mod tests {
     fn resealed_records_keep_their_plaintext_and_version() {
         let mut cluster = cluster_with_rotated_root();
         let (before, mut drbg) = (decrypt_sealed_records(&cluster), cluster.fork_drbg());
-        assert!(!before.is_empty() && cluster.keyring.term_count() == 2);
+        assert!(!before.is_empty() && cluster.keyring.barrier_term_count() == 2);
         let step = reseal_next_records(&cluster.txn_ctx(), None, &mut drbg).unwrap();
         assert!(step.next.is_none(), "they are few");
         cluster.apply(&step.txn.expect("they are of the first term")).unwrap();
         let again = reseal_next_records(&cluster.txn_ctx(), None, &mut drbg).unwrap();
         assert!(again.txn.is_none() && again.next.is_none());
 
-        let head = cluster.config_chain().head().unwrap().config.number;
+        let head = cluster.config_chain().newest_config().unwrap().config.number;
         assert!(
             delete_older_terms(&cluster.txn_ctx(), &test_root(2), head - 1, &mut drbg).unwrap().is_none(),
             "too early"
@@ -188,7 +189,7 @@ mod tests {
         assert!(cluster.config_chain().with_txn(&txn).is_some(), "the state machine takes it");
         cluster.apply(&txn).unwrap();
         reload_keyring(&mut cluster);
-        assert_eq!((cluster.keyring.term_count(), decrypt_sealed_records(&cluster)), (1, before));
+        assert_eq!((cluster.keyring.barrier_term_count(), decrypt_sealed_records(&cluster)), (1, before));
     }
 
     /// The transaction waited in the queue of a node without a connection, and is signed only when it leaves the queue,
@@ -218,7 +219,7 @@ mod tests {
         cluster.now = cluster.now.plus_ms(TERM_MS);
         let txn = rotate_barrier_if_due(&cluster.txn_ctx(), &root, &mut drbg).unwrap().expect("the term has expired");
         assert!(cluster.config_chain().with_txn(&txn).is_some(), "the state machine takes it");
-        let two = cluster.keyring.with_new_term(cluster.now, &mut drbg);
+        let two = cluster.keyring.with_new_barrier_term(cluster.now, &mut drbg);
         let one = std::mem::replace(&mut cluster.keyring, two);
         let early =
             rotate_barrier(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &root, TxnMetadata::default(), &mut drbg);

@@ -74,44 +74,48 @@ pub struct ClusterInitTxn {
 ///
 /// # Errors
 /// `BadRequest`; `RolesExclude` if a key user would be administrator.
-pub fn init_cluster(req: ClusterInit, keyring: &mut Keyring, drbg: &mut Drbg) -> Result<ClusterInitTxn, Error> {
-    validate_request(&req, keyring)?;
+pub fn build_init_txn_and_deal_shares(
+    req: ClusterInit,
+    keyring: &mut Keyring,
+    drbg: &mut Drbg,
+) -> Result<ClusterInitTxn, Error> {
+    validate_cluster_init(&req, keyring)?;
     let genesis = &req.signed_genesis.genesis;
     let lineage = Lineage(sha256(&[&genesis.signed_bytes()]).0);
     let root = RootKey::new(1, Secret32::from_fresh(drbg.fresh()));
     let locked = match &req.static_key {
-        Some(file) => lock_with_static_key(file, &root, &lineage, drbg)?,
-        None => lock_with_shares(genesis, &root, lineage, drbg)?,
+        Some(file) => create_first_slot_for_static_key(file, &root, &lineage, drbg)?,
+        None => create_first_slot_and_deal_shares(genesis, &root, lineage, drbg)?,
     };
-    keyring.upsert_slot(SlotPublic { number: FIRST_SLOT, public: locked.slot.public.clone() });
+    keyring.upsert_slot_public_key(SlotPublic { number: FIRST_SLOT, public: locked.slot.public.clone() });
     keyring.set_first_term_start(genesis.initialized_at);
     let mut puts = Puts::default();
-    puts.push_plain(RecordKey::singleton(Table::Genesis), &req.signed_genesis);
-    puts.push_plain(RecordKey::singleton(Table::MemberList), &genesis.member_list);
-    puts.push_plain(locked.slot.record_key(), &locked.slot);
+    puts.push_clear_record(RecordKey::singleton(Table::Genesis), &req.signed_genesis);
+    puts.push_clear_record(RecordKey::singleton(Table::MemberList), &genesis.member_list);
+    puts.push_clear_record(locked.slot.record_key(), &locked.slot);
     if let Some(custodians) = &locked.custodians {
-        puts.push_plain(RecordKey::singleton(Table::Custodians), custodians);
+        puts.push_clear_record(RecordKey::singleton(Table::Custodians), custodians);
         let proven = ShareVerification {
             epoch: custodians.epoch,
             allow_unverified_shares: req.allow_unverified_shares,
             shares: Vec::new(),
         };
-        puts.push_plain(RecordKey::singleton(Table::Proven), &proven);
+        puts.push_clear_record(RecordKey::singleton(Table::Proven), &proven);
         if let Some(policy) = &req.approvals {
-            puts.push_plain(POLICY_KEY(), policy);
+            puts.push_clear_record(POLICY_KEY(), policy);
         }
     }
     let sealed = keyring.seal(&root, &lineage, drbg.fresh());
-    puts.push_plain(
+    puts.push_clear_record(
         RecordKey::from_number(Table::ClusterConfig, 0),
         &sign_first_config(&req, &locked, &root, lineage, &sealed, keyring),
     );
     puts.push_raw(RecordKey::singleton(Table::Keyring), sealed);
     let wrapping_keys = WrappingKeys::generate(drbg).seal(keyring, &lineage, drbg);
-    puts.push_sealed(keyring, &lineage, keyring.buckets_record_key(), &wrapping_keys, drbg);
-    initial_role_bindings(&req)
-        .into_values()
-        .for_each(|role_binding| puts.push_plain(RoleBinding::record_key(&role_binding.identity), &role_binding));
+    puts.push_sealed(keyring, &lineage, keyring.wrapping_keys_record_key(), &wrapping_keys, drbg);
+    initial_role_bindings(&req).into_values().for_each(|role_binding| {
+        puts.push_clear_record(RoleBinding::record_key(&role_binding.identity), &role_binding)
+    });
     for grant in &req.grants {
         puts.push_sealed(keyring, &lineage, keyring.grant_record_key(&grant.identity), &grant.to_bytes(), drbg);
     }
@@ -134,7 +138,7 @@ impl Puts {
         self.0.push(Put { key, value });
     }
 
-    fn push_plain(&mut self, key: RecordKey, value: &impl Canonical) {
+    fn push_clear_record(&mut self, key: RecordKey, value: &impl Canonical) {
         self.push_raw(key, value.to_bytes());
     }
 
@@ -158,9 +162,9 @@ impl Puts {
     }
 }
 
-fn validate_request(req: &ClusterInit, keyring: &Keyring) -> Result<(), Error> {
+fn validate_cluster_init(req: &ClusterInit, keyring: &Keyring) -> Result<(), Error> {
     let genesis = &req.signed_genesis.genesis;
-    let key = keyring.txn_key();
+    let key = keyring.public_txn_key();
     if key.public != genesis.txn_public {
         return Err(InternalError("the genesis names another transaction key").into());
     }
@@ -192,7 +196,7 @@ pub fn validate_administrators_and_grants(
     if users.iter().any(|user| administrators.contains(user)) { Err(InvalidRequest::RolesExclude) } else { Ok(()) }
 }
 
-fn lock_with_static_key(
+fn create_first_slot_for_static_key(
     file: &Secret32,
     root: &RootKey,
     lineage: &Lineage,
@@ -203,7 +207,7 @@ fn lock_with_static_key(
     Ok(InitialSlot { slot, custodians: None, shares: Vec::new() })
 }
 
-fn lock_with_shares(
+fn create_first_slot_and_deal_shares(
     genesis: &Genesis,
     root: &RootKey,
     lineage: Lineage,
@@ -217,7 +221,7 @@ fn lock_with_shares(
         custodians: &genesis.custodians,
         slot: FIRST_SLOT,
     };
-    let (slot, custodians, shares) = sharing.deal_shares(root, lineage, drbg)?;
+    let (slot, custodians, shares) = sharing.create_slot_and_deal_shares(root, lineage, drbg)?;
     Ok(InitialSlot { slot, custodians: Some(custodians), shares })
 }
 
@@ -234,7 +238,7 @@ pub(crate) struct SharingPlan<'a> {
 impl SharingPlan<'_> {
     /// Generates an unsealing key, locks a slot with it, and splits it into shares. Then combines shares once to check
     /// that they unlock the slot: otherwise the fault would show only when the cluster must be unsealed.
-    pub fn deal_shares(
+    pub fn create_slot_and_deal_shares(
         &self,
         root: &RootKey,
         lineage: Lineage,
@@ -257,7 +261,7 @@ impl SharingPlan<'_> {
             (&shares[shares.len() - usize::from(self.threshold)..], InternalError("shares that open nothing"));
         let recombined = share::combine(enough, &context, &custodians.holders).map_err(|_| unusable_shares)?;
         let slot_kek = SlotKek::from_unsealing_secret(&recombined, &context, self.slot);
-        slot.unlock(&slot_kek, &lineage, &root.commitment(&lineage)).ok_or(unusable_shares)?;
+        slot.unlock_root_key(&slot_kek, &lineage, &root.commitment(&lineage)).ok_or(unusable_shares)?;
         let deal = |(keys, share): (&CustodianKeys, Share)| DealtShare {
             holder: keys.clone(),
             share,
@@ -269,7 +273,12 @@ impl SharingPlan<'_> {
 }
 
 fn new_holder(keys: &CustodianKeys, share: &Share) -> ShareHolder {
-    ShareHolder { keys: keys.clone(), index: share.index(), digest: share.digest(), proof_key: share.proof_key() }
+    ShareHolder {
+        keys: keys.clone(),
+        index: share.index(),
+        digest: share.digest(),
+        proof_key: share.public_proof_key(),
+    }
 }
 
 fn sign_first_config(
@@ -289,7 +298,7 @@ fn sign_first_config(
         previous: Digest([0; 32]),
         root: root.number(),
         seal_epoch: 0,
-        txn_key: keyring.txn_key(),
+        txn_key: keyring.public_txn_key(),
         root_commitment: root.commitment(&lineage),
         slots: slots_digest(std::slice::from_ref(&locked.slot)),
         member_list: sha256(&[&req.signed_genesis.genesis.member_list.to_bytes()]),

@@ -3,7 +3,9 @@
 
 mod unproven;
 
-pub use unproven::{UnprovenSharesRequest, check_can_finish_unproven, finish_resharing_unproven};
+pub use unproven::{
+    UnprovenSharesRequest, check_can_finish_with_unproven_shares, finish_resharing_with_unproven_shares,
+};
 
 use super::init::{SharingPlan, check_spare_shares};
 use super::root_key::{KeyringUpdate, NextRootKey, read_slots, slots_collection};
@@ -17,7 +19,7 @@ use crate::custody::consent::{self, Consent, ConsentArrival};
 use crate::custody::key_slot::{KeySlot, RootKey, SlotKind};
 use crate::custody::resharing::{PendingResharing, RESHARING_MS, Resharing, SignedResharing};
 use crate::custody::share_verification::ShareVerification;
-use crate::decide::draft::{TxnDraft, background_txn};
+use crate::decide::draft::{TxnDraft, build_background_txn};
 use crate::decide::roles::has_role;
 use crate::decide::{DealtShare, Decision, TxnContext, TxnMetadata, newest_config};
 use crate::drbg::Drbg;
@@ -65,8 +67,11 @@ pub fn begin_resharing(
     let (signed_genesis, _): (SignedGenesis, _) = read_clear(txn_ctx.view, &RecordKey::singleton(Table::Genesis))?
         .ok_or(InternalError("an open node has no genesis"))?;
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
-    let holders =
-        if req.custodians.is_empty() { &current_holder_keys(txn_ctx.view, &before)? } else { &req.custodians };
+    let holders = if req.custodians.is_empty() {
+        &holder_keys_if_all_still_custodians(txn_ctx.view, &before)?
+    } else {
+        &req.custodians
+    };
     let threshold = if req.threshold == 0 { before.threshold } else { req.threshold };
     let same = (threshold, holders.len()) == (before.threshold, before.holders.len());
     check_spare_shares(threshold, holders.len(), req.allow_few_spares || same)?;
@@ -81,7 +86,7 @@ pub fn begin_resharing(
     // Lock a random placeholder instead of the real root key: the record is readable on every disk, and the custodians
     // have not agreed to these shares yet.
     let placeholder_root = RootKey::new(newest.config.root, Secret32::from_fresh(drbg.fresh()));
-    let (slot, next, shares) = sharing.deal_shares(&placeholder_root, txn_ctx.lineage, drbg)?;
+    let (slot, next, shares) = sharing.create_slot_and_deal_shares(&placeholder_root, txn_ctx.lineage, drbg)?;
     // Counted from the displayed date, not from cluster time, which advances only once a minute: transcripts show it as
     // the time of dealing.
     let (expires, opener) =
@@ -98,7 +103,7 @@ pub fn begin_resharing(
         txn_ctx.view.collection_version(&slots_collection()),
     ));
     draft.put_clear(RecordKey::singleton(Table::Resharing), &pending);
-    Ok(draft.finish(metadata, &[], BegunResharing { pending, shares }, drbg))
+    Ok(draft.finish_into_decision(metadata, &[], BegunResharing { pending, shares }, drbg))
 }
 
 /// Refuses to replace a resharing of another administrator, which custodians may have signed, unless that person has
@@ -121,7 +126,10 @@ const HOLDER_WITHOUT_ROLE: &str = "a person who holds a share no longer has the 
                             shares with `claviger operator rekey`";
 
 /// The current holders. Refuses if one of them has lost the custodian role.
-fn current_holder_keys(view: &dyn RecordView, before: &Custodians) -> Result<Vec<CustodianKeys>, Error> {
+fn holder_keys_if_all_still_custodians(
+    view: &dyn RecordView,
+    before: &Custodians,
+) -> Result<Vec<CustodianKeys>, Error> {
     for ShareHolder { keys, .. } in &before.holders {
         if !has_role(view, &keys.identity, RoleKind::Custodian)? {
             return Err(InvalidRequest::FailedPrecondition(HOLDER_WITHOUT_ROLE).into());
@@ -146,7 +154,7 @@ pub struct AgreeRequest {
 ///
 /// # Errors
 /// `NoCeremony` if that resharing is not under way any more; the reason if a signature does not count.
-pub fn agree_to_resharing(
+pub fn add_resharing_proof_or_consent(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ConsentToResharing>,
     req: &AgreeRequest,
@@ -159,13 +167,13 @@ pub fn agree_to_resharing(
     let bearer = permit.caller().identity();
     let arrival = |given: &Consent| ConsentArrival { index: given.index, time: txn_ctx.display_time() };
     if let Some(given) = &req.proven
-        && consent::add_if_new(&req.resharing, &signed.resharing.next, &mut proven, bearer, given.clone())?
+        && consent::verify_and_add_if_new(&req.resharing, &signed.resharing.next, &mut proven, bearer, given.clone())?
     {
         proven_at.push(arrival(given));
     }
     if let Some(given) = &req.consent {
         if !permit.is_held_by_custodian() {
-            return Err(consent::build_refusal(
+            return Err(consent::build_share_refusal(
                 &signed.custodians.holders,
                 given.index,
                 bearer,
@@ -173,7 +181,13 @@ pub fn agree_to_resharing(
             )
             .into());
         }
-        if consent::add_if_new(&req.resharing, &signed.custodians, &mut signed.consents, bearer, given.clone())? {
+        if consent::verify_and_add_if_new(
+            &req.resharing,
+            &signed.custodians,
+            &mut signed.consents,
+            bearer,
+            given.clone(),
+        )? {
             agreed_at.push(arrival(given));
         }
     }
@@ -182,7 +196,7 @@ pub fn agree_to_resharing(
     if pending != found {
         draft.put_clear(RecordKey::singleton(Table::Resharing), &pending);
     }
-    Ok(draft.finish(metadata, &[], pending, drbg))
+    Ok(draft.finish_into_decision(metadata, &[], pending, drbg))
 }
 
 /// The resharing that is under way: not expired, and of this generation.
@@ -210,11 +224,17 @@ pub fn pending_or_agreed_resharing(txn_ctx: &TxnContext<'_>) -> Result<Option<Pe
 ///
 /// # Errors
 /// As for `rotate_root`.
-pub fn finish_resharing(txn_ctx: &TxnContext<'_>, next: &NextRootKey, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
-    let Some(found) = pending_resharing(txn_ctx)?.filter(PendingResharing::is_complete) else { return Ok(None) };
+pub fn finish_resharing_if_complete(
+    txn_ctx: &TxnContext<'_>,
+    next: &NextRootKey,
+    drbg: &mut Drbg,
+) -> Result<Option<Txn>, Error> {
+    let Some(found) = pending_resharing(txn_ctx)?.filter(PendingResharing::has_all_proofs_and_enough_consents) else {
+        return Ok(None);
+    };
     let ShareSwap { update: KeyringUpdate { puts, preconditions }, deletes } =
         ShareSwap::new(txn_ctx, found, next, drbg)?;
-    Ok(Some(background_txn(txn_ctx, preconditions, puts, deletes, drbg)))
+    Ok(Some(build_background_txn(txn_ctx, preconditions, puts, deletes, drbg)))
 }
 
 /// The writes that replace the old shares by the new ones.
@@ -243,8 +263,9 @@ impl ShareSwap {
         let waived = read_share_status(txn_ctx.view)?.proven.allow_unverified_shares;
         let none_verified =
             ShareVerification { epoch: after.epoch, allow_unverified_shares: waived, shares: Vec::new() };
-        let proven =
-            proven_at.iter().fold(none_verified, |proven, arrival| proven.with_proven([arrival.index], arrival.time));
+        let proven = proven_at
+            .iter()
+            .fold(none_verified, |proven, arrival| proven.with_shares_proven_at([arrival.index], arrival.time));
         update.puts.push(Put { key: RecordKey::singleton(Table::Proven), value: proven.to_bytes() });
         let mut deletes = removed;
         deletes.push(RecordKey::singleton(Table::Resharing));
@@ -271,7 +292,7 @@ impl SlotsAfterSwap {
         let (removed, mut slots): (Vec<KeySlot>, Vec<KeySlot>) =
             read_slots(txn_ctx.view)?.into_iter().partition(|slot| matches!(slot.kind, SlotKind::Custodians { .. }));
         let stays = |known: &&SlotPublic| slots.iter().any(|slot| slot.number == known.number);
-        let mut publics: Vec<SlotPublic> = txn_ctx.keyring.slots().iter().filter(stays).cloned().collect();
+        let mut publics: Vec<SlotPublic> = txn_ctx.keyring.slot_public_keys().iter().filter(stays).cloned().collect();
         if slots.iter().any(|slot| slot.number == new.number) {
             return Err(InternalError("the number of the new shares' slot was given away").into());
         }

@@ -1,7 +1,7 @@
 //! The slots that lock the root key, and rotation of the root key. Rotation needs no custodians: it seals the new key
 //! to the public half of each slot.
 
-use super::seal::{config_record_key, newest_config, next_config};
+use super::seal::{config_record_key, newest_config, unchanged_successor_config};
 use crate::cluster_config::ClusterConfig;
 use crate::codec::Canonical;
 use crate::crypto::sha256;
@@ -52,7 +52,7 @@ pub fn rotate_root(
         KeyringUpdate::with_new_root(txn_ctx, next, txn_ctx.keyring, &read_slots(txn_ctx.view)?, |_| {}, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
-    Ok(draft.finish_with_number(metadata, next.root.number().into(), drbg))
+    Ok(draft.finish_with_number_outcome(metadata, next.root.number().into(), drbg))
 }
 
 /// Refuses a rotation that is not urgent while too many barrier terms are still in use.
@@ -79,23 +79,23 @@ impl KeyringUpdate {
         drbg: &mut Drbg,
     ) -> Result<KeyringUpdate, Error> {
         let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
-        let holders_are_members = holders.is_subset(&read_member_list(txn_ctx.view)?.active_nodes());
+        let holders_are_members = holders.is_subset(&read_member_list(txn_ctx.view)?.voters_and_learners());
         if Some(next.number()) != newest.config.root.checked_add(1) || !holders_are_members {
             return Err(UnavailableReason::Contended.into());
         }
         if !keyring.has_room_for_a_term() {
             return Err(InvalidRequest::TooMany(TOO_MANY_TERMS).into());
         }
-        let slots = reseal_slots(txn_ctx, next, keyring, slots, drbg)?;
-        let renewed = keyring.with_new_txn_and_audit_keys(drbg).with_new_term(txn_ctx.now, drbg);
+        let slots = reseal_slots_for_new_root(txn_ctx, next, keyring, slots, drbg)?;
+        let renewed = keyring.with_new_txn_and_audit_keys(drbg).with_new_barrier_term(txn_ctx.now, drbg);
         let sealed = renewed.seal(next, &txn_ctx.lineage, drbg.fresh());
         let mut config = ClusterConfig {
             root: next.number(),
-            txn_key: renewed.txn_key(),
+            txn_key: renewed.public_txn_key(),
             root_commitment: next.commitment(&txn_ctx.lineage),
             slots: slots_digest(&slots),
             keyring: sha256(&[&sealed]),
-            ..next_config(&newest)
+            ..unchanged_successor_config(&newest)
         };
         change(&mut config);
         let mut puts = vec![Put { key: RecordKey::singleton(Table::Keyring), value: sealed }];
@@ -121,7 +121,7 @@ impl KeyringUpdate {
             return Err(UnavailableReason::Contended.into());
         }
         let sealed = keyring.seal(root, &txn_ctx.lineage, drbg.fresh());
-        let mut config = ClusterConfig { keyring: sha256(&[&sealed]), ..next_config(&newest) };
+        let mut config = ClusterConfig { keyring: sha256(&[&sealed]), ..unchanged_successor_config(&newest) };
         change(&mut config);
         let read = config_record_key(newest.config.number);
         let puts = vec![
@@ -133,25 +133,25 @@ impl KeyringUpdate {
 
     pub fn write_to_draft(self, draft: &mut TxnDraft<'_, '_>) {
         self.preconditions.into_iter().for_each(|precondition| draft.add_precondition(precondition));
-        self.puts.into_iter().for_each(|put| draft.put(put));
+        self.puts.into_iter().for_each(|put| draft.put_encoded_clear(put));
     }
 }
 
 /// Seals `next` to the public half of every slot, as remembered in the keyring. If the slots hold halves of the root
 /// key, all of them get new halves.
-pub(crate) fn reseal_slots(
+pub(crate) fn reseal_slots_for_new_root(
     txn_ctx: &TxnContext<'_>,
     next: &RootKey,
     keyring: &Keyring,
     slots: &[KeySlot],
     drbg: &mut Drbg,
 ) -> Result<Vec<KeySlot>, InternalError> {
-    let (known, lineage) = (keyring.slots(), &txn_ctx.lineage);
+    let (known, lineage) = (keyring.slot_public_keys(), &txn_ctx.lineage);
     let same = slots.iter().map(|slot| slot.number).eq(known.iter().map(|slot| slot.number));
     let halves = slots.iter().any(|slot| slot.holds_half).then(|| RootKeyHalves::split(next, drbg));
     let resealed = slots.iter().zip(known).map(|(slot, known)| match &halves {
-        None => slot.reseal(&known.public, next, lineage, drbg),
-        Some(halves) => slot.reseal_half(&known.public, halves, lineage, drbg),
+        None => slot.resealed_with_new_root(&known.public, next, lineage, drbg),
+        Some(halves) => slot.resealed_with_half_of_root(&known.public, halves, lineage, drbg),
     });
     let resealed = if same { resealed.collect::<Option<Vec<_>>>() } else { None };
     resealed.ok_or(InternalError("the slots are not those that the keyring remembers"))
@@ -165,7 +165,7 @@ pub(crate) fn slots_collection() -> Collection {
 mod tests {
     use super::*;
     use crate::custody::key_slot::SlotKind;
-    use crate::decide::test_cluster::{TestCluster, next_root_on_node_1, request_metadata};
+    use crate::decide::test_cluster::{TestCluster, metadata_with_idempotency_key, next_root_on_node_1};
     use crate::keyring::Keyring;
     use crate::policy::Cluster;
     use crate::secret::Secret32;
@@ -180,7 +180,7 @@ mod tests {
             &cluster.txn_ctx(),
             cluster.admin_permit(Cluster),
             &next_root_on_node_1(next),
-            request_metadata(1, "rotate"),
+            metadata_with_idempotency_key(1, "rotate"),
             &mut drbg,
         )?;
         cluster.apply(&decision.txn).unwrap();
@@ -190,23 +190,24 @@ mod tests {
     #[test]
     fn after_root_rotation_old_shares_unlock_and_old_records_open() {
         let mut cluster = TestCluster::new();
-        let (old, slot_kek) = (read_slots(&cluster.records).unwrap(), cluster.slot_kek(1));
+        let (old, slot_kek) = (read_slots(&cluster.records).unwrap(), cluster.slot_kek_from_three_shares(1));
         assert_eq!(apply_root_rotation(&mut cluster, &test_root(2)), Ok(2));
-        let head = cluster.config_chain().head().unwrap().config.clone();
+        let head = cluster.config_chain().newest_config().unwrap().config.clone();
         let [slot] = &read_slots(&cluster.records).unwrap()[..] else { panic!("there is one slot") };
-        let opened = slot.unlock(&slot_kek, &cluster.lineage, &head.root_commitment).unwrap();
-        assert_eq!((opened.number(), opened.key().expose()), (2, test_root(2).key().expose()));
+        let opened = slot.unlock_root_key(&slot_kek, &cluster.lineage, &head.root_commitment).unwrap();
+        assert_eq!((opened.number(), opened.secret().expose()), (2, test_root(2).secret().expose()));
         assert!(
-            old[0].unlock(&slot_kek, &cluster.lineage, &head.root_commitment).is_none(),
+            old[0].unlock_root_key(&slot_kek, &cluster.lineage, &head.root_commitment).is_none(),
             "a copy holds the old one"
         );
         let sealed = cluster.records.record(&RecordKey::singleton(Table::Keyring)).unwrap().value;
         let keyring = Keyring::open(&opened, &cluster.lineage, &sealed).unwrap();
-        let numbers =
-            |keyring: &Keyring| [keyring.current_term().0, keyring.txn_key().number, keyring.audit_tag(b"x").0];
+        let numbers = |keyring: &Keyring| {
+            [keyring.current_barrier_term_and_key().0, keyring.public_txn_key().number, keyring.audit_tag(b"x").0]
+        };
         assert_eq!(numbers(&keyring), numbers(&cluster.keyring).map(|number| number + 1));
-        assert_eq!(keyring.txn_key(), head.txn_key);
-        let wrapping_keys = keyring.buckets_record_key();
+        assert_eq!(keyring.public_txn_key(), head.txn_key);
+        let wrapping_keys = keyring.wrapping_keys_record_key();
         let record = cluster.records.record(&wrapping_keys).unwrap();
         assert!(
             keyring.open_record(&cluster.lineage, &wrapping_keys, &record.value).is_ok(),

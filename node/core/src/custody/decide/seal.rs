@@ -12,19 +12,19 @@ use crate::record::{RecordKey, RecordView, Table, Version};
 use crate::sealed_records;
 
 /// Every node that applies this transaction seals itself. The outcome is the new seal epoch.
-pub fn seal_all(
+pub fn seal_all_nodes(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SealAll>,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
-    let config = ClusterConfig { seal_epoch: newest.config.seal_epoch + 1, ..next_config(&newest) };
+    let config = ClusterConfig { seal_epoch: newest.config.seal_epoch + 1, ..unchanged_successor_config(&newest) };
     let epoch = config.seal_epoch;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&config_record_key(newest.config.number));
     draft.put_clear(config_record_key(config.number), &txn_ctx.keyring.sign_config(config));
-    Ok(draft.finish_with_number(metadata, epoch, drbg))
+    Ok(draft.finish_with_number_outcome(metadata, epoch, drbg))
 }
 
 /// The newest cluster config, with the version of its record. None before the cluster is initialized.
@@ -33,7 +33,7 @@ pub fn newest_config(view: &dyn RecordView) -> Result<Option<(SignedConfig, Vers
 }
 
 /// The next cluster config in the chain, without changes.
-pub(crate) fn next_config(signed_config: &SignedConfig) -> ClusterConfig {
+pub(crate) fn unchanged_successor_config(signed_config: &SignedConfig) -> ClusterConfig {
     let previous = crypto::sha256(&[&signed_config.to_bytes()]);
     ClusterConfig {
         number: signed_config.config.number + 1,

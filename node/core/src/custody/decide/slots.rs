@@ -2,14 +2,15 @@
 //! have unsealed the cluster.
 
 use super::root_key::{
-    KeyringUpdate, NextRootKey, check_room_for_optional_rotation, read_slots, reseal_slots, slots_collection,
+    KeyringUpdate, NextRootKey, check_room_for_optional_rotation, read_slots, reseal_slots_for_new_root,
+    slots_collection,
 };
-use super::seal::{config_record_key, newest_config, next_config};
+use super::seal::{config_record_key, newest_config, unchanged_successor_config};
 use crate::cluster_config::ClusterConfig;
 use crate::codec::Canonical;
 use crate::custody::key_slot::{KeySlot, RootKey, SLOTS_MAX, SlotKind, slots_digest};
 use crate::custody::resharing::PendingResharing;
-use crate::decide::draft::{TxnDraft, background_txn};
+use crate::decide::draft::{TxnDraft, build_background_txn};
 use crate::decide::members::read_member_list;
 use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
@@ -45,7 +46,7 @@ const HSM_NODES_MIN: usize = 2;
 
 /// Number of members with HSM slots.
 fn count_hsm_nodes(slots: &[KeySlot], member_list: &MemberList) -> usize {
-    let present = member_list.active_nodes();
+    let present = member_list.voters_and_learners();
     let hsm_node = |slot: &KeySlot| match slot.kind {
         SlotKind::Hsm { node, .. } => present.contains(&node).then_some(node),
         SlotKind::Custodians { .. } | SlotKind::Static => None,
@@ -66,7 +67,7 @@ pub(crate) fn check_enough_hsms_remain(
 
 /// True if two nodes have separate HSMs: each unlocks a slot of its own node, and none of the other's. One HSM that two
 /// nodes share counts as one. `unlocked`: for each node, the numbers of the slots that its HSM unlocks.
-pub fn has_two_hsms(slots: &[KeySlot], unlocked: &[(NodeId, Vec<u32>)]) -> bool {
+pub fn has_two_separate_hsms(slots: &[KeySlot], unlocked: &[(NodeId, Vec<u32>)]) -> bool {
     let unlocks = |(_, numbers): &(NodeId, Vec<u32>), owner: NodeId| {
         let theirs = |slot: &&KeySlot| matches!(slot.kind, SlotKind::Hsm { node, .. } if node == owner);
         slots.iter().filter(theirs).any(|slot| numbers.contains(&slot.number))
@@ -86,7 +87,7 @@ pub fn requires_custodians_and_hsm(slots: &[KeySlot]) -> bool {
 ///
 /// # Errors
 /// `Contended` if slots or root key have changed since the slot was made; `TooMany`.
-pub fn add_slot(
+pub fn add_hsm_slot(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AddSlot>,
     (slot, root): (&KeySlot, &RootKey),
@@ -96,7 +97,7 @@ pub fn add_slot(
     if slot.root != root.number() || slot.number != next_slot_number(txn_ctx.view)? {
         return Err(UnavailableReason::Contended.into());
     }
-    let (mut all, mut known) = (read_slots(txn_ctx.view)?, txn_ctx.keyring.slots().to_vec());
+    let (mut all, mut known) = (read_slots(txn_ctx.view)?, txn_ctx.keyring.slot_public_keys().to_vec());
     if all.len() >= SLOTS_MAX - 1 {
         // Resharing needs one free slot beside the old ones.
         return Err(InvalidRequest::TooMany("slots").into());
@@ -107,7 +108,7 @@ pub fn add_slot(
     let mut changed = vec![slot.clone()];
     if requires_custodians_and_hsm(&all) {
         // The new slot gets a half of the root key. The existing halves are not stored, so all slots get new ones.
-        all = reseal_slots(txn_ctx, root, &keyring, &all, drbg)?;
+        all = reseal_slots_for_new_root(txn_ctx, root, &keyring, &all, drbg)?;
         changed.clone_from(&all);
     }
     let update_config = |config: &mut ClusterConfig| config.slots = slots_digest(&all);
@@ -120,7 +121,7 @@ pub fn add_slot(
     ));
     draft.require_unchanged(&RecordKey::singleton(Table::Resharing));
     changed.iter().for_each(|slot| draft.put_clear(slot.record_key(), slot));
-    Ok(draft.finish_with_number(metadata, slot.number.into(), drbg))
+    Ok(draft.finish_with_number_outcome(metadata, slot.number.into(), drbg))
 }
 
 /// The slot of that number, if the HSM of that node locks it.
@@ -144,7 +145,7 @@ pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result
 ///
 /// # Errors
 /// `NotFound`; `BadRequest` for the custodians' slot; `LastHsm` if too few HSMs would be left; as for `rotate_root`.
-pub fn remove_slot(
+pub fn remove_hsm_slot_and_rotate_root(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RemoveSlot>,
     ((number, node), next): ((u32, NodeId), &NextRootKey),
@@ -154,13 +155,13 @@ pub fn remove_slot(
     let (all, removed) = (read_slots(txn_ctx.view)?, find_hsm_slot(txn_ctx.view, number, node)?);
     let remaining: Vec<KeySlot> = all.iter().filter(|slot| slot.number != number).cloned().collect();
     check_enough_hsms_remain(&all, &remaining, &read_member_list(txn_ctx.view)?)?;
-    let known = txn_ctx.keyring.slots().iter().filter(|slot| slot.number != number).cloned().collect();
+    let known = txn_ctx.keyring.slot_public_keys().iter().filter(|slot| slot.number != number).cloned().collect();
     let update =
         KeyringUpdate::with_new_root(txn_ctx, next, &txn_ctx.keyring.with_slots(known), &remaining, |_| {}, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
     draft.delete(removed.record_key());
-    Ok(draft.finish_with_number(metadata, number.into(), drbg))
+    Ok(draft.finish_with_number_outcome(metadata, number.into(), drbg))
 }
 
 /// Sets whether unsealing needs custodians and an HSM together, or only one of them. Also rotates the root key: old
@@ -168,7 +169,7 @@ pub fn remove_slot(
 ///
 /// # Errors
 /// `BadRequest` without custodians; `LastHsm` with too few HSMs; as for `rotate_root`.
-pub fn set_slot_requirement(
+pub fn set_custodians_and_hsm_required(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RequireSlots>,
     (both, next): (bool, &NextRootKey),
@@ -187,17 +188,17 @@ pub fn set_slot_requirement(
     let update = KeyringUpdate::with_new_root(txn_ctx, next, txn_ctx.keyring, &slots, |_| {}, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
-    Ok(draft.finish_with_number(metadata, next.root.number().into(), drbg))
+    Ok(draft.finish_with_number_outcome(metadata, next.root.number().into(), drbg))
 }
 
 /// Lets HSMs unseal nodes again after a seal-all. None if all slots are armed. Only an unsealed node can sign this, and
 /// after a seal-all only custodians can unseal the first node.
-pub fn arm_slots(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
+pub fn rearm_hsm_slots_after_seal_all(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
     let mut all = read_slots(txn_ctx.view)?;
     let mut puts = Vec::new();
     for slot in &mut all {
-        if let Some(armed) = slot.rearm(newest.config.seal_epoch) {
+        if let Some(armed) = slot.rearmed_for_seal_epoch(newest.config.seal_epoch) {
             puts.push(Put { key: armed.record_key(), value: armed.to_bytes() });
             *slot = armed;
         }
@@ -205,37 +206,41 @@ pub fn arm_slots(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn
     if puts.is_empty() {
         return Ok(None);
     }
-    let config = ClusterConfig { slots: slots_digest(&all), ..next_config(&newest) };
+    let config = ClusterConfig { slots: slots_digest(&all), ..unchanged_successor_config(&newest) };
     puts.push(Put { key: config_record_key(config.number), value: txn_ctx.keyring.sign_config(config).to_bytes() });
     let before = config_record_key(newest.config.number);
     let mut preconditions =
         vec![Precondition::Members(slots_collection(), txn_ctx.view.collection_version(&slots_collection()))];
     preconditions.push(Precondition::Exact(before, txn_ctx.view.version(&before)));
-    Ok(Some(background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
+    Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 
 /// True if a seal-all has disarmed HSM slots.
-pub fn has_unarmed_slots(view: &dyn RecordView) -> Result<bool, InternalError> {
+pub fn has_hsm_slots_disarmed_by_seal_all(view: &dyn RecordView) -> Result<bool, InternalError> {
     let Some((newest, _)) = newest_config(view)? else { return Ok(false) };
-    Ok(read_slots(view)?.iter().any(|slot| slot.rearm(newest.config.seal_epoch).is_some()))
+    Ok(read_slots(view)?.iter().any(|slot| slot.rearmed_for_seal_epoch(newest.config.seal_epoch).is_some()))
 }
 
 /// The slots with which an HSM may unseal a node now, without custodians; those of this node first.
-pub fn armed_slots(view: &dyn RecordView, own: NodeId) -> Result<Vec<KeySlot>, InternalError> {
+pub fn hsm_slots_allowed_to_unseal(view: &dyn RecordView, own: NodeId) -> Result<Vec<KeySlot>, InternalError> {
     let now = newest_config(view)?.map(|(newest, _)| newest.config.seal_epoch);
     let armed =
         |slot: &KeySlot, seal_epoch| !slot.holds_half && (Some(seal_epoch) == now || mutation!(SealAllForgotten));
-    Ok(filter_hsm_slots(read_slots(view)?, own, armed))
+    Ok(filter_hsm_slots_own_first(read_slots(view)?, own, armed))
 }
 
 /// The HSM slots that unsealing needs beside the custodians' shares; those of this node first. Empty if shares are
 /// enough.
-pub fn hsm_half_slots(slots: Vec<KeySlot>, own: NodeId) -> Vec<KeySlot> {
-    filter_hsm_slots(slots, own, |slot, _| slot.holds_half)
+pub fn hsm_slots_holding_half_of_root(slots: Vec<KeySlot>, own: NodeId) -> Vec<KeySlot> {
+    filter_hsm_slots_own_first(slots, own, |slot, _| slot.holds_half)
 }
 
 /// The HSM slots for which `wanted` is true, given the slot and the seal epoch in which it is armed.
-fn filter_hsm_slots(mut slots: Vec<KeySlot>, own: NodeId, wanted: impl Fn(&KeySlot, u64) -> bool) -> Vec<KeySlot> {
+fn filter_hsm_slots_own_first(
+    mut slots: Vec<KeySlot>,
+    own: NodeId,
+    wanted: impl Fn(&KeySlot, u64) -> bool,
+) -> Vec<KeySlot> {
     slots.retain(|slot| match slot.kind {
         SlotKind::Hsm { seal_epoch, .. } => wanted(slot, seal_epoch),
         SlotKind::Custodians { .. } | SlotKind::Static => false,

@@ -6,7 +6,7 @@ use crate::custody::ceremony::ShareRefusalReason;
 use crate::custody::consent::{self, Consent};
 use crate::custody::share_verification::{self, PROOF_TIME_SKEW_MS_MAX, ShareVerification};
 use crate::custody::transcript::{TRANSCRIPTS_MAX, Transcript};
-use crate::decide::draft::{TxnDraft, background_txn};
+use crate::decide::draft::{TxnDraft, build_background_txn};
 use crate::decide::roles::has_role;
 use crate::decide::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
@@ -25,7 +25,7 @@ const TRANSCRIPT_RECORDS: Collection = Collection { table: Table::Transcript, te
 pub struct ProveShareRequest {
     /// The signed time.
     pub time: UnixMs,
-    /// Signed with the share, over [`share_verification::matter`].
+    /// Signed with the share, over [`share_verification::digest_to_sign`].
     pub proof: Consent,
 }
 
@@ -42,7 +42,7 @@ pub struct ShareStatus {
 ///
 /// # Errors
 /// `BadRequest` without custodians; the reason if the signature does not count.
-pub fn prove_share(
+pub fn verify_and_record_share_proof(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ProveShare>,
     req: &ProveShareRequest,
@@ -52,20 +52,22 @@ pub fn prove_share(
     let ShareStatus { custodians, proven, barred } = read_share_status(txn_ctx.view)?;
     let (bearer, index) = (permit.caller().identity(), req.proof.index);
     if crate::decide::clamp_display_time(txn_ctx.now, txn_ctx.clock).0.abs_diff(req.time.0) > PROOF_TIME_SKEW_MS_MAX {
-        return Err(consent::build_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired).into());
+        return Err(
+            consent::build_share_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired).into()
+        );
     }
     let subject = share_verification::digest_to_sign(&txn_ctx.lineage, &custodians, req.time);
     consent::verify_and_add(&subject, &custodians, &mut Vec::new(), bearer, req.proof.clone())?;
-    let proven = proven.with_proven([index], txn_ctx.display_time());
+    let proven = proven.with_shares_proven_at([index], txn_ctx.display_time());
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
     draft.put_clear(RecordKey::singleton(Table::Proven), &proven);
-    Ok(draft.finish(metadata, &[], ShareStatus { custodians, proven, barred }, drbg))
+    Ok(draft.finish_into_decision(metadata, &[], ShareStatus { custodians, proven, barred }, drbg))
 }
 
 /// Stores the transcript of an unseal ceremony, and marks the shares used in it as verified. Deletes the oldest
 /// transcript if there are more than [`TRANSCRIPTS_MAX`]. None if it is stored already.
-pub fn store_transcript(
+pub fn store_transcript_and_mark_shares(
     txn_ctx: &TxnContext<'_>,
     transcript: &Transcript,
     drbg: &mut Drbg,
@@ -88,10 +90,11 @@ pub fn store_transcript(
     ];
     // Shares that were replaced since are not marked.
     if custodians == transcript.custodians {
-        let proven = proven.with_proven(transcript.shares.iter().map(|one| one.index), txn_ctx.display_time());
+        let proven =
+            proven.with_shares_proven_at(transcript.shares.iter().map(|one| one.index), txn_ctx.display_time());
         puts.push(Put { key: RecordKey::singleton(Table::Proven), value: proven.to_bytes() });
     }
-    Ok(Some(background_txn(txn_ctx, preconditions, puts, evicted.collect(), drbg)))
+    Ok(Some(build_background_txn(txn_ctx, preconditions, puts, evicted.collect(), drbg)))
 }
 
 /// The stored transcripts, oldest first. Skips those that cannot be read.

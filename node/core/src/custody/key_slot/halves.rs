@@ -15,7 +15,7 @@ pub struct RootKeyHalf(pub(super) RootKey);
 impl RootKeyHalf {
     /// R, if `other` is the other half and `commitment` (C_R of the cluster config) matches.
     pub fn combine(&self, other: &RootKeyHalf, lineage: &Lineage, commitment: &Digest) -> Option<RootKey> {
-        let root = RootKey::new(self.0.number(), xor_secrets(self.0.key(), other.0.key()));
+        let root = RootKey::new(self.0.number(), xor_secrets(self.0.secret(), other.0.secret()));
         let same = self.0.number() == other.0.number();
         (same && constant_time_eq(&root.commitment(lineage).0, &commitment.0)).then_some(root)
     }
@@ -30,7 +30,7 @@ impl RootKeyHalves {
     /// Draws one half. The other is the exclusive or of that half and R.
     pub fn split(root: &RootKey, drbg: &mut Drbg) -> RootKeyHalves {
         let drawn = Secret32::from_fresh(drbg.fresh());
-        let complement = xor_secrets(&drawn, root.key());
+        let complement = xor_secrets(&drawn, root.secret());
         let half = |key| RootKeyHalf(RootKey::new(root.number(), key));
         RootKeyHalves { custodians: half(drawn), hsm: half(complement) }
     }

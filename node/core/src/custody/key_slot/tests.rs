@@ -32,47 +32,48 @@ fn slot_round_trips_and_unlocks_its_root_key() {
     let (slot, commitment) = test_slot_and_commitment();
     let read = KeySlot::from_bytes(&slot.to_bytes()).unwrap();
     assert_eq!(read, slot);
-    let opened = read.unlock(&test_slot_kek(1, 1, 1), &LINEAGE, &commitment).unwrap();
-    assert_eq!((opened.number(), opened.key().expose()), (1, test_root(1).key().expose()));
+    let opened = read.unlock_root_key(&test_slot_kek(1, 1, 1), &LINEAGE, &commitment).unwrap();
+    assert_eq!((opened.number(), opened.secret().expose()), (1, test_root(1).secret().expose()));
 
     let file = || SlotKek::from_static_key(Secret32::copy_from(&[9; 32]).unwrap());
     let fixed = KeySlot::generate(2, SlotKind::Static, &file(), &test_root(1), &LINEAGE, &mut seeded_drbg(3));
-    assert!(KeySlot::from_bytes(&fixed.to_bytes()).unwrap().unlock(&file(), &LINEAGE, &commitment).is_some());
+    assert!(KeySlot::from_bytes(&fixed.to_bytes()).unwrap().unlock_root_key(&file(), &LINEAGE, &commitment).is_some());
 }
 
 #[test]
 fn refuses_another_slot_kek_lineage_or_root() {
     let (slot, commitment) = test_slot_and_commitment();
     for wrong in [test_slot_kek(2, 1, 1), test_slot_kek(1, 2, 1), test_slot_kek(1, 1, 2)] {
-        assert!(slot.unlock(&wrong, &LINEAGE, &commitment).is_none());
+        assert!(slot.unlock_root_key(&wrong, &LINEAGE, &commitment).is_none());
     }
-    assert!(slot.unlock(&test_slot_kek(1, 1, 1), &Lineage([8; 32]), &commitment).is_none());
-    assert!(slot.unlock(&test_slot_kek(1, 1, 1), &LINEAGE, &test_root(2).commitment(&LINEAGE)).is_none());
-    assert!(slot.unlock(&test_slot_kek(1, 1, 1), &LINEAGE, &commitment).is_some());
+    assert!(slot.unlock_root_key(&test_slot_kek(1, 1, 1), &Lineage([8; 32]), &commitment).is_none());
+    assert!(slot.unlock_root_key(&test_slot_kek(1, 1, 1), &LINEAGE, &test_root(2).commitment(&LINEAGE)).is_none());
+    assert!(slot.unlock_root_key(&test_slot_kek(1, 1, 1), &LINEAGE, &commitment).is_some());
 }
 
 #[test]
 fn slot_is_resealed_with_a_new_root_key_without_its_kek() {
     let (slot, old) = test_slot_and_commitment();
-    let next = slot.reseal(&slot.public.clone(), &test_root(2), &LINEAGE, &mut seeded_drbg(4)).unwrap();
+    let next = slot.resealed_with_new_root(&slot.public.clone(), &test_root(2), &LINEAGE, &mut seeded_drbg(4)).unwrap();
     let commitment = test_root(2).commitment(&LINEAGE);
-    assert_eq!(next.unlock(&test_slot_kek(1, 1, 1), &LINEAGE, &commitment).unwrap().number(), 2);
-    assert!(next.unlock(&test_slot_kek(1, 1, 1), &LINEAGE, &old).is_none());
+    assert_eq!(next.unlock_root_key(&test_slot_kek(1, 1, 1), &LINEAGE, &commitment).unwrap().number(), 2);
+    assert!(next.unlock_root_key(&test_slot_kek(1, 1, 1), &LINEAGE, &old).is_none());
 }
 
 #[test]
 fn refuses_to_reseal_to_a_public_half_that_was_swapped() {
     let (slot, _) = test_slot_and_commitment();
-    let other = KemSecret::from_seed(Secret32::copy_from(&[6; 32]).unwrap()).public();
-    assert!(slot.reseal(&other, &test_root(2), &LINEAGE, &mut seeded_drbg(4)).is_none());
+    let other = KemSecret::from_seed(Secret32::copy_from(&[6; 32]).unwrap()).public_key();
+    assert!(slot.resealed_with_new_root(&other, &test_root(2), &LINEAGE, &mut seeded_drbg(4)).is_none());
 }
 
 #[test]
 fn refuses_every_flipped_bit_cut_and_extension_of_a_slot() {
     let (slot, commitment) = test_slot_and_commitment();
     let (bytes, slot_kek) = (slot.to_bytes(), test_slot_kek(1, 1, 1));
-    let opens =
-        |bytes: &[u8]| KeySlot::from_bytes(bytes).is_ok_and(|s| s.unlock(&slot_kek, &LINEAGE, &commitment).is_some());
+    let opens = |bytes: &[u8]| {
+        KeySlot::from_bytes(bytes).is_ok_and(|s| s.unlock_root_key(&slot_kek, &LINEAGE, &commitment).is_some())
+    };
     assert!(opens(&bytes));
     for bit in 0..bytes.len() * 8 {
         let mut changed = bytes.clone();

@@ -2,14 +2,14 @@
 
 use super::*;
 use crate::cluster_config::{ClusterConfig, SignedConfig};
-use crate::crypto::sign_as_survivor;
+use crate::crypto::sign_config_as_survivor;
 use crate::custody::key_slot::RootKey;
 use crate::decide::test_cluster::{
     ADMIN, TestCluster, custodian_identity, custodian_signing_key, parse_identity, signing_key_from_seed,
 };
 use crate::decide::{
-    JoinTicketRequest, TxnMetadata, begin_generation, create_join_ticket, member_list_after_recovery, read_member_list,
-    seal_all,
+    JoinTicketRequest, TxnMetadata, begin_generation_from_mandate, create_join_ticket, member_list_after_recovery,
+    read_member_list, seal_all_nodes,
 };
 use crate::error::{Error, InvalidRequest};
 use crate::member_list::{MEMBERS_MAX, MemberList};
@@ -35,7 +35,7 @@ fn non_member_node() -> Member {
 }
 
 fn new_mandate(cluster: &TestCluster, survivor: Member) -> Mandate {
-    let head = cluster.config_chain().head().unwrap().clone();
+    let head = cluster.config_chain().newest_config().unwrap().clone();
     Mandate {
         lineage: cluster.lineage,
         generation: head.config.generation + 1,
@@ -66,19 +66,26 @@ fn test_root() -> RootKey {
 
 fn build_recovery_txn(cluster: &mut TestCluster, signed: SignedMandate) -> Result<Txn, Error> {
     let (mut drbg, identity) = (cluster.fork_drbg(), signing_key_from_seed(signed.mandate.survivor.node.0 as u8));
-    begin_generation(&cluster.txn_ctx(), signed, &identity, &cluster.config_chain(), &test_root(), &mut drbg)
+    begin_generation_from_mandate(
+        &cluster.txn_ctx(),
+        signed,
+        &identity,
+        &cluster.config_chain(),
+        &test_root(),
+        &mut drbg,
+    )
 }
 
 #[test]
 fn mandate_makes_the_survivor_the_only_voter_of_the_next_generation() {
     let mut cluster = TestCluster::new();
-    let before = cluster.keyring.txn_key();
+    let before = cluster.keyring.public_txn_key();
     let signed_mandate = sign_mandate(&cluster, new_mandate(&cluster, non_member_node()), &[0, 2, 4]);
     let txn = build_recovery_txn(&mut cluster, signed_mandate.clone()).unwrap();
     assert!(cluster.config_chain().with_txn(&txn).is_some(), "the state machine takes it");
     cluster.apply(&txn).unwrap();
     let (chain, now) = (cluster.config_chain(), read_member_list(&cluster.records).unwrap());
-    let head = &chain.head().unwrap().config;
+    let head = &chain.newest_config().unwrap().config;
     assert_eq!((head.generation, head.txn_key.number), (2, before.number + 1));
     assert_eq!(head.mandate.as_deref(), Some(&signed_mandate), "the config chain contains the mandate");
     assert_eq!((now.voters(), now.member(NodeId(1)).map(|m| m.role)), ([NodeId(9)].into(), Some(MemberRole::Retired)));
@@ -161,7 +168,7 @@ fn chain_rejects_a_new_generation_without_mandate_or_with_extra_members() {
         let linked = txn.puts.iter().position(|put| put.key == key).unwrap();
         let signed_config = cluster.keyring.sign_config(config);
         let signed_config = if signed_config.config.mandate.is_some() {
-            sign_as_survivor(&signing_key_from_seed(9), signed_config)
+            sign_config_as_survivor(&signing_key_from_seed(9), signed_config)
         } else {
             signed_config
         };
@@ -217,7 +224,7 @@ fn signed_mandate_round_trips_and_rejects_truncation() {
 fn apply_seal_all(cluster: &mut TestCluster) {
     let mut drbg = cluster.fork_drbg();
     let decision =
-        seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
+        seal_all_nodes(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
     cluster.apply(&decision.txn).unwrap();
 }
 
@@ -249,7 +256,7 @@ fn new_generation_needs_the_survivors_signature_and_no_other_member() {
         members: before.member_list().unwrap().members.iter().cloned().chain([non_member_node()]).collect(),
         ..alone.clone()
     };
-    let head = before.head().unwrap().clone();
+    let head = before.newest_config().unwrap().clone();
     let is_accepted = |member_list: &MemberList| {
         let config = ClusterConfig {
             number: 1,
@@ -263,11 +270,11 @@ fn new_generation_needs_the_survivors_signature_and_no_other_member() {
         assert!(SignedConfig::from_bytes(&by_t.to_bytes()).is_err(), "such a config has two signatures");
         assert!(before.with_configs(vec![by_t.clone()]).is_none(), "the transaction key alone begins nothing");
         assert!(
-            before.with_configs(vec![sign_as_survivor(&signing_key_from_seed(1), by_t.clone())]).is_none(),
+            before.with_configs(vec![sign_config_as_survivor(&signing_key_from_seed(1), by_t.clone())]).is_none(),
             "nor does another node"
         );
         before
-            .with_configs(vec![sign_as_survivor(&signing_key_from_seed(9), by_t)])
+            .with_configs(vec![sign_config_as_survivor(&signing_key_from_seed(9), by_t)])
             .unwrap()
             .with_member_list(member_list.clone())
             .is_some()
@@ -277,7 +284,7 @@ fn new_generation_needs_the_survivors_signature_and_no_other_member() {
     let txn = build_recovery_txn(&mut cluster, signed_mandate.clone()).unwrap();
     cluster.apply(&txn).unwrap();
     let chain = cluster.config_chain();
-    assert_eq!((before.rank(), chain.rank()), ((1, 1), (2, 2)));
+    assert_eq!((before.precedence_rank(), chain.precedence_rank()), ((1, 1), (2, 2)));
 }
 
 /// The chain of that cluster after nodes 5 and 6 have joined and node 7 has left.
@@ -288,7 +295,7 @@ fn chain_with_more_members(cluster: &TestCluster) -> ConfigChain {
         disk: DiskId([n; 16]),
         role,
     });
-    let (head, mut member_list) = (chain.head().unwrap().clone(), chain.member_list().unwrap().clone());
+    let (head, mut member_list) = (chain.newest_config().unwrap().clone(), chain.member_list().unwrap().clone());
     member_list.members.extend([
         member(5, MemberRole::Learner),
         member(6, MemberRole::Learner),
@@ -307,10 +314,10 @@ fn node_ids(numbers: &[u64]) -> BTreeSet<NodeId> {
 fn only_members_named_in_the_mandate_stay_as_learners() {
     let cluster = TestCluster::new();
     let chain = chain_with_more_members(&cluster);
-    let (head, own) = (chain.head().unwrap().clone(), chain.member_list().unwrap().members[0].clone());
+    let (head, own) = (chain.newest_config().unwrap().clone(), chain.member_list().unwrap().members[0].clone());
     let left = |stay: &[u64]| member_list_after_recovery(&chain, &own, &node_ids(stay));
     let after = left(&[5]).unwrap();
-    assert_eq!((after.voters(), after.active_nodes()), (node_ids(&[1]), node_ids(&[1, 5])));
+    assert_eq!((after.voters(), after.voters_and_learners()), (node_ids(&[1]), node_ids(&[1, 5])));
     let source = RecoverySource::Survivor(SnapshotLogId { term: 3, leader: 1, index: 57 });
     let mandate = Mandate {
         head: crypto::sha256(&[&head.to_bytes()]),
@@ -328,7 +335,7 @@ fn only_members_named_in_the_mandate_stay_as_learners() {
             mandate: Some(Box::new(signed_mandate.clone())),
             ..head.config.clone()
         };
-        let signed_config = sign_as_survivor(&signing_key_from_seed(1), cluster.keyring.sign_config(config));
+        let signed_config = sign_config_as_survivor(&signing_key_from_seed(1), cluster.keyring.sign_config(config));
         chain.with_configs(vec![signed_config]).unwrap().with_member_list(member_list.clone()).is_some()
     };
     assert!(is_accepted(&after));
@@ -375,9 +382,9 @@ fn two_mandates_for_one_generation_are_detected_as_a_fork() {
         cluster.config_chain()
     };
     let (one, other) = (begun(1), begun(2));
-    assert_eq!((one.forked_generation(&other), other.forked_generation(&one)), (Some(2), Some(2)));
+    assert_eq!((one.first_forked_generation(&other), other.first_forked_generation(&one)), (Some(2), Some(2)));
     assert_eq!(
-        (one.forked_generation(&begun(1)), one.forked_generation(&TestCluster::new().config_chain())),
+        (one.first_forked_generation(&begun(1)), one.first_forked_generation(&TestCluster::new().config_chain())),
         (None, None)
     );
 }
@@ -387,7 +394,7 @@ fn a_rehearsal_ranks_below_the_cluster_that_it_copies_and_no_generation_follows_
     let image = Digest([4; 32]);
     let begun = |source: RecoverySource| {
         let mut cluster = TestCluster::new();
-        let before = cluster.config_chain().rank();
+        let before = cluster.config_chain().precedence_rank();
         let signed_mandate =
             sign_mandate(&cluster, Mandate { source, ..new_mandate(&cluster, non_member_node()) }, &[0, 2, 4]);
         assert_eq!(SignedMandate::from_bytes(&signed_mandate.to_bytes()), Ok(signed_mandate.clone()));
@@ -395,7 +402,7 @@ fn a_rehearsal_ranks_below_the_cluster_that_it_copies_and_no_generation_follows_
         cluster.apply(&txn).unwrap();
         let (chain, next) =
             (cluster.config_chain(), sign_mandate(&cluster, new_mandate(&cluster, non_member_node()), &[0, 2, 4]));
-        (chain.rank() > before, next.is_valid_for_chain(&chain))
+        (chain.precedence_rank() > before, next.is_valid_for_chain(&chain))
     };
     assert_eq!(begun(RecoverySource::Restored(image)), (true, true));
     assert_eq!(begun(RecoverySource::Rehearsed(image)), (false, false));
@@ -452,7 +459,7 @@ fn impossible_recovery_is_refused_before_custodians_sign() {
     let wrong = Member { disk: DiskId([3; 16]), ..own.clone() };
     assert_eq!(recovery_error(&chain, &wrong), Some(Error::InvalidRequest(InvalidRequest::NodeIdReused(own.node))));
     // A member list that is full of former members.
-    let head = chain.head().unwrap().clone();
+    let head = chain.newest_config().unwrap().clone();
     let mut full = chain.member_list().unwrap().clone();
     let gone = |n: u64| {
         let mut key = [1; 32];

@@ -50,7 +50,14 @@ impl fmt::Display for ShareFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let c = &self.context;
         writeln!(f, "{TITLE}\ncluster: {}\nregion: {}\nlineage: {}", self.cluster, c.region(), c.lineage())?;
-        writeln!(f, "epoch: {}\nslot: {}\nthreshold: {}\nshares: {}", c.epoch(), self.slot, c.threshold(), c.count())?;
+        writeln!(
+            f,
+            "epoch: {}\nslot: {}\nthreshold: {}\nshares: {}",
+            c.epoch(),
+            self.slot,
+            c.threshold(),
+            c.share_count()
+        )?;
         writeln!(f, "index: {}\nholder: {}\nchecksum: {}\n", self.index, self.holder, self.checksum)?;
         f.write_str(&self.armor)
     }

@@ -24,8 +24,12 @@ fn holders_for_shares(shares: &[Share]) -> Vec<ShareHolder> {
         signing: VerifyingKey([1; 32]),
         duties: crate::custody::duties::INVALID_DUTIES_SIGNATURE,
     };
-    let holder =
-        |s: &Share| ShareHolder { keys: keys.clone(), index: s.index(), digest: s.digest(), proof_key: s.proof_key() };
+    let holder = |s: &Share| ShareHolder {
+        keys: keys.clone(),
+        index: s.index(),
+        digest: s.digest(),
+        proof_key: s.public_proof_key(),
+    };
     shares.iter().map(holder).collect()
 }
 
@@ -205,13 +209,13 @@ fn refuses_forged_duplicate_and_foreign_shares_and_names_their_index() {
 #[test]
 fn refuses_a_proof_of_another_share_or_challenge() {
     let shares = deal(&seeded_secret(1), &test_context(2, 3), &mut seeded_drbg(2));
-    let proof = shares[0].prove(b"challenge");
-    assert!(verify_proof(&shares[0].proof_key(), b"challenge", &proof));
-    assert!(!verify_proof(&shares[0].proof_key(), b"challenge!", &proof));
-    assert!(!verify_proof(&shares[1].proof_key(), b"challenge", &proof));
+    let proof = shares[0].sign_challenge(b"challenge");
+    assert!(verify_possession_proof(&shares[0].public_proof_key(), b"challenge", &proof));
+    assert!(!verify_possession_proof(&shares[0].public_proof_key(), b"challenge!", &proof));
+    assert!(!verify_possession_proof(&shares[1].public_proof_key(), b"challenge", &proof));
     let epoch_2 = ShareContext { epoch: 2, ..test_context(2, 3) };
     let same_y = Share::new(epoch_2, 1, Secret32::copy_from(shares[0].y.expose()).unwrap()).unwrap();
-    assert_ne!(same_y.proof_key(), shares[0].proof_key());
+    assert_ne!(same_y.public_proof_key(), shares[0].public_proof_key());
 }
 
 #[test]

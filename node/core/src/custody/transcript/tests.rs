@@ -31,20 +31,20 @@ pub(crate) fn run_ceremony_for_transcript(cluster: &TestCluster, holders: &[usiz
         // Other holders have another ceremony.
         incarnation: holders[0] as u64,
         expires: NOW.plus_ms(1_000),
-        public: KemSecret::from_seed(Secret32::from_fresh(Fresh::from_entropy([2; 32]))).public(),
+        public: KemSecret::from_seed(Secret32::from_fresh(Fresh::from_entropy([2; 32]))).public_key(),
     };
-    let mut ceremony = Ceremony::open(key.clone(), &custodians).unwrap();
+    let mut ceremony = Ceremony::for_custodians(key.clone(), &custodians).unwrap();
     for holder in holders {
         let (share, bearer) = (&cluster.dealt_shares[*holder].share, custodian_identity(CUSTODIANS[*holder]));
         let copy = Share::from_payload(share.to_payload().expose()).unwrap();
         ceremony
-            .offer_share(NOW, &key.id(), &bearer, share.index(), copy, &prove_possession(&key, share, &bearer))
+            .offer_share(NOW, &key.ceremony_id(), &bearer, share.index(), copy, &prove_possession(&key, share, &bearer))
             .unwrap();
     }
     Transcript::sign(
         key.sign(&signing_key_from_seed(1)),
         custodians,
-        ceremony.presented_shares(),
+        ceremony.share_proofs_for_transcript(),
         &signing_key_from_seed(1),
     )
 }
@@ -53,7 +53,7 @@ fn transcript_file(cluster: &TestCluster, transcripts: Vec<Transcript>) -> Trans
     let chain = cluster.config_chain();
     TranscriptFile {
         signed_genesis: chain.signed_genesis().unwrap().clone(),
-        configs: vec![chain.head().unwrap().clone()],
+        configs: vec![chain.newest_config().unwrap().clone()],
         member_list: chain.member_list().unwrap().clone(),
         transcripts,
         duties: DUTIES.to_owned(),
@@ -65,21 +65,28 @@ fn verified_file_lists_the_custodians_who_opened_the_cluster() {
     let cluster = TestCluster::new();
     let one = run_ceremony_for_transcript(&cluster, &[4, 0, 2]);
     let file = transcript_file(&cluster, vec![one.clone()]);
-    let VerifiedTranscripts { actions, unproven } =
-        TranscriptFile::from_bytes(&file.to_bytes()).unwrap().verify(&cluster.lineage).unwrap();
+    let VerifiedTranscripts { actions, unproven } = TranscriptFile::from_bytes(&file.to_bytes())
+        .unwrap()
+        .verify_and_list_custodian_actions(&cluster.lineage)
+        .unwrap();
     assert_eq!(unproven, []);
-    let opened = CustodianAction::Opened { ceremony: one.id(), host: NodeId(1), opener: custodian_identity("alice") };
+    let opened =
+        CustodianAction::Opened { ceremony: one.ceremony_id(), host: NodeId(1), opener: custodian_identity("alice") };
     let all = CUSTODIANS.map(custodian_identity).to_vec();
     let office = ProvenAction { time: UnixMs(1_000), action: CustodianAction::AcceptedDuties(1), by: all };
     let bearers = ["erin", "alice", "carol"].map(custodian_identity).to_vec();
     assert_eq!(actions, [office, ProvenAction { time: NOW, action: opened, by: bearers }]);
     let other = TranscriptFile { duties: "I do as I please.".to_owned(), ..file.clone() };
-    assert_eq!(other.verify(&cluster.lineage).unwrap().actions[0].by, [], "nobody signed that");
+    assert_eq!(
+        other.verify_and_list_custodian_actions(&cluster.lineage).unwrap().actions[0].by,
+        [],
+        "nobody signed that"
+    );
     assert_eq!(
         (file.custodians_without_signed_duties(), other.custodians_without_signed_duties()),
         (vec![], CUSTODIANS.map(custodian_identity).to_vec())
     );
-    assert_eq!(file.verify(&Lineage([7; 32])), Err(InvalidConfigChain));
+    assert_eq!(file.verify_and_list_custodian_actions(&Lineage([7; 32])), Err(InvalidConfigChain));
     assert!(TranscriptFile::from_bytes(&file.to_bytes()[1..]).is_err());
 }
 
@@ -88,17 +95,17 @@ fn file_returns_only_custodians_that_the_config_chain_names() {
     let cluster = TestCluster::new();
     let one = run_ceremony_for_transcript(&cluster, &[4, 0, 2]);
     let find_custodians = |one: &Transcript, epoch| {
-        transcript_file(&cluster, vec![one.clone()]).find_custodians(&cluster.lineage, epoch).cloned()
+        transcript_file(&cluster, vec![one.clone()]).verified_custodians_of_epoch(&cluster.lineage, epoch).cloned()
     };
     assert_eq!(
-        (find_custodians(&one, 1), transcript_file(&cluster, vec![]).share_epoch()),
+        (find_custodians(&one, 1), transcript_file(&cluster, vec![]).newest_share_epoch()),
         (Some(one.custodians.clone()), 1)
     );
     assert_eq!(find_custodians(&one, 2), None);
     let mut tampered = one.clone();
     tampered.custodians.threshold = 2;
     assert_eq!(find_custodians(&tampered, 1), None, "the config chain names others");
-    assert_eq!(transcript_file(&cluster, vec![one]).find_custodians(&Lineage([7; 32]), 1), None);
+    assert_eq!(transcript_file(&cluster, vec![one]).verified_custodians_of_epoch(&Lineage([7; 32]), 1), None);
 }
 
 #[test]
@@ -106,11 +113,12 @@ fn tampered_transcript_is_reported_as_unproven() {
     let cluster = TestCluster::new();
     let genuine = run_ceremony_for_transcript(&cluster, &[4, 0, 2]);
     let refused = |changed: Transcript| {
-        let verified =
-            transcript_file(&cluster, vec![genuine.clone(), changed.clone()]).verify(&cluster.lineage).unwrap();
+        let verified = transcript_file(&cluster, vec![genuine.clone(), changed.clone()])
+            .verify_and_list_custodian_actions(&cluster.lineage)
+            .unwrap();
         assert_eq!(
             (verified.actions.len(), verified.unproven),
-            (2, vec![changed.id()]),
+            (2, vec![changed.ceremony_id()]),
             "the other one is proven all the same"
         );
     };

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::crypto::sign;
-use crate::custody::decide::reshare::tests::{apply_begin_resharing, apply_share_swap, collect_all_signatures};
+use crate::custody::decide::reshare::tests::{apply_begin_resharing, apply_share_swap, prove_all_new_shares_and_agree};
 use crate::custody::key_slot::RootKey;
 use crate::decide::test_cluster::{
-    ADMIN, TestCluster, custodian_identity, parse_identity, request_metadata, signing_key_from_seed, test_caller,
+    ADMIN, TestCluster, custodian_identity, metadata_with_idempotency_key, parse_identity, signing_key_from_seed,
+    test_caller,
 };
 use crate::decide::{CallerRoles, JoinTicketRequest, create_join_ticket, delete_role, deny_certificate, set_role};
 use crate::name::KeyHash;
@@ -20,7 +21,7 @@ fn make_role(uri: &str, kinds: &[RoleKind]) -> CallerRoles {
 }
 
 /// Handles a decision as the server does.
-fn check_and_apply<T>(
+fn enforce_approvals_and_apply<T>(
     cluster: &mut TestCluster,
     (by, operation): (&str, Operation),
     metadata: &TxnMetadata,
@@ -29,7 +30,7 @@ fn check_and_apply<T>(
     let (by, mut drbg) = (parse_identity(by), cluster.fork_drbg());
     let change =
         ChangeRequest { requester: &by, operation, idempotency_key: metadata.request.as_ref(), confirmation: None };
-    match check_approvals(&cluster.txn_ctx(), &change, decided, &mut drbg)? {
+    match enforce_approvals_and_confirmation(&cluster.txn_ctx(), &change, decided, &mut drbg)? {
         ApprovalVerdict::Proceed(decision) => {
             cluster.apply(&decision.txn).map(drop).map_err(|_| crate::error::UnavailableReason::Contended.into())
         }
@@ -40,11 +41,11 @@ fn check_and_apply<T>(
     }
 }
 
-fn request_policy(cluster: &mut TestCluster, policy: &ApprovalPolicy) -> Result<(), Error> {
-    let (mut drbg, metadata) = (cluster.fork_drbg(), request_metadata(1, &format!("{policy:?}")));
+fn try_set_approval_policy(cluster: &mut TestCluster, policy: &ApprovalPolicy) -> Result<(), Error> {
+    let (mut drbg, metadata) = (cluster.fork_drbg(), metadata_with_idempotency_key(1, &format!("{policy:?}")));
     let decided =
         set_approval_policy(&cluster.txn_ctx(), cluster.admin_permit(Cluster), policy, metadata.clone(), &mut drbg)?;
-    check_and_apply(cluster, (ADMIN, Operation::SetApprovalPolicy), &metadata, decided)
+    enforce_approvals_and_apply(cluster, (ADMIN, Operation::SetApprovalPolicy), &metadata, decided)
 }
 
 #[test]
@@ -52,7 +53,7 @@ fn removing_last_non_custodian_slot_needs_approval() {
     let mut cluster = TestCluster::new();
     // `kept`: number of slots beside the custodians' slot.
     let removes = |cluster: &mut TestCluster, kept: usize| {
-        let (mut drbg, metadata) = (cluster.fork_drbg(), request_metadata(1, "remove"));
+        let (mut drbg, metadata) = (cluster.fork_drbg(), metadata_with_idempotency_key(1, "remove"));
         (1..=kept).for_each(|n| cluster.copy_slot(1, 1 + n as u32));
         let decided =
             empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<crate::policy::RemoveSlot>(Cluster), &mut drbg);
@@ -62,7 +63,7 @@ fn removing_last_non_custodian_slot_needs_approval() {
             idempotency_key: metadata.request.as_ref(),
             confirmation: None,
         };
-        match check_approvals(&cluster.txn_ctx(), &change, decided, &mut drbg).unwrap() {
+        match enforce_approvals_and_confirmation(&cluster.txn_ctx(), &change, decided, &mut drbg).unwrap() {
             ApprovalVerdict::Proceed(_) => 0,
             ApprovalVerdict::NeedsApproval(_, InvalidRequest::Unapproved(missing, _)) => missing,
             ApprovalVerdict::NeedsApproval(_, other) => panic!("{other:?}"),
@@ -79,10 +80,15 @@ fn reshare_consent_needs_approval_from_admin_but_not_from_custodian() {
         let mut drbg = cluster.fork_drbg();
         let permit = cluster.admin_permit::<crate::policy::ConsentToResharing>(Cluster);
         let decided = empty_decision(&cluster.txn_ctx(), &permit, &mut drbg);
-        missing_approvals(check_and_apply(&mut cluster, (ADMIN, Operation::ConsentToResharing), &metadata, decided))
+        missing_approval_count_in_answer(enforce_approvals_and_apply(
+            &mut cluster,
+            (ADMIN, Operation::ConsentToResharing),
+            &metadata,
+            decided,
+        ))
     };
     assert_eq!(
-        consent(request_metadata(1, "without dave")),
+        consent(metadata_with_idempotency_key(1, "without dave")),
         3,
         "as many as open the cluster, whatever the policy says"
     );
@@ -90,17 +96,17 @@ fn reshare_consent_needs_approval_from_admin_but_not_from_custodian() {
 }
 
 /// `by` asks to make `name` an operator.
-fn request_operator_role(cluster: &mut TestCluster, by: &str, name: &str) -> Result<(), Error> {
+fn try_grant_operator_role(cluster: &mut TestCluster, by: &str, name: &str) -> Result<(), Error> {
     // Each call has its own request id.
     let (mut drbg, id) = (cluster.fork_drbg(), cluster.fork_drbg().fresh::<1>().into_bytes()[0]);
-    let (metadata, permit) = (request_metadata(id, name), cluster.try_permit_for(by, Cluster).unwrap());
+    let (metadata, permit) = (metadata_with_idempotency_key(id, name), cluster.try_permit_for(by, Cluster).unwrap());
     let role = make_role(&format!("spiffe://example.org/claviger/operator/{name}"), &[RoleKind::Operator]);
     let decided = set_role(&cluster.txn_ctx(), permit, role, metadata.clone(), &mut drbg)?;
-    check_and_apply(cluster, (by, Operation::SetRole), &metadata, decided)
+    enforce_approvals_and_apply(cluster, (by, Operation::SetRole), &metadata, decided)
 }
 
 /// Number of approvals that are missing.
-fn missing_approvals(answer: Result<(), Error>) -> usize {
+fn missing_approval_count_in_answer(answer: Result<(), Error>) -> usize {
     match answer {
         Ok(()) => 0,
         Err(Error::InvalidRequest(InvalidRequest::Unapproved(missing, _))) => missing,
@@ -109,7 +115,7 @@ fn missing_approvals(answer: Result<(), Error>) -> usize {
 }
 
 /// The newest call that waits with that request body.
-fn newest_pending(cluster: &TestCluster, body: &str) -> PendingApproval {
+fn newest_pending_call_with_body(cluster: &TestCluster, body: &str) -> PendingApproval {
     let all = list_approvals(&cluster.txn_ctx(), None, 99).unwrap().entries.into_iter();
     let matching = all.filter(|(one, _)| one.pending.body == body.as_bytes() && one.executed_at.is_none());
     matching.map(|(one, _)| one.pending).max_by_key(|one| one.expires).unwrap()
@@ -123,7 +129,8 @@ fn sign_and_approve(cluster: &mut TestCluster, name: &str, pending: &PendingAppr
 fn submit_approval(cluster: &mut TestCluster, name: &str, req: ApproveRequestRequest) -> Result<ApprovalRecord, Error> {
     let (mut drbg, permit) =
         (cluster.fork_drbg(), cluster.try_permit_for(&custodian_identity(name).to_string(), Cluster).unwrap());
-    let decision = approve_request(&cluster.txn_ctx(), permit, &req, request_metadata(99, name), &mut drbg)?;
+    let decision =
+        add_custodian_approval(&cluster.txn_ctx(), permit, &req, metadata_with_idempotency_key(99, name), &mut drbg)?;
     cluster.apply(&decision.txn).unwrap();
     Ok(decision.outcome.0)
 }
@@ -131,30 +138,40 @@ fn submit_approval(cluster: &mut TestCluster, name: &str, req: ApproveRequestReq
 /// A cluster in which changes of roles need two approvals.
 fn cluster_with_role_approvals() -> TestCluster {
     let mut cluster = TestCluster::new();
-    request_policy(&mut cluster, &ApprovalPolicy::new(2, vec![Operation::SetRole, Operation::DeleteRole]).unwrap())
-        .unwrap();
+    try_set_approval_policy(
+        &mut cluster,
+        &ApprovalPolicy::new(2, vec![Operation::SetRole, Operation::DeleteRole]).unwrap(),
+    )
+    .unwrap();
     cluster
 }
 
 #[test]
 fn call_waits_for_enough_approvals_and_consumes_them() {
     let mut cluster = cluster_with_role_approvals();
-    assert_eq!([0; 2].map(|_| missing_approvals(request_operator_role(&mut cluster, ADMIN, "new"))), [2, 2]);
+    assert_eq!(
+        [0; 2].map(|_| missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new"))),
+        [2, 2]
+    );
     assert_eq!(cluster.count_live_records(Table::PendingApproval), 1, "it is the same call");
-    let new = newest_pending(&cluster, "new");
+    let new = newest_pending_call_with_body(&cluster, "new");
     for _ in 0..2 {
         assert_eq!(sign_and_approve(&mut cluster, "alice", &new).unwrap().approvals.len(), 1);
         assert_eq!(
-            missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")),
+            missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")),
             1,
             "a custodian who signs twice counts once"
         );
     }
     sign_and_approve(&mut cluster, "dave", &new).unwrap();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "other")), 2, "another call");
-    assert_eq!(request_operator_role(&mut cluster, ADMIN, "new"), Ok(()));
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 2, "once");
-    assert_ne!(newest_pending(&cluster, "new").approval_id(), new.approval_id());
+    assert_eq!(
+        missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "other")),
+        2,
+        "another call"
+    );
+    assert_eq!(try_grant_operator_role(&mut cluster, ADMIN, "new"), Ok(()));
+    assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2, "once");
+    assert_ne!(newest_pending_call_with_body(&cluster, "new").approval_id(), new.approval_id());
     let all = list_approvals(&cluster.txn_ctx(), None, 99).unwrap().entries;
     let (kept, wanted) = all.iter().find(|(one, _)| one.pending == new).unwrap();
     assert_eq!(*wanted, None, "it needs no more");
@@ -174,8 +191,8 @@ fn approval_rejects_own_request_bad_signature_and_other_requester() {
         set_role(&cluster.txn_ctx(), cluster.admin_permit(Cluster), both, TxnMetadata::default(), &mut drbg).unwrap();
     cluster.apply(&decided.txn).unwrap();
     let alice = custodian_identity("alice").to_string();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, &alice, "new")), 2);
-    let new = newest_pending(&cluster, "new");
+    assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, &alice, "new")), 2);
+    let new = newest_pending_call_with_body(&cluster, "new");
     assert_eq!(sign_and_approve(&mut cluster, "alice", &new).map(drop), Err(InvalidRequest::OwnRequest.into()));
     let wrong = ApproveRequestRequest { id: new.approval_id(), signature: Signature([1; 64]) };
     assert!(matches!(
@@ -186,15 +203,19 @@ fn approval_rejects_own_request_bad_signature_and_other_requester() {
     assert_eq!(sign_and_approve(&mut cluster, "bob", &swapped).map(drop), Err(InvalidRequest::NotFound.into()));
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
     sign_and_approve(&mut cluster, "dave", &new).unwrap();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 2, "somebody else asks");
-    assert_eq!(request_operator_role(&mut cluster, &alice, "new"), Ok(()));
+    assert_eq!(
+        missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")),
+        2,
+        "somebody else asks"
+    );
+    assert_eq!(try_grant_operator_role(&mut cluster, &alice, "new"), Ok(()));
 }
 
 #[test]
 fn approval_is_void_once_its_certificate_is_denied() {
     let mut cluster = cluster_with_role_approvals();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 2);
-    let (new, mut drbg) = (newest_pending(&cluster, "new"), cluster.fork_drbg());
+    assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2);
+    let (new, mut drbg) = (newest_pending_call_with_body(&cluster, "new"), cluster.fork_drbg());
     sign_and_approve(&mut cluster, "alice", &new).unwrap();
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
     let stolen = *test_caller(&custodian_identity("alice").to_string()).key_hash();
@@ -202,7 +223,7 @@ fn approval_is_void_once_its_certificate_is_denied() {
         deny_certificate(&cluster.txn_ctx(), cluster.admin_permit(Cluster), stolen, TxnMetadata::default(), &mut drbg)
             .unwrap();
     cluster.apply(&denied.txn).unwrap();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 1);
+    assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 1);
     let listed = list_approvals(&cluster.txn_ctx(), None, 99).unwrap().entries.remove(0).0;
     assert_eq!(listed.approvals.len(), 1, "what does not count is not shown");
     // The custodian approves again with another certificate.
@@ -213,14 +234,14 @@ fn approval_is_void_once_its_certificate_is_denied() {
     }
     assert_eq!(again.approvals[0].key, KeyHash([9; 32]));
     sign_and_approve(&mut cluster, "dave", &new).unwrap();
-    assert_eq!(request_operator_role(&mut cluster, ADMIN, "new"), Ok(()));
+    assert_eq!(try_grant_operator_role(&mut cluster, ADMIN, "new"), Ok(()));
 }
 
 #[test]
 fn only_approvals_of_current_custodians_count() {
     let mut cluster = cluster_with_role_approvals();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 2);
-    let new = newest_pending(&cluster, "new");
+    assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2);
+    let new = newest_pending_call_with_body(&cluster, "new");
     sign_and_approve(&mut cluster, "alice", &new).unwrap();
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
     let mut drbg = cluster.fork_drbg();
@@ -233,13 +254,13 @@ fn only_approvals_of_current_custodians_count() {
     )
     .unwrap();
     cluster.apply(&decided.txn).unwrap();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 1);
+    assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 1);
     let reshared = apply_begin_resharing(&mut cluster, 2, &["alice", "carol", "dave"]).unwrap();
-    collect_all_signatures(&mut cluster, &reshared);
+    prove_all_new_shares_and_agree(&mut cluster, &reshared);
     let next = RootKey::new(2, Secret32::from_fresh(cluster.fork_drbg().fresh()));
     apply_share_swap(&mut cluster, reshared, &next);
     assert_eq!(
-        missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")),
+        missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")),
         2,
         "new custodians must approve from the start"
     );
@@ -250,24 +271,27 @@ fn loosening_policy_needs_approvals_but_tightening_does_not() {
     let mut cluster = cluster_with_role_approvals();
     let policy = |approvals, operations: &[Operation]| ApprovalPolicy::new(approvals, operations.to_vec()).unwrap();
     assert_eq!(
-        request_policy(&mut cluster, &policy(3, &[Operation::SetRole, Operation::DeleteRole, Operation::AddSlot])),
+        try_set_approval_policy(
+            &mut cluster,
+            &policy(3, &[Operation::SetRole, Operation::DeleteRole, Operation::AddSlot])
+        ),
         Ok(())
     );
     assert!(
         matches!(
-            request_policy(&mut cluster, &policy(5, &[])),
+            try_set_approval_policy(&mut cluster, &policy(5, &[])),
             Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))
         ),
         "of five"
     );
     let looser = policy(1, &[Operation::AddSlot]);
-    assert_eq!(missing_approvals(request_policy(&mut cluster, &looser)), 3);
-    let pending = newest_pending(&cluster, &format!("{looser:?}"));
+    assert_eq!(missing_approval_count_in_answer(try_set_approval_policy(&mut cluster, &looser)), 3);
+    let pending = newest_pending_call_with_body(&cluster, &format!("{looser:?}"));
     for name in ["alice", "bob", "erin"] {
         sign_and_approve(&mut cluster, name, &pending).unwrap();
     }
-    assert_eq!(request_policy(&mut cluster, &looser), Ok(()));
-    assert_eq!(request_operator_role(&mut cluster, ADMIN, "new"), Ok(()), "roles wait no more");
+    assert_eq!(try_set_approval_policy(&mut cluster, &looser), Ok(()));
+    assert_eq!(try_grant_operator_role(&mut cluster, ADMIN, "new"), Ok(()), "roles wait no more");
 }
 
 #[test]
@@ -277,7 +301,8 @@ fn call_that_needs_approval_is_rejected_without_request_id() {
     let decided =
         set_role(&cluster.txn_ctx(), cluster.admin_permit(Cluster), operator, TxnMetadata::default(), &mut drbg)
             .unwrap();
-    let refused = check_and_apply(&mut cluster, (ADMIN, Operation::SetRole), &TxnMetadata::default(), decided);
+    let refused =
+        enforce_approvals_and_apply(&mut cluster, (ADMIN, Operation::SetRole), &TxnMetadata::default(), decided);
     assert!(matches!(refused, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));
 }
 
@@ -288,11 +313,14 @@ fn pending_approvals_are_bounded_and_expire() {
     let mut filed = Vec::new();
     for name in &calls[..WAITING_OF_ONE_MAX] {
         cluster.now = cluster.now.plus_ms(1);
-        assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, name)), 2);
-        filed.push(newest_pending(&cluster, name));
+        assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, name)), 2);
+        filed.push(newest_pending_call_with_body(&cluster, name));
     }
     sign_and_approve(&mut cluster, "alice", &filed[0]).unwrap();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, &calls[WAITING_OF_ONE_MAX])), 2);
+    assert_eq!(
+        missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, &calls[WAITING_OF_ONE_MAX])),
+        2
+    );
     assert_eq!(
         cluster.count_live_records(Table::PendingApproval),
         WAITING_OF_ONE_MAX,
@@ -301,13 +329,13 @@ fn pending_approvals_are_bounded_and_expire() {
     assert_eq!(sign_and_approve(&mut cluster, "bob", &filed[1]).map(drop), Err(InvalidRequest::NotFound.into()));
     let expires = |cluster: &mut TestCluster| {
         let mut drbg = cluster.fork_drbg();
-        let txn = expire_approvals(&cluster.txn_ctx(), &mut drbg).unwrap();
+        let txn = delete_expired_and_old_approvals(&cluster.txn_ctx(), &mut drbg).unwrap();
         txn.map(|txn| cluster.apply(&txn).unwrap());
         cluster.count_live_records(Table::PendingApproval)
     };
     sign_and_approve(&mut cluster, "bob", &filed[0]).unwrap();
     assert_eq!(
-        (request_operator_role(&mut cluster, ADMIN, &calls[0]), expires(&mut cluster)),
+        (try_grant_operator_role(&mut cluster, ADMIN, &calls[0]), expires(&mut cluster)),
         (Ok(()), WAITING_OF_ONE_MAX)
     );
     cluster.now = cluster.now.plus_ms(APPROVAL_MS);
@@ -324,20 +352,29 @@ fn pending_approvals_are_bounded_and_expire() {
 #[test]
 fn withdrawing_pending_call_discards_its_approvals() {
     let mut cluster = cluster_with_role_approvals();
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 2);
-    let new = newest_pending(&cluster, "new");
+    assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2);
+    let new = newest_pending_call_with_body(&cluster, "new");
     sign_and_approve(&mut cluster, "alice", &new).unwrap();
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
     let withdraws = |cluster: &mut TestCluster| {
         let (mut drbg, permit) =
             (cluster.fork_drbg(), cluster.try_permit_for(&custodian_identity("dave").to_string(), Cluster).unwrap());
-        let decided =
-            withdraw_request(&cluster.txn_ctx(), permit, new.approval_id(), request_metadata(98, "back"), &mut drbg)?;
+        let decided = withdraw_pending_approval(
+            &cluster.txn_ctx(),
+            permit,
+            new.approval_id(),
+            metadata_with_idempotency_key(98, "back"),
+            &mut drbg,
+        )?;
         cluster.apply(&decided.txn).map(drop).map_err(|_| Error::from(crate::error::UnavailableReason::Contended))
     };
     assert_eq!(withdraws(&mut cluster), Ok(()));
     assert_eq!(withdraws(&mut cluster), Err(InvalidRequest::NotFound.into()));
-    assert_eq!(missing_approvals(request_operator_role(&mut cluster, ADMIN, "new")), 2, "from the beginning");
+    assert_eq!(
+        missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")),
+        2,
+        "from the beginning"
+    );
     assert_eq!(
         sign_and_approve(&mut cluster, "alice", &new).map(drop),
         Err(InvalidRequest::NotFound.into()),
@@ -354,9 +391,9 @@ fn requiring_approval_for_join_tickets_deletes_existing_tickets() {
         create_join_ticket(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .unwrap();
     cluster.apply(&given.txn).unwrap();
-    request_policy(&mut cluster, &ApprovalPolicy::new(1, vec![Operation::AddSlot]).unwrap()).unwrap();
+    try_set_approval_policy(&mut cluster, &ApprovalPolicy::new(1, vec![Operation::AddSlot]).unwrap()).unwrap();
     assert_eq!(cluster.count_live_records(Table::Ticket), 1);
-    request_policy(
+    try_set_approval_policy(
         &mut cluster,
         &ApprovalPolicy::new(1, vec![Operation::AddSlot, Operation::CreateJoinTicket]).unwrap(),
     )

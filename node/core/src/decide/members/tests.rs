@@ -1,5 +1,7 @@
 use super::*;
-use crate::decide::test_cluster::{self, ADMIN, TestCluster, parse_identity, request_metadata, signing_key_from_seed};
+use crate::decide::test_cluster::{
+    self, ADMIN, TestCluster, metadata_with_idempotency_key, parse_identity, signing_key_from_seed,
+};
 use crate::error::InvalidRequestKind;
 use crate::name::DiskId;
 use crate::policy::Cluster;
@@ -67,19 +69,23 @@ fn new_node_replaces_voter_and_retirement_rotates_keys() {
     assert_eq!(set_node_role(&mut cluster, 2, MemberRole::Voter, Some(1)).unwrap(), 3);
     let now = read_member_list(&cluster.records).unwrap();
     assert_eq!((now.voters(), now.previous_voters.clone()), ([NodeId(2)].into(), [NodeId(1)].into()));
-    let (before, old) = (cluster.keyring.txn_key(), cluster.config_chain().head().unwrap().config.clone());
-    let kept =
-        read_slots(&cluster.records).unwrap()[0].unlock(&cluster.slot_kek(1), &cluster.lineage, &old.root_commitment);
+    let (before, old) =
+        (cluster.keyring.public_txn_key(), cluster.config_chain().newest_config().unwrap().config.clone());
+    let kept = read_slots(&cluster.records).unwrap()[0].unlock_root_key(
+        &cluster.slot_kek_from_three_shares(1),
+        &cluster.lineage,
+        &old.root_commitment,
+    );
     let root = RootKey::new(2, Secret32::copy_from(&[7; 32]).unwrap());
     let mut drbg = cluster.fork_drbg();
     let mut retires = |cluster: &TestCluster, holder: u64| {
         let next = NextRootKey { root: root.copy(), holders: BTreeSet::from([NodeId(holder)]) };
-        retire_member(
+        retire_learner_and_rotate_root(
             &cluster.txn_ctx(),
             cluster.admin_permit(Cluster),
             NodeId(1),
             &next,
-            request_metadata(1, "retire"),
+            metadata_with_idempotency_key(1, "retire"),
             &mut drbg,
         )
     };
@@ -88,11 +94,11 @@ fn new_node_replaces_voter_and_retirement_rotates_keys() {
     let decision = retires(&cluster, 2).unwrap();
     assert_eq!(decision.outcome, 4);
     cluster.apply(&decision.txn).unwrap();
-    let head = cluster.config_chain().head().unwrap().config.clone();
+    let head = cluster.config_chain().newest_config().unwrap().config.clone();
     assert_eq!(head.txn_key.number, before.number + 1, "the chain follows, and names another transaction key");
     let sealed = cluster.records.record(&RecordKey::singleton(Table::Keyring)).unwrap().value;
     let renewed = crate::keyring::Keyring::open(&root, &cluster.lineage, &sealed).unwrap();
-    assert_eq!((renewed.txn_key(), sha256(&[&sealed])), (head.txn_key, head.keyring));
+    assert_eq!((renewed.public_txn_key(), sha256(&[&sealed])), (head.txn_key, head.keyring));
     let opened = crate::keyring::Keyring::open(&kept.unwrap(), &cluster.lineage, &sealed);
     assert!(opened.is_none(), "the retired node receives this entry, but cannot decrypt it");
     assert_ne!(renewed.audit_tag(b"x").0, cluster.keyring.audit_tag(b"x").0);
@@ -149,7 +155,7 @@ fn creating_ticket_deletes_expired_tickets() {
     let mut cluster = TestCluster::new();
     let unused = issue_ticket(&mut cluster, 2);
     let kept = |cluster: &TestCluster, ticket: &Secret32| {
-        cluster.records.record(&cluster.keyring.ticket_record_key(&ticket_digest(ticket))).is_some()
+        cluster.records.record(&cluster.keyring.ticket_record_key(&digest_of_ticket_secret(ticket))).is_some()
     };
     let second = issue_ticket(&mut cluster, 3);
     assert!(kept(&cluster, &unused) && kept(&cluster, &second), "both are good");
@@ -187,7 +193,7 @@ fn refuses_member_changes_that_do_nothing_or_leave_no_voter() {
     assert_eq!(set_node_role(&mut cluster, 9, MemberRole::Voter, None), Err(InvalidRequest::NotFound.into()));
     let mut drbg = cluster.fork_drbg();
     let next = test_cluster::next_root_on_node_1(&RootKey::new(2, Secret32::copy_from(&[7; 32]).unwrap()));
-    let retired = retire_member(
+    let retired = retire_learner_and_rotate_root(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
         NodeId(1),

@@ -2,12 +2,14 @@
 
 use super::*;
 use crate::codec::Canonical;
-use crate::decide::test_cluster::{ADMIN, TestCluster, USER, parse_identity, request_metadata};
-use crate::decide::{ApprovalVerdict, CallerRoles, check_approvals, delete_role, empty_decision, set_role};
+use crate::decide::test_cluster::{ADMIN, TestCluster, USER, metadata_with_idempotency_key, parse_identity};
+use crate::decide::{
+    ApprovalVerdict, CallerRoles, delete_role, empty_decision, enforce_approvals_and_confirmation, set_role,
+};
 use crate::name::{Digest, Lineage};
 use crate::policy::{Cluster, GetSealStatus, RoleSet};
 use crate::security_key::Confirmation;
-use crate::security_key::ssh::tests::{TOUCH_AND_PIN, sign, test_public_key};
+use crate::security_key::ssh::tests::{TOUCH_AND_PIN, make_ssh_signature, test_public_key};
 use crate::time::UnixMs;
 use crate::txn::Precondition;
 
@@ -46,12 +48,12 @@ fn cluster_requiring_security_keys() -> TestCluster {
 }
 
 /// Returns the preconditions if the call may proceed, and the error if it needs approval or is refused.
-fn check_call(
+fn preconditions_if_call_may_proceed(
     cluster: &mut TestCluster,
     (by, operation): (&str, Operation),
     confirmation: Option<&Confirmation>,
 ) -> Result<Vec<Precondition>, Error> {
-    let (mut drbg, metadata) = (cluster.fork_drbg(), request_metadata(1, "body"));
+    let (mut drbg, metadata) = (cluster.fork_drbg(), metadata_with_idempotency_key(1, "body"));
     let decided = empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<GetSealStatus>(Cluster), &mut drbg);
     let change = ChangeRequest {
         requester: &parse_identity(by),
@@ -59,7 +61,7 @@ fn check_call(
         idempotency_key: metadata.request.as_ref(),
         confirmation,
     };
-    match check_approvals(&cluster.txn_ctx(), &change, decided, &mut drbg)? {
+    match enforce_approvals_and_confirmation(&cluster.txn_ctx(), &change, decided, &mut drbg)? {
         ApprovalVerdict::Proceed(decision) => Ok(decision.txn.preconditions),
         ApprovalVerdict::NeedsApproval(_, error) => Err(error.into()),
     }
@@ -69,7 +71,8 @@ fn check_call(
 fn only_dangerous_administrator_calls_need_security_key() {
     let unconfirmed = |cluster: &mut TestCluster, by| {
         let asks = |operation: &&Operation| {
-            check_call(cluster, (by, **operation), None) == Err(InvalidRequest::Unconfirmed.into())
+            preconditions_if_call_may_proceed(cluster, (by, **operation), None)
+                == Err(InvalidRequest::Unconfirmed.into())
         };
         Operation::ALL.iter().filter(asks).map(|operation| operation.as_str()).collect::<Vec<_>>().join(" ")
     };
@@ -86,7 +89,8 @@ fn only_dangerous_administrator_calls_need_security_key() {
 #[test]
 fn custodian_approval_replaces_lost_security_key() {
     for operation in [Operation::ReplaceSecurityKeys, Operation::SetSecurityKeyPolicy] {
-        let answer = check_call(&mut cluster_requiring_security_keys(), (ADMIN, operation), None);
+        let answer =
+            preconditions_if_call_may_proceed(&mut cluster_requiring_security_keys(), (ADMIN, operation), None);
         assert!(matches!(answer, Err(Error::InvalidRequest(InvalidRequest::Unapproved(3, _)))), "{operation:?}");
     }
 }
@@ -98,17 +102,18 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
     let (lineage, generation, enable) =
         (cluster.lineage, current_generation(&cluster.txn_ctx()).unwrap(), Operation::EnableKey);
     let sent = Confirmation { request: Digest([1; 32]), time: NOW, signature: Vec::new() };
-    let statement = |of: &Confirmation| of.statement(&lineage, generation, &parse_identity(ADMIN), enable);
-    let signed = |seed, flags, text: &str| Confirmation { signature: sign(seed, flags, text), ..sent.clone() };
+    let statement = |of: &Confirmation| of.statement_to_sign(&lineage, generation, &parse_identity(ADMIN), enable);
+    let signed =
+        |seed, flags, text: &str| Confirmation { signature: make_ssh_signature(seed, flags, text), ..sent.clone() };
     let own = |text: String| signed(1, TOUCH_AND_PIN, &text);
     let at =
         |ms| Confirmation { time: UnixMs(ms), ..own(statement(&Confirmation { time: UnixMs(ms), ..sent.clone() })) };
     let refused = [
-        (OtherCall, own(sent.statement(&lineage, generation, &parse_identity(ADMIN), Operation::DisableKey))),
+        (OtherCall, own(sent.statement_to_sign(&lineage, generation, &parse_identity(ADMIN), Operation::DisableKey))),
         (OtherCall, own(statement(&Confirmation { request: Digest([2; 32]), ..sent.clone() }))),
-        (OtherCall, own(sent.statement(&Lineage([0; 32]), generation, &parse_identity(ADMIN), enable))),
-        (OtherCall, own(sent.statement(&lineage, generation + 1, &parse_identity(ADMIN), enable))),
-        (OtherCall, own(sent.statement(&lineage, generation, &parse_identity(SECOND), enable))),
+        (OtherCall, own(sent.statement_to_sign(&Lineage([0; 32]), generation, &parse_identity(ADMIN), enable))),
+        (OtherCall, own(sent.statement_to_sign(&lineage, generation + 1, &parse_identity(ADMIN), enable))),
+        (OtherCall, own(sent.statement_to_sign(&lineage, generation, &parse_identity(SECOND), enable))),
         (OtherCall, Confirmation { time: NOW, ..at(NOW.0 - 1) }),
         (OtherTime, at(NOW.0 - CONFIRMATION_MS_MAX - 1)),
         (OtherTime, at(NOW.0 + CONFIRMATION_MS_MAX + 1)),
@@ -118,15 +123,21 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
         (Unreadable, sent.clone()),
     ];
     for (n, (reason, confirmation)) in refused.iter().enumerate() {
-        assert_eq!(check_call(&mut cluster, (ADMIN, enable), Some(confirmation)), Err((*reason).into()), "case {n}");
+        assert_eq!(
+            preconditions_if_call_may_proceed(&mut cluster, (ADMIN, enable), Some(confirmation)),
+            Err((*reason).into()),
+            "case {n}"
+        );
     }
-    let relied_on = check_call(&mut cluster, (ADMIN, enable), Some(&at(NOW.0 - CONFIRMATION_MS_MAX))).unwrap();
+    let relied_on =
+        preconditions_if_call_may_proceed(&mut cluster, (ADMIN, enable), Some(&at(NOW.0 - CONFIRMATION_MS_MAX)))
+            .unwrap();
     assert!(relied_on.contains(&Precondition::Exact(
         SecurityKeys::record_key(),
         cluster.records.version(&SecurityKeys::record_key())
     )));
 
-    let idempotency_key = request_metadata(1, "body").request;
+    let idempotency_key = metadata_with_idempotency_key(1, "body").request;
     let change = ChangeRequest {
         requester: &parse_identity(ADMIN),
         operation: enable,
@@ -134,7 +145,10 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
         confirmation: Some(&at(NOW.0)),
     };
     let ahead = |hours: u64| {
-        check_confirmation(&TxnContext { now: NOW.plus_ms(hours * 3_600_000), ..cluster.txn_ctx() }, &change)
+        check_security_key_confirmation(
+            &TxnContext { now: NOW.plus_ms(hours * 3_600_000), ..cluster.txn_ctx() },
+            &change,
+        )
     };
     assert_eq!(ahead(48), Ok(()), "cluster time that ran ahead of the clocks");
 
@@ -144,7 +158,7 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
         idempotency_key: None,
         confirmation: Some(&at(NOW.0)),
     };
-    let without_id = check_confirmation(&cluster.txn_ctx(), &change);
+    let without_id = check_security_key_confirmation(&cluster.txn_ctx(), &change);
     assert!(matches!(without_id, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))), "it could be replayed");
 }
 
@@ -156,7 +170,7 @@ fn security_key_table_is_unused_below_its_feature_level() {
         Err(InvalidRequest::NeedsUpgrade.into())
     );
     assert_eq!(apply!(cluster, set_security_key_policy, true), Err(InvalidRequest::NeedsUpgrade.into()));
-    let relied_on = check_call(&mut cluster, (ADMIN, Operation::SetRole), None).unwrap();
+    let relied_on = preconditions_if_call_may_proceed(&mut cluster, (ADMIN, Operation::SetRole), None).unwrap();
     assert!(!relied_on.contains(&Precondition::Exact(SecurityKeys::record_key(), 0)));
 }
 

@@ -11,7 +11,7 @@ pub fn test_public_key(seed: u8) -> SshPublicKey {
 }
 
 /// A signature by the key of this seed.
-pub fn sign(seed: u8, flags: u8, message: &str) -> Vec<u8> {
+pub fn make_ssh_signature(seed: u8, flags: u8, message: &str) -> Vec<u8> {
     let (mut wrapped, mut inner, mut whole) = (Writer::default(), Writer::default(), Writer::default());
     wrapped
         .raw(MAGIC)
@@ -43,14 +43,23 @@ fn keys_and_signatures_from_ssh_keygen_parse_and_verify() {
     for ((key, signature), fingerprint) in keys_and_signatures().into_iter().zip(fingerprints) {
         assert_eq!(key.fingerprint(), fingerprint);
         assert_eq!(format!("{key} ann at <home>\r\n").parse(), Ok(key.clone()));
-        assert_eq!(SshPublicKey::verify_any([&test_public_key(1), &key].into_iter(), MESSAGE, &signature), Ok(()));
+        assert_eq!(
+            SshPublicKey::verify_signed_by_any_with_touch_and_pin(
+                [&test_public_key(1), &key].into_iter(),
+                MESSAGE,
+                &signature
+            ),
+            Ok(())
+        );
     }
 }
 
 #[test]
 fn refuses_a_signature_with_any_changed_bit() {
     for (key, signature) in keys_and_signatures() {
-        let verify = |message, signature: &[u8]| SshPublicKey::verify_any([&key].into_iter(), message, signature);
+        let verify = |message, signature: &[u8]| {
+            SshPublicKey::verify_signed_by_any_with_touch_and_pin([&key].into_iter(), message, signature)
+        };
         for bit in 0..signature.len() * 8 {
             let mut changed = signature.clone();
             changed[bit / 8] ^= 1 << (bit % 8);

@@ -41,7 +41,7 @@ fn build_file_pieces(
     let mut pieces = vec![encode_header(&header)];
     for (number, two) in pairs.chunks(2).enumerate() {
         let chunk = SnapshotChunk { number: number as u64, pairs: two.to_vec() };
-        let (part, digest) = progress.encode_chunk(chunk).unwrap();
+        let (part, digest) = progress.count_and_encode_chunk(chunk).unwrap();
         pieces.push(encode_part(&part, &digest));
     }
     let (end, digest) = progress.encode_end();
@@ -53,7 +53,7 @@ fn build_file_pieces(
 fn read_in_steps(bytes: &[u8], step: usize) -> Result<VerifiedSnapshotFile, SnapshotFileError> {
     let mut reader = SnapshotFileReader::default();
     bytes.chunks(step).try_for_each(|piece| reader.feed(piece).map(drop))?;
-    reader.finish()
+    reader.finish_and_verify()
 }
 
 fn valid_snapshot_file(cluster: &TestCluster) -> Vec<u8> {
@@ -72,7 +72,7 @@ fn reader_accepts_pieces_of_any_length_and_reports_contents() {
             Some((1, 3, 5))
         );
         assert_eq!((inspected.node, inspected.records[&Table::Genesis]), (NodeId(1), 1));
-        assert_eq!(inspected.chain.length(), 1);
+        assert_eq!(inspected.chain.config_count(), 1);
     }
 }
 

@@ -1,6 +1,8 @@
 //! Pending approvals, and the custodians' decisions on them.
 
-use super::{ConvertResult, bad_request, parse_array, proof_to_proto, take_idempotency_key, timestamp_to_proto};
+use super::{
+    ConvertResult, bad_request, parse_fixed_length_bytes, proof_to_proto, take_idempotency_key, timestamp_to_proto,
+};
 use crate::service::{ApprovalsPage, OptionalIdempotencyKey};
 use claviger_core::approval::{APPROVABLE_OPERATIONS, Approval, ApprovalPolicy, ApprovalRecord};
 use claviger_core::codec::Canonical;
@@ -12,7 +14,7 @@ use claviger_proto::v1;
 pub(in crate::api) fn parse_list_approvals(req: v1::ListApprovalsRequest) -> ConvertResult<Option<[u8; 32]>> {
     match req.page_token.is_empty() {
         true => Ok(None),
-        false => parse_array(&req.page_token, "the page token that the page before gave").map(Some),
+        false => parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave").map(Some),
     }
 }
 
@@ -30,7 +32,7 @@ pub(in crate::api) fn list_approvals_response(approvals: ApprovalsPage) -> v1::L
 
 fn approval_policy_to_proto(policy: ApprovalPolicy) -> v1::ApprovalPolicy {
     let operations = policy.operations().iter().map(|operation| operation.as_str().to_owned()).collect();
-    v1::ApprovalPolicy { approvals: policy.approvals().into(), operations }
+    v1::ApprovalPolicy { approvals: policy.required_approvals().into(), operations }
 }
 
 fn approval_to_proto((record, required): (ApprovalRecord, Option<usize>)) -> v1::ApprovalRequest {
@@ -48,8 +50,11 @@ fn approval_to_proto((record, required): (ApprovalRecord, Option<usize>)) -> v1:
 }
 
 pub(in crate::api) fn parse_approve_request(req: v1::ApproveRequestRequest) -> ConvertResult<ApproveRequestRequest> {
-    let id = RequestId(parse_array(&req.approved_id, "the call's number, of 16 bytes")?);
-    Ok(ApproveRequestRequest { id, signature: Signature(parse_array(&req.signature, "a signature of 64 bytes")?) })
+    let id = RequestId(parse_fixed_length_bytes(&req.approved_id, "the call's number, of 16 bytes")?);
+    Ok(ApproveRequestRequest {
+        id,
+        signature: Signature(parse_fixed_length_bytes(&req.signature, "a signature of 64 bytes")?),
+    })
 }
 
 pub(in crate::api) fn approve_request_response(
@@ -61,7 +66,7 @@ pub(in crate::api) fn approve_request_response(
 pub(in crate::api) fn parse_withdraw_request(
     mut req: v1::WithdrawRequestRequest,
 ) -> ConvertResult<(RequestId, OptionalIdempotencyKey)> {
-    let id = RequestId(parse_array(&req.withdrawn_id, "the call's number, of 16 bytes")?);
+    let id = RequestId(parse_fixed_length_bytes(&req.withdrawn_id, "the call's number, of 16 bytes")?);
     Ok((id, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
 }
 

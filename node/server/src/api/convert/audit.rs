@@ -1,7 +1,7 @@
 //! Audit records, and searches for them.
 
 use super::{ConvertResult, bad_request, parse_name, timestamp_to_proto};
-use crate::audit::{NamedRecord, SearchProgress, SearchRequest, TailRequest, subjects_of_key};
+use crate::audit::{NamedRecord, SearchProgress, SearchRequest, TailRequest, audit_subject_texts_of_key};
 use claviger_core::audit::{AuditLogPosition, RecordFilter, ResourceTag};
 use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, Identity};
@@ -23,7 +23,7 @@ fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
     let subjects = match (req.key.as_str(), req.role.as_str()) {
         ("", "") => Vec::new(),
         (object, "") if object.parse::<ObjectPath>().is_ok() => vec![object.to_owned()],
-        (key, "") => subjects_of_key(&parse_name("search.key", key)?),
+        (key, "") => audit_subject_texts_of_key(&parse_name("search.key", key)?),
         ("", role) => vec![parse_name::<Identity>("search.role", role)?.to_string()],
         (_, _) => return Err(bad_request("a key or an identity: not both")),
     };
@@ -80,7 +80,7 @@ pub(in crate::api) fn audit_record_response(
     v1::TailAuditResponse { page: Some(proto_record), searched: None }
 }
 
-pub(in crate::api) fn search_progress_response(progress: SearchProgress) -> v1::TailAuditResponse {
+pub(in crate::api) fn audit_search_progress_response(progress: SearchProgress) -> v1::TailAuditResponse {
     let next_page_token = progress.next.map(|cursor| cursor.to_bytes()).unwrap_or_default().into();
     let searched = v1::AuditSearched { node: progress.node.0, pages: progress.records_scanned, next_page_token };
     v1::TailAuditResponse { page: None, searched: Some(searched) }

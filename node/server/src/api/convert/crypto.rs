@@ -1,6 +1,8 @@
 //! Encryption, decryption and re-encryption, one by one, in batches and in streams.
 
-use super::{ConvertResult, KeyNameParser, bad_request, parse_context, parse_key_name, parse_name, parse_read_options};
+use super::{
+    ConvertResult, KeyNameParser, bad_request, parse_encryption_context, parse_key_name, parse_name, parse_read_options,
+};
 use crate::api::status;
 use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
 use crate::service::{
@@ -30,7 +32,7 @@ fn parse_encrypt_item(req: v1::EncryptRequest, names: &mut KeyNameParser) -> Con
     Ok(EncryptRequest {
         name: names.parse(&req.name)?,
         plaintext,
-        context: parse_context(&req.context)?,
+        context: parse_encryption_context(&req.context)?,
         read: parse_read_options(req.read),
     })
 }
@@ -44,7 +46,7 @@ pub(in crate::api) fn parse_decrypt(req: v1::DecryptRequest) -> ConvertResult<De
 }
 
 fn parse_decrypt_item(req: v1::DecryptRequest, names: &mut KeyNameParser) -> ConvertResult<DecryptRequest> {
-    let (name, context) = (names.parse(&req.name)?, parse_context(&req.context)?);
+    let (name, context) = (names.parse(&req.name)?, parse_encryption_context(&req.context)?);
     Ok(DecryptRequest {
         name,
         version: req.version,
@@ -73,15 +75,15 @@ fn parse_re_encrypt_item(req: v1::ReEncryptRequest, names: &mut KeyNameParser) -
     Ok(ReEncryptRequest {
         name: names.parse(&req.name)?,
         ciphertext: check_ciphertext_length(req.ciphertext.into())?,
-        context: parse_context(&req.context)?,
+        context: parse_encryption_context(&req.context)?,
         version: req.source_version,
-        destination: parse_destination(&req.destination)?,
-        new_context: req.new_context.map(|new| parse_context(&new.pairs)).transpose()?,
+        destination: parse_optional_destination_key(&req.destination)?,
+        new_context: req.new_context.map(|new| parse_encryption_context(&new.pairs)).transpose()?,
         read: parse_read_options(req.read),
     })
 }
 
-fn parse_destination(name: &str) -> ConvertResult<Option<KeyName>> {
+fn parse_optional_destination_key(name: &str) -> ConvertResult<Option<KeyName>> {
     if name.is_empty() { Ok(None) } else { Ok(Some(parse_name("destination", name)?)) }
 }
 
@@ -108,7 +110,7 @@ pub(in crate::api) fn batch_encrypt_response(output: BatchResponse<EncryptOutput
     let revision = output.revision;
     let outcome = |answer: Result<EncryptOutput, Error>| {
         let good = answer.map(|encrypted| Outcome::Response(encrypt_response((encrypted, revision))));
-        good.unwrap_or_else(|error| Outcome::Error(status::to_item_error(error, Operation::Encrypt)))
+        good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Encrypt)))
     };
     let result = |answer| v1::BatchEncryptResult { outcome: Some(outcome(answer)) };
     v1::BatchEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
@@ -127,7 +129,7 @@ pub(in crate::api) fn batch_decrypt_response(output: BatchResponse<DecryptOutput
     let revision = output.revision;
     let outcome = |answer: Result<DecryptOutput, Error>| {
         let good = answer.map(|decrypted| Outcome::Response(decrypt_response((decrypted, revision))));
-        good.unwrap_or_else(|error| Outcome::Error(status::to_item_error(error, Operation::Decrypt)))
+        good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::Decrypt)))
     };
     let result = |answer| v1::BatchDecryptResult { outcome: Some(outcome(answer)) };
     v1::BatchDecryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
@@ -148,7 +150,7 @@ pub(in crate::api) fn batch_re_encrypt_response(output: BatchResponse<ReEncryptO
     let revision = output.revision;
     let outcome = |answer: Result<ReEncryptOutput, Error>| {
         let good = answer.map(|encrypted| Outcome::Response(re_encrypt_response((encrypted, revision))));
-        good.unwrap_or_else(|error| Outcome::Error(status::to_item_error(error, Operation::ReEncrypt)))
+        good.unwrap_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, Operation::ReEncrypt)))
     };
     let result = |answer| v1::BatchReEncryptResult { outcome: Some(outcome(answer)) };
     v1::BatchReEncryptResponse { results: output.answers.into_iter().map(result).collect(), revision }
@@ -178,7 +180,7 @@ pub(in crate::api) fn pipeline_response(answer: PipelineItemAnswer) -> v1::Pipel
     let outcome = answer
         .outcome
         .into_inner()
-        .map_or_else(|error| Outcome::Error(status::to_item_error(error, answer.operation)), good);
+        .map_or_else(|error| Outcome::Error(status::to_batch_or_stream_item_error(error, answer.operation)), good);
     v1::PipelineResponse { id: answer.id, outcome: Some(outcome) }
 }
 
@@ -187,9 +189,9 @@ pub(in crate::api) fn parse_encrypt_stream_frame(
 ) -> ConvertResult<StreamInput<EncryptStreamRequest>> {
     use encrypt_stream_request::Part;
     match frame.part.ok_or(bad_request("start or plaintext in every frame"))? {
-        Part::Plaintext(bytes) => Ok(StreamInput::Bytes(parse_frame_bytes(bytes.into())?)),
+        Part::Plaintext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::EncryptStreamStart { name, context: pairs, min_revision }) => {
-            let (name, context) = (parse_key_name(&name)?, parse_context(&pairs)?);
+            let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
             Ok(StreamInput::Start(EncryptStreamRequest { name, context, min_revision }))
         }
     }
@@ -200,15 +202,15 @@ pub(in crate::api) fn parse_decrypt_stream_frame(
 ) -> ConvertResult<StreamInput<DecryptStreamRequest>> {
     use decrypt_stream_request::Part;
     match frame.part.ok_or(bad_request("start or ciphertext in every frame"))? {
-        Part::Ciphertext(bytes) => Ok(StreamInput::Bytes(parse_frame_bytes(bytes.into())?)),
+        Part::Ciphertext(bytes) => Ok(StreamInput::Bytes(parse_bounded_frame_bytes(bytes.into())?)),
         Part::Start(v1::DecryptStreamStart { name, context: pairs, header, min_revision }) => {
-            let (name, context) = (parse_key_name(&name)?, parse_context(&pairs)?);
+            let (name, context) = (parse_key_name(&name)?, parse_encryption_context(&pairs)?);
             Ok(StreamInput::Start(DecryptStreamRequest { name, context, header: header.into(), min_revision }))
         }
     }
 }
 
-fn parse_frame_bytes(bytes: Vec<u8>) -> ConvertResult<SecretBytes> {
+fn parse_bounded_frame_bytes(bytes: Vec<u8>) -> ConvertResult<SecretBytes> {
     if bytes.is_empty() || bytes.len() > PIECE_BYTES_MAX {
         return Err(bad_request("1 to 131,072 bytes in a frame"));
     }

@@ -1,6 +1,6 @@
 //! Data keys, message keys of files, random bytes.
 
-use super::{ConvertResult, parse_context, parse_key_name, parse_read_options};
+use super::{ConvertResult, parse_encryption_context, parse_key_name, parse_read_options};
 use crate::service::{DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX};
 use claviger_core::ciphertext::StreamMessageKey;
 use claviger_core::error::InvalidRequest;
@@ -18,7 +18,7 @@ pub(in crate::api) fn parse_generate_data_key(req: v1::GenerateDataKeyRequest) -
     };
     Ok(DataKeyRequest {
         name: parse_key_name(&req.name)?,
-        context: parse_context(&req.context)?,
+        context: parse_encryption_context(&req.context)?,
         length_bytes,
         without_plaintext: req.without_plaintext,
         read: parse_read_options(req.read),
@@ -51,7 +51,7 @@ pub(in crate::api) fn generate_random_bytes_response(bytes: SecretBytes) -> v1::
 pub(in crate::api) fn parse_generate_message_key(
     req: v1::GenerateMessageKeyRequest,
 ) -> ConvertResult<MessageKeyRequest> {
-    let (name, context) = (parse_key_name(&req.name)?, parse_context(&req.context)?);
+    let (name, context) = (parse_key_name(&req.name)?, parse_encryption_context(&req.context)?);
     Ok(MessageKeyRequest { name, context, header: None, read: parse_read_options(req.read) })
 }
 
@@ -78,7 +78,7 @@ pub(in crate::api) fn generate_file_key_response(output: (StreamMessageKey, u64)
 }
 
 pub(in crate::api) fn parse_open_message_key(req: v1::OpenMessageKeyRequest) -> ConvertResult<MessageKeyRequest> {
-    let (name, context) = (parse_key_name(&req.name)?, parse_context(&req.context)?);
+    let (name, context) = (parse_key_name(&req.name)?, parse_encryption_context(&req.context)?);
     Ok(MessageKeyRequest { name, context, header: Some(req.header.into()), read: parse_read_options(req.read) })
 }
 

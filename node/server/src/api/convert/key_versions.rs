@@ -12,7 +12,7 @@ use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::decide::{ImportKeyRequest, VersionId};
 use claviger_proto::v1;
 
-fn require_version(version: u32) -> ConvertResult<u32> {
+fn require_nonzero_version(version: u32) -> ConvertResult<u32> {
     if version > 0 { Ok(version) } else { Err(bad_field("version", "must be given; versions count from 1")) }
 }
 
@@ -22,7 +22,7 @@ fn parse_version_or_all(version: u32, all: bool) -> ConvertResult<Option<u32>> {
     match (version, all) {
         (0, true) => Ok(None),
         (_, true) => Err(bad_field("version", "must not be given together with all_versions")),
-        (_, false) => require_version(version).map(Some),
+        (_, false) => require_nonzero_version(version).map(Some),
     }
 }
 
@@ -32,7 +32,7 @@ pub(in crate::api) fn parse_enable_key_version(
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     Ok(KeyVersionRequest {
         name: parse_key_name(&req.name)?,
-        version: Some(require_version(req.version)?),
+        version: Some(require_nonzero_version(req.version)?),
         idempotency_key,
     })
 }
@@ -47,7 +47,7 @@ pub(in crate::api) fn parse_disable_key_version(
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     Ok(KeyVersionRequest {
         name: parse_key_name(&req.name)?,
-        version: Some(require_version(req.version)?),
+        version: Some(require_nonzero_version(req.version)?),
         idempotency_key,
     })
 }
@@ -119,7 +119,7 @@ pub(in crate::api) fn parse_export_key_version(mut req: v1::ExportKeyVersionRequ
     let recipient = WrapRecipient::parse(block.contents()).map_err(|reason| bad_field("public_key", reason))?;
     Ok(ExportRequest {
         name: parse_key_name(&req.name)?,
-        version: require_version(req.version)?,
+        version: require_nonzero_version(req.version)?,
         recipient,
         idempotency_key,
     })

@@ -1,8 +1,9 @@
 //! Requests and answers about keys.
 
 use super::{
-    ConvertResult, bad_field, bad_request, duration_to_proto, parse_array, parse_duration_ms, parse_key_name,
-    parse_labels, parse_name, parse_page_size, parse_read_options, take_idempotency_key, timestamp_to_proto,
+    ConvertResult, bad_field, bad_request, duration_to_proto, parse_duration_ms, parse_fixed_length_bytes,
+    parse_key_name, parse_labels, parse_name, parse_page_size, parse_read_options, take_idempotency_key,
+    timestamp_to_proto,
 };
 use crate::service::{
     CreateKeyParams, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, ReadOptions, UpdateKeyParams,
@@ -54,7 +55,7 @@ pub(in crate::api) fn parse_list_keys(req: v1::ListKeysRequest) -> ConvertResult
     let tenant = req.parent.strip_prefix("tenants/").ok_or(bad_request("a parent as tenants/{tenant}"))?;
     let after = match req.page_token.is_empty() {
         true => None,
-        false => Some(parse_array(&req.page_token, "the page token that the page before gave")?),
+        false => Some(parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave")?),
     };
     Ok(ListKeysParams {
         tenant: parse_name("parent", tenant)?,

@@ -68,7 +68,7 @@ fn bad_request(expected: &'static str) -> Error {
     Error::InvalidRequest(InvalidRequest::BadRequest(expected))
 }
 
-fn parse_array<const N: usize>(bytes: &[u8], expected: &'static str) -> ConvertResult<[u8; N]> {
+fn parse_fixed_length_bytes<const N: usize>(bytes: &[u8], expected: &'static str) -> ConvertResult<[u8; N]> {
     bytes.try_into().map_err(|_| bad_request(expected))
 }
 
@@ -114,7 +114,7 @@ fn take_idempotency_key<M: Message>(
     if id.is_empty() {
         return Ok(None);
     }
-    let id = RequestId(parse_array(&id, "a request id of 16 bytes, or none")?);
+    let id = RequestId(parse_fixed_length_bytes(&id, "a request id of 16 bytes, or none")?);
     Ok(Some(IdempotencyKey::new(id, &req.encode_to_vec())))
 }
 
@@ -125,7 +125,7 @@ fn parse_labels(given: BTreeMap<String, String>) -> ConvertResult<Labels> {
     given.iter().map(|(name, value)| Ok((parse_name("labels", name)?, parse_name("labels", value)?))).collect()
 }
 
-fn parse_context(pairs: &[v1::ContextPair]) -> ConvertResult<EncryptionContext> {
+fn parse_encryption_context(pairs: &[v1::ContextPair]) -> ConvertResult<EncryptionContext> {
     if pairs.len() > CONTEXT_PAIRS_MAX {
         return Err(InvalidRequest::TooManyInRequest("context pairs: 64 at most").into());
     }

@@ -1,7 +1,7 @@
 //! Requests and answers about managed objects.
 
 use super::{
-    ConvertResult, bad_field, bad_request, parse_array, parse_name, parse_page_size, take_idempotency_key,
+    ConvertResult, bad_field, bad_request, parse_fixed_length_bytes, parse_name, parse_page_size, take_idempotency_key,
     timestamp_to_proto,
 };
 use crate::service::{NewObjectRequest, OptionalIdempotencyKey};
@@ -19,7 +19,7 @@ use claviger_proto::v1;
 pub(in crate::api) fn parse_create_object(mut req: v1::CreateObjectRequest) -> ConvertResult<NewObjectRequest> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     Ok(NewObjectRequest {
-        tenant: parse_parent_tenant(&req.parent)?,
+        tenant: parse_tenant_from_parent_field(&req.parent)?,
         new: parse_new_object(req.object)?,
         idempotency_key,
     })
@@ -30,7 +30,7 @@ pub(in crate::api) fn parse_register_object(
 ) -> ConvertResult<(NewObjectRequest, SecretBytes)> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     let new = NewObjectRequest {
-        tenant: parse_parent_tenant(&req.parent)?,
+        tenant: parse_tenant_from_parent_field(&req.parent)?,
         new: parse_new_object(req.object)?,
         idempotency_key,
     };
@@ -82,7 +82,7 @@ pub(in crate::api) fn parse_restore_object(
 pub(in crate::api) fn parse_list_restorable_objects(
     req: v1::ListRestorableObjectsRequest,
 ) -> ConvertResult<(Segment, Option<[u8; 32]>)> {
-    Ok((parse_parent_tenant(&req.parent)?, parse_page_token(&req.page_token)?))
+    Ok((parse_tenant_from_parent_field(&req.parent)?, parse_page_token(&req.page_token)?))
 }
 
 pub(in crate::api) fn list_restorable_objects_response(
@@ -101,12 +101,15 @@ pub(in crate::api) fn list_restorable_objects_response(
 }
 
 fn parse_page_token(token: &[u8]) -> ConvertResult<Option<[u8; 32]>> {
-    (!token.is_empty()).then(|| parse_array(token, "the page token that the page before gave")).transpose()
+    (!token.is_empty()).then(|| parse_fixed_length_bytes(token, "the page token that the page before gave")).transpose()
 }
 
 pub(in crate::api) fn parse_list_objects(req: v1::ListObjectsRequest) -> ConvertResult<(Segment, ObjectQuery)> {
     let page = ObjectQuery::Page(parse_page_size(req.page_size)?, parse_page_token(&req.page_token)?);
-    Ok((parse_parent_tenant(&req.parent)?, if req.named.is_empty() { page } else { ObjectQuery::ByName(req.named) }))
+    Ok((
+        parse_tenant_from_parent_field(&req.parent)?,
+        if req.named.is_empty() { page } else { ObjectQuery::ByName(req.named) },
+    ))
 }
 
 pub(in crate::api) fn list_objects_response((list, revision): (ObjectList, u64)) -> v1::ListObjectsResponse {
@@ -149,7 +152,9 @@ pub(in crate::api) fn decrypt_raw_response((plaintext, revision): (SecretBytes, 
 }
 
 pub(in crate::api) fn parse_mac_raw(req: v1::MacRawRequest) -> ConvertResult<(ObjectPath, MacInput)> {
-    let hash = (req.algorithm != 0).then(|| raw::hash_of_hmac(req.algorithm).ok_or(raw::NOT_HMAC)).transpose()?;
+    let hash = (req.algorithm != 0)
+        .then(|| raw::hash_of_kmip_hmac_algorithm(req.algorithm).ok_or(raw::NOT_HMAC))
+        .transpose()?;
     Ok((
         parse_name("name", &req.name)?,
         MacInput { hash, data: req.data.into(), expected: req.expected.map(Vec::from) },
@@ -180,7 +185,7 @@ with_object! {
     get_object_response GetObjectResponse,
 }
 
-pub(super) fn parse_parent_tenant(name: &str) -> ConvertResult<Segment> {
+pub(super) fn parse_tenant_from_parent_field(name: &str) -> ConvertResult<Segment> {
     parse_name("parent", name.strip_prefix("tenants/").ok_or(bad_request("a parent as tenants/{tenant}"))?)
 }
 
@@ -196,7 +201,7 @@ fn parse_new_object(object: Option<v1::Object>) -> ConvertResult<NewObject> {
         return Err(bad_field("object.state", "must be pre-active or active"));
     }
     Ok(NewObject {
-        spec: ObjectSpec::new_raw(kind, object.algorithm, object.length_bits, object.usage_mask),
+        spec: ObjectSpec::for_raw_bytes(kind, object.algorithm, object.length_bits, object.usage_mask),
         active: object.state() == v1::ObjectState::Active,
         metadata: parse_object_metadata(object.names, object.attributes)?,
     })

@@ -1,7 +1,7 @@
 //! Resharing: new shares, and the custodians' consent to them.
 
-use super::seal::{parse_custodian_keys, share_file_to_proto, signers_to_proto};
-use super::{ConvertResult, bad_request, parse_array, parse_name, proof_to_proto, take_idempotency_key};
+use super::seal::{parse_custodian_keys, share_file_to_proto, signed_and_missing_to_proto};
+use super::{ConvertResult, bad_request, parse_fixed_length_bytes, parse_name, proof_to_proto, take_idempotency_key};
 use crate::unsealer::{NewShares, PendingReshare, ReshareConsent, ReshareProgress};
 use claviger_core::codec::Canonical;
 use claviger_core::custody::consent;
@@ -48,7 +48,7 @@ pub(in crate::api) fn get_resharing_response(
 pub(in crate::api) fn parse_consent_to_resharing(
     mut req: v1::ConsentToResharingRequest,
 ) -> ConvertResult<ReshareConsent> {
-    let resharing = Digest(parse_array(&req.resharing, "the digest of new shares, of 32 bytes")?);
+    let resharing = Digest(parse_fixed_length_bytes(&req.resharing, "the digest of new shares, of 32 bytes")?);
     let signs = req.proof.is_some() || req.consent.is_some();
     if signs != req.unproven.is_empty() {
         return Err(bad_request(
@@ -73,8 +73,8 @@ pub(in crate::api) fn parse_consent_to_resharing(
 pub(super) fn parse_share_signature(given: v1::ShareSignature) -> ConvertResult<consent::Consent> {
     Ok(consent::Consent {
         index: given.index.try_into().map_err(|_| bad_request("an index of at most 64"))?,
-        signature: Signature(parse_array(&given.signature, "a signature of 64 bytes")?),
-        own_key_signature: Signature(parse_array(
+        signature: Signature(parse_fixed_length_bytes(&given.signature, "a signature of 64 bytes")?),
+        own_key_signature: Signature(parse_fixed_length_bytes(
             &given.own_signature,
             "a signature of 64 bytes by the custodian's own key",
         )?),
@@ -90,8 +90,10 @@ pub(in crate::api) fn consent_to_resharing_response(
 }
 
 fn resharing_to_proto(underway: &PendingResharing, done: bool) -> v1::Resharing {
-    let ((proven, unproven), (agreed, missing)) =
-        (signers_to_proto(underway.proof_tally()), signers_to_proto(underway.consent_tally()));
+    let ((proven, unproven), (agreed, missing)) = (
+        signed_and_missing_to_proto(underway.new_holders_proof_tally()),
+        signed_and_missing_to_proto(underway.old_holders_consent_tally()),
+    );
     v1::Resharing {
         resharing: underway.resharing().to_bytes().into(),
         proven,

@@ -1,7 +1,8 @@
 //! Roles and denied certificates.
 
 use super::{
-    ConvertResult, bad_request, parse_array, parse_name, parse_page_size, take_idempotency_key, timestamp_to_proto,
+    ConvertResult, bad_request, parse_fixed_length_bytes, parse_name, parse_page_size, take_idempotency_key,
+    timestamp_to_proto,
 };
 use crate::service::{DeleteRoleRequest, OptionalIdempotencyKey, RolePage, RoleWithRevision, SetRoleRequest};
 use claviger_core::audit::subject;
@@ -142,7 +143,7 @@ pub(in crate::api) fn delete_role_response(revision: u64) -> v1::DeleteRoleRespo
 }
 
 fn parse_key_hash(bytes: &[u8]) -> ConvertResult<KeyHash> {
-    Ok(KeyHash(parse_array(bytes, "a key hash of 32 bytes")?))
+    Ok(KeyHash(parse_fixed_length_bytes(bytes, "a key hash of 32 bytes")?))
 }
 
 pub(in crate::api) fn parse_deny_certificate(

@@ -2,8 +2,8 @@
 
 use super::resharing::parse_share_signature;
 use super::{
-    ConvertResult, bad_request, parse_approval_policy, parse_array, parse_name, proof_to_proto, take_idempotency_key,
-    timestamp_to_proto,
+    ConvertResult, bad_request, parse_approval_policy, parse_fixed_length_bytes, parse_name, proof_to_proto,
+    take_idempotency_key, timestamp_to_proto,
 };
 use crate::service::OptionalIdempotencyKey;
 use crate::unsealer::{
@@ -52,7 +52,7 @@ pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSea
         rehearsal: status.rehearsal,
         serving: Some(status.health.is_ok()),
         not_serving_reason: crate::service::not_serving_reason(status.health).into(),
-        waits_for: wait_reason_label(&status.raft_status).into(),
+        waits_for: label_of_what_node_waits_for(&status.raft_status).into(),
         share_epoch: status.share_epoch,
         held: status.callers_share.map(|ShareHolder { index, digest, .. }| v1::HeldShare {
             index: index.into(),
@@ -68,7 +68,7 @@ pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSea
     }
 }
 
-fn wait_reason_label(status: &LedgerStatus) -> &'static str {
+fn label_of_what_node_waits_for(status: &LedgerStatus) -> &'static str {
     match (status.rollback_check_pending, status.trusted) {
         (true, _) => "peers",
         (false, false) => "checkpoint",
@@ -117,8 +117,8 @@ pub(super) fn parse_custodian_keys(given: v1::CustodianKeys) -> ConvertResult<Cu
     Ok(CustodianKeys {
         identity: parse_name("custodians.identity", &given.identity)?,
         recipient: given.recipient,
-        signing: VerifyingKey(parse_array(&given.signing_key, "a signing key of 32 bytes")?),
-        duties: Signature(parse_array(&given.duties, "duties that each custodian has signed, 64 bytes")?),
+        signing: VerifyingKey(parse_fixed_length_bytes(&given.signing_key, "a signing key of 32 bytes")?),
+        duties: Signature(parse_fixed_length_bytes(&given.duties, "duties that each custodian has signed, 64 bytes")?),
     })
 }
 
@@ -188,7 +188,7 @@ pub(in crate::api) fn parse_consent_to_recovery(
     req: v1::ConsentToRecoveryRequest,
 ) -> ConvertResult<RecoveryConsentRequest> {
     Ok(RecoveryConsentRequest {
-        mandate: Digest(parse_array(&req.mandate, "a mandate's digest of 32 bytes")?),
+        mandate: Digest(parse_fixed_length_bytes(&req.mandate, "a mandate's digest of 32 bytes")?),
         consent: parse_share_signature(req.consent.ok_or_else(|| bad_request("a custodian's signature"))?)?,
     })
 }
@@ -198,7 +198,9 @@ pub(in crate::api) fn consent_to_recovery_response(recovery: RecoveryStatus) -> 
 }
 
 /// The custodians who have signed, and the identities of those who have not.
-pub(super) fn signers_to_proto(ConsentTally { signed, missing }: ConsentTally<'_>) -> (Vec<v1::Signer>, Vec<String>) {
+pub(super) fn signed_and_missing_to_proto(
+    ConsentTally { signed, missing }: ConsentTally<'_>,
+) -> (Vec<v1::Signer>, Vec<String>) {
     let signer = |(identity, at): (&Identity, UnixMs)| v1::Signer {
         identity: identity.to_string(),
         time: Some(timestamp_to_proto(at)),
@@ -208,7 +210,7 @@ pub(super) fn signers_to_proto(ConsentTally { signed, missing }: ConsentTally<'_
 
 fn recovery_to_proto(recovery: &RecoveryStatus) -> v1::Recovery {
     let gathering = &recovery.gathering;
-    let (signed, missing) = signers_to_proto(gathering.consent_tally());
+    let (signed, missing) = signed_and_missing_to_proto(gathering.consent_tally());
     v1::Recovery {
         mandate: gathering.mandate().to_bytes().into(),
         threshold: gathering.custodians().threshold.into(),
@@ -220,11 +222,11 @@ fn recovery_to_proto(recovery: &RecoveryStatus) -> v1::Recovery {
         revision: recovery.recency.map_or(0, |reach| reach.revision),
         time: recovery.recency.map(|reach| timestamp_to_proto(reach.time)),
         missing_entries: recovery.recency.map_or(0, |reach| reach.missing_entries),
-        answers: recovery.answers.iter().map(member_answer_to_proto).collect(),
+        answers: recovery.answers.iter().map(member_probe_result_to_proto).collect(),
     }
 }
 
-fn member_answer_to_proto(member: &MemberAnswer) -> v1::MemberAnswer {
+fn member_probe_result_to_proto(member: &MemberAnswer) -> v1::MemberAnswer {
     let answer = match member.found {
         MemberProbeResult::Node(node) if node == member.node => "runs".to_owned(),
         MemberProbeResult::Node(other) => format!("node {other} answers there"),
@@ -252,20 +254,23 @@ pub(in crate::api) fn get_ceremony_response(ceremony: CeremonyProgress) -> v1::G
 }
 
 fn parse_ceremony_id(bytes: &[u8]) -> ConvertResult<CeremonyId> {
-    Ok(CeremonyId(parse_array(bytes, "a ceremony id of 16 bytes")?))
+    Ok(CeremonyId(parse_fixed_length_bytes(bytes, "a ceremony id of 16 bytes")?))
 }
 
 pub(in crate::api) fn parse_offer_share(req: v1::OfferShareRequest) -> ConvertResult<OfferShareRequest> {
     if req.sealed_share.len() > SEALED_SHARE_BYTES_MAX {
         return Err(InvalidRequest::TooLong("a sealed share of more than 4,096 bytes").into());
     }
-    let signature = Signature(parse_array(&req.presence, "the custodian's own signature of 64 bytes")?);
+    let signature = Signature(parse_fixed_length_bytes(&req.presence, "the custodian's own signature of 64 bytes")?);
     let presence = PresenceProof { signature, no_forwarding: req.stays, original_ceremony: None };
     Ok(OfferShareRequest {
         ceremony: parse_ceremony_id(&req.ceremony)?,
         index: req.index.try_into().map_err(|_| bad_request("an index of at most 64"))?,
         sealed_share: req.sealed_share.into(),
-        proofs: PossessionProof { proof: Signature(parse_array(&req.proof, "a proof of 64 bytes")?), presence },
+        proofs: PossessionProof {
+            proof: Signature(parse_fixed_length_bytes(&req.proof, "a proof of 64 bytes")?),
+            presence,
+        },
     })
 }
 

@@ -20,7 +20,7 @@ pub(in crate::api) fn list_shares_response(
     ShareListing { shares, time, proof }: ShareListing,
 ) -> v1::ListSharesResponse {
     v1::ListSharesResponse {
-        shares: shares_to_proto(&shares),
+        shares: share_holder_statuses_to_proto(&shares),
         threshold: shares.custodians.threshold.into(),
         time_ms: time.0,
         custodians: shares.custodians.to_bytes().into(),
@@ -55,10 +55,14 @@ pub(in crate::api) fn parse_prove_share(req: v1::ProveShareRequest) -> ConvertRe
 }
 
 pub(in crate::api) fn prove_share_response((shares, revision): (ShareStatus, u64)) -> v1::ProveShareResponse {
-    v1::ProveShareResponse { shares: shares_to_proto(&shares), threshold: shares.custodians.threshold.into(), revision }
+    v1::ProveShareResponse {
+        shares: share_holder_statuses_to_proto(&shares),
+        threshold: shares.custodians.threshold.into(),
+        revision,
+    }
 }
 
-fn shares_to_proto(shares: &ShareStatus) -> Vec<v1::Share> {
+fn share_holder_statuses_to_proto(shares: &ShareStatus) -> Vec<v1::Share> {
     let out = |holder: &ShareHolder| v1::Share {
         index: holder.index.into(),
         holder: holder.keys.identity.to_string(),

@@ -1,8 +1,8 @@
 //! The policies of tenants.
 
 use super::{
-    ConvertResult, bad_field, duration_to_proto, parse_array, parse_duration_ms, parse_name, parse_read_options,
-    take_idempotency_key,
+    ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_fixed_length_bytes, parse_name,
+    parse_read_options, take_idempotency_key,
 };
 use crate::service::{OptionalIdempotencyKey, ReadOptions, TenantWithRevision};
 use claviger_core::decide::UpdateTenantRequest;
@@ -13,7 +13,7 @@ use claviger_proto::v1;
 pub(in crate::api) fn parse_list_tenants(req: v1::ListTenantsRequest) -> ConvertResult<TenantTag> {
     match req.page_token.is_empty() {
         true => Ok(TenantTag::default()),
-        false => parse_array(&req.page_token, "the page token that the page before gave").map(TenantTag),
+        false => parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave").map(TenantTag),
     }
 }
 
@@ -55,7 +55,7 @@ pub(in crate::api) fn parse_set_object_quota(
     mut req: v1::SetObjectQuotaRequest,
 ) -> ConvertResult<(Segment, u32, OptionalIdempotencyKey)> {
     Ok((
-        super::objects::parse_parent_tenant(&req.parent)?,
+        super::objects::parse_tenant_from_parent_field(&req.parent)?,
         req.objects_max,
         take_idempotency_key(&mut req, |req| &mut req.request_id)?,
     ))

@@ -7,7 +7,7 @@ use tonic_types::StatusExt;
 pub(super) const MANUAL: &str = include_str!("../../../../../docs/keys.md");
 
 /// The cells of the table row in `docs/keys.md` whose first cell contains `name`.
-pub(super) fn manual_table_row(name: &str) -> Vec<&'static str> {
+pub(super) fn keys_doc_table_row(name: &str) -> Vec<&'static str> {
     let mut rows = MANUAL
         .lines()
         .filter(|line| line.starts_with("| "))
@@ -17,13 +17,13 @@ pub(super) fn manual_table_row(name: &str) -> Vec<&'static str> {
 }
 
 /// "ok" on success. Otherwise the field that the error names or, if it names none, its reason.
-pub(super) fn outcome_label<T>(answer: &Result<T, Status>) -> String {
+pub(super) fn ok_or_bad_field_or_reason<T>(answer: &Result<T, Status>) -> String {
     let Err(status) = answer else { return "ok".into() };
     let field = status.get_details_bad_request().map(|details| details.field_violations[0].field.clone());
     field.unwrap_or_else(|| status.get_details_error_info().unwrap().reason)
 }
 
-pub(super) fn days(count: i64) -> Option<prost_types::Duration> {
+pub(super) fn proto_duration_of_days(count: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds: count * 86_400, nanos: 0 })
 }
 
@@ -40,14 +40,16 @@ pub(super) use call;
 
 impl TestNode {
     /// Starts a node on which `app` may encrypt, decrypt, sign and verify with every key.
-    pub(super) async fn start_with_all_rights() -> TestNode {
-        TestNode::start_with_all_rights_and_config(|config| config).await
+    pub(super) async fn start_with_all_crypto_rights() -> TestNode {
+        TestNode::start_with_all_crypto_rights_and_config(|config| config).await
     }
 
-    pub(super) async fn start_with_all_rights_and_config(adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
-        let node = TestNode::start_with_config(adjust).await;
+    pub(super) async fn start_with_all_crypto_rights_and_config(
+        adjust: impl FnOnce(NodeConfig) -> NodeConfig,
+    ) -> TestNode {
+        let node = TestNode::start_open_with_keys_and_config(adjust).await;
         let keys = vec![v1::KeyGrant {
-            key: key_name("*"),
+            key: full_key_name("*"),
             encrypt: true,
             decrypt: true,
             sign: true,
@@ -68,13 +70,17 @@ impl TestNode {
         let exportable = algorithm.check_purpose(Purpose::Unwrap).is_err();
         call!(
             self.admin,
-            KeysClient.create_key(CreateKeyRequest { name: key_name(name), algorithm: algorithm as i32, exportable })
+            KeysClient.create_key(CreateKeyRequest {
+                name: full_key_name(name),
+                algorithm: algorithm as i32,
+                exportable
+            })
         )
         .unwrap();
     }
 
     async fn public_key_pem(&self, name: &str) -> Result<String, Status> {
-        call!(self.admin, KeysClient.get_public_key(GetPublicKeyRequest { name: key_name(name) }))
+        call!(self.admin, KeysClient.get_public_key(GetPublicKeyRequest { name: full_key_name(name) }))
             .map(|public| public.pem)
     }
 
@@ -87,29 +93,29 @@ impl TestNode {
         call!(
             self.admin,
             KeysClient.export_key_version(ExportKeyVersionRequest {
-                name: key_name(name),
+                name: full_key_name(name),
                 version,
                 public_key: public_key.into()
             })
         )
     }
 
-    async fn import_key(&self, name: &str, wrapper: &str, exported: &v1::ExportKeyVersionResponse) -> String {
+    async fn import_key_outcome(&self, name: &str, wrapper: &str, exported: &v1::ExportKeyVersionResponse) -> String {
         let v1::ExportKeyVersionResponse { wrapped_key, algorithm, version_id, .. } = exported.clone();
         let req = v1::ImportKeyRequest {
-            name: key_name(name),
+            name: full_key_name(name),
             algorithm,
-            wrapping_key: key_name(wrapper),
+            wrapping_key: full_key_name(wrapper),
             wrapped_key,
             version_id,
             ..Default::default()
         };
-        outcome_label(&KeysClient::new(self.node.routes()).import_key(self.admin.request(req)).await)
+        ok_or_bad_field_or_reason(&KeysClient::new(self.node.routes()).import_key(self.admin.request(req)).await)
     }
 
     async fn sign(&self, name: &str, data: Option<Vec<u8>>, digest: Option<Vec<u8>>) -> Result<bytes::Bytes, Status> {
         let req = v1::SignRequest {
-            name: key_name(name),
+            name: full_key_name(name),
             data: data.map(Into::into),
             digest: digest.map(Into::into),
             read: None,
@@ -117,11 +123,11 @@ impl TestNode {
         Ok(self.crypto_client().sign(self.app.request(req)).await?.into_inner().signature)
     }
 
-    async fn verify(&self, name: &str, data: &'static [u8], signature: &[u8]) -> String {
-        outcome_label(&call!(
+    async fn verify_signature_outcome(&self, name: &str, data: &'static [u8], signature: &[u8]) -> String {
+        ok_or_bad_field_or_reason(&call!(
             self.app,
             CryptoClient.verify(VerifyRequest {
-                name: key_name(name),
+                name: full_key_name(name),
                 data: Some(data.into()),
                 signature: signature.to_vec().into()
             })
@@ -132,7 +138,8 @@ impl TestNode {
 #[test]
 fn algorithms_match_manual_before_and_after_export_to_another_cluster() {
     run_with_paused_clock(async {
-        let (source, target) = (TestNode::start_with_all_rights().await, TestNode::start_with_all_rights().await);
+        let (source, target) =
+            (TestNode::start_with_all_crypto_rights().await, TestNode::start_with_all_crypto_rights().await);
         target.create_key_with_algorithm("wrapper", Algorithm::RsaOaep4096Sha256Aes256).await;
         let wrapper = target.public_key_pem("wrapper").await.unwrap();
         // Both clusters draw the same random numbers, so the first key ids of `source` are already in use in `target`.
@@ -150,37 +157,41 @@ fn algorithms_match_manual_before_and_after_export_to_another_cluster() {
             let (signed, public) = (source.sign(name, Some(vec![]), None).await, source.public_key_pem(name).await);
             let opened = source.crypto_client().decrypt(source.app.request(decrypt_request(name, &[]))).await;
             let data_key =
-                call!(source.app, CryptoClient.generate_data_key(GenerateDataKeyRequest { name: key_name(name) }));
+                call!(source.app, CryptoClient.generate_data_key(GenerateDataKeyRequest { name: full_key_name(name) }));
             let file_key = call!(
                 source.app,
-                CryptoClient.generate_message_key(GenerateMessageKeyRequest { name: key_name(name) })
+                CryptoClient.generate_message_key(GenerateMessageKeyRequest { name: full_key_name(name) })
             );
             let shared = call!(
                 source.app,
-                CryptoClient.decapsulate(DecapsulateRequest { name: key_name(name), ciphertext: vec![0; 32].into() })
+                CryptoClient
+                    .decapsulate(DecapsulateRequest { name: full_key_name(name), ciphertext: vec![0; 32].into() })
             );
             for (column, got, if_supported) in [
-                (1, outcome_label(&sealed), "ok"),
-                (1, outcome_label(&opened), "undecryptable"),
-                (2, outcome_label(&data_key), "ok"),
-                (2, outcome_label(&file_key), "ok"),
-                (3, outcome_label(&signed), "ok"),
-                (3, source.verify(name, b"", &[]).await, "bad_signature"),
-                (4, outcome_label(&shared), "ciphertext"),
-                (5, outcome_label(&public), "ok"),
+                (1, ok_or_bad_field_or_reason(&sealed), "ok"),
+                (1, ok_or_bad_field_or_reason(&opened), "undecryptable"),
+                (2, ok_or_bad_field_or_reason(&data_key), "ok"),
+                (2, ok_or_bad_field_or_reason(&file_key), "ok"),
+                (3, ok_or_bad_field_or_reason(&signed), "ok"),
+                (3, source.verify_signature_outcome(name, b"", &[]).await, "bad_signature"),
+                (4, ok_or_bad_field_or_reason(&shared), "ciphertext"),
+                (5, ok_or_bad_field_or_reason(&public), "ok"),
             ] {
                 assert_eq!(
                     got,
-                    if manual_table_row(name)[column].is_empty() { "name" } else { if_supported },
+                    if keys_doc_table_row(name)[column].is_empty() { "name" } else { if_supported },
                     "{name}, column {column}"
                 );
             }
             let rotates = call!(
                 source.admin,
-                KeysClient.update_key(UpdateKeyRequest { name: key_name(name), rotation_period: days(90) })
+                KeysClient.update_key(UpdateKeyRequest {
+                    name: full_key_name(name),
+                    rotation_period: proto_duration_of_days(90)
+                })
             );
             assert_eq!(
-                outcome_label(&rotates),
+                ok_or_bad_field_or_reason(&rotates),
                 if algorithm == Algorithm::Aes256Gcm { "ok" } else { "rotation_period" }
             );
 
@@ -188,25 +199,31 @@ fn algorithms_match_manual_before_and_after_export_to_another_cluster() {
                 assert_eq!(algorithm, Algorithm::RsaOaep4096Sha256Aes256);
                 continue;
             };
-            assert_eq!(target.import_key(name, "wrapper", &exported).await, "ok", "{name}");
+            assert_eq!(target.import_key_outcome(name, "wrapper", &exported).await, "ok", "{name}");
             assert_eq!(target.public_key_pem(name).await.ok(), public.ok(), "{name}");
             assert_eq!(
-                outcome_label(&target.export_key_version(name, 1, &wrapper).await),
+                ok_or_bad_field_or_reason(&target.export_key_version(name, 1, &wrapper).await),
                 "bad_request",
                 "an imported key stays"
             );
             if let Ok(sealed) = sealed {
-                assert_eq!(target.decrypt_to_string(name, &sealed.get_ref().ciphertext, &[]).await, "text");
+                assert_eq!(
+                    target.decrypt_to_plaintext_or_error_text(name, &sealed.get_ref().ciphertext, &[]).await,
+                    "text"
+                );
             }
             if let Ok(signature) = signed {
                 assert_eq!(
-                    [target.verify(name, b"", &signature).await, target.verify(name, b"x", &signature).await],
+                    [
+                        target.verify_signature_outcome(name, b"", &signature).await,
+                        target.verify_signature_outcome(name, b"x", &signature).await
+                    ],
                     ["ok", "bad_signature"]
                 );
                 for bytes in [0, 32, 48, 64, 65] {
-                    let fits = algorithm.prehash().is_some() && name.ends_with(&format!("sha{}", bytes * 8));
+                    let fits = algorithm.prehash_algorithm().is_some() && name.ends_with(&format!("sha{}", bytes * 8));
                     assert_eq!(
-                        outcome_label(&source.sign(name, None, Some(vec![1; bytes])).await),
+                        ok_or_bad_field_or_reason(&source.sign(name, None, Some(vec![1; bytes])).await),
                         if fits { "ok" } else { "digest" },
                         "{name}"
                     );
@@ -219,30 +236,36 @@ fn algorithms_match_manual_before_and_after_export_to_another_cluster() {
 #[test]
 fn refuses_contradictory_or_oversized_input_and_names_the_field() {
     run_with_paused_clock(async {
-        let node = TestNode::start_with_all_rights().await;
+        let node = TestNode::start_with_all_crypto_rights().await;
         node.create_key_with_algorithm("signs", Algorithm::EcSignP256Sha256).await;
         for (data, digest) in [(None, None), (Some(vec![1]), Some(vec![1; 32])), (Some(vec![1; 65_537]), None)] {
-            assert_eq!(outcome_label(&node.sign("signs", data, digest).await), "data");
+            assert_eq!(ok_or_bad_field_or_reason(&node.sign("signs", data, digest).await), "data");
         }
-        assert_eq!(node.verify("signs", b"", &[1; 8_193]).await, "signature");
+        assert_eq!(node.verify_signature_outcome("signs", b"", &[1; 8_193]).await, "signature");
         let other_right =
-            call!(node.mover, CryptoClient.sign(SignRequest { name: key_name("b"), data: Some("x".into()) }));
-        assert_eq!(outcome_label(&other_right), "denied", "the right to encrypt is none to sign");
+            call!(node.mover, CryptoClient.sign(SignRequest { name: full_key_name("b"), data: Some("x".into()) }));
+        assert_eq!(ok_or_bad_field_or_reason(&other_right), "denied", "the right to encrypt is none to sign");
 
         node.create_key_with_algorithm("rsa", Algorithm::RsaDecryptOaep2048Sha256).await;
         assert_eq!(
-            outcome_label(&node.crypto_client().encrypt(node.app.request(encrypt_request("rsa", &[1; 191]))).await),
+            ok_or_bad_field_or_reason(
+                &node.crypto_client().encrypt(node.app.request(encrypt_request("rsa", &[1; 191]))).await
+            ),
             "plaintext"
         );
         assert_eq!(
-            outcome_label(&call!(
+            ok_or_bad_field_or_reason(&call!(
                 node.app,
-                CryptoClient.encrypt(EncryptRequest { name: key_name("rsa"), context: context_pairs(&[("a", "b")]) })
+                CryptoClient
+                    .encrypt(EncryptRequest { name: full_key_name("rsa"), context: context_pairs(&[("a", "b")]) })
             )),
             "context"
         );
         assert_eq!(
-            outcome_label(&call!(node.app, CryptoClient.decrypt(DecryptRequest { name: key_name("a"), version: 1 }))),
+            ok_or_bad_field_or_reason(&call!(
+                node.app,
+                CryptoClient.decrypt(DecryptRequest { name: full_key_name("a"), version: 1 })
+            )),
             "version"
         );
         let sealed = node.encrypt("rsa", &[1; 190]).await.ciphertext;
@@ -261,7 +284,7 @@ fn refuses_contradictory_or_oversized_input_and_names_the_field() {
 #[test]
 fn refuses_imports_and_exports_that_could_leak_or_overwrite_a_key() {
     run_with_paused_clock(async {
-        let node = TestNode::start_with_all_rights().await;
+        let node = TestNode::start_with_all_crypto_rights().await;
         for name in ["wrapper", "other"] {
             node.create_key_with_algorithm(name, Algorithm::RsaOaep4096Sha256Aes256).await;
         }
@@ -277,7 +300,7 @@ fn refuses_imports_and_exports_that_could_leak_or_overwrite_a_key() {
             ("free", 1, &wrapper.repeat(2), "public_key"),
             ("free", 1, &String::new(), "public_key"),
         ] {
-            assert_eq!(outcome_label(&node.export_key_version(name, version, to).await), refused);
+            assert_eq!(ok_or_bad_field_or_reason(&node.export_key_version(name, version, to).await), refused);
         }
         let same = node.export_key_version("free", 1, &wrapper).await.unwrap();
         let good = v1::ExportKeyVersionResponse { version_id: Default::default(), ..same.clone() };
@@ -307,7 +330,7 @@ fn refuses_imports_and_exports_that_could_leak_or_overwrite_a_key() {
             ("new", "wrapper", &with_algorithm(Algorithm::HmacSha256), "algorithm"),
             ("new", "wrapper", &good, "ok"),
         ] {
-            assert_eq!(node.import_key(name, wrapper, exported).await, expected, "{name} under {wrapper}");
+            assert_eq!(node.import_key_outcome(name, wrapper, exported).await, expected, "{name} under {wrapper}");
         }
         assert_eq!((node.encrypt("new", b"").await.version, node.encrypt("a", b"").await.version), (2, 1));
     });

@@ -7,7 +7,7 @@ use claviger_core::policy::Operation;
 use claviger_proto::v1::{batch_decrypt_result, batch_encrypt_result, batch_re_encrypt_result};
 
 /// The result of each item, as text.
-fn item_outcomes(response: &v1::BatchEncryptResponse) -> Vec<String> {
+fn batch_item_outcomes_as_text(response: &v1::BatchEncryptResponse) -> Vec<String> {
     let format_result = |result: &v1::BatchEncryptResult| match result.outcome.as_ref().unwrap() {
         batch_encrypt_result::Outcome::Response(one) => format!("version {}", one.version),
         batch_encrypt_result::Outcome::Error(error) => format_item_error(error),
@@ -15,7 +15,7 @@ fn item_outcomes(response: &v1::BatchEncryptResponse) -> Vec<String> {
     response.results.iter().map(format_result).collect()
 }
 
-fn ciphertexts(response: v1::BatchEncryptResponse) -> Vec<bytes::Bytes> {
+fn unwrap_batch_ciphertexts(response: v1::BatchEncryptResponse) -> Vec<bytes::Bytes> {
     let ciphertext = |result: v1::BatchEncryptResult| match result.outcome.unwrap() {
         batch_encrypt_result::Outcome::Response(one) => one.ciphertext,
         batch_encrypt_result::Outcome::Error(error) => panic!("{error:?}"),
@@ -30,24 +30,30 @@ fn batch_encrypt_request(requests: Vec<v1::EncryptRequest>) -> v1::BatchEncryptR
 #[test]
 fn re_encrypt_moves_ciphertext_to_newest_version_or_another_key() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let first = test_node.encrypt("a", b"in confidence").await;
         test_node.rotate_key("a").await;
         let req = re_encrypt_request("a", &first.ciphertext, "");
         let second = test_node.crypto_client().re_encrypt(test_node.app.request(req)).await.unwrap().into_inner();
         assert_eq!((first.version, second.source_version, second.version), (1, 1, 2));
         assert!(second.revision >= first.revision);
-        assert_eq!(test_node.decrypt_to_string("a", &second.ciphertext, &[]).await, "in confidence");
+        assert_eq!(test_node.decrypt_to_plaintext_or_error_text("a", &second.ciphertext, &[]).await, "in confidence");
         let new_context = Some(v1::EncryptionContext { pairs: context_pairs(&[("year", "2026")]) });
         let req = v1::ReEncryptRequest { new_context, ..re_encrypt_request("a", &second.ciphertext, "b") };
         let third = test_node.crypto_client().re_encrypt(test_node.app.request(req)).await.unwrap().into_inner();
         assert_eq!((third.source_version, third.version), (2, 1));
-        assert_eq!(test_node.decrypt_to_string("b", &third.ciphertext, &[("year", "2026")]).await, "in confidence");
-        let undecryptable = "InvalidArgument: refused: the ciphertext cannot be decrypted with this key and context";
-        assert_eq!(test_node.decrypt_to_string("b", &third.ciphertext, &[]).await, undecryptable);
-        assert_eq!(test_node.decrypt_to_string("a", &third.ciphertext, &[("year", "2026")]).await, undecryptable);
         assert_eq!(
-            test_node.decrypt_to_string("a", &first.ciphertext, &[]).await,
+            test_node.decrypt_to_plaintext_or_error_text("b", &third.ciphertext, &[("year", "2026")]).await,
+            "in confidence"
+        );
+        let undecryptable = "InvalidArgument: refused: the ciphertext cannot be decrypted with this key and context";
+        assert_eq!(test_node.decrypt_to_plaintext_or_error_text("b", &third.ciphertext, &[]).await, undecryptable);
+        assert_eq!(
+            test_node.decrypt_to_plaintext_or_error_text("a", &third.ciphertext, &[("year", "2026")]).await,
+            undecryptable
+        );
+        assert_eq!(
+            test_node.decrypt_to_plaintext_or_error_text("a", &first.ciphertext, &[]).await,
             "in confidence",
             "the old one still opens"
         );
@@ -57,7 +63,7 @@ fn re_encrypt_moves_ciphertext_to_newest_version_or_another_key() {
 #[test]
 fn re_encrypt_keeps_context_unless_a_new_one_is_given() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let req = v1::EncryptRequest { context: context_pairs(&[("year", "2025")]), ..encrypt_request("a", b"x") };
         let first =
             test_node.crypto_client().encrypt(test_node.app.request(req)).await.unwrap().into_inner().ciphertext;
@@ -81,8 +87,8 @@ fn re_encrypt_keeps_context_unless_a_new_one_is_given() {
             .unwrap()
             .into_inner()
             .ciphertext;
-        assert_eq!(test_node.decrypt_to_string("a", &kept, &[("year", "2025")]).await, "x");
-        assert_eq!(test_node.decrypt_to_string("a", &bare, &[]).await, "x");
+        assert_eq!(test_node.decrypt_to_plaintext_or_error_text("a", &kept, &[("year", "2025")]).await, "x");
+        assert_eq!(test_node.decrypt_to_plaintext_or_error_text("a", &bare, &[]).await, "x");
         let wrong = test_node
             .crypto_client()
             .re_encrypt(test_node.app.request(re_encrypt_request("a", &first, "")))
@@ -95,7 +101,7 @@ fn re_encrypt_keeps_context_unless_a_new_one_is_given() {
 #[test]
 fn re_encrypt_needs_rights_on_both_keys_and_audits_both_in_one_record() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let (a, b) = (test_node.encrypt("a", b"x").await.ciphertext, test_node.encrypt("b", b"x").await.ciphertext);
         let from = test_node.node.next_audit_record_number();
         let mut outcomes = Vec::new();
@@ -106,7 +112,7 @@ fn re_encrypt_needs_rights_on_both_keys_and_audits_both_in_one_record() {
         }
         assert_eq!(outcomes, ["done", "PermissionDenied", "PermissionDenied", "PermissionDenied"]);
         assert_eq!(
-            test_node.audit_summaries(from),
+            test_node.audit_record_summaries_from(from),
             ["1 ReEncrypt of 2 ok", "1 ReEncrypt of 1 denied", "1 ReEncrypt of 2 denied", "1 ReEncrypt of 1 denied"]
         );
         let records = test_node.node.audit_records_from(from);
@@ -127,7 +133,7 @@ fn re_encrypt_needs_rights_on_both_keys_and_audits_both_in_one_record() {
 #[test]
 fn bad_batch_item_fails_alone_and_every_item_is_audited() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         test_node.disable_key("b").await;
         let from = test_node.node.next_audit_record_number();
         let long = v1::EncryptRequest { plaintext: vec![0; 65_537].into(), ..encrypt_request("a", b"") };
@@ -150,7 +156,7 @@ fn bad_batch_item_fails_alone_and_every_item_is_audited() {
             .unwrap()
             .into_inner();
         assert_eq!(
-            item_outcomes(&response),
+            batch_item_outcomes_as_text(&response),
             [
                 "version 1",
                 "FailedPrecondition: disabled",
@@ -163,7 +169,7 @@ fn bad_batch_item_fails_alone_and_every_item_is_audited() {
             ]
         );
         assert_eq!(
-            test_node.audit_summaries(from),
+            test_node.audit_record_summaries_from(from),
             [
                 "2 Encrypt of 1 ok",
                 "1 Encrypt of 1 disabled",
@@ -184,7 +190,7 @@ fn bad_batch_item_fails_alone_and_every_item_is_audited() {
 #[test]
 fn batches_of_a_hundred_keep_their_order() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let plaintext = |n: usize| -> &'static [u8] { if n.is_multiple_of(3) { b"three" } else { b"other" } };
         let requests: Vec<_> = (0..100).map(|n| encrypt_request(["a", "b"][n % 2], plaintext(n))).collect();
         let response = test_node
@@ -193,7 +199,7 @@ fn batches_of_a_hundred_keep_their_order() {
             .await
             .unwrap()
             .into_inner();
-        let first = ciphertexts(response);
+        let first = unwrap_batch_ciphertexts(response);
         test_node.rotate_key("a").await;
         let requests = first.iter().enumerate().map(|(n, c)| re_encrypt_request(["a", "b"][n % 2], c, "a"));
         let req = v1::BatchReEncryptRequest { requests: requests.collect(), read: None };
@@ -220,7 +226,7 @@ fn batches_of_a_hundred_keep_their_order() {
 #[test]
 fn refuses_batches_over_their_bounds_as_a_whole() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let from = test_node.node.next_audit_record_number();
         let megabytes = |items: usize| -> Vec<v1::EncryptRequest> {
             let plaintext = bytes::Bytes::from(vec![0; 65_536]);
@@ -247,7 +253,7 @@ fn refuses_batches_over_their_bounds_as_a_whole() {
             ]
         );
         assert_eq!(
-            test_node.audit_summaries(from)[2..],
+            test_node.audit_record_summaries_from(from)[2..],
             ["1 BatchEncrypt of 0 too_long", "48 Encrypt of 1 ok", "1 BatchEncrypt of 0 ok"]
         );
     });
@@ -272,7 +278,7 @@ fn largest_batch_request_and_response_fit_message_limit() {
 #[test]
 fn batch_of_caller_without_key_rights_is_denied_as_a_whole() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let from = test_node.node.next_audit_record_number();
         for caller in [&test_node.admin, &TestPerson::new("service/stranger")] {
             let req = caller.request(batch_encrypt_request(vec![encrypt_request("a", b""), encrypt_request("a", b"")]));
@@ -280,8 +286,8 @@ fn batch_of_caller_without_key_rights_is_denied_as_a_whole() {
             assert_eq!(denied.code(), tonic::Code::PermissionDenied);
         }
         let records = ["2 Encrypt of 1 denied", "1 BatchEncrypt of 0 denied"];
-        assert_eq!(test_node.audit_summaries(from), [records, records].concat());
-        test_node.seal().await;
+        assert_eq!(test_node.audit_record_summaries_from(from), [records, records].concat());
+        test_node.seal_node().await;
         let sealed = test_node
             .crypto_client()
             .batch_encrypt(test_node.app.request(batch_encrypt_request(vec![encrypt_request("a", b"")])))
@@ -294,12 +300,12 @@ fn batch_of_caller_without_key_rights_is_denied_as_a_whole() {
 #[test]
 fn batch_gets_read_index_before_it_waits_for_callers_concurrency_limit() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let service = test_node.node.service();
-        let ctx = service.request_context(Some(&test_node.app.der), Operation::BatchEncrypt);
+        let ctx = service.begin_request_for_certificate(Some(&test_node.app.der), Operation::BatchEncrypt);
         let mut held = Vec::new();
         for _ in 0..4 {
-            held.push(service.admit_long_call(&ctx, ReadOptions::default()).await.ok().unwrap().0);
+            held.push(service.admit_long_call_with_read_view(&ctx, ReadOptions::default()).await.ok().unwrap().0);
         }
         let before = service.ledger.last_confirmed_round_start();
         runtime::sleep(Duration::from_millis(1)).await;
@@ -311,7 +317,7 @@ fn batch_gets_read_index_before_it_waits_for_callers_concurrency_limit() {
         assert!(!waiting.is_finished(), "the caller is at its concurrency limit");
         assert!(service.ledger.last_confirmed_round_start() > before, "the waiting batch already has a read index");
         held.pop();
-        assert_eq!(item_outcomes(&waiting.await.unwrap().unwrap().into_inner()), ["version 1"]);
+        assert_eq!(batch_item_outcomes_as_text(&waiting.await.unwrap().unwrap().into_inner()), ["version 1"]);
         drop(ctx.audit_answer(Ok::<_, Error>(())).await);
     });
 }
@@ -319,9 +325,12 @@ fn batch_gets_read_index_before_it_waits_for_callers_concurrency_limit() {
 #[test]
 fn a_slow_call_of_another_caller_overtakes_a_slow_batch() {
     run_with_paused_clock(async {
-        let node = TestNode::start().await;
+        let node = TestNode::start_open_with_keys().await;
         let algorithm = v1::Algorithm::RsaDecryptOaep2048Sha256.into();
-        assert_eq!(node.try_create_key("absent", v1::CreateKeyRequest { algorithm, ..Default::default() }).await, "ok");
+        assert_eq!(
+            node.create_key_outcome("absent", v1::CreateKeyRequest { algorithm, ..Default::default() }).await,
+            "ok"
+        );
         let ciphertext = node.encrypt("absent", b"text").await.ciphertext;
         let batch = async || {
             let req = v1::BatchDecryptRequest {
@@ -332,7 +341,7 @@ fn a_slow_call_of_another_caller_overtakes_a_slow_batch() {
         };
         let single = async {
             runtime::sleep(Duration::ZERO).await;
-            let req = v1::GetPublicKeyRequest { name: key_name("absent"), ..Default::default() };
+            let req = v1::GetPublicKeyRequest { name: full_key_name("absent"), ..Default::default() };
             KeysClient::new(node.node.routes()).get_public_key(node.admin.request(req)).await.unwrap()
         };
         // Start as many batches as one caller may run at once, to occupy every thread.

@@ -1,6 +1,6 @@
 //! Tests key schedules when the clock of the only voter jumps.
 
-use super::algorithms::{call, days};
+use super::algorithms::{call, proto_duration_of_days};
 use super::key_lifecycle::request_with_rotation_period;
 use super::*;
 use claviger_core::key::DAY_MS;
@@ -25,33 +25,37 @@ impl Clock for SettableClock {
 }
 
 impl SettableClock {
-    async fn jump_and_wait(&self, days_ahead: i64, lasts: Duration) {
+    async fn set_days_ahead_and_sleep(&self, days_ahead: i64, lasts: Duration) {
         self.days_ahead.store(days_ahead, Ordering::Relaxed);
         runtime::sleep(lasts).await;
     }
 
     /// Days from the true time until `time`, rounded.
-    fn days_until(&self, time: Option<prost_types::Timestamp>) -> i64 {
+    fn days_from_true_time_until(&self, time: Option<prost_types::Timestamp>) -> i64 {
         (time.unwrap().seconds - (self.true_clock.now().0 / 1_000) as i64 + 43_200).div_euclid(86_400)
     }
 }
 
 async fn node_with_settable_clock() -> (TestNode, Arc<SettableClock>) {
-    let mut cluster = TestCluster::stopped(&[], false, false);
+    let mut cluster = TestCluster::new_without_running_nodes(&[], false, false);
     let env = cluster.envs.get_mut(&1).unwrap();
     let clock = Arc::new(SettableClock { true_clock: env.clock.clone(), days_ahead: AtomicI64::new(0) });
     env.clock = clock.clone();
     (
-        TestNode::start_in_cluster(&cluster, |config| NodeConfig { period_min: SCHEDULE_SCAN_EVERY, ..config }).await,
+        TestNode::start_open_as_sole_node_of(&cluster, |config| NodeConfig {
+            period_min: SCHEDULE_SCAN_EVERY,
+            ..config
+        })
+        .await,
         clock,
     )
 }
 
 impl TestNode {
-    async fn destroy_all_versions(&self, name: &str) {
+    async fn schedule_destruction_of_all_versions(&self, name: &str) {
         call!(
             self.admin,
-            KeysClient.destroy_key_version(DestroyKeyVersionRequest { name: key_name(name), all_versions: true })
+            KeysClient.destroy_key_version(DestroyKeyVersionRequest { name: full_key_name(name), all_versions: true })
         )
         .unwrap();
     }
@@ -61,27 +65,27 @@ impl TestNode {
 fn brief_clock_jump_destroys_nothing_and_moves_no_schedule() {
     run_with_paused_clock(async {
         let (node, clock) = node_with_settable_clock().await;
-        node.destroy_all_versions("a").await;
-        assert_eq!(node.try_create_key("k", request_with_rotation_period(days(30))).await, "ok");
+        node.schedule_destruction_of_all_versions("a").await;
+        assert_eq!(node.create_key_outcome("k", request_with_rotation_period(proto_duration_of_days(30))).await, "ok");
         runtime::sleep(2 * SCHEDULE_SCAN_EVERY).await;
         assert!(node.node.metrics_text().contains("claviger_clock_leapt 0"));
         for days_ahead in [40, -40] {
-            clock.jump_and_wait(days_ahead, 3 * SCHEDULE_SCAN_EVERY).await;
+            clock.set_days_ahead_and_sleep(days_ahead, 3 * SCHEDULE_SCAN_EVERY).await;
         }
-        node.destroy_all_versions("b").await;
-        clock.jump_and_wait(0, 3 * SCHEDULE_SCAN_EVERY).await;
+        node.schedule_destruction_of_all_versions("b").await;
+        clock.set_days_ahead_and_sleep(0, 3 * SCHEDULE_SCAN_EVERY).await;
 
         assert!(node.node.metrics_text().contains("claviger_clock_leapt 1"));
         for name in ["a", "b"] {
             let version = node.get_key(name).await.versions[0];
             assert_eq!(
-                (version.state(), clock.days_until(version.destroy_time)),
+                (version.state(), clock.days_from_true_time_until(version.destroy_time)),
                 (v1::KeyVersionState::DestroyScheduled, 30)
             );
         }
         let key = node.get_key("k").await;
-        assert_eq!((key.primary_version, clock.days_until(key.next_rotation_time)), (1, 30));
-        assert!(node.node.ledger().applied_position().cluster_time.since_ms(clock.true_clock.now()) < DAY_MS / 24);
+        assert_eq!((key.primary_version, clock.days_from_true_time_until(key.next_rotation_time)), (1, 30));
+        assert!(node.node.ledger().applied_position().cluster_time.ms_since(clock.true_clock.now()) < DAY_MS / 24);
     });
 }
 
@@ -90,17 +94,23 @@ fn schedules_follow_corrected_clock_though_cluster_time_stays_ahead() {
     run_with_paused_clock(async {
         let (node, clock) = node_with_settable_clock().await;
         let settled = Duration::from_secs(12 * 60);
-        clock.jump_and_wait(40, Duration::ZERO).await;
+        clock.set_days_ahead_and_sleep(40, Duration::ZERO).await;
         // Advance cluster time as a node would if it had started with this clock.
         node.node.ledger().advance_cluster_time(clock.now(), SCHEDULE_SCAN_EVERY).await.unwrap().unwrap();
-        assert_eq!(node.try_create_key("during", request_with_rotation_period(days(30))).await, "ok");
-        assert_eq!(clock.days_until(node.get_key("during").await.next_rotation_time), 70);
+        assert_eq!(
+            node.create_key_outcome("during", request_with_rotation_period(proto_duration_of_days(30))).await,
+            "ok"
+        );
+        assert_eq!(clock.days_from_true_time_until(node.get_key("during").await.next_rotation_time), 70);
 
-        clock.jump_and_wait(0, Duration::ZERO).await;
-        assert_eq!(node.try_create_key("after", request_with_rotation_period(days(30))).await, "ok");
-        assert_eq!(clock.days_until(node.get_key("after").await.next_rotation_time), 30);
+        clock.set_days_ahead_and_sleep(0, Duration::ZERO).await;
+        assert_eq!(
+            node.create_key_outcome("after", request_with_rotation_period(proto_duration_of_days(30))).await,
+            "ok"
+        );
+        assert_eq!(clock.days_from_true_time_until(node.get_key("after").await.next_rotation_time), 30);
         runtime::sleep(settled).await;
         let key = node.get_key("during").await;
-        assert_eq!((key.primary_version, clock.days_until(key.next_rotation_time)), (1, 30));
+        assert_eq!((key.primary_version, clock.days_from_true_time_until(key.next_rotation_time)), (1, 30));
     });
 }

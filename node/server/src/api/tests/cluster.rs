@@ -6,7 +6,7 @@ use claviger_proto::v1::cluster_client::ClusterClient;
 #[test]
 fn callers_without_a_role_see_nodes_but_not_their_hosts() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let seen_by = async |caller: &TestPerson| {
             let req = caller.request(v1::GetClusterStatusRequest {});
             let status =

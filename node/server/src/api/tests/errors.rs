@@ -8,11 +8,11 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 #[test]
 fn a_denial_names_the_missing_right_whether_or_not_the_key_exists() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let (app, admin) = (&test_node.app, &test_node.admin);
         let denial_message = async |who: &TestPerson, name: &str| {
             let denied = test_node.crypto_client().encrypt(who.request(encrypt_request(name, b"m"))).await.unwrap_err();
-            denied.message().replace(&who.identity.to_string(), "WHO").replace(&key_name(name), "KEY")
+            denied.message().replace(&who.identity.to_string(), "WHO").replace(&full_key_name(name), "KEY")
         };
         let wanted = "denied: WHO may not call Encrypt for KEY: that needs the right `encrypt` to the key";
         assert_eq!([denial_message(app, "secret").await, denial_message(app, "nowhere").await], [wanted; 2]);
@@ -34,7 +34,7 @@ fn a_denial_names_the_missing_right_whether_or_not_the_key_exists() {
 #[test]
 fn reflection_describes_the_details_of_errors() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start_with_config(|mut config| {
+        let test_node = TestNode::start_open_with_keys_and_config(|mut config| {
             config.reflection = true;
             config
         })

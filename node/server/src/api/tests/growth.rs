@@ -9,9 +9,9 @@ use claviger_core::record::{Collection, RecordView, Table, TenantTag};
 const CHANGES: usize = 600;
 
 #[test]
-fn a_burst_of_changes_leaves_neither_audit_records_nor_requests() {
+fn audit_and_request_records_of_a_burst_of_changes_are_later_deleted_from_state() {
     run_with_paused_clock(async {
-        let node = TestNode::start().await;
+        let node = TestNode::start_open_with_keys().await;
         let stored = |table| {
             node.node
                 .ledger()
@@ -21,8 +21,11 @@ fn a_burst_of_changes_leaves_neither_audit_records_nor_requests() {
         };
         let create = async |n: usize| {
             let request_id = (n as u128).to_be_bytes().to_vec().into();
-            call!(node.admin, KeysClient.create_key(CreateKeyRequest { name: key_name(&format!("k{n}")), request_id }))
-                .unwrap()
+            call!(
+                node.admin,
+                KeysClient.create_key(CreateKeyRequest { name: full_key_name(&format!("k{n}")), request_id })
+            )
+            .unwrap()
         };
         futures_util::future::join_all((1..=CHANGES).map(create)).await;
         runtime::sleep(Duration::from_secs(5)).await;

@@ -12,7 +12,7 @@ use tonic_health::pb::health_client::HealthClient;
 #[test]
 fn open_node_reports_every_service_as_serving() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let set = FileDescriptorSet::decode(DESCRIPTOR_SET).unwrap();
         let ours = set.file.iter().filter(|file| file.package() == "claviger.v1");
         let services: Vec<_> =
@@ -48,7 +48,7 @@ async fn assert_health(cluster: &TestCluster, node: u64, expected: Result<(), Un
 #[test]
 fn health_tracks_partition_without_any_client_call() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         crate::test_cluster::unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         for cut_off in [1, 2, 3] {
             cluster.set_cut_off_nodes(&[cut_off]);
@@ -67,7 +67,7 @@ fn health_tracks_partition_without_any_client_call() {
 #[test]
 fn sealed_node_is_not_healthy() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         crate::test_cluster::unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         runtime::yield_now().await;
         assert_health(&cluster, 2, Ok(())).await;

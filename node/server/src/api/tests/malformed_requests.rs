@@ -18,7 +18,7 @@ impl TestNode {
 #[test]
 fn refuses_malformed_request_with_reason_and_audit_record() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let from = test_node.node.next_audit_record_number();
         // A field that ends before its length, and a prefix that announces one byte more than 4 MiB.
         for (message, expected, reason) in [
@@ -34,8 +34,11 @@ fn refuses_malformed_request_with_reason_and_audit_record() {
             let counted = format!("claviger_requests_total{{operation=\"GetKey\",outcome=\"{reason}\"}} 1\n");
             assert!(test_node.node.metrics_text().contains(&counted), "{counted}");
         }
-        assert_eq!(test_node.audit_summaries(from), ["1 GetKey of 0 bad_request", "1 GetKey of 0 too_long"]);
-        let req = v1::GetKeyRequest { name: key_name("a"), ..Default::default() };
+        assert_eq!(
+            test_node.audit_record_summaries_from(from),
+            ["1 GetKey of 0 bad_request", "1 GetKey of 0 too_long"]
+        );
+        let req = v1::GetKeyRequest { name: full_key_name("a"), ..Default::default() };
         KeysClient::new(test_node.node.routes()).get_key(test_node.app.request(req)).await.unwrap();
     });
 }

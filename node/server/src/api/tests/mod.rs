@@ -55,16 +55,19 @@ struct TestNode {
 }
 
 impl TestNode {
-    async fn start() -> TestNode {
-        TestNode::start_with_config(|config| config).await
+    async fn start_open_with_keys() -> TestNode {
+        TestNode::start_open_with_keys_and_config(|config| config).await
     }
 
-    async fn start_with_config(adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
-        TestNode::start_in_cluster(&TestCluster::stopped(&[], false, false), adjust).await
+    async fn start_open_with_keys_and_config(adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
+        TestNode::start_open_as_sole_node_of(&TestCluster::new_without_running_nodes(&[], false, false), adjust).await
     }
 
     /// Starts and initializes the node as node 1 of `cluster`.
-    async fn start_in_cluster(cluster: &TestCluster, adjust: impl FnOnce(NodeConfig) -> NodeConfig) -> TestNode {
+    async fn start_open_as_sole_node_of(
+        cluster: &TestCluster,
+        adjust: impl FnOnce(NodeConfig) -> NodeConfig,
+    ) -> TestNode {
         let (admin, app, mover) =
             (TestPerson::new("service/admin"), TestPerson::new("service/app"), TestPerson::new("service/mover"));
         let mut single_node_config = NodeConfig {
@@ -78,7 +81,7 @@ impl TestNode {
             grant_record(&mover, &[("a", false, true), ("b", true, false)]),
         ];
         let administrators = vec![admin.identity.clone()];
-        node.init(InitRequest {
+        node.init_cluster_without_caller(InitRequest {
             threshold: 0,
             custodians: vec![],
             administrators,
@@ -97,7 +100,7 @@ impl TestNode {
     }
 
     /// Replaces the rights of `app`.
-    async fn set_app_grant(&self, grant: v1::KeyGrant) {
+    async fn replace_app_rights_with_grant(&self, grant: v1::KeyGrant) {
         let kinds = vec![v1::RoleKind::KeyUser.into()];
         let role =
             Some(v1::Role { identity: self.app.identity.to_string(), kinds, keys: vec![grant], ..Default::default() });
@@ -111,26 +114,26 @@ impl TestNode {
 
     async fn create_key(&self, name: &str) {
         let algorithm = v1::Algorithm::Aes256Gcm.into();
-        let req = v1::CreateKeyRequest { name: key_name(name), algorithm, ..Default::default() };
+        let req = v1::CreateKeyRequest { name: full_key_name(name), algorithm, ..Default::default() };
         KeysClient::new(self.node.routes()).create_key(self.admin.request(req)).await.unwrap();
     }
 
     async fn rotate_key(&self, name: &str) {
-        let req = v1::RotateKeyRequest { name: key_name(name), ..Default::default() };
+        let req = v1::RotateKeyRequest { name: full_key_name(name), ..Default::default() };
         KeysClient::new(self.node.routes()).rotate_key(self.admin.request(req)).await.unwrap();
     }
 
     async fn disable_key(&self, name: &str) {
-        let req = v1::DisableKeyRequest { name: key_name(name), ..Default::default() };
+        let req = v1::DisableKeyRequest { name: full_key_name(name), ..Default::default() };
         KeysClient::new(self.node.routes()).disable_key(self.admin.request(req)).await.unwrap();
     }
 
     async fn enable_key(&self, name: &str) {
-        let req = v1::EnableKeyRequest { name: key_name(name), ..Default::default() };
+        let req = v1::EnableKeyRequest { name: full_key_name(name), ..Default::default() };
         KeysClient::new(self.node.routes()).enable_key(self.admin.request(req)).await.unwrap();
     }
 
-    async fn seal(&self) {
+    async fn seal_node(&self) {
         SealClient::new(self.node.routes()).seal_node(self.admin.request(v1::SealNodeRequest {})).await.unwrap();
     }
 
@@ -145,7 +148,12 @@ impl TestNode {
     }
 
     /// The decrypted plaintext, or the error as text.
-    async fn decrypt_to_string(&self, name: &str, ciphertext: &[u8], context: &[(&str, &str)]) -> String {
+    async fn decrypt_to_plaintext_or_error_text(
+        &self,
+        name: &str,
+        ciphertext: &[u8],
+        context: &[(&str, &str)],
+    ) -> String {
         let req = v1::DecryptRequest { context: context_pairs(context), ..decrypt_request(name, ciphertext) };
         match self.crypto_client().decrypt(self.app.request(req)).await {
             Ok(clear) => String::from_utf8(clear.into_inner().plaintext.to_vec()).unwrap(),
@@ -154,7 +162,7 @@ impl TestNode {
     }
 
     /// The audit records from number `from` on, as text: number of calls, operation, number of keys, outcome.
-    fn audit_summaries(&self, from: u64) -> Vec<String> {
+    fn audit_record_summaries_from(&self, from: u64) -> Vec<String> {
         let key_count =
             |record: &AuditRecord| usize::from(record.resource.is_some()) + usize::from(record.destination.is_some());
         let summarize = |record: &AuditRecord| {
@@ -174,7 +182,7 @@ fn grant_record(caller: &TestPerson, keys: &[(&str, bool, bool)]) -> GrantRecord
     GrantRecord { identity: caller.identity.clone(), grants: keys.iter().map(grant).collect() }
 }
 
-fn key_name(name: &str) -> String {
+fn full_key_name(name: &str) -> String {
     format!("tenants/acme/keys/{name}")
 }
 
@@ -183,17 +191,17 @@ fn context_pairs(context: &[(&str, &str)]) -> Vec<v1::ContextPair> {
 }
 
 fn encrypt_request(name: &str, plaintext: &'static [u8]) -> v1::EncryptRequest {
-    v1::EncryptRequest { name: key_name(name), plaintext: plaintext.into(), ..Default::default() }
+    v1::EncryptRequest { name: full_key_name(name), plaintext: plaintext.into(), ..Default::default() }
 }
 
 fn decrypt_request(name: &str, ciphertext: &[u8]) -> v1::DecryptRequest {
-    v1::DecryptRequest { name: key_name(name), ciphertext: ciphertext.to_vec().into(), ..Default::default() }
+    v1::DecryptRequest { name: full_key_name(name), ciphertext: ciphertext.to_vec().into(), ..Default::default() }
 }
 
 fn re_encrypt_request(name: &str, ciphertext: &[u8], destination: &str) -> v1::ReEncryptRequest {
-    let destination = if destination.is_empty() { String::new() } else { key_name(destination) };
+    let destination = if destination.is_empty() { String::new() } else { full_key_name(destination) };
     v1::ReEncryptRequest {
-        name: key_name(name),
+        name: full_key_name(name),
         ciphertext: ciphertext.to_vec().into(),
         destination,
         ..Default::default()

@@ -1,7 +1,7 @@
 //! Tests that destroyed objects can be restored for a while, that tenants have object quotas, and that their clients
 //! are isolated.
 
-use super::algorithms::{call, outcome_label};
+use super::algorithms::{call, ok_or_bad_field_or_reason};
 use super::*;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::policy::Operation;
@@ -11,15 +11,15 @@ use claviger_proto::v1::objects_client::ObjectsClient;
 const ACME: &str = "tenants/acme";
 const WAIT: Duration = Duration::from_secs(60);
 
-async fn node_with_feature_level(feature_level: FeatureLevel) -> TestNode {
-    let node = TestNode::start_with_config(|config| NodeConfig {
+async fn node_with_object_rights_at_feature_level(feature_level: FeatureLevel) -> TestNode {
+    let node = TestNode::start_open_with_keys_and_config(|config| NodeConfig {
         feature_level,
         period_min: Duration::from_secs(10),
         ..config
     })
     .await;
     let key = format!("{ACME}/objects/*");
-    node.set_app_grant(v1::KeyGrant {
+    node.replace_app_rights_with_grant(v1::KeyGrant {
         key,
         create_objects: true,
         export_objects: true,
@@ -37,7 +37,7 @@ async fn node_with_feature_level(feature_level: FeatureLevel) -> TestNode {
 }
 
 impl TestNode {
-    async fn register_object(&self, name: &str) -> Result<String, Status> {
+    async fn register_secret_data_object(&self, name: &str) -> Result<String, Status> {
         let object = Some(v1::Object {
             kind: v1::ObjectKind::SecretData.into(),
             names: vec![name.into()],
@@ -70,7 +70,7 @@ impl TestNode {
         Ok(ObjectsClient::new(self.node.routes()).export_object(self.app.request(req)).await?.into_inner())
     }
 
-    fn has_material(&self, path: &str) -> bool {
+    fn is_object_material_stored(&self, path: &str) -> bool {
         let record_key = self
             .node
             .service()
@@ -86,10 +86,10 @@ impl TestNode {
 #[test]
 fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
     run_with_paused_clock(async {
-        let node = node_with_feature_level(FeatureLevel::SUPPORTED).await;
-        let first = node.register_object("master").await.unwrap();
+        let node = node_with_object_rights_at_feature_level(FeatureLevel::SUPPORTED).await;
+        let first = node.register_secret_data_object("master").await.unwrap();
         node.destroy_object(&first).await;
-        assert_eq!(outcome_label(&node.export_object(&first).await), "not_found");
+        assert_eq!(ok_or_bad_field_or_reason(&node.export_object(&first).await), "not_found");
         let by_client = call!(node.app, ObjectsClient.restore_object(RestoreObjectRequest { name: first.clone() }));
         assert_eq!(by_client.unwrap_err().code(), tonic::Code::PermissionDenied);
         runtime::sleep(WAIT - Duration::from_secs(2)).await;
@@ -98,7 +98,7 @@ fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
         assert_eq!(node.export_object(&first).await.unwrap().material, "secret");
 
         node.destroy_object(&first).await;
-        let second = node.register_object("master").await.unwrap();
+        let second = node.register_secret_data_object("master").await.unwrap();
         assert!(node.restore_object(&first).await.unwrap().is_empty(), "the name is taken");
 
         node.destroy_object(&second).await;
@@ -111,45 +111,48 @@ fn an_administrator_restores_a_destroyed_object_until_the_wait_is_over() {
             [second.as_str()]
         );
         runtime::sleep(WAIT + Duration::from_secs(11)).await;
-        assert_eq!(outcome_label(&node.restore_object(&second).await), "bad_request");
-        assert_eq!([node.has_material(&first), node.has_material(&second)], [true, false]);
-        assert!(node.node.ledger().view().record(&RecordKey::last_destruction()).is_some());
+        assert_eq!(ok_or_bad_field_or_reason(&node.restore_object(&second).await), "bad_request");
+        assert_eq!([node.is_object_material_stored(&first), node.is_object_material_stored(&second)], [true, false]);
+        assert!(node.node.ledger().view().record(&RecordKey::last_destruction_marker()).is_some());
     });
 }
 
 #[test]
-fn below_level_7_the_material_is_deleted_at_once() {
+fn below_feature_level_7_material_of_destroyed_object_is_deleted_at_once() {
     run_with_paused_clock(async {
-        let node = node_with_feature_level(FeatureLevel(6)).await;
-        let path = node.register_object("master").await.unwrap();
+        let node = node_with_object_rights_at_feature_level(FeatureLevel(6)).await;
+        let path = node.register_secret_data_object("master").await.unwrap();
         node.destroy_object(&path).await;
-        assert!(!node.has_material(&path));
+        assert!(!node.is_object_material_stored(&path));
     });
 }
 
 #[test]
 fn refuses_objects_above_the_quota() {
     run_with_paused_clock(async {
-        let node = node_with_feature_level(FeatureLevel::SUPPORTED).await;
+        let node = node_with_object_rights_at_feature_level(FeatureLevel::SUPPORTED).await;
         let set = async |most| {
-            outcome_label(&call!(
+            ok_or_bad_field_or_reason(&call!(
                 node.admin,
                 ObjectsClient.set_object_quota(SetObjectQuotaRequest { parent: ACME.into(), objects_max: most })
             ))
         };
-        let (first, _) = (node.register_object("a").await.unwrap(), node.register_object("b").await.unwrap());
+        let (first, _) = (
+            node.register_secret_data_object("a").await.unwrap(),
+            node.register_secret_data_object("b").await.unwrap(),
+        );
         assert_eq!(
-            [set(1).await, set(2).await, outcome_label(&node.register_object("c").await)],
+            [set(1).await, set(2).await, ok_or_bad_field_or_reason(&node.register_secret_data_object("c").await)],
             ["objects_max", "ok", "too_many"]
         );
         node.destroy_object(&first).await;
-        node.register_object("c").await.unwrap();
+        node.register_secret_data_object("c").await.unwrap();
         node.restore_object(&first).await.unwrap();
         assert_eq!(
             [
-                outcome_label(&node.register_object("d").await),
+                ok_or_bad_field_or_reason(&node.register_secret_data_object("d").await),
                 set(0).await,
-                outcome_label(&node.register_object("d").await)
+                ok_or_bad_field_or_reason(&node.register_secret_data_object("d").await)
             ],
             ["too_many", "ok", "ok"]
         );
@@ -159,10 +162,10 @@ fn refuses_objects_above_the_quota() {
 #[test]
 fn refuses_a_user_name_that_is_another_tenant() {
     run_with_paused_clock(async {
-        let node = node_with_feature_level(FeatureLevel::SUPPORTED).await;
+        let node = node_with_object_rights_at_feature_level(FeatureLevel::SUPPORTED).await;
         call!(node.admin, KeysClient.create_key(CreateKeyRequest { name: "tenants/staging/keys/k".into() })).unwrap();
         let service = node.node.service();
-        let ctx = service.request_context(Some(&node.app.der), Operation::DestroyObject);
+        let ctx = service.begin_request_for_certificate(Some(&node.app.der), Operation::DestroyObject);
         for (named, tenant) in [
             (None, true),
             (Some("acme"), true),

@@ -36,9 +36,9 @@ impl OpenPipeline {
     }
 
     /// The next answer, as text.
-    async fn receive_as_text(&mut self) -> String {
+    async fn receive_and_describe_next_answer(&mut self) -> String {
         match self.answers.message().await {
-            Ok(Some(answer)) => format!("{} {}", answer.id, format_outcome(answer.outcome.unwrap())),
+            Ok(Some(answer)) => format!("{} {}", answer.id, format_pipeline_outcome(answer.outcome.unwrap())),
             Ok(None) => "the end".into(),
             Err(status) => format_status(&status),
         }
@@ -46,11 +46,11 @@ impl OpenPipeline {
 
     async fn send_and_receive(&mut self, id: u64, req: Ask) -> String {
         self.send(id, req).await;
-        self.receive_as_text().await
+        self.receive_and_describe_next_answer().await
     }
 }
 
-fn format_outcome(outcome: Outcome) -> String {
+fn format_pipeline_outcome(outcome: Outcome) -> String {
     match outcome {
         Outcome::Encrypt(one) => format!("encrypted with {}", one.version),
         Outcome::Decrypt(one) => String::from_utf8(one.plaintext.to_vec()).unwrap(),
@@ -62,7 +62,7 @@ fn format_outcome(outcome: Outcome) -> String {
 #[test]
 fn every_item_is_answered_by_its_id_and_the_stream_goes_on() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let ciphertext = test_node.encrypt("a", b"in confidence").await.ciphertext;
         test_node.rotate_key("a").await;
         let from = test_node.node.next_audit_record_number();
@@ -76,7 +76,7 @@ fn every_item_is_answered_by_its_id_and_the_stream_goes_on() {
         pipeline.send(2, Ask::Encrypt(encrypt_request("absent", b"x"))).await;
         let mut received = Vec::new();
         for _ in 0..7 {
-            received.push(pipeline.receive_as_text().await);
+            received.push(pipeline.receive_and_describe_next_answer().await);
         }
         received.sort_unstable();
         assert_eq!(
@@ -92,7 +92,7 @@ fn every_item_is_answered_by_its_id_and_the_stream_goes_on() {
             ]
         );
         assert_eq!(pipeline.send_and_receive(8, Ask::Encrypt(encrypt_request("a", b"y"))).await, "8 encrypted with 2");
-        let mut records = test_node.audit_summaries(from);
+        let mut records = test_node.audit_record_summaries_from(from);
         assert_eq!(
             (records.remove(0), records.pop().unwrap()),
             ("1 Pipeline of 0 ok".into(), "1 Encrypt of 1 ok".into())
@@ -116,7 +116,7 @@ fn every_item_is_answered_by_its_id_and_the_stream_goes_on() {
 #[test]
 fn items_with_same_key_and_outcome_share_one_audit_record() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let OpenPipeline { requests, answers } = OpenPipeline::open(&test_node, &test_node.app).await.unwrap();
         let from = test_node.node.next_audit_record_number();
         for (id, name) in ["a", "b", "a", "absent", "a", "secret", "b", "absent"].into_iter().enumerate() {
@@ -129,7 +129,7 @@ fn items_with_same_key_and_outcome_share_one_audit_record() {
         let keys: BTreeSet<_> =
             records.iter().map(|record| (record.resource.map(|tag| tag.tag), record.outcome.to_string())).collect();
         assert_eq!((records.len(), keys.len()), (4, 4), "one record per key, since each key has one outcome here");
-        let mut summaries = test_node.audit_summaries(from);
+        let mut summaries = test_node.audit_record_summaries_from(from);
         summaries.sort_unstable();
         let all = ["1 Encrypt of 1 denied", "2 Encrypt of 1 not_found", "2 Encrypt of 1 ok", "3 Encrypt of 1 ok"];
         assert_eq!(summaries, all);
@@ -139,7 +139,7 @@ fn items_with_same_key_and_outcome_share_one_audit_record() {
 #[test]
 fn items_received_before_half_close_are_answered() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let OpenPipeline { requests, answers } = OpenPipeline::open(&test_node, &test_node.app).await.unwrap();
         let sending = runtime::spawn(async move {
             for id in 0..1_000 {
@@ -157,7 +157,7 @@ fn items_received_before_half_close_are_answered() {
 #[test]
 fn acknowledged_change_applies_to_next_item() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let mut pipeline = OpenPipeline::open(&test_node, &test_node.app).await.unwrap();
         let item = || Ask::Encrypt(encrypt_request("a", b"x"));
         assert_eq!(pipeline.send_and_receive(1, item()).await, "1 encrypted with 1");
@@ -167,7 +167,7 @@ fn acknowledged_change_applies_to_next_item() {
         test_node.enable_key("a").await;
         test_node.rotate_key("a").await;
         assert_eq!(pipeline.send_and_receive(4, item()).await, "4 encrypted with 2");
-        test_node.seal().await;
+        test_node.seal_node().await;
         assert_eq!(
             pipeline.send_and_receive(5, item()).await,
             "5 Unavailable: sealed",
@@ -179,18 +179,19 @@ fn acknowledged_change_applies_to_next_item() {
 #[test]
 fn the_denial_of_a_certificate_ends_the_stream() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let mut pipeline = OpenPipeline::open(&test_node, &test_node.app).await.unwrap();
         let item = || Ask::Encrypt(encrypt_request("a", b"x"));
         assert_eq!(pipeline.send_and_receive(1, item()).await, "1 encrypted with 1");
         test_node.deny_certificate(&test_node.app).await;
         pipeline.send(2, item()).await;
         pipeline.send(3, item()).await;
-        let mut received = [pipeline.receive_as_text().await, pipeline.receive_as_text().await];
+        let mut received =
+            [pipeline.receive_and_describe_next_answer().await, pipeline.receive_and_describe_next_answer().await];
         received.sort_unstable();
         assert_eq!(received, ["2 PermissionDenied: denied", "3 PermissionDenied: denied"]);
         let denied = "PermissionDenied: denied: your rights do not allow this, or your certificate is denied";
-        assert_eq!(pipeline.receive_as_text().await, denied);
+        assert_eq!(pipeline.receive_and_describe_next_answer().await, denied);
         let again = format_status(&OpenPipeline::open(&test_node, &test_node.app).await.err().unwrap());
         let denied = "PermissionDenied: denied: an administrator has denied the certificate of spiffe://test/claviger/service/app";
         assert!(again.starts_with(denied), "{again}");
@@ -200,36 +201,39 @@ fn the_denial_of_a_certificate_ends_the_stream() {
 #[test]
 fn empty_frame_ends_stream_after_earlier_items_are_answered() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let mut pipeline = OpenPipeline::open(&test_node, &test_node.app).await.unwrap();
         pipeline.send(1, Ask::Encrypt(encrypt_request("a", b"x"))).await;
         pipeline.requests.send(v1::PipelineRequest { id: 2, ask: None }).await.unwrap();
         pipeline.send(3, Ask::Encrypt(encrypt_request("a", b"x"))).await;
-        assert_eq!(pipeline.receive_as_text().await, "1 encrypted with 1");
+        assert_eq!(pipeline.receive_and_describe_next_answer().await, "1 encrypted with 1");
         let wanted = "InvalidArgument: refused: bad request; wanted encrypt, decrypt or re_encrypt in every frame";
-        assert_eq!(pipeline.receive_as_text().await, wanted);
+        assert_eq!(pipeline.receive_and_describe_next_answer().await, wanted);
     });
 }
 
 #[test]
 fn stopping_node_answers_accepted_items_and_ends_stream() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let mut pipeline = OpenPipeline::open(&test_node, &test_node.app).await.unwrap();
         assert_eq!(pipeline.send_and_receive(1, Ask::Encrypt(encrypt_request("a", b"x"))).await, "1 encrypted with 1");
         test_node.node.end_streams();
         pipeline.send(2, Ask::Encrypt(encrypt_request("a", b"x"))).await;
-        assert_eq!(pipeline.receive_as_text().await, "Unavailable: unavailable: the node is stopping; ask another");
+        assert_eq!(
+            pipeline.receive_and_describe_next_answer().await,
+            "Unavailable: unavailable: the node is stopping; ask another"
+        );
     });
 }
 
 #[test]
 fn caller_without_key_rights_cannot_open_pipeline() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let from = test_node.node.next_audit_record_number();
         assert!(OpenPipeline::open(&test_node, &test_node.admin).await.is_err());
-        assert_eq!(test_node.audit_summaries(from), ["1 Pipeline of 0 denied"]);
+        assert_eq!(test_node.audit_record_summaries_from(from), ["1 Pipeline of 0 denied"]);
     });
 }
 
@@ -241,13 +245,13 @@ async fn open_endless_pipeline(
     allow_stale_ms: u32,
 ) -> (impl Stream<Item = Result<PipelineItemAnswer, Error>> + Unpin + use<>, Arc<AtomicUsize>) {
     let service = test_node.node.service();
-    let ctx = service.request_context(Some(&test_node.app.der), Operation::Pipeline);
-    let opened = service.open_pipeline(ctx.authenticated().unwrap(), ()).await;
+    let ctx = service.begin_request_for_certificate(Some(&test_node.app.der), Operation::Pipeline);
+    let opened = service.authorize_pipeline(ctx.authenticated().unwrap(), ()).await;
     let opened = ctx.audit_answer(opened).await.into_inner().unwrap();
     let taken = Arc::new(AtomicUsize::new(0));
     let count = taken.clone();
     let items = stream::repeat_with(move || {
-        let name = key_name("a").parse().unwrap();
+        let name = full_key_name("a").parse().unwrap();
         let plaintext = SecretBytes::from_vec(vec![0; bytes]);
         let req = EncryptRequest {
             name,
@@ -264,7 +268,7 @@ async fn open_endless_pipeline(
 #[test]
 fn pipeline_limits_items_and_bytes_in_flight() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         for (bytes, items_max) in [(0, PIPELINE_ITEMS_MAX), (65_536, 64)] {
             let (mut answers, taken) = open_endless_pipeline(&test_node, bytes, 0).await;
             assert!(futures_util::poll!(answers.next()).is_pending(), "they wait for the barrier");
@@ -281,7 +285,7 @@ fn pipeline_limits_items_and_bytes_in_flight() {
 #[test]
 fn streams_of_one_caller_share_memory_budget_without_starving() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let mut unread = Vec::new();
         for _ in 0..9 {
             let (mut answers, taken) = open_endless_pipeline(&test_node, 65_536, 0).await;
@@ -305,7 +309,7 @@ fn streams_of_one_caller_share_memory_budget_without_starving() {
 #[test]
 fn a_stream_whose_answers_are_not_read_ends_with_the_reason() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let mut idle = OpenPipeline::open(&test_node, &test_node.app).await.unwrap();
         let item = || Ask::Encrypt(encrypt_request("a", b"x"));
         assert_eq!(idle.send_and_receive(1, item()).await, "1 encrypted with 1");
@@ -318,7 +322,7 @@ fn a_stream_whose_answers_are_not_read_ends_with_the_reason() {
         assert!(answers.next().await.unwrap().is_ok(), "it was read slowly, and in time");
         let from = test_node.node.next_audit_record_number();
         runtime::sleep(almost + Duration::from_millis(2)).await;
-        assert!(!test_node.audit_summaries(from).is_empty(), "its items were dropped");
+        assert!(!test_node.audit_record_summaries_from(from).is_empty(), "its items were dropped");
         let error = answers.next().await.unwrap().err().unwrap();
         let expected = "there are too many unread answers on this stream: read them while you send, within 30 seconds";
         assert!(error.to_string().ends_with(expected), "{error}");
@@ -334,7 +338,7 @@ fn a_stream_whose_answers_are_not_read_ends_with_the_reason() {
 #[test]
 fn unsent_answers_count_as_unread_while_other_items_are_processed() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let (mut answers, _) = open_endless_pipeline(&test_node, 0, 0).await;
         assert!(answers.next().await.unwrap().is_ok());
         while let std::task::Poll::Ready(answer) = futures_util::poll!(answers.next()) {
@@ -348,7 +352,7 @@ fn unsent_answers_count_as_unread_while_other_items_are_processed() {
 #[test]
 fn buffered_items_get_new_read_index_when_theirs_is_stale() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let (mut answers, _) = open_endless_pipeline(&test_node, 0, 0).await;
         assert!(futures_util::poll!(answers.next()).is_pending());
         runtime::sleep(Duration::from_millis(1_900)).await;
@@ -372,18 +376,22 @@ fn buffered_items_get_new_read_index_when_theirs_is_stale() {
 #[test]
 fn items_of_dropped_stream_are_audited() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let (mut answers, _) = open_endless_pipeline(&test_node, 0, 0).await;
         let from = test_node.node.next_audit_record_number();
         assert!(futures_util::poll!(answers.next()).is_pending());
         drop(answers);
-        assert_eq!(test_node.audit_summaries(from), vec!["1 Encrypt of 1 deadline"; PIPELINE_ITEMS_MAX]);
+        assert_eq!(test_node.audit_record_summaries_from(from), vec!["1 Encrypt of 1 deadline"; PIPELINE_ITEMS_MAX]);
         let (mut answers, _) = open_endless_pipeline(&test_node, 0, 2_000).await;
         let from = test_node.node.next_audit_record_number();
         assert!(answers.next().await.unwrap().unwrap().outcome.into_inner().is_ok());
         drop(answers);
         let done = vec![format!("{ITEMS_PER_BATCH_MAX} Encrypt of 1 ok")];
         let late = vec!["1 Encrypt of 1 deadline".to_owned(); PIPELINE_ITEMS_MAX - ITEMS_PER_BATCH_MAX];
-        assert_eq!(test_node.audit_summaries(from), [done, late].concat(), "unprocessed items are audited too");
+        assert_eq!(
+            test_node.audit_record_summaries_from(from),
+            [done, late].concat(),
+            "unprocessed items are audited too"
+        );
     });
 }

@@ -32,7 +32,7 @@ impl TestNode {
     }
 
     /// The records that the administrator finds, as text.
-    async fn search_summaries(&self, search: v1::AuditSearch) -> Vec<String> {
+    async fn summarize_audit_search_as_admin(&self, search: v1::AuditSearch) -> Vec<String> {
         let (records, _) = self.search_audit_log(&self.admin, search).await.unwrap();
         let last = |text: &str| text.rsplit('/').next().unwrap_or_default().to_owned();
         let summarize = |record: &v1::AuditPage| {
@@ -44,7 +44,7 @@ impl TestNode {
 
     async fn set_role(&self, caller: &TestPerson, kinds: &[v1::RoleKind], keys: &[(&str, bool, bool)]) {
         let grant = |(name, encrypt, decrypt): &(&str, bool, bool)| v1::KeyGrant {
-            key: key_name(name),
+            key: full_key_name(name),
             encrypt: *encrypt,
             decrypt: *decrypt,
             ..Default::default()
@@ -57,29 +57,32 @@ impl TestNode {
     }
 }
 
-fn search_for_key(name: &str, operations: &[&str]) -> v1::AuditSearch {
+fn audit_search_request_for_key(name: &str, operations: &[&str]) -> v1::AuditSearch {
     let operations = operations.iter().map(|operation| (*operation).to_owned()).collect();
-    v1::AuditSearch { key: key_name(name), operations, ..Default::default() }
+    v1::AuditSearch { key: full_key_name(name), operations, ..Default::default() }
 }
 
 #[test]
 fn a_search_says_who_used_a_key_and_what_was_refused() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let (a, b) = (test_node.encrypt("a", b"one").await.ciphertext, test_node.encrypt("b", b"two").await.ciphertext);
-        assert_eq!(test_node.decrypt_to_string("a", &a, &[]).await, "one");
-        assert_eq!(test_node.decrypt_to_string("b", &b, &[]).await, "two");
+        assert_eq!(test_node.decrypt_to_plaintext_or_error_text("a", &a, &[]).await, "one");
+        assert_eq!(test_node.decrypt_to_plaintext_or_error_text("b", &b, &[]).await, "two");
         test_node.crypto_client().decrypt(test_node.mover.request(decrypt_request("b", &b))).await.unwrap_err();
-        assert_eq!(test_node.search_summaries(search_for_key("a", &["Decrypt"])).await, ["app Decrypt ok a"]);
         assert_eq!(
-            test_node.search_summaries(search_for_key("b", &["Decrypt"])).await,
+            test_node.summarize_audit_search_as_admin(audit_search_request_for_key("a", &["Decrypt"])).await,
+            ["app Decrypt ok a"]
+        );
+        assert_eq!(
+            test_node.summarize_audit_search_as_admin(audit_search_request_for_key("b", &["Decrypt"])).await,
             ["app Decrypt ok b", "mover Decrypt denied b"]
         );
         let refused = v1::AuditSearch { refused: true, ..Default::default() };
-        assert_eq!(test_node.search_summaries(refused).await, ["mover Decrypt denied b"]);
+        assert_eq!(test_node.summarize_audit_search_as_admin(refused).await, ["mover Decrypt denied b"]);
         let caller = test_node.mover.identity.to_string();
         assert_eq!(
-            test_node.search_summaries(v1::AuditSearch { caller, ..Default::default() }).await,
+            test_node.summarize_audit_search_as_admin(v1::AuditSearch { caller, ..Default::default() }).await,
             ["mover Decrypt denied b"]
         );
     });
@@ -88,7 +91,7 @@ fn a_search_says_who_used_a_key_and_what_was_refused() {
 #[test]
 fn a_search_says_who_gave_whom_which_right() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         test_node
             .set_role(&test_node.mover, &[v1::RoleKind::Auditor, v1::RoleKind::KeyUser], &[("a", true, true)])
             .await;
@@ -105,30 +108,40 @@ fn a_search_says_who_gave_whom_which_right() {
             "admin DeleteRole ok app took encrypt,decrypt tenants/acme/keys/absent",
         ];
         assert_eq!(
-            test_node.search_summaries(v1::AuditSearch { operations: rights, ..Default::default() }).await,
+            test_node
+                .summarize_audit_search_as_admin(v1::AuditSearch { operations: rights, ..Default::default() })
+                .await,
             changes
         );
         let role = test_node.mover.identity.to_string();
-        assert_eq!(test_node.search_summaries(v1::AuditSearch { role, ..Default::default() }).await, changes[..3]);
         assert_eq!(
-            test_node.search_summaries(search_for_key("b", &["SetRole", "DeleteRole"])).await,
+            test_node.summarize_audit_search_as_admin(v1::AuditSearch { role, ..Default::default() }).await,
+            changes[..3]
+        );
+        assert_eq!(
+            test_node
+                .summarize_audit_search_as_admin(audit_search_request_for_key("b", &["SetRole", "DeleteRole"]))
+                .await,
             [changes[2], changes[4]]
         );
         let denied = v1::AuditSearch { operations: vec!["DenyCertificate".into()], ..Default::default() };
         let hash = crate::authorizer::parse_leaf_certificate(&test_node.app.der).unwrap().key_hash;
-        assert_eq!(test_node.search_summaries(denied).await, [format!("admin DenyCertificate ok certificate {hash}")]);
+        assert_eq!(
+            test_node.summarize_audit_search_as_admin(denied).await,
+            [format!("admin DenyCertificate ok certificate {hash}")]
+        );
     });
 }
 
 #[test]
 fn search_resolves_uncached_names_from_stored_records() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         test_node.encrypt("a", b"one").await;
         test_node.set_role(&test_node.mover, &[v1::RoleKind::Operator], &[]).await;
-        let before = test_node.search_summaries(v1::AuditSearch::default()).await;
+        let before = test_node.summarize_audit_search_as_admin(v1::AuditSearch::default()).await;
         test_node.node.service().seal.unsealed_keys().unwrap().tags.clear();
-        let after = test_node.search_summaries(v1::AuditSearch::default()).await;
+        let after = test_node.summarize_audit_search_as_admin(v1::AuditSearch::default()).await;
         assert_eq!(after[..before.len()], before);
         assert!(before.iter().any(|summary| summary.ends_with("mover gave operator")), "{before:?}");
     });
@@ -137,12 +150,14 @@ fn search_resolves_uncached_names_from_stored_records() {
 #[test]
 fn a_long_log_comes_in_several_answers_and_nothing_is_missing() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         for _ in 0..2_500 {
             test_node.encrypt("a", b"one").await;
         }
-        let (records, answers) =
-            test_node.search_audit_log(&test_node.admin, search_for_key("a", &["Encrypt"])).await.unwrap();
+        let (records, answers) = test_node
+            .search_audit_log(&test_node.admin, audit_search_request_for_key("a", &["Encrypt"]))
+            .await
+            .unwrap();
         assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 2_500);
         assert!(records.is_sorted_by(|one, next| one.number < next.number) && answers >= 2, "{answers}");
     });
@@ -151,19 +166,24 @@ fn a_long_log_comes_in_several_answers_and_nothing_is_missing() {
 #[test]
 fn refuses_searches_by_key_users_and_invalid_searches() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let refused =
             async |caller, search| format_status(&test_node.search_audit_log(caller, search).await.unwrap_err());
-        assert!(refused(&test_node.app, search_for_key("a", &[])).await.starts_with("PermissionDenied"));
-        let both = v1::AuditSearch { role: test_node.app.identity.to_string(), ..search_for_key("a", &[]) };
+        assert!(refused(&test_node.app, audit_search_request_for_key("a", &[])).await.starts_with("PermissionDenied"));
+        let both =
+            v1::AuditSearch { role: test_node.app.identity.to_string(), ..audit_search_request_for_key("a", &[]) };
         for bad in [
-            search_for_key("a", &["Decryption"]),
+            audit_search_request_for_key("a", &["Decryption"]),
             both,
-            v1::AuditSearch { page_token: vec![7; 9].into(), ..search_for_key("a", &[]) },
+            v1::AuditSearch { page_token: vec![7; 9].into(), ..audit_search_request_for_key("a", &[]) },
         ] {
             assert!(refused(&test_node.admin, bad).await.starts_with("InvalidArgument"));
         }
-        let req = v1::TailAuditRequest { last: 1, search: Some(search_for_key("a", &[])), ..Default::default() };
+        let req = v1::TailAuditRequest {
+            last: 1,
+            search: Some(audit_search_request_for_key("a", &[])),
+            ..Default::default()
+        };
         let both =
             AuditClient::new(test_node.node.routes()).tail_audit(test_node.admin.request(req)).await.err().unwrap();
         assert!(format_status(&both).starts_with("InvalidArgument"), "{both}");
@@ -173,7 +193,7 @@ fn refuses_searches_by_key_users_and_invalid_searches() {
 #[test]
 fn refuses_to_set_a_role_that_has_changed_meanwhile() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let identity = test_node.app.identity.to_string();
         let roles = || RolesClient::new(test_node.node.routes());
         let read =
@@ -189,7 +209,7 @@ fn refuses_to_set_a_role_that_has_changed_meanwhile() {
 #[test]
 fn refuses_to_replace_or_delete_role_created_since_it_was_read() {
     run_with_paused_clock(async {
-        let test_node = TestNode::start().await;
+        let test_node = TestNode::start_open_with_keys().await;
         let identity = "spiffe://test/claviger/operator/new".to_owned();
         let roles = || RolesClient::new(test_node.node.routes());
         let first = |kind: v1::RoleKind| {
@@ -208,26 +228,30 @@ fn refuses_to_replace_or_delete_role_created_since_it_was_read() {
 
 #[test]
 fn a_search_says_what_an_update_has_set() {
-    use super::algorithms::{call, days};
+    use super::algorithms::{call, proto_duration_of_days};
     run_with_paused_clock(async {
-        let node = TestNode::start().await;
+        let node = TestNode::start_open_with_keys().await;
         call!(
             node.admin,
-            KeysClient.update_key(UpdateKeyRequest { name: key_name("a"), labels: Some(Default::default()) })
+            KeysClient.update_key(UpdateKeyRequest { name: full_key_name("a"), labels: Some(Default::default()) })
         )
         .unwrap();
         call!(
             node.admin,
             KeysClient.update_key(UpdateKeyRequest {
-                name: key_name("a"),
+                name: full_key_name("a"),
                 deletion_protected: Some(false),
-                rotation_period: days(90)
+                rotation_period: proto_duration_of_days(90)
             })
         )
         .unwrap();
         call!(
             node.admin,
-            KeysClient.import_key(ImportKeyRequest { name: key_name("a"), algorithm: 1, wrapping_key: key_name("b") })
+            KeysClient.import_key(ImportKeyRequest {
+                name: full_key_name("a"),
+                algorithm: 1,
+                wrapping_key: full_key_name("b")
+            })
         )
         .unwrap_err();
         let expected = [
@@ -236,6 +260,9 @@ fn a_search_says_what_an_update_has_set() {
             "admin UpdateKey ok a set deletion_protected false",
             "admin ImportKey bad_request a tenants/acme/keys/b",
         ];
-        assert_eq!(node.search_summaries(search_for_key("a", &["UpdateKey", "ImportKey"])).await, expected);
+        assert_eq!(
+            node.summarize_audit_search_as_admin(audit_search_request_for_key("a", &["UpdateKey", "ImportKey"])).await,
+            expected
+        );
     });
 }

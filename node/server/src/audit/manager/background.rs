@@ -20,20 +20,20 @@ impl AuditManager {
     /// Each task ends when the node is dropped.
     pub(crate) fn start_background_tasks(self: &Arc<Self>) {
         let service = &self.service;
-        spawn_detached(sync_log(Arc::downgrade(service)));
-        spawn_detached(maintain_log(Arc::downgrade(service)));
-        spawn_detached(sign_log(Arc::downgrade(self)));
+        spawn_detached(sync_audit_log_loop(Arc::downgrade(service)));
+        spawn_detached(flush_retry_and_restore_log_loop(Arc::downgrade(service)));
+        spawn_detached(sign_and_store_heads_loop(Arc::downgrade(self)));
         if service.config.audit_retention.is_some() {
-            spawn_detached(remove_old_records(Arc::downgrade(self)));
+            spawn_detached(remove_old_records_loop(Arc::downgrade(self)));
         }
     }
 }
 
-async fn sync_log(service: Weak<Service>) {
+async fn sync_audit_log_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(SYNC_EVERY).await;
         let Some(service) = service.upgrade() else { return };
-        if service.audit_log.is_dirty() {
+        if service.audit_log.has_unsynced_writes() {
             // The audit log keeps the error, and refuses further records.
             let _ = service.audit_log.sync().await;
         }
@@ -42,18 +42,18 @@ async fn sync_log(service: Weak<Service>) {
 
 /// Once a second: writes the rate-limited records, retries the records that the disk refused, and restores the current
 /// file if it was removed.
-async fn maintain_log(service: Weak<Service>) {
+async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
     let mut last_logged = None;
     loop {
         runtime::sleep(MAINTAIN_EVERY).await;
         let Some(service) = service.upgrade() else { return };
         service.audit_log.flush_flood_buffer();
-        let written = service.audit_log.retry_unwritten();
+        let written = service.audit_log.retry_unwritten_records();
         written.into_iter().for_each(|txn| service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn)));
         if service.audit_log.is_unwritable() {
             continue;
         }
-        let restored = service.audit_log.restore_if_removed();
+        let restored = service.audit_log.restore_current_file_if_removed();
         match &restored {
             Ok(None) => {}
             Ok(Some(file)) => tracing::error!(
@@ -75,8 +75,11 @@ async fn maintain_log(service: Weak<Service>) {
 }
 
 /// Signs the first record after a pause at once, so that a new log can be verified. Signs later records in batches.
-async fn sign_log(audit: Weak<AuditManager>) {
-    let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.subscribe_to_records()) else { return };
+async fn sign_and_store_heads_loop(audit: Weak<AuditManager>) {
+    let Some(mut newest) = audit.upgrade().map(|audit| audit.service.audit_log.subscribe_to_newest_record_number())
+    else {
+        return;
+    };
     loop {
         newest.borrow_and_update();
         let Some(running) = audit.upgrade() else { return };
@@ -99,7 +102,7 @@ async fn sign_log(audit: Weak<AuditManager>) {
     }
 }
 
-async fn remove_old_records(audit: Weak<AuditManager>) {
+async fn remove_old_records_loop(audit: Weak<AuditManager>) {
     loop {
         runtime::sleep(REMOVE_EVERY).await;
         let Some(audit) = audit.upgrade() else { return };

@@ -30,7 +30,7 @@ pub(crate) enum ResolvedIntent {
 impl ResolvedIntent {
     fn record_key(&self, keyring: &Keyring) -> RecordKey {
         match self {
-            ResolvedIntent::ByTxn(txn) => keyring.audit_record_key(&txn.0),
+            ResolvedIntent::ByTxn(txn) => keyring.record_key_of_audit_record(&txn.0),
             ResolvedIntent::ByRecordKey(record_key) => *record_key,
         }
     }
@@ -63,7 +63,7 @@ impl ResolvedIntents {
         self.intents.drain(..count).collect()
     }
 
-    fn put_back(&mut self, intents: Vec<ResolvedIntent>, head: Option<SignedHead>) {
+    fn put_back_unstored_intents_and_head(&mut self, intents: Vec<ResolvedIntent>, head: Option<SignedHead>) {
         self.head = head;
         intents.into_iter().rev().for_each(|intent| self.intents.push_front(intent));
     }
@@ -97,7 +97,7 @@ impl AuditManager {
         if !self.service.seal.is_open() || (log.unsigned_record_count() == 0 && covered == 0) {
             return Ok(());
         }
-        let signed = log.sign_head(&self.service.config.identity, self.service.env.clock.now());
+        let signed = log.append_signed_head_if_new_records(&self.service.config.identity, self.service.env.clock.now());
         let mut head = signed.map_err(|_| UnavailableReason::AuditLogFull)?.or(log.resolved_intents.lock().head.take());
         log.sync().await.map_err(|_| UnavailableReason::AuditLogFull)?;
         let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
@@ -105,9 +105,9 @@ impl AuditManager {
         while head.is_some() || covered > 0 {
             let resolved = log.resolved_intents.lock().take_oldest(covered.min(CLOSED_MAX));
             covered = covered.saturating_sub(CLOSED_MAX);
-            let result = self.commit_head(head.as_ref(), &resolved).await;
+            let result = self.commit_head_and_delete_intents(head.as_ref(), &resolved).await;
             if result != Ok(true) {
-                log.resolved_intents.lock().put_back(resolved, head);
+                log.resolved_intents.lock().put_back_unstored_intents_and_head(resolved, head);
                 return result.map(drop);
             }
             head = None;
@@ -118,25 +118,34 @@ impl AuditManager {
         Ok(())
     }
 
-    async fn commit_head(&self, head: Option<&SignedHead>, resolved: &[ResolvedIntent]) -> Result<bool, Error> {
+    async fn commit_head_and_delete_intents(
+        &self,
+        head: Option<&SignedHead>,
+        resolved: &[ResolvedIntent],
+    ) -> Result<bool, Error> {
         let txn = {
             let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
             let record_keys: Vec<_> = resolved.iter().map(|intent| intent.record_key(&opened.keyring)).collect();
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
-            decide::store_audit_head(&txn_ctx, head, &record_keys, &mut entropy::new_drbg(&*self.service.env.entropy))
+            decide::store_head_and_delete_closed_records(
+                &txn_ctx,
+                head,
+                &record_keys,
+                &mut entropy::new_drbg(&*self.service.env.entropy),
+            )
         };
-        self.service.try_commit_internal(txn).await
+        self.service.try_commit_once(txn).await
     }
 
     /// Resolves the intents that a crash left behind: this node stored them with accepted transactions, but their
     /// outcomes are not in its audit log. Runs when the node opens.
     pub(crate) async fn resolve_leftover_intents(&self) -> Result<(), Error> {
-        let logged_intents = self.service.audit_log.accepted_intents();
+        let logged_intents = self.service.audit_log.intents_found_accepted_at_startup();
         let mut after = None;
         loop {
             let leftovers = {
                 let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
-                decide::stored_audit_records(
+                decide::read_audit_records_in_ledger(
                     &opened.txn_ctx(&view, self.service.env.clock.now()),
                     after,
                     INTENTS_PER_READ,
@@ -146,7 +155,7 @@ impl AuditManager {
                 let record = AuditRecord::from_bytes(bytes)
                     .map_err(|_| InternalError("a replicated audit record cannot be read"))?;
                 if record.node == self.service.config.node {
-                    self.resolve_intent(*record_key, &record, &logged_intents)?;
+                    self.log_missing_outcome_and_mark_resolved(*record_key, &record, &logged_intents)?;
                 }
             }
             match leftovers.last() {
@@ -157,7 +166,7 @@ impl AuditManager {
         }
     }
 
-    fn resolve_intent(
+    fn log_missing_outcome_and_mark_resolved(
         &self,
         record_key: RecordKey,
         record: &AuditRecord,
@@ -167,7 +176,7 @@ impl AuditManager {
         if !logged_intents.contains(&intent) {
             let (outcome, revision) = (OutcomeCode::Ok, self.service.ledger.view().version(&record_key));
             let outcome_record = AuditRecord { outcome, revision, intent: Some(intent), ..record.clone() };
-            self.service.audit_log.write(outcome_record).map_err(|_| UnavailableReason::AuditLogFull)?;
+            self.service.audit_log.append_record(outcome_record).map_err(|_| UnavailableReason::AuditLogFull)?;
         }
         self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByRecordKey(record_key));
         Ok(())

@@ -7,7 +7,7 @@ mod search;
 mod tail;
 
 pub(crate) use heads::{ResolvedIntent, ResolvedIntents};
-pub(crate) use search::subjects_of_key;
+pub(crate) use search::audit_subject_texts_of_key;
 pub use search::{NamedRecord, SearchProgress, SearchRequest, TailRequest};
 pub use tail::AuditTailState;
 

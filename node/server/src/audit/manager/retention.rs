@@ -26,7 +26,7 @@ impl AuditManager {
         let now = self
             .service
             .clock_watch
-            .read()
+            .read_and_detect_jump()
             .earliest_time()
             .min(self.service.ledger.view().applied_position().cluster_time);
         let before = |age: Duration| UnixMs(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
@@ -39,8 +39,10 @@ impl AuditManager {
             .rotate_file_if_older_than(before(retention.min(FILE_SPAN_MAX)), key)
             .map_err(to_error)?;
         // When the node opens again, it must find the record that the head in the ledger names.
-        let head = self.ledger_head_number()?;
-        let Some(old) = self.service.audit_log.find_old_files(before(retention), head, key).map_err(to_error)? else {
+        let head = self.record_number_of_head_in_ledger()?;
+        let Some(old) =
+            self.service.audit_log.find_files_past_retention(before(retention), head, key).map_err(to_error)?
+        else {
             return Ok(None);
         };
         let outcome = OutcomeCode::Removed;
@@ -48,8 +50,8 @@ impl AuditManager {
             count: old.last_record,
             ..AuditRecord::new(self.service.config.node, self.service.env.clock.now(), outcome)
         };
-        self.service.audit_log.write(removal_record).map_err(to_error)?;
-        self.await_head_covering(self.service.audit_log.position().next - 1).await?;
+        self.service.audit_log.append_record(removal_record).map_err(to_error)?;
+        self.await_ledger_head_covering_record(self.service.audit_log.position().next - 1).await?;
         self.service.audit_log.remove_old_files(&old).map_err(to_error)?;
         tracing::info!(
             pages = old.last_record,
@@ -59,10 +61,10 @@ impl AuditManager {
     }
 
     /// Waits until a signed head of this node's audit log in the ledger covers the record. Without one, the record could be forged.
-    async fn await_head_covering(&self, record_number: u64) -> Result<(), Error> {
-        let mut position = self.service.ledger.subscribe();
+    async fn await_ledger_head_covering_record(&self, record_number: u64) -> Result<(), Error> {
+        let mut position = self.service.ledger.subscribe_to_applied_position();
         let covered = async {
-            while self.ledger_head_number()? < record_number {
+            while self.record_number_of_head_in_ledger()? < record_number {
                 position.changed().await.map_err(|_| UnavailableReason::Stopping)?;
             }
             Ok(())
@@ -71,7 +73,7 @@ impl AuditManager {
     }
 
     /// The number of the record in the newest head of this node's audit log in the ledger; 0 if there is none.
-    fn ledger_head_number(&self) -> Result<u64, Error> {
+    fn record_number_of_head_in_ledger(&self) -> Result<u64, Error> {
         let record_key = RecordKey::from_number(Table::AuditHead, self.service.config.node.0);
         let Some(record) = self.service.ledger.view().record(&record_key) else { return Ok(0) };
         let head = SignedHead::from_bytes(&record.value).map_err(|_| InternalError("an audit head cannot be read"))?;

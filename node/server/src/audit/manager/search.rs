@@ -58,7 +58,7 @@ pub struct SearchProgress {
 }
 
 /// The texts whose tags a record about this key may hold: its name, and every right to use it.
-pub(crate) fn subjects_of_key(key: &KeyName) -> Vec<String> {
+pub(crate) fn audit_subject_texts_of_key(key: &KeyName) -> Vec<String> {
     let (name, all) = (key.to_string(), subject::for_tenant_keys(&key.tenant));
     let rights = subject::all_key_right_texts(&name).chain(subject::all_key_right_texts(&all)).collect::<Vec<_>>();
     [vec![name], rights].concat()
@@ -66,11 +66,11 @@ pub(crate) fn subjects_of_key(key: &KeyName) -> Vec<String> {
 
 impl AuditManager {
     pub(super) async fn search_audit(&self, ctx: &RequestContext, req: SearchRequest) -> Result<AuditTailState, Error> {
-        let search_admission = self.admit_search(ctx).await?;
-        let (_admission, read_view) = self.service.admit_long_call(ctx, ReadOptions::default()).await?;
+        let search_admission = self.await_callers_search_admission(ctx).await?;
+        let (_admission, read_view) = self.service.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.service.authorize::<TailAudit>(ctx.caller()?, Cluster, &read_view)?);
         drop(read_view);
-        if req.cursor.is_some_and(|cursor| !cursor.belongs_to(self.service.config.node)) {
+        if req.cursor.is_some_and(|cursor| !cursor.may_belong_to_node(self.service.config.node)) {
             return Err(InvalidRequest::BadRequest("the page token of this node's answer before").into());
         }
         let tags = match req.subjects.is_empty() {
@@ -84,9 +84,10 @@ impl AuditManager {
                 InternalError("the audit log cannot be read back")
             })?;
         let FoundRecords { records, records_scanned, next } = found;
-        let named_records = self.attach_all_names(records.into_iter().map(Arc::new).collect()).await?.into();
+        let named_records =
+            self.resolve_tags_and_attach_names(records.into_iter().map(Arc::new).collect()).await?.into();
         // The search may have taken long. The caller gets the names only if it may still read the log.
-        ctx.set_read_view(&self.service.authorize_cluster_call::<TailAudit>(ctx).await?);
+        ctx.bind_answer_to_read_view(&self.service.await_view_and_authorize_cluster_call::<TailAudit>(ctx).await?);
         let progress = Some(SearchProgress { node: self.service.config.node, records_scanned, next });
         Ok(AuditTailState {
             records: named_records,
@@ -99,8 +100,8 @@ impl AuditManager {
     }
 
     /// Waits until the caller is below its limit of unsent search responses.
-    async fn admit_search(&self, ctx: &RequestContext) -> Result<Admission, Error> {
-        let entering = self.searches.admit(*ctx.caller()?.key_hash());
+    async fn await_callers_search_admission(&self, ctx: &RequestContext) -> Result<Admission, Error> {
+        let entering = self.searches.await_admission(*ctx.caller()?.key_hash());
         Ok(runtime::timeout(self.service.config.request_wait, entering)
             .await
             .map_err(|_| UnavailableReason::Overloaded)??)
@@ -113,7 +114,7 @@ impl AuditManager {
         Ok(texts.iter().flat_map(|text| tags_of_text(&opened.keyring, &keys, text)).collect())
     }
 
-    fn cached_names(&self, tags: &BTreeSet<ResourceTag>) -> Result<TagNames, Error> {
+    fn cached_names_of_tags(&self, tags: &BTreeSet<ResourceTag>) -> Result<TagNames, Error> {
         let opened = self.service.seal.unsealed_keys()?;
         let mut names = opened.tags.names_of_tags(tags);
         names.extend(tags.iter().filter_map(|tag| Some((*tag, opened.key_cache.key_name_of_tag(tag)?.to_string()))));
@@ -122,14 +123,17 @@ impl AuditManager {
 
     /// Adds only the names that this node has used recently.
     pub(super) fn attach_cached_names(&self, records: Vec<Arc<AuditRecord>>) -> Result<Vec<NamedRecord>, Error> {
-        let names = self.cached_names(&UnresolvedTags::from_records(&records).tags)?;
+        let names = self.cached_names_of_tags(&UnresolvedTags::from_records(&records).tags)?;
         Ok(attach_names(records, &names))
     }
 
     /// Adds all names that the cluster knows.
-    pub(super) async fn attach_all_names(&self, records: Vec<Arc<AuditRecord>>) -> Result<Vec<NamedRecord>, Error> {
+    pub(super) async fn resolve_tags_and_attach_names(
+        &self,
+        records: Vec<Arc<AuditRecord>>,
+    ) -> Result<Vec<NamedRecord>, Error> {
         let mut unresolved = UnresolvedTags::from_records(&records);
-        let mut names = self.cached_names(&unresolved.tags)?;
+        let mut names = self.cached_names_of_tags(&unresolved.tags)?;
         names.keys().for_each(|tag| _ = unresolved.tags.remove(tag));
         let nodes = self.service.ledger.member_list().map_or_else(Vec::new, |member_list| member_list.members);
         let mut after = None;
@@ -138,7 +142,7 @@ impl AuditManager {
                 let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
                 if after.is_none() {
                     let nodes = nodes.iter().map(|member| subject::for_node(member.node));
-                    let versions = (1..=VERSIONS_MAX as u32).map(Some).chain([None]).map(subject::for_version);
+                    let versions = (1..=VERSIONS_MAX as u32).map(Some).chain([None]).map(subject::for_key_version);
                     let versions = versions.take(if unresolved.may_be_versions { usize::MAX } else { 0 });
                     let settings =
                         subject::all_setting_texts().take(if unresolved.may_be_settings { usize::MAX } else { 0 });
@@ -146,11 +150,12 @@ impl AuditManager {
                         .chain(settings)
                         .chain(nodes)
                         .chain(versions)
-                        .for_each(|text| unresolved.resolve_text(&opened.keyring, text, &mut names));
+                        .for_each(|text| unresolved.resolve_tags_matching_text(&opened.keyring, text, &mut names));
                 }
                 let (page, next) =
                     decide::list_auditable_names(&opened.txn_ctx(&view, self.service.env.clock.now()), after)?;
-                page.iter().for_each(|entity| unresolved.resolve_entity(&opened.keyring, entity, &mut names));
+                page.iter()
+                    .for_each(|entity| unresolved.resolve_tags_of_auditable_name(&opened.keyring, entity, &mut names));
                 next
             };
             runtime::yield_now().await;
@@ -219,38 +224,42 @@ impl UnresolvedTags {
         }
     }
 
-    fn resolve_entity(&mut self, keyring: &Keyring, entity: &AuditableName, names: &mut TagNames) {
+    fn resolve_tags_of_auditable_name(&mut self, keyring: &Keyring, entity: &AuditableName, names: &mut TagNames) {
         match entity {
             AuditableName::Key(key) => {
-                self.resolve_text(keyring, key.to_string(), names);
-                self.resolve_rights(keyring, &key.to_string(), names);
-                self.resolve_tenant(keyring, subject::for_tenant_keys(&key.tenant), names);
+                self.resolve_tags_matching_text(keyring, key.to_string(), names);
+                self.resolve_tags_of_rights_on_key(keyring, &key.to_string(), names);
+                self.resolve_tenant_wildcard_tags_once(keyring, subject::for_tenant_keys(&key.tenant), names);
             }
             AuditableName::Object(path) => {
-                self.resolve_text(keyring, path.to_string(), names);
-                self.resolve_tenant(keyring, subject::for_tenant_objects(&path.tenant), names);
+                self.resolve_tags_matching_text(keyring, path.to_string(), names);
+                self.resolve_tenant_wildcard_tags_once(keyring, subject::for_tenant_objects(&path.tenant), names);
             }
-            AuditableName::Holder(identity) => self.resolve_text(keyring, identity.to_string(), names),
-            AuditableName::Grant(grant) => self.resolve_rights(keyring, &subject::for_grant_scope(grant), names),
-            AuditableName::Certificate(key) => self.resolve_text(keyring, subject::for_certificate(key), names),
+            AuditableName::Holder(identity) => self.resolve_tags_matching_text(keyring, identity.to_string(), names),
+            AuditableName::Grant(grant) => {
+                self.resolve_tags_of_rights_on_key(keyring, &subject::for_grant_scope(grant), names)
+            }
+            AuditableName::Certificate(key) => {
+                self.resolve_tags_matching_text(keyring, subject::for_certificate(key), names)
+            }
         }
     }
 
     /// `all`: the text for all keys or all objects of a tenant.
-    fn resolve_tenant(&mut self, keyring: &Keyring, all: String, names: &mut TagNames) {
+    fn resolve_tenant_wildcard_tags_once(&mut self, keyring: &Keyring, all: String, names: &mut TagNames) {
         if self.tried_tenants.insert(all.clone()) {
-            self.resolve_rights(keyring, &all, names);
-            self.resolve_text(keyring, all, names);
+            self.resolve_tags_of_rights_on_key(keyring, &all, names);
+            self.resolve_tags_matching_text(keyring, all, names);
         }
     }
 
-    fn resolve_rights(&mut self, keyring: &Keyring, key: &str, names: &mut TagNames) {
+    fn resolve_tags_of_rights_on_key(&mut self, keyring: &Keyring, key: &str, names: &mut TagNames) {
         if self.may_be_rights {
-            subject::all_key_right_texts(key).for_each(|text| self.resolve_text(keyring, text, names));
+            subject::all_key_right_texts(key).for_each(|text| self.resolve_tags_matching_text(keyring, text, names));
         }
     }
 
-    fn resolve_text(&mut self, keyring: &Keyring, text: String, names: &mut TagNames) {
+    fn resolve_tags_matching_text(&mut self, keyring: &Keyring, text: String, names: &mut TagNames) {
         for tag in tags_of_text(keyring, &self.audit_keys, &text) {
             if self.tags.remove(&tag) {
                 names.insert(tag, text.clone());

@@ -38,10 +38,11 @@ impl AuditManager {
         drop(self.service.authorize::<TailAudit>(ctx.caller()?, Cluster, &read_view)?);
         drop(read_view);
         let newest = self.service.audit_log.position().next;
-        let records = self.service.audit_log.recent_records(newest.saturating_sub(last.min(RECENT_RECORDS_MAX) as u64));
+        let records =
+            self.service.audit_log.in_memory_records_from(newest.saturating_sub(last.min(RECENT_RECORDS_MAX) as u64));
         let next = records.last().map_or(newest, |record| record.number + 1);
-        let follow = follow.then(|| self.service.audit_log.subscribe_to_records());
-        let records = self.attach_all_names(records).await?.into();
+        let follow = follow.then(|| self.service.audit_log.subscribe_to_newest_record_number());
+        let records = self.resolve_tags_and_attach_names(records).await?.into();
         Ok(AuditTailState {
             records,
             next,
@@ -53,13 +54,13 @@ impl AuditManager {
     }
 
     /// The records from `next` on, if the caller may still read them. `Behind` if they are no longer in memory: the file has them.
-    pub async fn audit_records_from(&self, caller: &Caller, next: u64) -> Result<Vec<NamedRecord>, Error> {
-        self.service.check_seal_state(Operation::TailAudit)?;
+    pub async fn authorize_and_read_records_from(&self, caller: &Caller, next: u64) -> Result<Vec<NamedRecord>, Error> {
+        self.service.check_seal_state_permits_operation(Operation::TailAudit)?;
         let limit = self.service.await_freshness(ReadOptions::default(), self.service.default_read_timeouts()).await;
         let read_view =
-            self.service.fall_back_to_local_view(limit.map(|limit| self.service.current_read_view(limit)))?;
+            self.service.local_view_if_no_quorum(limit.map(|limit| self.service.current_read_view(limit)))?;
         let _permit = self.service.authorize::<TailAudit>(caller, Cluster, &read_view)?;
-        let records = self.service.audit_log.recent_records(next);
+        let records = self.service.audit_log.in_memory_records_from(next);
         match records.first() {
             Some(first) if first.number > next => Err(UnavailableReason::Behind.into()),
             Some(_) | None => self.attach_cached_names(records),
@@ -68,7 +69,7 @@ impl AuditManager {
 
     /// The position of this node's audit log.
     pub async fn get_audit_head(&self, ctx: &RequestContext, (): ()) -> Result<AuditLogPosition, Error> {
-        drop(self.service.authorize_cluster_call::<GetAuditHead>(ctx).await?);
+        drop(self.service.await_view_and_authorize_cluster_call::<GetAuditHead>(ctx).await?);
         Ok(self.service.audit_log.position())
     }
 }

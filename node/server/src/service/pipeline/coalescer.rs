@@ -31,7 +31,7 @@ impl ItemCoalescer {
     /// True if the items should begin their read index round now. If false, call again when more have arrived or the
     /// wait is over. `accepts_more`: true if the pipeline accepts more items at all.
     pub fn poll_batch_ready(&mut self, arrived: usize, accepts_more: bool, cx: &mut Context<'_>) -> bool {
-        if accepts_more && self.is_batch_too_small(arrived) && self.poll_wait(cx).is_pending() {
+        if accepts_more && self.is_batch_too_small(arrived) && self.poll_coalescing_delay(cx).is_pending() {
             return false;
         }
         *self = ItemCoalescer { previous_batch: Some((arrived, runtime::now())), wait: None };
@@ -45,7 +45,7 @@ impl ItemCoalescer {
             .is_some_and(|(previous_size, at)| arrived * SMALL_BATCH_DIVISOR < previous_size && recent(at))
     }
 
-    fn poll_wait(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_coalescing_delay(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.wait.get_or_insert_with(|| Box::pin(runtime::sleep(COALESCE_WAIT_MAX))).poll_unpin(cx)
     }
 }

@@ -11,7 +11,10 @@ use std::time::Duration;
 /// Lists the shares on node 1 with this deadline. Returns the error, and how long the answer took.
 async fn list_shares_timed(cluster: &TestCluster, limit: Option<Duration>) -> (Option<Error>, Duration) {
     let (node, since) = (cluster.node(1), runtime::now());
-    let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::ListShares).with_timeout(limit);
+    let ctx = node
+        .service()
+        .begin_request_for_certificate(Some(&cluster.admin.der), Operation::ListShares)
+        .with_timeout(limit);
     let error = node.unsealer().list_shares(&ctx, ()).await.err();
     (error, runtime::now() - since)
 }
@@ -19,7 +22,7 @@ async fn list_shares_timed(cluster: &TestCluster, limit: Option<Duration>) -> (O
 #[test]
 fn call_without_quorum_fails_with_no_quorum_before_its_deadline() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         assert_eq!(list_shares_timed(&cluster, Some(Duration::from_secs(1))).await.0, None);
         cluster.set_cut_off_nodes(&[2, 3]);
         let (leader, second) = (NodeConfig::LEADER_WAIT, Duration::from_secs(1));
@@ -32,11 +35,11 @@ fn call_without_quorum_fails_with_no_quorum_before_its_deadline() {
             assert!((least..most).contains(&after), "{limit:?}: after {after:?}");
         }
         let node = cluster.node(1);
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::ListSlots);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::ListSlots);
         let slots = node.unsealer().list_slots(&ctx, ()).await.map(|slots| slots.len());
         assert_eq!(slots, Ok(1), "custodians want to know what opens the cluster");
         cluster.set_cut_off_nodes(&[]);
-        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert_eq!(list_shares_timed(&cluster, None).await.0, None);
     });
 }
@@ -44,13 +47,13 @@ fn call_without_quorum_fails_with_no_quorum_before_its_deadline() {
 #[test]
 fn refuses_cluster_operations_at_once_before_initialization() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::uninitialized(&[], false, false).await;
+        let cluster = TestCluster::start_uninitialized(&[], false, false).await;
         let (node, since) = (cluster.node(1), runtime::now());
-        let ctx = |operation| node.service().request_context(Some(&cluster.admin.der), operation);
+        let ctx = |operation| node.service().begin_request_for_certificate(Some(&cluster.admin.der), operation);
         for refused in [
             node.unsealer().rotate_root(&ctx(Operation::RotateRoot), None).await,
-            node.unsealer().remove_slot(&ctx(Operation::RemoveSlot), ((1, NodeId(1)), None)).await,
-            node.unsealer().require_slots(&ctx(Operation::RequireSlots), (true, None)).await,
+            node.unsealer().remove_hsm_slot_and_rotate_root(&ctx(Operation::RemoveSlot), ((1, NodeId(1)), None)).await,
+            node.unsealer().set_whether_both_slot_kinds_needed(&ctx(Operation::RequireSlots), (true, None)).await,
         ] {
             assert_eq!(refused, Err(UnavailableReason::NotInitialized.into()));
         }
@@ -61,12 +64,12 @@ fn refuses_cluster_operations_at_once_before_initialization() {
 #[test]
 fn audit_record_names_its_key_even_if_the_node_was_sealed_meanwhile() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         let node = cluster.node(1);
         unseal_with_shares(&cluster, &node).await.unwrap();
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::UpdateKey);
-        ctx.set_key(&"tenants/default/keys/a".parse().unwrap());
-        let intent = ctx.intent_record();
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::UpdateKey);
+        ctx.set_audited_key(&"tenants/default/keys/a".parse().unwrap());
+        let intent = ctx.build_intent_audit_record();
         ctx.set_proposed_txn(TxnId([1; 16]), &intent);
         cluster.seal_node_manually(1).await;
         let next = node.next_audit_record_number();

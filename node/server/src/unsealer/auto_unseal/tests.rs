@@ -14,19 +14,19 @@ const AUTO_UNSEAL_WAIT: Duration = Duration::from_secs(60);
 /// Adds a slot for the node's HSM.
 async fn add_hsm_slot(cluster: &TestCluster, n: u64) -> Result<u64, Error> {
     let node = cluster.node(n);
-    let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::AddSlot);
-    node.unsealer().add_slot(&ctx, (node.ledger().node(), None)).await.map(|(slot, _)| slot)
+    let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::AddSlot);
+    node.unsealer().add_slot_for_own_hsm(&ctx, (node.ledger().node_id(), None)).await.map(|(slot, _)| slot)
 }
 
 async fn seal_all(cluster: &TestCluster) {
     let node = cluster.node(1);
-    let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::SealAll);
+    let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SealAll);
     node.unsealer().seal_all(&ctx, ()).await.unwrap();
 }
 
 /// A cluster that custodians have opened, with an HSM slot for every node.
 async fn open_cluster_with_hsm_slots(needed: bool) -> TestCluster {
-    let cluster = TestCluster::initialized_with_options(&[1, 2, 3], needed, false).await;
+    let cluster = TestCluster::start_initialized_with_options(&[1, 2, 3], needed, false).await;
     unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
     let mut slots = Vec::new();
     for n in 1..=3 {
@@ -37,7 +37,7 @@ async fn open_cluster_with_hsm_slots(needed: bool) -> TestCluster {
 }
 
 async fn restart_all(cluster: &TestCluster) {
-    (1..=3).for_each(|n| cluster.kill(n));
+    (1..=3).for_each(|n| cluster.kill_node(n));
     for n in 1..=3 {
         cluster.start_node(n).await;
     }
@@ -57,14 +57,14 @@ fn after_a_power_cut_every_node_opens_itself() {
         for n in 1..=3 {
             assert!(wait_for_seal_state(&cluster, n, true).await, "node {n}");
         }
-        assert_eq!(cluster.node(1).unsealer().auto_unseal.hsm_up(), Some(true));
+        assert_eq!(cluster.node(1).unsealer().auto_unseal.last_hsm_probe_succeeded(), Some(true));
     });
 }
 
 #[test]
 fn node_stays_sealed_without_hsm_slot_or_while_hsm_is_down() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized_with_options(&[1, 2], false, false).await;
+        let cluster = TestCluster::start_initialized_with_options(&[1, 2], false, false).await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         add_hsm_slot(&cluster, 1).await.unwrap();
         assert!(matches!(add_hsm_slot(&cluster, 3).await, Err(Error::InvalidRequest(_))), "it has no HSM");
@@ -95,17 +95,17 @@ fn add_slot_returns_existing_slot_of_the_hsm() {
 #[test]
 fn no_custodian_is_asked_to_approve_a_slot_for_an_hsm_that_does_not_work() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized_with_options(&[1], false, false).await;
+        let cluster = TestCluster::start_initialized_with_options(&[1], false, false).await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let node = cluster.node(1);
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::SetApprovalPolicy);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SetApprovalPolicy);
         let policy = ApprovalPolicy::new(2, vec![Operation::AddSlot]).unwrap();
         node.service().set_approval_policy(&ctx, (policy, None)).await.unwrap();
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::AddSlot);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::AddSlot);
         let add_slot = || {
             let idempotency_key =
                 IdempotencyKey::new(RequestId(entropy::draw_fresh(&*node.service().env.entropy).into_bytes()), &[1]);
-            node.unsealer().add_slot(&ctx, (NodeId(1), Some(idempotency_key)))
+            node.unsealer().add_slot_for_own_hsm(&ctx, (NodeId(1), Some(idempotency_key)))
         };
         cluster.hsms[&1].set_disconnected(true);
         assert_eq!(add_slot().await.err(), Some(UnavailableReason::HsmUnavailable.into()));
@@ -122,12 +122,12 @@ fn manually_sealed_node_waits_for_custodians_even_after_restart() {
         for _ in 0..2 {
             runtime::sleep(AUTO_UNSEAL_WAIT).await;
             assert!(!cluster.node(2).is_open());
-            cluster.kill(2);
+            cluster.kill_node(2);
             cluster.start_node(2).await;
         }
         unseal_with_shares(&cluster, &cluster.node(2)).await.unwrap();
         runtime::sleep(AUTO_UNSEAL_WAIT).await;
-        cluster.kill(2);
+        cluster.kill_node(2);
         cluster.start_node(2).await;
         assert!(wait_for_seal_state(&cluster, 2, true).await, "people have opened it since");
     });
@@ -185,15 +185,15 @@ fn custodians_cannot_open_node_whose_required_hsm_is_down() {
 fn hsm_opens_node_that_missed_root_rotation() {
     run_with_paused_clock(async {
         let cluster = open_cluster_with_hsm_slots(false).await;
-        cluster.kill(3);
+        cluster.kill_node(3);
         let node = cluster.node(1);
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::RotateRoot);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::RotateRoot);
         assert_eq!(node.unsealer().rotate_root(&ctx, None).await.map(|(root, _)| root), Ok(2));
         // Otherwise the open nodes would give it the root key.
         runtime::sleep(AUTO_UNSEAL_WAIT).await;
         let third = cluster.start_node(3).await;
         assert!(wait_for_seal_state(&cluster, 3, true).await);
-        third.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        third.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert_eq!(third.service().seal.unsealed_keys().unwrap().root.number(), 2);
     });
 }
@@ -201,10 +201,10 @@ fn hsm_opens_node_that_missed_root_rotation() {
 /// Sets whether both kinds of slots are needed.
 async fn set_require_both_slots(cluster: &TestCluster, both: bool) -> Result<u64, Error> {
     let node = cluster.node(1);
-    let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::RequireSlots);
+    let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::RequireSlots);
     let idempotency_key =
         IdempotencyKey::new(RequestId(entropy::draw_fresh(&*node.service().env.entropy).into_bytes()), &[both.into()]);
-    node.unsealer().require_slots(&ctx, (both, Some(idempotency_key))).await.map(|(root, _)| root)
+    node.unsealer().set_whether_both_slot_kinds_needed(&ctx, (both, Some(idempotency_key))).await.map(|(root, _)| root)
 }
 
 /// The same, with the approval of as many custodians as open the cluster.
@@ -251,12 +251,12 @@ fn with_both_slots_required_last_node_with_working_hsm_cannot_be_retired() {
         assert_eq!(set_require_both_slots_with_approval(&cluster, true).await, Ok(2));
         [1, 2].iter().for_each(|n| cluster.hsms[n].set_disconnected(true));
         let node = cluster.node(1);
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::RetireMember);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::RetireMember);
         let retire = || node.unsealer().retire_member(&ctx, (NodeId(3), None));
         assert_eq!(retire().await.err(), Some(InvalidRequest::LastHsm.into()));
         cluster.hsms[&2].set_disconnected(false);
         // With another working HSM it can be retired: the node may be stolen.
-        cluster.retire_node(3).await;
+        cluster.demote_and_retire_node(3).await;
     });
 }
 
@@ -266,11 +266,12 @@ fn relayed_offer_returns_the_hosts_reason_for_not_opening() {
         let cluster = open_cluster_with_hsm_slots(true).await;
         seal_all(&cluster).await;
         let host = cluster.node(2);
-        host.ledger().read_index(TEST_TIMEOUT).await.unwrap();
-        host.unsealer().host_ceremony(&cluster.admin.identity, &host.ledger().view()).unwrap();
+        host.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
+        host.unsealer().host_ceremony_unless_running(&cluster.admin.identity, &host.ledger().view()).unwrap();
         cluster.hsms[&2].set_disconnected(true);
         runtime::sleep(AUTO_UNSEAL_WAIT).await;
-        let relayed = cluster.node(1).unsealer().relay_offer(NodeId(2), cluster.share_offer(&host, 0)).await;
+        let relayed =
+            cluster.node(1).unsealer().relay_share_offer_to_host(NodeId(2), cluster.build_share_offer(&host, 0)).await;
         assert_eq!(relayed.err(), Some(UnavailableReason::HsmUnavailable.into()));
     });
 }

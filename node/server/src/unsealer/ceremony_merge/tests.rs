@@ -7,22 +7,22 @@ use claviger_env::runtime;
 use std::time::Duration;
 
 /// A custodian offers a share to a node, which begins a ceremony if it hosts none.
-async fn offer_share(cluster: &TestCluster, n: u64, custodian: usize) {
+async fn host_ceremony_and_offer_share(cluster: &TestCluster, n: u64, custodian: usize) {
     let (node, unsealer) = (cluster.node(n), cluster.node(n).unsealer().clone());
     let view = node.ledger().view();
-    unsealer.host_ceremony(&cluster.admin.identity, &view).unwrap();
-    unsealer.accept_share_and_try_open(&cluster.share_offer(&node, custodian), &view).await.unwrap();
+    unsealer.host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();
+    unsealer.accept_share_and_try_open(&cluster.build_share_offer(&node, custodian), &view).await.unwrap();
 }
 
 #[test]
 fn shares_offered_to_partitioned_nodes_open_cluster_after_partition_heals() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         // Reads still work, but this node does not learn of the other ceremony.
         cluster.network_state.discovery_only.lock().insert(3);
-        offer_share(&cluster, 2, 0).await;
+        host_ceremony_and_offer_share(&cluster, 2, 0).await;
         runtime::sleep(Duration::from_secs(1)).await;
-        offer_share(&cluster, 3, 1).await;
+        host_ceremony_and_offer_share(&cluster, 3, 1).await;
         assert!((1..=3).all(|n| !cluster.node(n).is_open()));
         cluster.network_state.discovery_only.lock().clear();
         for n in 1..=3 {
@@ -36,12 +36,12 @@ fn shares_offered_to_partitioned_nodes_open_cluster_after_partition_heals() {
 
 /// Two custodians offer shares at two nodes that cannot reach each other at first. `stay`: whether each share must stay there.
 async fn cluster_with_two_ceremonies(stay: [bool; 2]) -> TestCluster {
-    let cluster = TestCluster::initialized().await;
+    let cluster = TestCluster::start_initialized_and_sealed().await;
     cluster.network_state.discovery_only.lock().insert(3);
     for (custodian, stays) in stay.into_iter().enumerate() {
         let node = cluster.node(2 + custodian as u64);
-        node.unsealer().host_ceremony(&cluster.admin.identity, &node.ledger().view()).unwrap();
-        let offer = cluster.share_offer_with_stay_flag(&node, custodian, stays);
+        node.unsealer().host_ceremony_unless_running(&cluster.admin.identity, &node.ledger().view()).unwrap();
+        let offer = cluster.build_share_offer_with_stay_flag(&node, custodian, stays);
         node.unsealer().accept_share_and_try_open(&offer, &node.ledger().view()).await.unwrap();
         runtime::sleep(Duration::from_secs(1)).await;
     }
@@ -69,13 +69,13 @@ fn movable_shares_join_the_ceremony_with_pinned_shares() {
 fn pinned_shares_are_dropped_when_cluster_is_opened_elsewhere() {
     run_with_paused_clock(async {
         let cluster = cluster_with_two_ceremonies([true, true]).await;
-        offer_share(&cluster, 2, 1).await;
+        host_ceremony_and_offer_share(&cluster, 2, 1).await;
         assert!((1..=3).all(|n| cluster.node(n).is_open()));
         let first = cluster.seal_node_manually(1).await;
         runtime::sleep(Duration::from_secs(10)).await;
-        offer_share(&cluster, 3, 2).await;
+        host_ceremony_and_offer_share(&cluster, 3, 2).await;
         assert!(!first.is_open(), "one custodian has come since");
-        offer_share(&cluster, 3, 1).await;
+        host_ceremony_and_offer_share(&cluster, 3, 1).await;
         assert!(first.is_open());
     });
 }
@@ -84,24 +84,24 @@ fn pinned_shares_are_dropped_when_cluster_is_opened_elsewhere() {
 #[test]
 fn manually_sealed_node_is_not_opened_by_shares_offered_before_the_seal() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
-        cluster.kill(3);
+        cluster.kill_node(3);
         let third = cluster.start_node(3).await;
-        third.ledger().read_index(TEST_TIMEOUT).await.unwrap();
-        offer_share(&cluster, 3, 0).await;
+        third.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
+        host_ceremony_and_offer_share(&cluster, 3, 0).await;
         let first = cluster.seal_node_manually(1).await;
         cluster.seal_node_manually(2).await;
         // Longer than a request may travel: shares are assumed to be older by that much.
         runtime::sleep(TEST_TIMEOUT).await;
-        offer_share(&cluster, 3, 1).await;
+        host_ceremony_and_offer_share(&cluster, 3, 1).await;
         assert!(third.is_open() && !first.is_open() && !cluster.node(2).is_open());
-        cluster.kill(2);
+        cluster.kill_node(2);
         let second = cluster.start_node(2).await;
         runtime::sleep(TEST_TIMEOUT).await;
         assert!(!first.is_open() && !second.is_open(), "nor when it has started again");
-        offer_share(&cluster, 3, 0).await;
-        offer_share(&cluster, 3, 2).await;
+        host_ceremony_and_offer_share(&cluster, 3, 0).await;
+        host_ceremony_and_offer_share(&cluster, 3, 2).await;
         assert!(first.is_open() && second.is_open());
     });
 }
@@ -109,11 +109,11 @@ fn manually_sealed_node_is_not_opened_by_shares_offered_before_the_seal() {
 #[test]
 fn sealing_a_sealed_node_again_keeps_its_ceremony() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         let first = cluster.seal_node_manually(1).await;
-        offer_share(&cluster, 1, 0).await;
+        host_ceremony_and_offer_share(&cluster, 1, 0).await;
         cluster.seal_node_manually(1).await;
-        offer_share(&cluster, 1, 1).await;
+        host_ceremony_and_offer_share(&cluster, 1, 1).await;
         assert!(first.is_open());
     });
 }
@@ -121,16 +121,17 @@ fn sealing_a_sealed_node_again_keeps_its_ceremony() {
 /// The first node has a share, but can accept no other, because its HSM no longer answers. Before that, the nodes in `seals` are sealed by
 /// an operator.
 async fn cluster_with_stuck_ceremony(seals: &[u64]) -> TestCluster {
-    let cluster = TestCluster::initialized_with_options(&[1], true, false).await;
+    let cluster = TestCluster::start_initialized_with_options(&[1], true, false).await;
     let (first, view) = (cluster.node(1), cluster.node(1).ledger().view());
-    offer_share(&cluster, 1, 0).await;
+    host_ceremony_and_offer_share(&cluster, 1, 0).await;
     for n in seals {
         cluster.seal_node_manually(*n).await;
     }
     cluster.hsms[&1].set_disconnected(true);
     // Until the node has noticed.
     runtime::sleep(TEST_TIMEOUT).await;
-    let refused = first.unsealer().accept_share_and_try_open(&cluster.share_offer(&first, 1), &view).await.unwrap_err();
+    let refused =
+        first.unsealer().accept_share_and_try_open(&cluster.build_share_offer(&first, 1), &view).await.unwrap_err();
     assert_eq!(refused, UnavailableReason::HsmUnavailable.into());
     cluster
 }
@@ -153,7 +154,7 @@ fn a_ceremony_is_found_again_when_its_host_can_open_again() {
 fn stuck_ceremony_forwards_its_shares_to_another_node() {
     run_with_paused_clock(async {
         let cluster = cluster_with_stuck_ceremony(&[]).await;
-        offer_share(&cluster, 2, 1).await;
+        host_ceremony_and_offer_share(&cluster, 2, 1).await;
         for n in 2..=3 {
             let mut open = cluster.node(n).service().seal.subscribe();
             let opened = runtime::timeout(TEST_TIMEOUT, open.wait_for(|open| open.then_some(()))).await;
@@ -167,10 +168,10 @@ fn stuck_ceremony_forwards_its_shares_to_another_node() {
 fn shares_are_not_forwarded_to_node_sealed_after_they_were_offered() {
     run_with_paused_clock(async {
         let cluster = cluster_with_stuck_ceremony(&[2]).await;
-        offer_share(&cluster, 2, 1).await;
+        host_ceremony_and_offer_share(&cluster, 2, 1).await;
         runtime::sleep(TEST_TIMEOUT).await;
         assert!(!cluster.node(2).is_open(), "one custodian has come since");
-        offer_share(&cluster, 2, 2).await;
+        host_ceremony_and_offer_share(&cluster, 2, 2).await;
         assert!(cluster.node(2).is_open());
     });
 }
@@ -179,11 +180,11 @@ fn shares_are_not_forwarded_to_node_sealed_after_they_were_offered() {
 #[test]
 fn reported_progress_needs_a_signature_of_each_custodian() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        offer_share(&cluster, 2, 0).await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        host_ceremony_and_offer_share(&cluster, 2, 0).await;
         let found = cluster.node(1).unsealer().find_waiting_ceremony().await.unwrap().unwrap();
         assert_eq!(found.progress.accepted.len(), 1);
-        let custodians = cluster.node(1).service().custodians(&cluster.node(1).ledger().view()).unwrap();
+        let custodians = cluster.node(1).service().read_custodians_record(&cluster.node(1).ledger().view()).unwrap();
         let mut presented = cluster.node(2).unsealer().ceremony.lock().as_ref().unwrap().presented_shares();
         presented.push(PresentedShare { index: 2, ..presented[0].clone() });
         assert!(CeremonyProgress::from_reported_shares(&found.signed_key.key, &custodians, &presented[..1]).is_some());
@@ -196,12 +197,12 @@ fn reported_progress_needs_a_signature_of_each_custodian() {
 #[test]
 fn shares_are_not_forwarded_to_an_empty_ceremony() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         let (second, view) = (cluster.node(2), cluster.node(2).ledger().view());
-        second.unsealer().host_ceremony(&cluster.admin.identity, &view).unwrap();
+        second.unsealer().host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();
         runtime::sleep(Duration::from_secs(1)).await;
-        offer_share(&cluster, 3, 1).await;
-        let mut passed = cluster.share_offer(&second, 1);
+        host_ceremony_and_offer_share(&cluster, 3, 1).await;
+        let mut passed = cluster.build_share_offer(&second, 1);
         passed.passed_on = Some(Duration::ZERO);
         let refused = second.unsealer().accept_share_and_try_open(&passed, &view).await.unwrap_err();
         assert_eq!(
@@ -211,8 +212,8 @@ fn shares_are_not_forwarded_to_an_empty_ceremony() {
         );
         runtime::sleep(Duration::from_secs(10)).await;
         assert_eq!(cluster.node(3).unsealer().hosted_ceremony_progress().unwrap().accepted.len(), 1);
-        offer_share(&cluster, 2, 0).await;
-        let again = second.unsealer().accept_share_and_try_open(&cluster.share_offer(&second, 0), &view).await;
+        host_ceremony_and_offer_share(&cluster, 2, 0).await;
+        let again = second.unsealer().accept_share_and_try_open(&cluster.build_share_offer(&second, 0), &view).await;
         assert!(
             matches!(again, Err(Error::InvalidRequest(InvalidRequest::Share(why))) if why.reason == ShareRefusalReason::Duplicate)
         );
@@ -222,12 +223,12 @@ fn shares_are_not_forwarded_to_an_empty_ceremony() {
 #[test]
 fn share_offered_after_the_last_one_is_reported_as_not_needed() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         let (node, view) = (cluster.node(2), cluster.node(2).ledger().view());
-        offer_share(&cluster, 2, 0).await;
+        host_ceremony_and_offer_share(&cluster, 2, 0).await;
         // Sent before another share is accepted.
-        let late = cluster.share_offer(&node, 2);
-        offer_share(&cluster, 2, 1).await;
+        let late = cluster.build_share_offer(&node, 2);
+        host_ceremony_and_offer_share(&cluster, 2, 1).await;
         assert!(node.is_open());
         let refused = node.unsealer().accept_share_and_try_open(&late, &view).await.unwrap_err();
         let Error::InvalidRequest(error) = refused else { panic!("{refused:?}") };
@@ -238,12 +239,12 @@ fn share_offered_after_the_last_one_is_reported_as_not_needed() {
 #[test]
 fn shares_are_wiped_when_ceremony_expires() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        offer_share(&cluster, 2, 0).await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        host_ceremony_and_offer_share(&cluster, 2, 0).await;
         let unsealer = cluster.node(2).unsealer().clone();
         // An hour of their heartbeats would take minutes to simulate.
-        cluster.kill(1);
-        cluster.kill(3);
+        cluster.kill_node(1);
+        cluster.kill_node(3);
         runtime::sleep(Duration::from_millis(CEREMONY_MS) - TEST_TIMEOUT).await;
         assert!(unsealer.ceremony.lock().is_some());
         runtime::sleep(2 * TEST_TIMEOUT).await;

@@ -11,7 +11,7 @@ use claviger_env::runtime;
 #[test]
 fn unreachable_peer_is_opened_when_it_becomes_reachable() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         cluster.set_cut_off_nodes(&[3]);
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let third = cluster.node(3);
@@ -26,10 +26,10 @@ fn unreachable_peer_is_opened_when_it_becomes_reachable() {
 #[test]
 fn node_started_after_the_ceremony_stays_sealed() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         cluster.set_cut_off_nodes(&[3]);
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
-        cluster.kill(3);
+        cluster.kill_node(3);
         runtime::sleep(2 * START_GRACE).await;
         let third = cluster.start_node(3).await;
         cluster.set_cut_off_nodes(&[]);
@@ -42,17 +42,17 @@ fn node_started_after_the_ceremony_stays_sealed() {
 #[test]
 fn retired_member_gets_no_root_key_from_ongoing_retries() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let node = cluster.node(1);
         let (unsealer, lineage) = (node.unsealer(), node.ledger().lineage().unwrap());
-        let third = unsealer.other_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
-        let public = KemSecret::from_seed(Secret32::copy_from(&[7; 32]).unwrap()).public();
+        let third = unsealer.other_active_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
+        let public = KemSecret::from_seed(Secret32::copy_from(&[7; 32]).unwrap()).public_key();
         let key = OneTimeKey { lineage, to: NodeId(3), seal_epoch: 0, nonce: [1; 32], public };
-        assert!(unsealer.seal_root_for_member(&third, &key, TransferReason::MissedRoot).is_ok());
-        cluster.retire_node(3).await;
+        assert!(unsealer.encrypt_root_for_member(&third, &key, TransferReason::MissedRoot).is_ok());
+        cluster.demote_and_retire_node(3).await;
         assert_eq!(
-            unsealer.seal_root_for_member(&third, &key, TransferReason::MissedRoot).err().as_deref(),
+            unsealer.encrypt_root_for_member(&third, &key, TransferReason::MissedRoot).err().as_deref(),
             Some("it has left the cluster")
         );
     });

@@ -2,13 +2,13 @@
 
 mod region;
 
-use super::{RecoveryConsentRequest, RecoveryRequest, RecoveryStatus, is_quorum};
+use super::{RecoveryConsentRequest, RecoveryRequest, RecoveryStatus, is_majority_of_every_voter_set};
 use crate::InitRequest;
 use crate::node::{LedgerEnv, Node};
 use crate::test_cluster::{
-    TEST_TIMEOUT, TestCluster, TestPerson, identity_key, run_with_paused_clock, unseal_with_shares,
+    TEST_TIMEOUT, TestCluster, TestPerson, deterministic_signing_key, run_with_paused_clock, unseal_with_shares,
 };
-use crate::unsealer::resharing::tests::consent_without_activating;
+use crate::unsealer::resharing::tests::reshare_and_consent_without_activating;
 use claviger_core::custody::ceremony::ShareRefusalReason;
 use claviger_core::custody::key_slot::SlotKind;
 use claviger_core::decide;
@@ -43,28 +43,28 @@ fn refusal_message<T>(answer: Result<T, Error>) -> &'static str {
 impl TestCluster {
     async fn begin_recovery(&self, n: u64) -> Result<RecoveryStatus, Error> {
         let node = self.node(n);
-        let ctx = node.service().request_context(Some(&self.admin.der), Operation::BeginRecovery);
+        let ctx = node.service().begin_request_for_certificate(Some(&self.admin.der), Operation::BeginRecovery);
         node.unsealer().begin_recovery(&ctx, RecoveryRequest::default()).await
     }
 
-    /// As [`TestCluster::begins`], with nodes that stay.
+    /// As [`TestCluster::begin_recovery`], with nodes that stay.
     async fn begin_recovery_with_staying(&self, n: u64, stay: &[u64]) -> Result<RecoveryStatus, Error> {
         let node = self.node(n);
-        let ctx = node.service().request_context(Some(&self.admin.der), Operation::BeginRecovery);
+        let ctx = node.service().begin_request_for_certificate(Some(&self.admin.der), Operation::BeginRecovery);
         let stay = stay.iter().copied().map(NodeId).collect();
         node.unsealer().begin_recovery(&ctx, RecoveryRequest { stay, ..RecoveryRequest::default() }).await
     }
 
     async fn begin_rehearsal(&self, n: u64) -> Result<RecoveryStatus, Error> {
         let node = self.node(n);
-        let ctx = node.service().request_context(Some(&self.admin.der), Operation::BeginRecovery);
+        let ctx = node.service().begin_request_for_certificate(Some(&self.admin.der), Operation::BeginRecovery);
         node.unsealer().begin_restore_rehearsal(&ctx).await
     }
 
     async fn get_recovery(&self, n: u64) -> Result<RecoveryStatus, Error> {
         let node = self.node(n);
-        let ctx = node.service().request_context(Some(&self.admin.der), Operation::GetRecovery);
-        node.unsealer().get_recovery(&ctx, ()).await
+        let ctx = node.service().begin_request_for_certificate(Some(&self.admin.der), Operation::GetRecovery);
+        node.unsealer().get_pending_recovery_status(&ctx, ()).await
     }
 
     /// A custodian signs the mandate that the node has requested.
@@ -73,23 +73,23 @@ impl TestCluster {
         let mandate = recovery.gathering.mandate();
         let req =
             RecoveryConsentRequest { mandate: mandate.digest(), consent: who.sign_consent(&mandate.digest(), share) };
-        let ctx = node.service().request_context(Some(&who.der), Operation::ConsentToRecovery);
+        let ctx = node.service().begin_request_for_certificate(Some(&who.der), Operation::ConsentToRecovery);
         node.unsealer().consent_to_recovery(&ctx, req).await
     }
 
     /// Node 1 gets its mandate and restarts.
-    async fn restart_first_node_with_mandate(&self) -> Arc<Node> {
-        self.restart_with_mandate(1).await
+    async fn isolate_node_1_and_restart_with_mandate(&self) -> Arc<Node> {
+        self.isolate_and_restart_with_mandate(1).await
     }
 
     /// Node `n` gets its mandate and restarts.
-    async fn restart_with_mandate(&self, n: u64) -> Arc<Node> {
+    async fn isolate_and_restart_with_mandate(&self, n: u64) -> Arc<Node> {
         self.set_cut_off_nodes(&[n]);
         let recovery = self.begin_recovery(n).await.unwrap();
         self.sign_mandate(n, 0, &recovery).await.unwrap();
         assert!(self.sign_mandate(n, 1, &recovery).await.unwrap().is_complete);
         assert!(self.node(n).wait_for_exit().await.reason.contains("the custodians have given their mandate"));
-        self.kill(n);
+        self.kill_node(n);
         let node = self.start_node(n).await;
         assert!(node.ledger().pending_mandate().is_some());
         node
@@ -104,7 +104,7 @@ impl TestCluster {
 #[test]
 fn mandate_signatures_are_refused_once_most_voters_answer_again() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         assert!(refusal_message(cluster.begin_recovery(1).await).contains("still answer"));
         cluster.set_cut_off_nodes(&[1]);
         let recovery = cluster.begin_recovery(1).await.unwrap();
@@ -135,14 +135,14 @@ fn mandate_signatures_are_refused_once_most_voters_answer_again() {
 #[test]
 fn no_generation_begins_when_most_voters_answer_again() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        let node = cluster.restart_first_node_with_mandate().await;
-        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let node = cluster.isolate_node_1_and_restart_with_mandate().await;
+        node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         cluster.set_cut_off_nodes(&[]);
         assert!(refusal_message(unseal_with_shares(&cluster, &node).await).contains("still answer"));
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (1, false));
         let other = cluster.node(2);
-        other.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        other.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert_eq!(other.ledger().config_chain().generation(), 1, "most voters go on without it");
         cluster.set_cut_off_nodes(&[1]);
         unseal_with_shares(&cluster, &node).await.unwrap();
@@ -154,30 +154,32 @@ fn no_generation_begins_when_most_voters_answer_again() {
 #[test]
 fn mandate_signed_with_replaced_shares_can_be_superseded() {
     run_with_paused_clock(async {
-        let mut cluster = TestCluster::initialized().await;
+        let mut cluster = TestCluster::start_initialized_and_sealed().await;
         let last = cluster.leader();
         let node = cluster.node(last);
         unseal_with_shares(&cluster, &node).await.unwrap();
-        let dealt = consent_without_activating(&cluster, &node).await;
+        let dealt = reshare_and_consent_without_activating(&cluster, &node).await;
         let (service, unsealer) = (node.service(), node.unsealer());
-        let next = unsealer.distribute_next_root(None).await.unwrap();
+        let next = unsealer.generate_and_distribute_next_root(None).await.unwrap();
         let swap = {
             let (opened, view) = (service.seal.unsealed_keys().unwrap(), node.ledger().view());
             let txn_ctx = opened.txn_ctx(&view, service.env.clock.now());
-            decide::finish_resharing(&txn_ctx, &next, &mut entropy::new_drbg(&*service.env.entropy)).unwrap().unwrap()
+            decide::finish_resharing_if_complete(&txn_ctx, &next, &mut entropy::new_drbg(&*service.env.entropy))
+                .unwrap()
+                .unwrap()
         };
         cluster.set_cut_off_nodes(&[last]);
-        assert!(service.try_commit_internal(swap).await.is_err(), "nobody confirms it");
+        assert!(service.try_commit_once(swap).await.is_err(), "nobody confirms it");
         drop(node);
-        let node = cluster.restart_with_mandate(last).await;
-        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        let node = cluster.isolate_and_restart_with_mandate(last).await;
+        node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         cluster.shares = dealt.shares;
         assert!(refusal_message(unseal_with_shares(&cluster, &node).await).contains("a mandate that follows"));
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (1, false));
         drop(node);
-        let node = cluster.restart_with_mandate(last).await;
+        let node = cluster.isolate_and_restart_with_mandate(last).await;
         assert!(refusal_message(cluster.begin_recovery(last).await).contains("open it"), "it has a good one now");
-        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         unseal_with_shares(&cluster, &node).await.unwrap();
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (2, true));
     });
@@ -186,9 +188,9 @@ fn mandate_signed_with_replaced_shares_can_be_superseded() {
 #[test]
 fn there_is_no_second_survivor_where_the_first_one_can_be_reached() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        let first = cluster.restart_first_node_with_mandate().await;
-        cluster.kill(3);
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let first = cluster.isolate_node_1_and_restart_with_mandate().await;
+        cluster.kill_node(3);
         cluster.set_cut_off_nodes(&[]);
         assert!(refusal_message(cluster.begin_recovery(2).await).contains("has a mandate already"));
         cluster.set_cut_off_nodes(&[1]);
@@ -199,18 +201,18 @@ fn there_is_no_second_survivor_where_the_first_one_can_be_reached() {
         let recovery = cluster.begin_recovery(2).await.unwrap();
         cluster.sign_mandate(2, 0, &recovery).await.unwrap();
         assert!(cluster.sign_mandate(2, 1, &recovery).await.unwrap().is_complete);
-        cluster.kill(2);
+        cluster.kill_node(2);
         let second = cluster.start_node(2).await;
-        second.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        second.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         cluster.set_cut_off_nodes(&[]);
-        first.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        first.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         for node in [&first, &second] {
             assert!(refusal_message(unseal_with_shares(&cluster, node).await).contains("has a mandate already"));
         }
-        cluster.kill(2);
+        cluster.kill_node(2);
         unseal_with_shares(&cluster, &first).await.unwrap();
         let second = cluster.start_node(2).await;
-        second.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        second.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert!(refusal_message(unseal_with_shares(&cluster, &second).await).contains("belongs to a later generation"));
         assert_eq!(second.ledger().config_chain().generation(), 1);
     });
@@ -219,9 +221,9 @@ fn there_is_no_second_survivor_where_the_first_one_can_be_reached() {
 #[test]
 fn recovering_node_answers_only_discovery_frames() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        let node = cluster.restart_first_node_with_mandate().await;
-        let from = PeerCertificate { key: identity_key(2).public_key(), claimed_id: NodeId(2) };
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let node = cluster.isolate_node_1_and_restart_with_mandate().await;
+        let from = PeerCertificate { key: deterministic_signing_key(2).public_key(), claimed_id: NodeId(2) };
         for kind in FrameKind::ALL {
             let response = node.peer_listener().handle(from, Frame { kind, body: bytes::Bytes::new() }).await;
             let refused = response.is_err_and(|error| error.contains("continues alone"));
@@ -233,17 +235,17 @@ fn recovering_node_answers_only_discovery_frames() {
 #[test]
 fn opening_continues_after_caller_of_last_share_disconnects() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        let node = cluster.restart_first_node_with_mandate().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let node = cluster.isolate_node_1_and_restart_with_mandate().await;
         let (service, unsealer) = (node.service(), node.unsealer());
-        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         let view = node.ledger().view();
-        unsealer.host_ceremony(&cluster.admin.identity, &view).unwrap();
-        unsealer.accept_share_and_try_open(&cluster.share_offer(&node, 0), &view).await.unwrap();
-        let last = cluster.share_offer(&node, 1);
+        unsealer.host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();
+        unsealer.accept_share_and_try_open(&cluster.build_share_offer(&node, 0), &view).await.unwrap();
+        let last = cluster.build_share_offer(&node, 1);
         {
             let mut call = Box::pin(unsealer.accept_share_and_try_open(&last, &view));
-            let taken = || unsealer.ceremony.lock().as_ref().unwrap().is_over(service.env.clock.now());
+            let taken = || unsealer.ceremony.lock().as_ref().unwrap().is_expired_or_complete(service.env.clock.now());
             let until = runtime::now() + TEST_TIMEOUT;
             while !taken() {
                 assert!(until.remaining() > Duration::ZERO, "the share is not taken");
@@ -260,14 +262,14 @@ fn opening_continues_after_caller_of_last_share_disconnects() {
 }
 
 /// Node 3 has a new disk, and a snapshot of the present cluster.
-async fn cluster_with_restored_node() -> (TestCluster, Arc<Node>, RestoredSnapshot) {
-    let cluster = TestCluster::initialized().await;
+async fn cluster_with_snapshot_on_wiped_node_3() -> (TestCluster, Arc<Node>, RestoredSnapshot) {
+    let cluster = TestCluster::start_initialized_and_sealed().await;
     let (ledger, proof) = (cluster.node(1).ledger().clone(), cluster.node(1).ledger().cluster_proof().unwrap());
     let restored = RestoredSnapshot {
         header: ledger.export_snapshot().unwrap().unwrap().header().clone(),
         chain: (*ledger.config_chain()).clone(),
         configs: proof.configs,
-        custodians: cluster.node(1).service().custodians(&ledger.view()).unwrap(),
+        custodians: cluster.node(1).service().read_custodians_record(&ledger.view()).unwrap(),
         slots: decide::read_slots(&ledger.view()).unwrap(),
         audit_heads: proof.audit_heads,
     };
@@ -275,7 +277,7 @@ async fn cluster_with_restored_node() -> (TestCluster, Arc<Node>, RestoredSnapsh
         envs: [(3, LedgerEnv { disk: Arc::new(MemoryDisk::default()), ..cluster.envs[&3].clone() })].into(),
         ..cluster
     };
-    new.kill(3);
+    new.kill_node(3);
     let node = new.start_node(3).await;
     *node.unsealer().restored.lock() = Some(restored.clone());
     (new, node, restored)
@@ -283,15 +285,15 @@ async fn cluster_with_restored_node() -> (TestCluster, Arc<Node>, RestoredSnapsh
 
 /// Node 9 runs on a new host, with the snapshot that node 1 has saved.
 async fn cluster_with_snapshot_on_new_host() -> TestCluster {
-    let mut cluster = TestCluster::initialized().await;
-    cluster.add_host(9);
+    let mut cluster = TestCluster::start_initialized_and_sealed().await;
+    cluster.add_empty_host_without_node(9);
     let (saving, restoring) = (cluster.node(1).service().clone(), cluster.start_node(9).await.service().clone());
-    let ctx = saving.request_context(Some(&cluster.admin.der), Operation::SaveSnapshot);
-    let mut file = saving.save_snapshot(&ctx, ()).await.unwrap();
+    let ctx = saving.begin_request_for_certificate(Some(&cluster.admin.der), Operation::SaveSnapshot);
+    let mut file = saving.begin_snapshot_export(&ctx, ()).await.unwrap();
     let pieces = std::iter::from_fn(|| file.next_piece().unwrap()).map(|piece| Ok(piece.into()));
     let pieces: Vec<Result<bytes::Bytes, Error>> = pieces.collect();
-    let ctx = restoring.request_context(Some(&cluster.admin.der), Operation::RestoreSnapshot);
-    cluster.node(9).unsealer().restore_snapshot(&ctx, stream::iter(pieces)).await.unwrap();
+    let ctx = restoring.begin_request_for_certificate(Some(&cluster.admin.der), Operation::RestoreSnapshot);
+    cluster.node(9).unsealer().stage_snapshot_for_recovery(&ctx, stream::iter(pieces)).await.unwrap();
     cluster
 }
 
@@ -313,7 +315,7 @@ fn refuses_to_rehearse_a_restore_where_the_cluster_can_be_reached() {
     run_with_paused_clock(async {
         let cluster = cluster_with_snapshot_on_new_host().await;
         assert!(refusal_message(cluster.begin_rehearsal(1).await).contains("no snapshot to rehearse with"));
-        (2..=3).for_each(|n| cluster.kill(n));
+        (2..=3).for_each(|n| cluster.kill_node(n));
         assert!(
             refusal_message(cluster.begin_rehearsal(9).await).contains("belongs to the real cluster"),
             "one node is enough"
@@ -340,11 +342,11 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
         cluster.sign_mandate(9, 0, &recovery).await.unwrap();
         assert!(cluster.sign_mandate(9, 1, &recovery).await.unwrap().is_complete);
         cluster.node(9).wait_for_exit().await;
-        cluster.kill(9);
+        cluster.kill_node(9);
         let node = cluster.start_node(9).await;
-        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert!(refusal_message(cluster.begin_rehearsal(9).await).contains("has its mandate already: open it"));
-        let from = PeerCertificate { key: identity_key(1).public_key(), claimed_id: NodeId(1) };
+        let from = PeerCertificate { key: deterministic_signing_key(1).public_key(), claimed_id: NodeId(1) };
         let assert_refuses_all_frames = async || {
             for kind in FrameKind::ALL {
                 let response = node.peer_listener().handle(from, Frame { kind, body: bytes::Bytes::new() }).await;
@@ -355,11 +357,12 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
         unseal_with_shares(&cluster, &node).await.unwrap();
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (2, true));
         assert_refuses_all_frames().await;
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::SaveSnapshot);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SaveSnapshot);
         assert!(
-            refusal_message(node.service().save_snapshot(&ctx, ()).await.map(drop)).contains("save the real cluster")
+            refusal_message(node.service().begin_snapshot_export(&ctx, ()).await.map(drop))
+                .contains("save the real cluster")
         );
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::CreateJoinTicket);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::CreateJoinTicket);
         let req = decide::JoinTicketRequest { node: NodeId(10), good_for_ms: 60_000 };
         let ticket = node.membership().create_join_ticket(&ctx, (req, None)).await;
         assert!(refusal_message(ticket).contains("takes no changes"));
@@ -374,13 +377,13 @@ fn rehearsal_node_refuses_peers_and_exits_when_it_reaches_real_cluster() {
 #[test]
 fn no_mandate_is_requested_for_snapshot_that_needs_a_missing_hsm() {
     run_with_paused_clock(async {
-        let (cluster, node, mut restored) = cluster_with_restored_node().await;
+        let (cluster, node, mut restored) = cluster_with_snapshot_on_wiped_node_3().await;
         let mut of_hsm = restored.slots[0].clone();
         (of_hsm.number, of_hsm.holds_half) = (2, true);
         of_hsm.kind = SlotKind::Hsm { node: NodeId(1), seal_epoch: 0 };
         restored.slots.push(of_hsm);
         *node.unsealer().restored.lock() = Some(restored);
-        (1..=2).for_each(|n| cluster.kill(n));
+        (1..=2).for_each(|n| cluster.kill_node(n));
         assert_eq!(
             node.unsealer().find_recoverable_state(&BTreeSet::new()).await.map(drop),
             Err(UnavailableReason::WithoutHsm.into())
@@ -391,7 +394,7 @@ fn no_mandate_is_requested_for_snapshot_that_needs_a_missing_hsm() {
 #[test]
 fn node_with_restored_snapshot_refuses_initialization() {
     run_with_paused_clock(async {
-        let (new, node, _) = cluster_with_restored_node().await;
+        let (new, node, _) = cluster_with_snapshot_on_wiped_node_3().await;
         let req = || InitRequest {
             threshold: 2,
             custodians: new.custodians.iter().map(TestPerson::custodian_keys).collect(),
@@ -400,11 +403,14 @@ fn node_with_restored_snapshot_refuses_initialization() {
             allow_unproven_shares: true,
             approvals: None,
         };
-        assert!(refusal_message(node.init(req()).await.map(drop)).contains("a node that holds no restored snapshot"));
+        assert!(
+            refusal_message(node.init_cluster_without_caller(req()).await.map(drop))
+                .contains("a node that holds no restored snapshot")
+        );
         let enrol = peer::Enrol { cluster: "test".into(), region: "here".into(), nonce: vec![1; 32].into() };
         let body = peer::FoundRequest { step: Some(peer::found_request::Step::Enrol(enrol)) }.encode_to_vec();
         let send_init_frame = |body: Vec<u8>| {
-            let from = PeerCertificate { key: identity_key(2).public_key(), claimed_id: NodeId(2) };
+            let from = PeerCertificate { key: deterministic_signing_key(2).public_key(), claimed_id: NodeId(2) };
             node.peer_listener().handle(from, Frame { kind: FrameKind::Init, body: body.into() })
         };
         assert!(send_init_frame(body.clone()).await.unwrap_err().contains("a restored snapshot"));
@@ -416,11 +422,11 @@ fn node_with_restored_snapshot_refuses_initialization() {
 #[test]
 fn node_behind_its_config_chain_requests_no_mandate() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         cluster.network_state.discovery_only.lock().insert(3);
         let first = cluster.node(1);
         unseal_with_shares(&cluster, &first).await.unwrap();
-        let ctx = first.service().request_context(Some(&cluster.admin.der), Operation::SealAll);
+        let ctx = first.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SealAll);
         first.unsealer().seal_all(&ctx, ()).await.unwrap();
         let behind = cluster.node(3);
         let until = runtime::now() + TEST_TIMEOUT;
@@ -430,15 +436,15 @@ fn node_behind_its_config_chain_requests_no_mandate() {
         }
         cluster.set_cut_off_nodes(&[3]);
         assert!(refusal_message(cluster.begin_recovery(3).await).contains("changes that this node does not have"));
-        cluster.kill(3);
+        cluster.kill_node(3);
         cluster.start_node(3).await;
         assert!(cluster.begin_recovery(3).await.is_ok(), "whoever told it is lost, and it is started again");
     });
 }
 
 /// Restarts node 1 without its audit log.
-async fn restart_without_audit_log(cluster: &TestCluster) -> Arc<Node> {
-    cluster.kill(1);
+async fn restart_node_1_without_audit_log(cluster: &TestCluster) -> Arc<Node> {
+    cluster.kill_node(1);
     let disk = &cluster.envs[&1].disk;
     for file in disk.list_files().unwrap().iter().filter(|name| name.starts_with("audit-")) {
         disk.remove_file(file).unwrap();
@@ -453,12 +459,12 @@ fn is_audit_log_lost_error<T>(answer: Result<T, Error>) -> bool {
 #[test]
 fn node_without_its_audit_log_requests_no_mandate() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         cluster.wait_for_audit_heads().await;
         cluster.set_cut_off_nodes(&[1]);
         assert!(cluster.begin_recovery(1).await.is_ok());
-        restart_without_audit_log(&cluster).await;
+        restart_node_1_without_audit_log(&cluster).await;
         assert!(is_audit_log_lost_error(cluster.begin_recovery(1).await));
     });
 }
@@ -466,12 +472,12 @@ fn node_without_its_audit_log_requests_no_mandate() {
 #[test]
 fn node_without_its_audit_log_begins_no_generation() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         cluster.wait_for_audit_heads().await;
-        cluster.restart_first_node_with_mandate().await;
-        let node = restart_without_audit_log(&cluster).await;
-        node.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        cluster.isolate_node_1_and_restart_with_mandate().await;
+        let node = restart_node_1_without_audit_log(&cluster).await;
+        node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert!(is_audit_log_lost_error(unseal_with_shares(&cluster, &node).await));
         assert_eq!((node.ledger().config_chain().generation(), node.ledger().pending_mandate().is_some()), (1, true));
     });
@@ -480,16 +486,16 @@ fn node_without_its_audit_log_begins_no_generation() {
 #[test]
 fn returning_voter_blocks_recovery_until_it_is_gone() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        let node = cluster.restart_first_node_with_mandate().await;
-        cluster.kill(3);
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let node = cluster.isolate_node_1_and_restart_with_mandate().await;
+        cluster.kill_node(3);
         cluster.set_cut_off_nodes(&[]);
         assert!(refusal_message(cluster.begin_recovery(2).await).contains("has a mandate already"));
         assert!(
             refusal_message(unseal_with_shares(&cluster, &node).await)
                 .contains("has come back, and may have found other voters")
         );
-        cluster.kill(2);
+        cluster.kill_node(2);
         unseal_with_shares(&cluster, &node).await.unwrap();
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (2, true));
     });
@@ -498,17 +504,17 @@ fn returning_voter_blocks_recovery_until_it_is_gone() {
 #[test]
 fn returning_node_with_longer_log_blocks_recovery() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
-        let node = cluster.restart_first_node_with_mandate().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        let node = cluster.isolate_node_1_and_restart_with_mandate().await;
         let first = cluster.node(2);
         unseal_with_shares(&cluster, &first).await.unwrap();
-        let ctx = first.service().request_context(Some(&cluster.admin.der), Operation::SealAll);
+        let ctx = first.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SealAll);
         first.unsealer().seal_all(&ctx, ()).await.unwrap();
-        cluster.kill(3);
+        cluster.kill_node(3);
         cluster.set_cut_off_nodes(&[]);
         assert!(refusal_message(unseal_with_shares(&cluster, &node).await).contains("has a longer log"));
         assert_eq!(node.ledger().config_chain().generation(), 1);
-        cluster.kill(1);
+        cluster.kill_node(1);
         assert!(cluster.begin_recovery(2).await.is_ok(), "that one goes on, when this one is switched off");
     });
 }
@@ -516,9 +522,9 @@ fn returning_node_with_longer_log_blocks_recovery() {
 #[test]
 fn a_revision_that_was_never_reached_is_refused_at_once() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         let service = cluster.node(1).service().clone();
-        let reached = service.ledger.read_index(TEST_TIMEOUT).await.unwrap().revision;
+        let reached = service.ledger.wait_for_read_index(TEST_TIMEOUT).await.unwrap().revision;
         let read = |min_revision, allow_stale_ms| {
             let service = service.clone();
             async move {
@@ -541,10 +547,16 @@ fn a_revision_that_was_never_reached_is_refused_at_once() {
 fn quorum_needs_majority_of_each_voter_set() {
     let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
     let (old, new) = (set(&[1, 2, 3]), set(&[3, 4, 5]));
-    assert!(is_quorum(std::slice::from_ref(&old), &set(&[1, 2])) && !is_quorum(std::slice::from_ref(&old), &set(&[1])));
+    assert!(
+        is_majority_of_every_voter_set(std::slice::from_ref(&old), &set(&[1, 2]))
+            && !is_majority_of_every_voter_set(std::slice::from_ref(&old), &set(&[1]))
+    );
     let joint = [old, new];
-    assert!(is_quorum(&joint, &set(&[2, 3, 4])));
-    assert!(!is_quorum(&joint, &set(&[1, 2, 3])), "three of the five, and the new set cannot decide");
-    assert!(!is_quorum(&joint, &set(&[1, 4, 5])), "nor can the old one");
-    assert!(!is_quorum(&[], &set(&[1])));
+    assert!(is_majority_of_every_voter_set(&joint, &set(&[2, 3, 4])));
+    assert!(
+        !is_majority_of_every_voter_set(&joint, &set(&[1, 2, 3])),
+        "three of the five, and the new set cannot decide"
+    );
+    assert!(!is_majority_of_every_voter_set(&joint, &set(&[1, 4, 5])), "nor can the old one");
+    assert!(!is_majority_of_every_voter_set(&[], &set(&[1])));
 }

@@ -16,7 +16,7 @@ use std::pin::pin;
 /// Rotates the root key through that node.
 async fn rotate_root(cluster: &TestCluster, n: u64) -> Result<u64, Error> {
     let node = cluster.node(n);
-    let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::RotateRoot);
+    let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::RotateRoot);
     node.unsealer().rotate_root(&ctx, None).await.map(|(root, _)| root)
 }
 
@@ -26,52 +26,52 @@ async fn wait_until_open(cluster: &TestCluster, n: u64) -> bool {
     runtime::timeout(MISSED_ROOT_RETRY_WINDOW, open.wait_for(|open| open.then_some(()))).await.is_ok()
 }
 
-fn root_number(cluster: &TestCluster, n: u64) -> u32 {
+fn root_key_number_on_node(cluster: &TestCluster, n: u64) -> u32 {
     cluster.node(n).service().seal.unsealed_keys().unwrap().root.number()
 }
 
 async fn wait_for_catch_up(cluster: &TestCluster, nodes: &[u64]) {
     for n in nodes {
-        cluster.node(*n).ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        cluster.node(*n).ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
     }
 }
 
 #[test]
 fn root_rotation_keeps_nodes_open_and_shares_valid() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let mut open: Vec<_> = (1..=3).map(|n| cluster.node(n).service().seal.subscribe()).collect();
         assert_eq!((rotate_root(&cluster, 2).await, rotate_root(&cluster, 3).await), (Ok(2), Ok(3)));
         wait_for_catch_up(&cluster, &[1, 2, 3]).await;
-        assert_eq!([1, 2, 3].map(|n| root_number(&cluster, n)), [3; 3]);
+        assert_eq!([1, 2, 3].map(|n| root_key_number_on_node(&cluster, n)), [3; 3]);
         for open in &mut open {
             assert!(poll!(pin!(open.changed())).is_pending(), "nobody was sealed meanwhile");
         }
-        cluster.kill(1);
+        cluster.kill_node(1);
         let back = cluster.start_node(1).await;
         wait_for_catch_up(&cluster, &[1]).await;
         unseal_with_shares(&cluster, &back).await.unwrap();
-        assert_eq!(root_number(&cluster, 1), 3);
+        assert_eq!(root_key_number_on_node(&cluster, 1), 3);
     });
 }
 
 #[test]
 fn root_rotation_reencrypts_records_and_drops_old_barrier_term() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         assert_eq!(rotate_root(&cluster, 1).await, Ok(2));
         wait_for_catch_up(&cluster, &[1, 2, 3]).await;
-        let terms = |n: u64| cluster.node(n).service().seal.unsealed_keys().unwrap().keyring.term_count();
+        let terms = |n: u64| cluster.node(n).service().seal.unsealed_keys().unwrap().keyring.barrier_term_count();
         assert_eq!([1, 2, 3].map(terms), [2; 3]);
         for n in 1..=3 {
-            let mut position = cluster.node(n).ledger().subscribe();
+            let mut position = cluster.node(n).ledger().subscribe_to_applied_position();
             while terms(n) > 1 {
                 runtime::timeout(MISSED_ROOT_RETRY_WINDOW, position.changed()).await.unwrap().unwrap();
             }
         }
-        cluster.kill(1);
+        cluster.kill_node(1);
         let back = cluster.start_node(1).await;
         wait_for_catch_up(&cluster, &[1]).await;
         unseal_with_shares(&cluster, &back).await.unwrap();
@@ -81,15 +81,15 @@ fn root_rotation_reencrypts_records_and_drops_old_barrier_term() {
 #[test]
 fn records_are_reencrypted_while_leader_is_sealed() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let leader = cluster.node(1).ledger().status().leader.expect("one leads").0;
         cluster.seal_node_manually(leader).await;
         let open = (1..=3).find(|n| *n != leader).unwrap();
         assert_eq!(rotate_root(&cluster, open).await, Ok(2));
         wait_for_catch_up(&cluster, &[open]).await;
-        let terms = || cluster.node(open).service().seal.unsealed_keys().unwrap().keyring.term_count();
-        let mut position = cluster.node(open).ledger().subscribe();
+        let terms = || cluster.node(open).service().seal.unsealed_keys().unwrap().keyring.barrier_term_count();
+        let mut position = cluster.node(open).ledger().subscribe_to_applied_position();
         while terms() > 1 {
             runtime::timeout(MISSED_ROOT_RETRY_WINDOW, position.changed()).await.unwrap().unwrap();
         }
@@ -100,14 +100,14 @@ fn records_are_reencrypted_while_leader_is_sealed() {
 #[test]
 fn node_that_missed_rotation_seals_itself_and_receives_new_root() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         cluster.set_cut_off_nodes(&[3]);
         assert_eq!(rotate_root(&cluster, 1).await, Ok(2));
         cluster.set_cut_off_nodes(&[]);
         wait_for_catch_up(&cluster, &[3]).await;
         assert!(wait_until_open(&cluster, 3).await);
-        assert_eq!(root_number(&cluster, 3), 2);
+        assert_eq!(root_key_number_on_node(&cluster, 3), 2);
     });
 }
 
@@ -115,12 +115,12 @@ fn node_that_missed_rotation_seals_itself_and_receives_new_root() {
 #[test]
 fn retired_node_never_receives_the_new_root() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let leaves = cluster.node(3);
-        cluster.retire_node(3).await;
+        cluster.demote_and_retire_node(3).await;
         wait_for_catch_up(&cluster, &[1, 2]).await;
-        assert_eq!([1, 2].map(|n| root_number(&cluster, n)), [2; 2]);
+        assert_eq!([1, 2].map(|n| root_key_number_on_node(&cluster, n)), [2; 2]);
         runtime::sleep(MISSED_ROOT_RETRY_WINDOW).await;
         assert!(
             leaves.service().seal.unsealed_keys().is_ok_and(|opened| opened.root.number() == 1) || !leaves.is_open()
@@ -132,11 +132,11 @@ fn retired_node_never_receives_the_new_root() {
 #[test]
 fn next_root_candidate_survives_a_keyring_change() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let node = cluster.node(1);
-        let ctx = |operation| node.service().request_context(Some(&cluster.admin.der), operation);
-        let next = node.unsealer().distribute_next_root(None).await.unwrap();
+        let ctx = |operation| node.service().begin_request_for_certificate(Some(&cluster.admin.der), operation);
+        let next = node.unsealer().generate_and_distribute_next_root(None).await.unwrap();
         node.unsealer().rotate_barrier(&ctx(Operation::RotateBarrier), None).await.unwrap();
         wait_for_catch_up(&cluster, &[1, 2, 3]).await;
         let decide = |txn_ctx: &TxnContext<'_>, permit, stamp, drbg: &mut _| {
@@ -146,29 +146,29 @@ fn next_root_candidate_survives_a_keyring_change() {
         let rotation = node.service().commit_change::<RotateRoot, u64>(&rotate_ctx, Cluster, None, decide);
         assert_eq!(rotation.await.map(|(root, _)| root), Ok(2));
         wait_for_catch_up(&cluster, &[1, 2, 3]).await;
-        assert_eq!([1, 2, 3].map(|n| root_number(&cluster, n)), [2; 3], "nobody was sealed for want of it");
+        assert_eq!([1, 2, 3].map(|n| root_key_number_on_node(&cluster, n)), [2; 3], "nobody was sealed for want of it");
     });
 }
 
 #[test]
 fn forged_root_candidates_do_not_displace_the_real_one() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let node = cluster.node(1);
-        let next = node.unsealer().distribute_next_root(None).await.unwrap();
+        let next = node.unsealer().generate_and_distribute_next_root(None).await.unwrap();
         for (n, byte) in (1..=3).flat_map(|n| (0..9).map(move |byte| (n, byte))) {
             let made_up = RootKey::new(2, Secret32::copy_from(&[byte; 32]).unwrap());
             assert!(cluster.node(n).service().seal.add_next_root_candidate(NodeId(3), made_up));
         }
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::RotateRoot);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::RotateRoot);
         let rotation =
             node.service().commit_change::<RotateRoot, u64>(&ctx, Cluster, None, |txn_ctx, permit, stamp, drbg| {
                 decide::rotate_root(txn_ctx, permit, &next, stamp, drbg)
             });
         assert_eq!(rotation.await.map(|(root, _)| root), Ok(2));
         wait_for_catch_up(&cluster, &[1, 2]).await;
-        assert_eq!([1, 2].map(|n| root_number(&cluster, n)), [2; 2]);
+        assert_eq!([1, 2].map(|n| root_key_number_on_node(&cluster, n)), [2; 2]);
     });
 }
 
@@ -176,21 +176,26 @@ fn forged_root_candidates_do_not_displace_the_real_one() {
 #[test]
 fn peer_without_proof_of_previous_root_gets_no_new_root() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let (first, third) = (cluster.node(1), cluster.node(3));
-        let member = first.unsealer().other_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
+        let member =
+            first.unsealer().other_active_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
         let (next, share_age) = (
             RootKey::new(2, Secret32::copy_from(&[7; 32]).unwrap()),
             first.unsealer().seal_history.lock().opening_share_age(),
         );
         for reason in [TransferReason::NextRoot(&next), TransferReason::MissedRoot] {
-            assert_eq!(first.unsealer().send_root(&member, share_age, reason).await, Ok(true), "it is open");
+            assert_eq!(
+                first.unsealer().try_send_root_key_once(&member, share_age, reason).await,
+                Ok(true),
+                "it is open"
+            );
         }
         // The real program refuses shares that were offered before an operator sealed it; this node was not sealed by an operator.
         drop(third.service().seal.seal());
         for reason in [TransferReason::NextRoot(&next), TransferReason::MissedRoot] {
-            let refused = first.unsealer().send_root(&member, share_age, reason).await.unwrap_err();
+            let refused = first.unsealer().try_send_root_key_once(&member, share_age, reason).await.unwrap_err();
             assert_eq!(refused, "it has not shown that it had the root key before");
         }
         assert!(!third.is_open());
@@ -200,19 +205,21 @@ fn peer_without_proof_of_previous_root_gets_no_new_root() {
 #[test]
 fn proof_of_previous_root_expires_with_the_retry_window() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let (first, third) = (cluster.node(1), cluster.node(3));
-        let member = first.unsealer().other_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
+        let member =
+            first.unsealer().other_active_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
         let share_age = first.unsealer().seal_history.lock().opening_share_age();
         drop(third.service().seal.seal_for_missing_root());
         assert_eq!(
-            first.unsealer().send_root(&member, share_age, TransferReason::MissedRoot).await,
+            first.unsealer().try_send_root_key_once(&member, share_age, TransferReason::MissedRoot).await,
             Ok(true),
             "it shows it"
         );
         runtime::sleep(MISSED_ROOT_RETRY_WINDOW + TEST_TIMEOUT).await;
-        let refused = first.unsealer().send_root(&member, share_age, TransferReason::MissedRoot).await.unwrap_err();
+        let refused =
+            first.unsealer().try_send_root_key_once(&member, share_age, TransferReason::MissedRoot).await.unwrap_err();
         assert_eq!(refused, "it has not shown that it had the root key before");
     });
 }
@@ -220,44 +227,48 @@ fn proof_of_previous_root_expires_with_the_retry_window() {
 #[test]
 fn node_that_missed_several_rotations_receives_newest_root() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         cluster.set_cut_off_nodes(&[3]);
         assert_eq!((rotate_root(&cluster, 1).await, rotate_root(&cluster, 2).await), (Ok(2), Ok(3)));
         cluster.set_cut_off_nodes(&[]);
         wait_for_catch_up(&cluster, &[3]).await;
         assert!(wait_until_open(&cluster, 3).await);
-        assert_eq!(root_number(&cluster, 3), 3);
+        assert_eq!(root_key_number_on_node(&cluster, 3), 3);
     });
 }
 
 #[test]
 fn root_rotation_does_not_open_manually_sealed_node() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let third = cluster.seal_node_manually(3).await;
         assert_eq!(rotate_root(&cluster, 1).await, Ok(2));
         runtime::sleep(MISSED_ROOT_RETRY_WINDOW).await;
         assert!(!third.is_open());
         unseal_with_shares(&cluster, &third).await.unwrap();
-        assert_eq!(root_number(&cluster, 3), 2);
+        assert_eq!(root_key_number_on_node(&cluster, 3), 2);
     });
 }
 
 #[test]
 fn shares_offered_with_stale_view_unlock_the_newest_root() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let third = cluster.seal_node_manually(3).await;
         let before = third.ledger().view();
         assert_eq!(rotate_root(&cluster, 1).await, Ok(2));
         wait_for_catch_up(&cluster, &[3]).await;
-        third.unsealer().host_ceremony(&cluster.admin.identity, &before).unwrap();
+        third.unsealer().host_ceremony_unless_running(&cluster.admin.identity, &before).unwrap();
         for custodian in [0, 1] {
-            third.unsealer().accept_share_and_try_open(&cluster.share_offer(&third, custodian), &before).await.unwrap();
+            third
+                .unsealer()
+                .accept_share_and_try_open(&cluster.build_share_offer(&third, custodian), &before)
+                .await
+                .unwrap();
         }
-        assert_eq!(root_number(&cluster, 3), 2);
+        assert_eq!(root_key_number_on_node(&cluster, 3), 2);
     });
 }

@@ -1,15 +1,17 @@
 //! The runbooks on certificates.
 
 use super::runbook_shell::RunbookShell;
-use claviger_harness::fixture::{TEST_KEY, check_round_trip, decrypt_as, encrypt, run_test};
+use claviger_harness::fixture::{
+    TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service,
+};
 use claviger_harness::pki::{TestCredentials, identity_uri, path};
 use claviger_harness::{attempts, load};
 use std::fs;
 
 #[test]
 fn all_certificates_are_renewed_and_both_authorities_changed_without_a_failed_call() {
-    run_test(async {
-        let mut shell = RunbookShell::start("runbook-certificates").await;
+    block_on_test_with_timeout(async {
+        let mut shell = RunbookShell::start_with_open_cluster("runbook-certificates").await;
         let (cluster, folder) = (&shell.cluster, shell.cluster.folder.path().to_owned());
         let [service, administrator] =
             [&cluster.service, &cluster.administrator].map(|who| load::new_client(cluster, who).unwrap());
@@ -33,7 +35,7 @@ fn all_certificates_are_renewed_and_both_authorities_changed_without_a_failed_ca
             shell.follow_runbook("renew-certificates").await;
             shell.follow_runbook("change-authority").await;
             for worker in &workers {
-                worker.wait_for_successes(20).await.unwrap();
+                worker.wait_for_more_successes(20).await.unwrap();
             }
             assert_eq!(
                 fs::read(issued.join("ca.crt")).unwrap(),
@@ -41,26 +43,28 @@ fn all_certificates_are_renewed_and_both_authorities_changed_without_a_failed_ca
             );
         }
         for worker in workers {
-            let failed =
-                attempts::read_journal(&worker.stop().await.unwrap()).unwrap().into_iter().find(|attempt| !attempt.ok);
+            let failed = attempts::read_journal(&worker.stop_and_get_journal_path().await.unwrap())
+                .unwrap()
+                .into_iter()
+                .find(|attempt| !attempt.ok);
             assert_eq!(failed.map(|attempt| attempt.why), None);
         }
         shell.cluster.node_mut(2).unwrap().kill().unwrap();
-        shell.cluster.restart_node(2).await.unwrap();
-        shell.cluster.open().await.unwrap();
-        check_round_trip(&shell.cluster).await.unwrap();
+        shell.cluster.start_stopped_node(2).await.unwrap();
+        shell.cluster.open_with_shares().await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }
 
 #[test]
 fn leaked_certificate_is_denied_and_its_owner_gets_a_new_key() {
-    run_test(async {
-        let shell = RunbookShell::start("runbook-leaked")
+    block_on_test_with_timeout(async {
+        let shell = RunbookShell::start_with_open_cluster("runbook-leaked")
             .await
             .with_variable("CA", "ca-callers")
             .with_variable("OWNER", identity_uri("service", "billing"));
         let mut shell = shell.with_variable("PREFIX", "ca-callers/service-billing");
-        let sealed = encrypt(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
+        let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
         let stolen = TestCredentials {
             cert: shell.cluster.folder.join("stolen.crt"),
             key: shell.cluster.folder.join("stolen.key"),
@@ -70,6 +74,6 @@ fn leaked_certificate_is_denied_and_its_owner_gets_a_new_key() {
         decrypt_as(&shell.cluster, 2, &stolen, TEST_KEY, &sealed).await.unwrap();
         shell.follow_runbook("certificate-leaked").await;
         decrypt_as(&shell.cluster, 2, &stolen, TEST_KEY, &sealed).await.expect_err("it is denied");
-        check_round_trip(&shell.cluster).await.unwrap();
+        check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });
 }

@@ -54,7 +54,7 @@ pub struct RunbookShell {
 }
 
 impl RunbookShell {
-    pub async fn start(purpose: &str) -> RunbookShell {
+    pub async fn start_with_open_cluster(purpose: &str) -> RunbookShell {
         let cluster = ProcessCluster::start_open(3, purpose).await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         for custodian in &cluster.custodians {
@@ -73,7 +73,7 @@ impl RunbookShell {
         self
     }
 
-    pub fn tool_for(&self, who: &str) -> Tool {
+    pub fn tool_for_person(&self, who: &str) -> Tool {
         let cluster = &self.cluster;
         let custodian = |name: &str| cluster.custodians.iter().find(|c| c.name == name).map(|c| &c.credentials);
         let credentials = match who.split_once(' ') {
@@ -88,7 +88,7 @@ impl RunbookShell {
         let credentials = credentials.unwrap_or_else(|| panic!("unknown person in a runbook: {who}"));
         let programs = binary("claviger").unwrap();
         let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
-        let tool = with_credentials(&cluster.tool(&cluster.operator), credentials).with("PATH", path);
+        let tool = with_credentials(&cluster.cli_as(&cluster.operator), credentials).with("PATH", path);
         self.variables.iter().fold(tool, |tool, (name, value)| tool.with(name, value))
     }
 
@@ -100,19 +100,19 @@ impl RunbookShell {
                     Box::pin(self.follow_runbook(&block.code)).await;
                     self.wait_until_all_open().await;
                 }
-                "authority" => self.run_and_reload_certificates(name, &block).await,
+                "authority" => self.run_block_then_reload_certificates(name, &block).await,
                 "host" => self.start_new_node(&block.code).await,
-                "host survivor" => self.restart_survivor(&block.code).await,
+                "host survivor" => self.restart_survivor_after_its_exit(&block.code).await,
                 "host hsm" => self.set_up_hsms(&block.code).await,
-                "host kept" => self.start_kept_node(&block.code).await,
-                "host moved" => self.restart_at_new_addresses(&block.code).await,
+                "host kept" => self.start_kept_survivor(&block.code).await,
+                "host moved" => self.restart_last_node_at_new_addresses(&block.code).await,
                 _ => self.run_block(name, &block),
             }
             if block.code.contains("operator recover") {
                 self.set_mandate_variable(block.code.contains("--rehearsal"));
             }
             if block.code.contains("--without") {
-                self.set_request_variable();
+                self.set_approval_request_variable();
             }
             if block.code.contains("operator refresh") {
                 self.set_resharing_variable();
@@ -122,7 +122,7 @@ impl RunbookShell {
 
     /// Runs the block, and makes all nodes reload their certificates. Test nodes read the authority's own files, so
     /// nothing is copied.
-    async fn run_and_reload_certificates(&self, name: &str, block: &CodeBlock) {
+    async fn run_block_then_reload_certificates(&self, name: &str, block: &CodeBlock) {
         self.run_block(name, block);
         for node in &self.cluster.nodes {
             node.reload_certificates().await.unwrap();
@@ -141,8 +141,8 @@ impl RunbookShell {
     /// Waits until all running nodes are open, including those that the ceremony's host did not reach at once.
     pub async fn wait_until_all_open(&self) {
         let running: Vec<u64> = self.cluster.nodes.iter().map(NodeProcess::id).collect();
-        let open = |nodes: &[NodeStatus]| running.iter().all(|id| has_state(nodes, *id, SealState::Open));
-        self.cluster.wait_for_nodes("every node is open", open).await.unwrap();
+        let open = |nodes: &[NodeStatus]| running.iter().all(|id| node_has_seal_state(nodes, *id, SealState::Open));
+        self.cluster.wait_for_node_statuses("every node is open", open).await.unwrap();
     }
 
     /// The address of the node that is being recovered.
@@ -156,7 +156,7 @@ impl RunbookShell {
         let mut args = vec!["operator", "recover", "--addr", &survivor, "--output", "json"];
         args.extend(stay.iter().flat_map(|(_, nodes)| ["--with", nodes.as_str()]));
         args.extend(rehearsal.then_some("--rehearsal"));
-        let shown = self.tool_for("administrator").run(&args).unwrap().json().unwrap();
+        let shown = self.tool_for_person("administrator").run(&args).unwrap().json().unwrap();
         let digest = shown["mandate"]["digest"].as_str().unwrap().to_owned();
         self.variables.retain(|(name, _)| *name != "MANDATE");
         self.variables.push(("MANDATE", digest));
@@ -164,9 +164,13 @@ impl RunbookShell {
 
     /// Sets `$REQUEST` to the id of the call that waits for approval, which the administrator reads out to each
     /// custodian.
-    pub fn set_request_variable(&mut self) {
-        let shown =
-            self.tool_for("administrator").must(&["approval", "list", "--output", "json"]).unwrap().json().unwrap();
+    pub fn set_approval_request_variable(&mut self) {
+        let shown = self
+            .tool_for_person("administrator")
+            .must(&["approval", "list", "--output", "json"])
+            .unwrap()
+            .json()
+            .unwrap();
         let number = shown["requests"][0]["request"].as_str().unwrap().to_owned();
         self.variables.retain(|(name, _)| *name != "REQUEST");
         self.variables.push(("REQUEST", number));
@@ -174,7 +178,7 @@ impl RunbookShell {
 
     /// Sets `$RESHARING` to the digest of the new shares, which the administrator reads out to each custodian.
     pub fn set_resharing_variable(&mut self) {
-        let shown = self.tool_for("administrator").run(&["operator", "resharing", "--output", "json"]);
+        let shown = self.tool_for_person("administrator").run(&["operator", "resharing", "--output", "json"]);
         let digest = shown.unwrap().json().unwrap()["resharing"]["digest"].as_str().unwrap().to_owned();
         self.variables.push(("RESHARING", digest));
     }
@@ -203,12 +207,13 @@ impl RunbookShell {
         let (succeeded, output) = match block.who.strip_suffix(" says yes") {
             Some(who) => {
                 let line = format!("timeout --foreground {} {}", args.join(" "), shell_quote(&code));
-                let result = self.tool_for(who).run_at_terminal(&line, "yes\n").unwrap();
+                let result = self.tool_for_person(who).run_at_terminal(&line, "yes\n").unwrap();
                 (result.code == 0, result.text())
             }
             None => {
                 let mut command = Command::new("timeout");
-                let out = self.tool_for(&block.who).apply_env(command.args(args).arg(&code)).output().unwrap();
+                let out =
+                    self.tool_for_person(&block.who).apply_env_to(command.args(args).arg(&code)).output().unwrap();
                 let output = [out.stdout, out.stderr].concat();
                 (out.status.success(), String::from_utf8_lossy(&output).into_owned())
             }
@@ -226,9 +231,9 @@ impl RunbookShell {
     /// Starts a new node that has only its configuration and its join ticket.
     pub async fn start_new_node(&mut self, code: &str) {
         let id = self.variables.iter().find(|(name, _)| *name == "NEW").unwrap().1.parse().unwrap();
-        let (tool, ticket) = (self.tool_for("host"), self.cluster.folder.join(format!("node{id}.ticket")));
-        let node = self.cluster.add_node_with_peers(id, &self.peers).unwrap();
-        let (address, there) = (node.address(), node.config_path().with_file_name(format!("node{id}.ticket")));
+        let (tool, ticket) = (self.tool_for_person("host"), self.cluster.folder.join(format!("node{id}.ticket")));
+        let node = self.cluster.add_stopped_node_with_peers(id, &self.peers).unwrap();
+        let (address, there) = (node.client_address(), node.config_path().with_file_name(format!("node{id}.ticket")));
         if ticket.exists() {
             std::fs::copy(ticket, there).unwrap();
         }
@@ -237,9 +242,9 @@ impl RunbookShell {
     }
 
     /// Waits until the surviving node has exited by itself, and starts it again.
-    pub async fn restart_survivor(&mut self, code: &str) {
-        let (tool, survivor) = (self.tool_for("host"), self.survivor_address());
-        let node = self.cluster.nodes.iter_mut().find(|node| node.address().to_string() == survivor).unwrap();
+    pub async fn restart_survivor_after_its_exit(&mut self, code: &str) {
+        let (tool, survivor) = (self.tool_for_person("host"), self.survivor_address());
+        let node = self.cluster.nodes.iter_mut().find(|node| node.client_address().to_string() == survivor).unwrap();
         let (status, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
         assert!(log.contains("the custodians have given their mandate"), "{log}");
         assert_eq!(status, 3, "an operator must restart it, not its supervisor");
@@ -249,31 +254,31 @@ impl RunbookShell {
 
     /// Gives each node a token, runs `code` on its host, and restarts it. Custodians then open all nodes.
     pub async fn set_up_hsms(&mut self, code: &str) {
-        let tool = self.tool_for("host");
+        let tool = self.tool_for_person("host");
         for node in &mut self.cluster.nodes {
             node.kill().unwrap();
-            HsmToken::install(node, false).unwrap();
+            HsmToken::create_for_node(node, false).unwrap();
             let mut command = Command::new("bash");
             command.args(["-euo", "pipefail", "-c", code]).current_dir(node.config_path().parent().unwrap());
-            let out = tool.apply_env(&mut command).envs(node.environment.iter().cloned()).output().unwrap();
+            let out = tool.apply_env_to(&mut command).envs(node.environment.iter().cloned()).output().unwrap();
             let output = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
             assert!(out.status.success() && !output.contains("# hsm: "), "{output}");
         }
         self.cluster.start_nodes().await.unwrap();
-        self.cluster.open().await.unwrap();
+        self.cluster.open_with_shares().await.unwrap();
     }
 
     /// Of two conflicting survivors that have exited, starts the one that is kept.
-    pub async fn start_kept_node(&mut self, code: &str) {
-        let (tool, id) = (self.tool_for("host"), self.cluster.nodes[0].id());
+    pub async fn start_kept_survivor(&mut self, code: &str) {
+        let (tool, id) = (self.tool_for_person("host"), self.cluster.nodes[0].id());
         self.cluster.start_node_by_command(id, code, &tool).await.unwrap();
     }
 
     /// Restarts the last node at new addresses, which only its own configuration names.
-    pub async fn restart_at_new_addresses(&mut self, code: &str) {
-        let (tool, there) = (self.tool_for("host"), ListenAddresses::on_free_ports().unwrap());
+    pub async fn restart_last_node_at_new_addresses(&mut self, code: &str) {
+        let (tool, there) = (self.tool_for_person("host"), ListenAddresses::on_free_ports().unwrap());
         let node = self.cluster.nodes.last_mut().unwrap();
-        node.stop(SETTLED_WITHIN).unwrap();
+        node.stop_gracefully(SETTLED_WITHIN).unwrap();
         let id = node.id();
         node.settings
             .members
@@ -286,19 +291,19 @@ impl RunbookShell {
     }
 
     /// Starts a node on an old copy of its disk, and asserts that it exits.
-    pub async fn roll_back_disk(&mut self, id: u64) {
+    pub async fn roll_back_disk_and_assert_exit(&mut self, id: u64) {
         let node = self.cluster.node_mut(id).unwrap();
         node.kill().unwrap();
         let data = node.settings.data.clone();
         let (copy, aside) = (data.with_extension("copy"), data.with_extension("aside"));
         assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
-        self.cluster.restart_node(id).await.unwrap();
-        self.cluster.open().await.unwrap();
+        self.cluster.start_stopped_node(id).await.unwrap();
+        self.cluster.open_with_shares().await.unwrap();
         let node = self.cluster.nodes.iter_mut().find(|node| node.id() == id).unwrap();
         node.kill().unwrap();
         std::fs::rename(&data, &aside).unwrap();
         std::fs::rename(&copy, &data).unwrap();
-        node.start(&self.cluster.folder).unwrap();
+        node.spawn(&self.cluster.folder).unwrap();
         let (status, log) = node.wait_for_exit(SETTLED_WITHIN).unwrap();
         assert!(status == 3 && log.contains("this disk went back in time"), "{status}: {log}");
     }
@@ -308,7 +313,7 @@ impl RunbookShell {
         let mut shell = self;
         let (left, lost) = shell.cluster.nodes.drain(..).partition(|node| node.id() == id);
         shell.cluster.nodes = left;
-        let survivor = shell.cluster.node(id).unwrap().address();
+        let survivor = shell.cluster.node(id).unwrap().client_address();
         shell = shell.with_variable("SURVIVOR", survivor);
         shell.follow_runbook("quorum-lost").await;
         (shell, lost)
@@ -316,7 +321,7 @@ impl RunbookShell {
 
     /// Whether all members are open and have applied the same index, and the feature level allows a mandate for several
     /// nodes.
-    pub async fn are_all_caught_up(&self) -> bool {
+    pub async fn are_all_ready_for_multi_node_mandate(&self) -> bool {
         let status = self.cluster.status().await.unwrap();
         let furthest = status.nodes.iter().map(|node| node.applied_index).max();
         let follows = |node: &NodeStatus| node.state() == SealState::Open && Some(node.applied_index) == furthest;
@@ -344,6 +349,6 @@ pub async fn lineage_hex(cluster: &ProcessCluster) -> String {
     hex::encode(cluster.status().await.unwrap().lineage)
 }
 
-pub fn has_state(nodes: &[NodeStatus], id: u64, state: SealState) -> bool {
+pub fn node_has_seal_state(nodes: &[NodeStatus], id: u64, state: SealState) -> bool {
     nodes.iter().any(|node| node.node == id && node.state() == state)
 }

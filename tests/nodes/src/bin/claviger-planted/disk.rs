@@ -35,7 +35,7 @@ impl DelayedSyncDisk {
         Arc::new(DelayedSyncDisk { inner, pending })
     }
 
-    fn queue_batch(&self, batch: Batch) -> Result<(), DiskFailed> {
+    fn queue_batch_for_later_sync(&self, batch: Batch) -> Result<(), DiskFailed> {
         let mut pending = lock(&self.pending);
         pending.written += 1;
         let number = pending.written;
@@ -90,7 +90,7 @@ impl DiskReader for DelayedSyncDisk {
 
 impl Disk for DelayedSyncDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
-        let done = self.queue_batch(batch);
+        let done = self.queue_batch_for_later_sync(batch);
         Box::pin(async move { done })
     }
 

@@ -12,9 +12,9 @@ fn main() -> ExitCode {
     let none = Hooks::default();
     run_node(match std::env::var("PLANTED_BUG").as_deref() {
         Ok("answer-before-sync") => Hooks { disk: disk::DelayedSyncDisk::wrap, ..none },
-        Ok("no-read-index") => Hooks { network: network::replay_read_index, ..none },
-        Ok("request-applied-twice") => Hooks { routes: routes::drop_request_ids, ..none },
-        Ok("health-follows-seal") => Hooks { routes: routes::report_seal_as_health, ..none },
+        Ok("no-read-index") => Hooks { network: network::wrap_to_replay_read_index, ..none },
+        Ok("request-applied-twice") => Hooks { routes: routes::drop_rotate_key_request_ids, ..none },
+        Ok("health-follows-seal") => Hooks { routes: routes::report_healthy_whenever_open, ..none },
         _ => {
             return report_failure(
                 "set PLANTED_BUG to answer-before-sync, no-read-index, request-applied-twice or health-follows-seal",

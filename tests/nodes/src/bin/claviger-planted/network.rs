@@ -14,7 +14,7 @@ struct ReplayingNetwork {
     confirmations: Arc<Mutex<BTreeMap<(String, Bytes), PeerResponse>>>,
 }
 
-pub fn replay_read_index(inner: Arc<dyn Network>) -> Arc<dyn Network> {
+pub fn wrap_to_replay_read_index(inner: Arc<dyn Network>) -> Arc<dyn Network> {
     Arc::new(ReplayingNetwork { inner, confirmations: Arc::default() })
 }
 

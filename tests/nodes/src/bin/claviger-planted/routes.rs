@@ -14,7 +14,7 @@ const PREFIX_BYTES: usize = 5;
 const REQUEST_BYTES_MAX: usize = 4_096;
 
 /// A repeated rotation is applied again, because the node does not see its `request_id`.
-pub fn drop_request_ids(routes: Routes, _: &Arc<Node>) -> Routes {
+pub fn drop_rotate_key_request_ids(routes: Routes, _: &Arc<Node>) -> Routes {
     let rewrite = async |request: Request| {
         if request.uri().path() != "/claviger.v1.Keys/RotateKey" {
             return request;
@@ -29,7 +29,7 @@ pub fn drop_request_ids(routes: Routes, _: &Arc<Node>) -> Routes {
 }
 
 /// An open node always serves, because its health checks ask about the empty service name.
-pub fn report_seal_as_health(routes: Routes, node: &Arc<Node>) -> Routes {
+pub fn report_healthy_whenever_open(routes: Routes, node: &Arc<Node>) -> Routes {
     let node = node.clone();
     let rewrite = move |request: Request| {
         let is_rewritten = node.is_open() && request.uri().path().starts_with("/grpc.health.v1.Health/");

@@ -5,7 +5,8 @@ use crate::crypto::sign;
 use crate::custody::ceremony::{ShareRefusalReason, ShareRefused};
 use crate::custody::key_slot::SlotKek;
 use crate::decide::test_cluster::{
-    ADMIN, CUSTODIANS, TestCluster, custodian_identity, custodian_signing_key, next_root_on_node_1, request_metadata,
+    ADMIN, CUSTODIANS, TestCluster, custodian_identity, custodian_signing_key, metadata_with_idempotency_key,
+    next_root_on_node_1,
 };
 use crate::decide::{delete_role, rotate_root};
 use crate::policy::Cluster;
@@ -51,8 +52,13 @@ fn submit_signatures(
 ) -> Result<PendingResharing, Error> {
     let (mut drbg, req) = (cluster.fork_drbg(), AgreeRequest { resharing: *digest, proven, consent });
     let permit = cluster.try_permit_for(&who.to_string(), Cluster).unwrap();
-    let decision =
-        agree_to_resharing(&cluster.txn_ctx(), permit, &req, request_metadata(1, &who.to_string()), &mut drbg)?;
+    let decision = add_resharing_proof_or_consent(
+        &cluster.txn_ctx(),
+        permit,
+        &req,
+        metadata_with_idempotency_key(1, &who.to_string()),
+        &mut drbg,
+    )?;
     cluster.apply(&decision.txn).unwrap();
     Ok(decision.outcome)
 }
@@ -72,7 +78,7 @@ pub(super) fn agree_with_old_share(
 }
 
 /// All custodians verify their new shares, and three agree.
-pub(crate) fn collect_all_signatures(cluster: &mut TestCluster, reshared: &BegunResharing) -> Digest {
+pub(crate) fn prove_all_new_shares_and_agree(cluster: &mut TestCluster, reshared: &BegunResharing) -> Digest {
     let digest = reshared.pending.resharing().digest();
     reshared.shares.iter().for_each(|dealt| _ = prove_new_share(cluster, &digest, dealt));
     for old in [0, 2, 3] {
@@ -81,27 +87,28 @@ pub(crate) fn collect_all_signatures(cluster: &mut TestCluster, reshared: &Begun
     digest
 }
 
-fn try_finish_resharing(cluster: &mut TestCluster, next: &RootKey) -> Option<Txn> {
+fn finishing_txn_if_complete(cluster: &mut TestCluster, next: &RootKey) -> Option<Txn> {
     let mut drbg = cluster.fork_drbg();
-    finish_resharing(&cluster.txn_ctx(), &next_root_on_node_1(next), &mut drbg).unwrap()
+    finish_resharing_if_complete(&cluster.txn_ctx(), &next_root_on_node_1(next), &mut drbg).unwrap()
 }
 
 /// Finishes the resharing, and returns the key that unlocks the new slot.
 pub(crate) fn apply_share_swap(cluster: &mut TestCluster, reshared: BegunResharing, next: &RootKey) -> SlotKek {
-    let txn = try_finish_resharing(cluster, next).expect("no signature is missing");
+    let txn = finishing_txn_if_complete(cluster, next).expect("no signature is missing");
     assert!(cluster.config_chain().with_txn(&txn).is_some(), "the state machine takes it");
     cluster.apply(&txn).unwrap();
     let sealed = cluster.records.record(&RecordKey::singleton(Table::Keyring)).unwrap().value;
     cluster.keyring = Keyring::open(next, &cluster.lineage, &sealed).unwrap();
     let slot = reshared.pending.resharing().slot.number;
     cluster.dealt_shares = reshared.shares;
-    cluster.slot_kek(slot)
+    cluster.slot_kek_from_three_shares(slot)
 }
 
 #[test]
 fn new_shares_replace_old_ones_once_all_are_verified_and_enough_agree() {
     let mut cluster = TestCluster::new();
-    let (old, before) = (cluster.slot_kek(1), cluster.config_chain().head().unwrap().config.clone());
+    let (old, before) =
+        (cluster.slot_kek_from_three_shares(1), cluster.config_chain().newest_config().unwrap().config.clone());
     let reshared = apply_begin_resharing(&mut cluster, 0, &[]).unwrap();
     let digest = reshared.pending.resharing().digest();
     for dealt in &reshared.shares[1..] {
@@ -110,20 +117,20 @@ fn new_shares_replace_old_ones_once_all_are_verified_and_enough_agree() {
     for who in [0, 1, 4] {
         agree_with_old_share(&mut cluster, &digest, who).unwrap();
     }
-    assert!(try_finish_resharing(&mut cluster, &test_root(2)).is_none(), "one new share is not verified");
+    assert!(finishing_txn_if_complete(&mut cluster, &test_root(2)).is_none(), "one new share is not verified");
     let pending = prove_new_share(&mut cluster, &digest, &reshared.shares[0]);
-    let agreed = pending.consent_tally();
-    assert_eq!((pending.proof_tally().missing.len(), agreed.signed.len(), agreed.missing.len()), (0, 3, 2));
+    let agreed = pending.old_holders_consent_tally();
+    assert_eq!((pending.new_holders_proof_tally().missing.len(), agreed.signed.len(), agreed.missing.len()), (0, 3, 2));
     let last = (&pending.resharing().next.holders[0].keys.identity, cluster.txn_ctx().display_time());
-    assert_eq!(pending.proof_tally().signed.last(), Some(&last), "in the order of arrival");
+    assert_eq!(pending.new_holders_proof_tally().signed.last(), Some(&last), "in the order of arrival");
     let new = apply_share_swap(&mut cluster, reshared, &test_root(2));
-    let head = cluster.config_chain().head().unwrap().config.clone();
+    let head = cluster.config_chain().newest_config().unwrap().config.clone();
     assert_eq!((head.root, head.generation), (2, before.generation));
     let [slot] = &read_slots(&cluster.records).unwrap()[..] else { panic!("the old slot is gone") };
-    let opened = slot.unlock(&new, &cluster.lineage, &head.root_commitment).unwrap();
-    assert_eq!(opened.key().expose(), test_root(2).key().expose());
+    let opened = slot.unlock_root_key(&new, &cluster.lineage, &head.root_commitment).unwrap();
+    assert_eq!(opened.secret().expose(), test_root(2).secret().expose());
     assert!(
-        slot.unlock(&old, &cluster.lineage, &head.root_commitment).is_none(),
+        slot.unlock_root_key(&old, &cluster.lineage, &head.root_commitment).is_none(),
         "the old shares open nothing any more"
     );
     assert_eq!(
@@ -136,7 +143,10 @@ fn new_shares_replace_old_ones_once_all_are_verified_and_enough_agree() {
         rotate_root(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &next, TxnMetadata::default(), &mut drbg)
             .unwrap();
     cluster.apply(&rotated.txn).unwrap();
-    assert!(cluster.config_chain().head().unwrap().config.resharing.is_none(), "a config names only its own resharing");
+    assert!(
+        cluster.config_chain().newest_config().unwrap().config.resharing.is_none(),
+        "a config names only its own resharing"
+    );
 }
 
 #[test]
@@ -150,18 +160,23 @@ fn new_shares_cannot_unlock_the_root_key_before_the_swap() {
     let all: Vec<_> = reshared.shares.into_iter().map(|dealt| dealt.share).collect();
     let unsealing = crate::custody::share::combine(&all, &context, &next.holders).unwrap();
     let slot_kek = SlotKek::from_unsealing_secret(&unsealing, &context, slot.number);
-    assert!(slot.unlock(&slot_kek, &cluster.lineage, &head.head().unwrap().config.root_commitment).is_none());
+    assert!(
+        slot.unlock_root_key(&slot_kek, &cluster.lineage, &head.newest_config().unwrap().config.root_commitment)
+            .is_none()
+    );
 }
 
 #[test]
 fn resharing_adds_and_removes_custodian_roles() {
     let mut cluster = TestCluster::new();
     let reshared = apply_begin_resharing(&mut cluster, 2, &["alice", "frank", "grace"]).unwrap();
-    collect_all_signatures(&mut cluster, &reshared);
+    prove_all_new_shares_and_agree(&mut cluster, &reshared);
     let slot_kek = apply_share_swap(&mut cluster, reshared, &test_root(2));
-    let head = cluster.config_chain().head().unwrap().config.clone();
+    let head = cluster.config_chain().newest_config().unwrap().config.clone();
     assert!(
-        read_slots(&cluster.records).unwrap()[0].unlock(&slot_kek, &cluster.lineage, &head.root_commitment).is_some()
+        read_slots(&cluster.records).unwrap()[0]
+            .unlock_root_key(&slot_kek, &cluster.lineage, &head.root_commitment)
+            .is_some()
     );
     let holds = |name: &str| cluster.records.record(&RoleBinding::record_key(&custodian_identity(name))).is_some();
     assert_eq!(["alice", "frank", "grace"].map(holds), [true; 3]);
@@ -239,9 +254,9 @@ fn holder_without_role_cannot_consent_and_gets_no_share_by_default() {
 fn pending_resharing_does_not_restore_a_deleted_role() {
     let mut cluster = TestCluster::new();
     let reshared = apply_begin_resharing(&mut cluster, 0, &[]).unwrap();
-    let digest = collect_all_signatures(&mut cluster, &reshared);
+    let digest = prove_all_new_shares_and_agree(&mut cluster, &reshared);
     remove_custodian_role(&mut cluster, "alice");
-    assert!(try_finish_resharing(&mut cluster, &test_root(2)).is_none());
+    assert!(finishing_txn_if_complete(&mut cluster, &test_root(2)).is_none());
     assert_eq!(agree_with_old_share(&mut cluster, &digest, 1).map(drop), Err(InvalidRequest::NoCeremony.into()));
     let others = apply_begin_resharing(&mut cluster, 2, &["bob", "carol"]).unwrap();
     assert_eq!(others.pending.resharing().slot.number, reshared.pending.resharing().slot.number + 1);
@@ -258,9 +273,9 @@ fn each_resharing_gets_a_new_slot_number() {
 fn resharing_expires_and_invalid_thresholds_are_refused() {
     let mut cluster = TestCluster::new();
     let reshared = apply_begin_resharing(&mut cluster, 0, &[]).unwrap();
-    collect_all_signatures(&mut cluster, &reshared);
+    prove_all_new_shares_and_agree(&mut cluster, &reshared);
     cluster.now = cluster.now.plus_ms(RESHARING_MS);
-    assert!(try_finish_resharing(&mut cluster, &test_root(2)).is_none());
+    assert!(finishing_txn_if_complete(&mut cluster, &test_root(2)).is_none());
     for (threshold, names) in [(4, &["alice", "bob", "carol"][..]), (1, &["alice", "bob"]), (2, &["alice"])] {
         assert!(matches!(
             apply_begin_resharing(&mut cluster, threshold, names),
@@ -274,8 +289,8 @@ fn resharing_expires_and_invalid_thresholds_are_refused() {
 fn config_chain_rejects_new_custodians_without_consent_of_the_old_ones() {
     let mut cluster = TestCluster::new();
     let reshared = apply_begin_resharing(&mut cluster, 2, &["mallory", "oscar"]).unwrap();
-    collect_all_signatures(&mut cluster, &reshared);
-    let txn = try_finish_resharing(&mut cluster, &test_root(2)).unwrap();
+    prove_all_new_shares_and_agree(&mut cluster, &reshared);
+    let txn = finishing_txn_if_complete(&mut cluster, &test_root(2)).unwrap();
     let forge = |change: &dyn Fn(&mut ClusterConfig)| {
         let mut forged = txn.clone();
         let config_put = forged.puts.iter_mut().find(|put| put.key.table == Table::ClusterConfig).unwrap();

@@ -38,7 +38,7 @@ const NOT_AGREED: &str = "too few old holders have agreed to the new shares: as 
 /// # Errors
 /// `Denied`; `NoCeremony` if there is no such resharing; `FailedPrecondition` if too few shares are verified or too few holders
 /// agree.
-pub fn check_can_finish_unproven(
+pub fn check_can_finish_with_unproven_shares(
     txn_ctx: &TxnContext<'_>,
     caller: &Identity,
     req: &UnprovenSharesRequest,
@@ -49,10 +49,10 @@ pub fn check_can_finish_unproven(
     let found = pending_or_agreed_resharing(txn_ctx)?
         .filter(|found| found.resharing().digest() == req.resharing)
         .ok_or(InvalidRequest::NoCeremony)?;
-    let missing: BTreeSet<&Identity> = found.proof_tally().missing.into_iter().collect();
+    let missing: BTreeSet<&Identity> = found.new_holders_proof_tally().missing.into_iter().collect();
     let next = &found.resharing().next;
     let threshold = usize::from(next.threshold);
-    let proven = consent::has_enough_consents(&req.resharing, next, &found.proven, threshold);
+    let proven = consent::has_enough_valid_consents(&req.resharing, next, &found.proven, threshold);
     let unmet = match () {
         () if !found.signed.has_enough_consents() => Some(NOT_AGREED),
         () if missing != req.unproven.iter().collect() => Some(WRONG_UNPROVEN_HOLDERS),
@@ -65,8 +65,8 @@ pub fn check_can_finish_unproven(
 /// Replaces the old shares by the new ones, and rotates the root key. The outcome is the number of the new root key.
 ///
 /// # Errors
-/// As for [`check_can_finish_unproven`] and `rotate_root`.
-pub fn finish_resharing_unproven(
+/// As for [`check_can_finish_with_unproven_shares`] and `rotate_root`.
+pub fn finish_resharing_with_unproven_shares(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ConsentToResharing>,
     (req, next): (&UnprovenSharesRequest, &NextRootKey),
@@ -74,13 +74,13 @@ pub fn finish_resharing_unproven(
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
     let caller = permit.caller().identity();
-    let found = check_can_finish_unproven(txn_ctx, caller, req)?;
+    let found = check_can_finish_with_unproven_shares(txn_ctx, caller, req)?;
     let ShareSwap { update, deletes } = ShareSwap::new(txn_ctx, found, next, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&RoleBinding::record_key(caller));
     update.write_to_draft(&mut draft);
     deletes.into_iter().for_each(|key| draft.delete(key));
-    Ok(draft.finish_with_number(metadata, next.root.number().into(), drbg))
+    Ok(draft.finish_with_number_outcome(metadata, next.root.number().into(), drbg))
 }
 
 #[cfg(test)]
@@ -89,7 +89,8 @@ mod tests {
     use super::*;
     use crate::custody::resharing::RESHARING_MS;
     use crate::decide::test_cluster::{
-        ADMIN, TestCluster, USER, custodian_identity, next_root_on_node_1, parse_identity, request_metadata,
+        ADMIN, TestCluster, USER, custodian_identity, metadata_with_idempotency_key, next_root_on_node_1,
+        parse_identity,
     };
     use crate::decide::{pending_resharing, read_share_status};
     use crate::policy::Cluster;
@@ -109,7 +110,7 @@ mod tests {
     }
 
     fn check_can_finish_as(cluster: &TestCluster, by: &str, req: &UnprovenSharesRequest) -> Result<(), Error> {
-        check_can_finish_unproven(&cluster.txn_ctx(), &parse_identity(by), req).map(drop)
+        check_can_finish_with_unproven_shares(&cluster.txn_ctx(), &parse_identity(by), req).map(drop)
     }
 
     #[test]
@@ -118,21 +119,23 @@ mod tests {
         cluster.now = cluster.now.plus_ms(RESHARING_MS);
         assert!(pending_resharing(&cluster.txn_ctx()).unwrap().is_none(), "the resharing has expired");
         let (mut drbg, next) = (cluster.fork_drbg(), test_root(2));
-        let decision = finish_resharing_unproven(
+        let decision = finish_resharing_with_unproven_shares(
             &cluster.txn_ctx(),
             cluster.admin_permit(Cluster),
             (&req, &next_root_on_node_1(&next)),
-            request_metadata(1, "without"),
+            metadata_with_idempotency_key(1, "without"),
             &mut drbg,
         )
         .unwrap();
         assert!(cluster.config_chain().with_txn(&decision.txn).is_some(), "nodes of every release take it");
         cluster.apply(&decision.txn).unwrap();
-        let head = cluster.config_chain().head().unwrap().config.clone();
+        let head = cluster.config_chain().newest_config().unwrap().config.clone();
         let [slot] = &crate::decide::read_slots(&cluster.records).unwrap()[..] else { panic!("the old slot is gone") };
         cluster.dealt_shares = reshared.shares;
-        let opened = slot.unlock(&cluster.slot_kek(slot.number), &cluster.lineage, &head.root_commitment).unwrap();
-        assert_eq!(opened.key().expose(), next.key().expose());
+        let opened = slot
+            .unlock_root_key(&cluster.slot_kek_from_three_shares(slot.number), &cluster.lineage, &head.root_commitment)
+            .unwrap();
+        assert_eq!(opened.secret().expose(), next.secret().expose());
         let proven = read_share_status(&cluster.records).unwrap().proven;
         assert_eq!(proven.shares.iter().map(|share| share.index).collect::<Vec<_>>(), [1, 2, 3]);
     }

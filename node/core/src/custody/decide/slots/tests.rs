@@ -4,9 +4,12 @@ use super::*;
 use crate::crypto::sha256;
 use crate::custody::key_slot::UnfinishedSlot;
 use crate::decide::test_cluster::{
-    TestCluster, custodian_identity, custodian_signing_key, next_root_on_node_1, request_metadata,
+    TestCluster, custodian_identity, custodian_signing_key, metadata_with_idempotency_key, next_root_on_node_1,
 };
-use crate::decide::{ReshareRequest, begin_resharing, finish_resharing, retire_member, rotate_root, seal_all};
+use crate::decide::{
+    ReshareRequest, begin_resharing, finish_resharing_if_complete, retire_learner_and_rotate_root, rotate_root,
+    seal_all_nodes,
+};
 use crate::keyring::Keyring;
 use crate::member_list::CustodianKeys;
 use crate::policy::Cluster;
@@ -21,13 +24,14 @@ fn fake_hsm_xor(key: u8, bytes: &[u8], context: &[u8]) -> Vec<u8> {
 
 /// The root key, as custodians unlock it.
 fn unlock_root_with_shares(cluster: &TestCluster) -> RootKey {
-    let head = cluster.config_chain().head().unwrap().config.clone();
+    let head = cluster.config_chain().newest_config().unwrap().config.clone();
     let slot = read_slots(&cluster.records)
         .unwrap()
         .into_iter()
         .find(|s| matches!(s.kind, SlotKind::Custodians { .. }))
         .unwrap();
-    slot.unlock(&cluster.slot_kek(slot.number), &cluster.lineage, &head.root_commitment).unwrap()
+    slot.unlock_root_key(&cluster.slot_kek_from_three_shares(slot.number), &cluster.lineage, &head.root_commitment)
+        .unwrap()
 }
 
 fn new_local_hsm_slot(cluster: &mut TestCluster, key: u8) -> KeySlot {
@@ -41,7 +45,7 @@ fn new_hsm_slot(cluster: &mut TestCluster, node: NodeId, key: u8) -> KeySlot {
 
 fn new_hsm_slot_for_root(cluster: &mut TestCluster, node: NodeId, key: u8, root: &RootKey) -> KeySlot {
     let mut drbg = cluster.fork_drbg();
-    let seal_epoch = cluster.config_chain().head().unwrap().config.seal_epoch;
+    let seal_epoch = cluster.config_chain().newest_config().unwrap().config.seal_epoch;
     let kind = SlotKind::Hsm { node, seal_epoch };
     let new = UnfinishedSlot::generate(next_slot_number(&cluster.records).unwrap(), kind, &mut drbg);
     let locked = fake_hsm_xor(key, new.seed().expose(), &new.lock_context_bytes(&cluster.lineage));
@@ -50,19 +54,19 @@ fn new_hsm_slot_for_root(cluster: &mut TestCluster, node: NodeId, key: u8, root:
 
 fn apply_add_slot(cluster: &mut TestCluster, slot: &KeySlot) -> Result<u64, Error> {
     let (mut drbg, root) = (cluster.fork_drbg(), unlock_root_with_shares(cluster));
-    let decision = add_slot(
+    let decision = add_hsm_slot(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
         (slot, &root),
-        request_metadata(1, "add"),
+        metadata_with_idempotency_key(1, "add"),
         &mut drbg,
     )?;
-    check_and_apply(cluster, &decision.txn);
+    assert_chain_accepts_and_apply(cluster, &decision.txn);
     reload_keyring(cluster, &root);
     Ok(decision.outcome)
 }
 
-fn check_and_apply(cluster: &mut TestCluster, txn: &Txn) {
+fn assert_chain_accepts_and_apply(cluster: &mut TestCluster, txn: &Txn) {
     assert!(cluster.config_chain().with_txn(txn).is_some(), "the state machine takes it");
     cluster.apply(txn).unwrap();
 }
@@ -75,11 +79,14 @@ fn reload_keyring(cluster: &mut TestCluster, root: &RootKey) {
 
 /// Number of the root key that the HSM with `key` unlocks, if it may.
 fn root_number_unlocked_by_hsm(cluster: &TestCluster, key: u8) -> Option<u32> {
-    let head = cluster.config_chain().head().unwrap().config.clone();
-    armed_slots(&cluster.records, NODE).unwrap().iter().find_map(|slot| {
+    let head = cluster.config_chain().newest_config().unwrap().config.clone();
+    hsm_slots_allowed_to_unseal(&cluster.records, NODE).unwrap().iter().find_map(|slot| {
         let (locked, context) = slot.locked_seed_and_context(&cluster.lineage);
-        let root =
-            slot.unlock_with_seed(&fake_hsm_xor(key, &locked, &context), &cluster.lineage, &head.root_commitment);
+        let root = slot.unlock_root_key_with_seed(
+            &fake_hsm_xor(key, &locked, &context),
+            &cluster.lineage,
+            &head.root_commitment,
+        );
         root.map(|root| root.number())
     })
 }
@@ -102,7 +109,7 @@ fn hsm_slot_unlocks_the_root_key_before_and_after_rotation() {
     let rotated =
         rotate_root(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &next, TxnMetadata::default(), &mut drbg)
             .unwrap();
-    check_and_apply(&mut cluster, &rotated.txn);
+    assert_chain_accepts_and_apply(&mut cluster, &rotated.txn);
     assert_eq!((root_number_unlocked_by_hsm(&cluster, 7), unlock_root_with_shares(&cluster).number()), (Some(2), 2));
 }
 
@@ -122,16 +129,20 @@ fn after_a_seal_all_no_hsm_opens_before_custodians_have() {
     let slot = new_local_hsm_slot(&mut cluster, 7);
     apply_add_slot(&mut cluster, &slot).unwrap();
     let mut drbg = cluster.fork_drbg();
-    assert!(arm_slots(&cluster.txn_ctx(), &mut drbg).unwrap().is_none(), "nothing to do");
+    assert!(rearm_hsm_slots_after_seal_all(&cluster.txn_ctx(), &mut drbg).unwrap().is_none(), "nothing to do");
     let sealed =
-        seal_all(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
-    check_and_apply(&mut cluster, &sealed.txn);
+        seal_all_nodes(&cluster.txn_ctx(), cluster.admin_permit(Cluster), TxnMetadata::default(), &mut drbg).unwrap();
+    assert_chain_accepts_and_apply(&mut cluster, &sealed.txn);
     assert_eq!(root_number_unlocked_by_hsm(&cluster, 7), None);
-    let armed =
-        arm_slots(&cluster.txn_ctx(), &mut drbg).unwrap().expect("a node that custodians have opened arms the slots");
-    check_and_apply(&mut cluster, &armed);
+    let armed = rearm_hsm_slots_after_seal_all(&cluster.txn_ctx(), &mut drbg)
+        .unwrap()
+        .expect("a node that custodians have opened arms the slots");
+    assert_chain_accepts_and_apply(&mut cluster, &armed);
     assert_eq!(
-        (root_number_unlocked_by_hsm(&cluster, 7), arm_slots(&cluster.txn_ctx(), &mut drbg).unwrap().is_none()),
+        (
+            root_number_unlocked_by_hsm(&cluster, 7),
+            rearm_hsm_slots_after_seal_all(&cluster.txn_ctx(), &mut drbg).unwrap().is_none()
+        ),
         (Some(1), true)
     );
 }
@@ -145,7 +156,7 @@ fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
     let mut remove = |cluster: &mut TestCluster, number| {
         let permit = cluster.admin_permit(Cluster);
         let next = next_root_on_node_1(&next);
-        remove_slot(&cluster.txn_ctx(), permit, (number, &next), TxnMetadata::default(), &mut drbg)
+        remove_hsm_slot_and_rotate_root(&cluster.txn_ctx(), permit, (number, &next), TxnMetadata::default(), &mut drbg)
             .map(|decision| decision.txn)
     };
     let [one, two, three] = [1, 2, 3].map(|number| (number, NODE));
@@ -160,13 +171,13 @@ fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
         "the slot belongs to another node"
     );
     let txn = remove(&mut cluster, two).unwrap();
-    check_and_apply(&mut cluster, &txn);
+    assert_chain_accepts_and_apply(&mut cluster, &txn);
     reload_keyring(&mut cluster, &next);
     assert_eq!(
         (
             root_number_unlocked_by_hsm(&cluster, 7),
             read_slots(&cluster.records).unwrap().len(),
-            cluster.keyring.slots().len()
+            cluster.keyring.slot_public_keys().len()
         ),
         (None, 1, 1)
     );
@@ -177,13 +188,13 @@ fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
 
 /// Number of the root key that custodians and the HSM with `key` unlock together.
 fn root_number_unlocked_by_shares_and_hsm(cluster: &TestCluster, key: u8) -> Option<u32> {
-    let head = cluster.config_chain().head().unwrap().config.clone();
+    let head = cluster.config_chain().newest_config().unwrap().config.clone();
     let shares = read_slots(&cluster.records)
         .unwrap()
         .into_iter()
         .find(|slot| matches!(slot.kind, SlotKind::Custodians { .. }))?;
-    let theirs = shares.unlock_half(&cluster.slot_kek(shares.number), &cluster.lineage)?;
-    hsm_half_slots(read_slots(&cluster.records).unwrap(), NODE).iter().find_map(|slot| {
+    let theirs = shares.unlock_root_key_half(&cluster.slot_kek_from_three_shares(shares.number), &cluster.lineage)?;
+    hsm_slots_holding_half_of_root(read_slots(&cluster.records).unwrap(), NODE).iter().find_map(|slot| {
         let (locked, context) = slot.locked_seed_and_context(&cluster.lineage);
         let half = slot.unlock_half_with_seed(&fake_hsm_xor(key, &locked, &context), &cluster.lineage)?;
         theirs.combine(&half, &cluster.lineage, &head.root_commitment).map(|root| root.number())
@@ -192,8 +203,9 @@ fn root_number_unlocked_by_shares_and_hsm(cluster: &TestCluster, key: u8) -> Opt
 
 fn apply_slot_requirement(cluster: &mut TestCluster, both: bool, root: &RootKey) -> Result<u64, Error> {
     let (mut drbg, permit, next) = (cluster.fork_drbg(), cluster.admin_permit(Cluster), next_root_on_node_1(root));
-    let decision = set_slot_requirement(&cluster.txn_ctx(), permit, (both, &next), TxnMetadata::default(), &mut drbg)?;
-    check_and_apply(cluster, &decision.txn);
+    let decision =
+        set_custodians_and_hsm_required(&cluster.txn_ctx(), permit, (both, &next), TxnMetadata::default(), &mut drbg)?;
+    assert_chain_accepts_and_apply(cluster, &decision.txn);
     reload_keyring(cluster, root);
     Ok(decision.outcome)
 }
@@ -218,7 +230,7 @@ fn hsm_shared_by_two_nodes_counts_once() {
     let (cluster, _) = cluster_requiring_custodians_and_hsm();
     let all = read_slots(&cluster.records).unwrap();
     let two = |first: &[u32], second: &[u32]| {
-        has_two_hsms(&all, &[(NODE, first.to_vec()), (NodeId(2), second.to_vec()), (NodeId(3), vec![])])
+        has_two_separate_hsms(&all, &[(NODE, first.to_vec()), (NodeId(2), second.to_vec()), (NodeId(3), vec![])])
     };
     assert!(two(&[2], &[3]));
     assert!(!two(&[2, 3], &[2, 3]), "they share it");
@@ -229,9 +241,13 @@ fn hsm_shared_by_two_nodes_counts_once() {
 #[test]
 fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
     let (mut cluster, next) = cluster_requiring_custodians_and_hsm();
-    let head = cluster.config_chain().head().unwrap().config.clone();
+    let head = cluster.config_chain().newest_config().unwrap().config.clone();
     let custodians = read_slots(&cluster.records).unwrap().remove(0);
-    assert!(custodians.unlock(&cluster.slot_kek(1), &cluster.lineage, &head.root_commitment).is_none());
+    assert!(
+        custodians
+            .unlock_root_key(&cluster.slot_kek_from_three_shares(1), &cluster.lineage, &head.root_commitment)
+            .is_none()
+    );
     assert_eq!((root_number_unlocked_by_hsm(&cluster, 7), root_number_unlocked_by_hsm(&cluster, 8)), (None, None));
     assert_eq!(
         (root_number_unlocked_by_shares_and_hsm(&cluster, 7), root_number_unlocked_by_shares_and_hsm(&cluster, 8)),
@@ -240,10 +256,15 @@ fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
     assert_eq!(root_number_unlocked_by_shares_and_hsm(&cluster, 9), None);
     let mut drbg = cluster.fork_drbg();
     let third = new_hsm_slot_for_root(&mut cluster, NodeId(2), 9, &next);
-    let added =
-        add_slot(&cluster.txn_ctx(), cluster.admin_permit(Cluster), (&third, &next), TxnMetadata::default(), &mut drbg)
-            .unwrap();
-    check_and_apply(&mut cluster, &added.txn);
+    let added = add_hsm_slot(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        (&third, &next),
+        TxnMetadata::default(),
+        &mut drbg,
+    )
+    .unwrap();
+    assert_chain_accepts_and_apply(&mut cluster, &added.txn);
     reload_keyring(&mut cluster, &next);
     assert_eq!(
         [7, 8, 9].map(|key| root_number_unlocked_by_shares_and_hsm(&cluster, key)),
@@ -265,7 +286,7 @@ fn when_both_are_required_the_last_two_hsms_cannot_be_removed() {
     let (mut drbg, next) =
         (cluster.fork_drbg(), next_root_on_node_1(&RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap())));
     let is_last_hsm_error = |refused: Result<(), Error>| refused == Err(InvalidRequest::LastHsm.into());
-    let removed = remove_slot(
+    let removed = remove_hsm_slot_and_rotate_root(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
         ((2, NODE), &next),
@@ -274,7 +295,7 @@ fn when_both_are_required_the_last_two_hsms_cannot_be_removed() {
     )
     .map(drop);
     assert!(is_last_hsm_error(removed));
-    let left = retire_member(
+    let left = retire_learner_and_rotate_root(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
         NodeId(2),
@@ -294,7 +315,7 @@ fn retiring_a_member_removes_its_hsm_slots() {
         apply_add_slot(&mut cluster, &slot).unwrap();
     }
     let (mut drbg, root) = (cluster.fork_drbg(), RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
-    let left = retire_member(
+    let left = retire_learner_and_rotate_root(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
         NodeId(2),
@@ -302,13 +323,13 @@ fn retiring_a_member_removes_its_hsm_slots() {
         TxnMetadata::default(),
         &mut drbg,
     );
-    check_and_apply(&mut cluster, &left.unwrap().txn);
+    assert_chain_accepts_and_apply(&mut cluster, &left.unwrap().txn);
     reload_keyring(&mut cluster, &root);
     assert_eq!(
         (
             root_number_unlocked_by_hsm(&cluster, 7),
             root_number_unlocked_by_hsm(&cluster, 8),
-            cluster.keyring.slots().len()
+            cluster.keyring.slot_public_keys().len()
         ),
         (Some(2), None, 2)
     );
@@ -329,12 +350,12 @@ fn resharing_keeps_half_slots_when_both_are_required() {
         begin_resharing(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .unwrap();
     cluster.apply(&begun.txn).unwrap();
-    super::super::reshare::tests::collect_all_signatures(&mut cluster, &begun.outcome);
+    super::super::reshare::tests::prove_all_new_shares_and_agree(&mut cluster, &begun.outcome);
     let next = RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap());
-    let txn = finish_resharing(&cluster.txn_ctx(), &next_root_on_node_1(&next), &mut drbg)
+    let txn = finish_resharing_if_complete(&cluster.txn_ctx(), &next_root_on_node_1(&next), &mut drbg)
         .unwrap()
         .expect("no signature is missing");
-    check_and_apply(&mut cluster, &txn);
+    assert_chain_accepts_and_apply(&mut cluster, &txn);
     assert!(read_slots(&cluster.records).unwrap().iter().all(|slot| slot.holds_half));
 }
 
@@ -355,12 +376,12 @@ fn hsm_slot_can_be_added_during_a_resharing() {
     cluster.apply(&begun.txn).unwrap();
     let slot = new_local_hsm_slot(&mut cluster, 7);
     assert_eq!(apply_add_slot(&mut cluster, &slot), Ok(3), "2 is that of the new shares");
-    super::super::reshare::tests::collect_all_signatures(&mut cluster, &begun.outcome);
+    super::super::reshare::tests::prove_all_new_shares_and_agree(&mut cluster, &begun.outcome);
     let next = RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap());
-    let txn = finish_resharing(&cluster.txn_ctx(), &next_root_on_node_1(&next), &mut drbg)
+    let txn = finish_resharing_if_complete(&cluster.txn_ctx(), &next_root_on_node_1(&next), &mut drbg)
         .unwrap()
         .expect("no signature is missing");
-    check_and_apply(&mut cluster, &txn);
+    assert_chain_accepts_and_apply(&mut cluster, &txn);
     reload_keyring(&mut cluster, &next);
     let numbers = read_slots(&cluster.records).unwrap().iter().map(|slot| slot.number).collect::<Vec<_>>();
     assert_eq!((numbers, root_number_unlocked_by_hsm(&cluster, 7)), (vec![2, 3], Some(2)));

@@ -4,12 +4,12 @@ use super::*;
 use crate::crypto::sign;
 use crate::custody::ceremony::ShareRefused;
 use crate::custody::decide::reshare::tests::{
-    apply_begin_resharing, apply_share_swap, collect_all_signatures, remove_custodian_role,
+    apply_begin_resharing, apply_share_swap, prove_all_new_shares_and_agree, remove_custodian_role,
 };
 use crate::custody::key_slot::RootKey;
 use crate::custody::transcript::tests::run_ceremony_for_transcript;
 use crate::decide::test_cluster::{
-    CUSTODIANS, TestCluster, acme_key_name, custodian_identity, custodian_signing_key, request_metadata,
+    CUSTODIANS, TestCluster, acme_key_name, custodian_identity, custodian_signing_key, metadata_with_idempotency_key,
 };
 use crate::decide::{CreateKeyRequest, create_key};
 use crate::key::{Algorithm, Labels};
@@ -35,7 +35,13 @@ fn apply_share_proof(
 ) -> Result<ShareStatus, Option<ShareRefusalReason>> {
     let (mut drbg, permit) =
         (cluster.fork_drbg(), cluster.try_permit_for(&custodian_identity(who).to_string(), Cluster).unwrap());
-    let decided = prove_share(&cluster.txn_ctx(), permit, req, request_metadata(1, who), &mut drbg);
+    let decided = verify_and_record_share_proof(
+        &cluster.txn_ctx(),
+        permit,
+        req,
+        metadata_with_idempotency_key(1, who),
+        &mut drbg,
+    );
     let decision = decided.map_err(|refused| match refused {
         Error::InvalidRequest(InvalidRequest::Share(ShareRefused { reason, .. })) => Some(reason),
         _ => None,
@@ -100,7 +106,7 @@ fn key_creation_is_refused_until_every_share_is_proven() {
 fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
     let mut cluster = TestCluster::new();
     let (now, req) = (cluster.now, signed_proof_request(&cluster, 0, cluster.now));
-    let before = cluster.fingerprint();
+    let before = cluster.digest_of_all_records();
     assert_eq!(apply_share_proof(&mut cluster, "bob", &req), Err(Some(ShareRefusalReason::NotTheHolder)));
     let request_with_index = |index| ProveShareRequest { time: now, proof: Consent { index, ..req.proof.clone() } };
     assert_eq!(
@@ -133,7 +139,7 @@ fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
         Err(Some(ShareRefusalReason::Expired)),
         "signed long ago"
     );
-    assert_eq!(cluster.fingerprint(), before);
+    assert_eq!(cluster.digest_of_all_records(), before);
 }
 
 #[test]
@@ -141,20 +147,23 @@ fn unseal_ceremony_and_resharing_mark_shares_as_proven() {
     let mut cluster = TestCluster::new();
     let mut drbg = cluster.fork_drbg();
     let first = run_ceremony_for_transcript(&cluster, &[1, 4, 0]);
-    let txn = store_transcript(&cluster.txn_ctx(), &first, &mut drbg).unwrap().unwrap();
+    let txn = store_transcript_and_mark_shares(&cluster.txn_ctx(), &first, &mut drbg).unwrap().unwrap();
     cluster.apply(&txn).unwrap();
-    assert!(store_transcript(&cluster.txn_ctx(), &first, &mut drbg).unwrap().is_none(), "it is kept once");
+    assert!(
+        store_transcript_and_mark_shares(&cluster.txn_ctx(), &first, &mut drbg).unwrap().is_none(),
+        "it is kept once"
+    );
     let now = Some(cluster.now);
     assert_eq!(last_proven_times(&cluster), [now, now, None, None, now]);
     let before = run_ceremony_for_transcript(&cluster, &[2, 3, 4]);
     let reshared = apply_begin_resharing(&mut cluster, 0, &[]).unwrap();
-    collect_all_signatures(&mut cluster, &reshared);
+    prove_all_new_shares_and_agree(&mut cluster, &reshared);
     let proven_at = Some(cluster.now);
     cluster.now = cluster.now.plus_ms(9);
     apply_share_swap(&mut cluster, reshared, &RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
     assert_eq!(last_proven_times(&cluster), [proven_at; 5], "the time of the proof, not of the swap");
     cluster.now = cluster.now.plus_ms(9);
-    let txn = store_transcript(&cluster.txn_ctx(), &before, &mut drbg).unwrap().unwrap();
+    let txn = store_transcript_and_mark_shares(&cluster.txn_ctx(), &before, &mut drbg).unwrap().unwrap();
     cluster.apply(&txn).unwrap();
     assert_eq!(last_proven_times(&cluster), [proven_at; 5], "the old shares open nothing now");
     assert_eq!(read_transcripts(&cluster.records).len(), 2);
@@ -174,7 +183,7 @@ fn only_the_newest_transcripts_are_kept() {
     let (mut drbg, mut one) = (cluster.fork_drbg(), run_ceremony_for_transcript(&cluster, &[0, 1, 2]));
     for nth in 0..=TRANSCRIPTS_MAX as u64 {
         one.ceremony.key.opened = UnixMs(nth);
-        let txn = store_transcript(&cluster.txn_ctx(), &one, &mut drbg).unwrap().unwrap();
+        let txn = store_transcript_and_mark_shares(&cluster.txn_ctx(), &one, &mut drbg).unwrap().unwrap();
         cluster.apply(&txn).unwrap();
     }
     let mut kept: Vec<u64> = read_transcripts(&cluster.records).iter().map(|one| one.ceremony.key.opened.0).collect();

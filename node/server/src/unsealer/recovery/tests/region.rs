@@ -18,13 +18,13 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 
 /// Every node votes, is open, and has a slot for its HSM.
 async fn open_cluster_with_hsm_slots() -> TestCluster {
-    let cluster = TestCluster::initialized_with_options(&[1, 2, 3], false, false).await;
+    let cluster = TestCluster::start_initialized_with_options(&[1, 2, 3], false, false).await;
     unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
     wait_until("all are open", || (1..=3).all(|n| cluster.node(n).is_open())).await;
     for n in 1..=3 {
         let node = cluster.node(n);
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::AddSlot);
-        node.unsealer().add_slot(&ctx, (NodeId(n), None)).await.unwrap();
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::AddSlot);
+        node.unsealer().add_slot_for_own_hsm(&ctx, (NodeId(n), None)).await.unwrap();
     }
     cluster
 }
@@ -34,7 +34,7 @@ async fn cluster_with_single_voter() -> TestCluster {
     let cluster = open_cluster_with_hsm_slots().await;
     for n in [3, 2] {
         let node = cluster.node(1);
-        let ctx = node.service().request_context(Some(&cluster.admin.der), Operation::SetMemberRole);
+        let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SetMemberRole);
         let req = || (MemberRoleRequest::for_one_node(NodeId(n), MemberRole::Learner, None), None);
         let until = runtime::now() + PROPAGATION_WAIT;
         while let Err(error) = node.membership().set_member_role(&ctx, req()).await {
@@ -64,7 +64,7 @@ fn survivors_by_log_length(cluster: &TestCluster) -> (u64, u64) {
 fn two_learners_recover_together_and_are_opened_without_shares() {
     run_with_paused_clock(async {
         let cluster = cluster_with_single_voter().await;
-        cluster.kill(1);
+        cluster.kill_node(1);
         let (survivor, other) = survivors_by_log_length(&cluster);
         let recovery = cluster.begin_recovery_with_staying(survivor, &[other]).await.unwrap();
         assert!(recovery.recency.is_some_and(|reach| reach.revision > 0));
@@ -77,16 +77,16 @@ fn two_learners_recover_together_and_are_opened_without_shares() {
         assert!(
             cluster.node(survivor).wait_for_exit().await.reason.contains("the custodians have given their mandate")
         );
-        cluster.kill(survivor);
+        cluster.kill_node(survivor);
         let node = cluster.start_node(survivor).await;
         wait_until("its HSM opens it", || node.is_open()).await;
         let follower = cluster.node(other);
         wait_until("the other one follows", || follower.ledger().config_chain().generation() == 2).await;
-        follower.ledger().read_index(TEST_TIMEOUT).await.unwrap();
+        follower.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         assert!(follower.is_open(), "it never was sealed");
         let member_list = node.ledger().member_list().unwrap();
         assert_eq!(member_list.voters(), [NodeId(survivor)].into());
-        assert_eq!(member_list.active_nodes(), [survivor, other].map(NodeId).into());
+        assert_eq!(member_list.voters_and_learners(), [survivor, other].map(NodeId).into());
         let back = cluster.start_node(1).await;
         assert!(back.wait_for_exit().await.reason.contains("was removed from its cluster"));
     });
@@ -105,10 +105,10 @@ fn refuses_staying_nodes_that_are_silent_or_not_other_members() {
                 refusal_message(cluster.begin_recovery_with_staying(2, &[wrong]).await).contains("is no other member")
             );
         }
-        cluster.kill(1);
+        cluster.kill_node(1);
         let (survivor, other) = survivors_by_log_length(&cluster);
         let recovery = cluster.begin_recovery_with_staying(survivor, &[other]).await.unwrap();
-        cluster.kill(other);
+        cluster.kill_node(other);
         assert!(refusal_message(cluster.sign_mandate(survivor, 0, &recovery).await).contains("does not answer"));
         assert!(cluster.begin_recovery(survivor).await.is_ok(), "it can go on alone");
     });
@@ -118,11 +118,11 @@ fn refuses_staying_nodes_that_are_silent_or_not_other_members() {
 fn a_node_that_stays_can_be_restarted_while_custodians_sign() {
     run_with_paused_clock(async {
         let cluster = cluster_with_single_voter().await;
-        cluster.kill(1);
+        cluster.kill_node(1);
         let (survivor, other) = survivors_by_log_length(&cluster);
         let recovery = cluster.begin_recovery_with_staying(survivor, &[other]).await.unwrap();
         cluster.sign_mandate(survivor, 0, &recovery).await.unwrap();
-        cluster.kill(other);
+        cluster.kill_node(other);
         assert!(refusal_message(cluster.sign_mandate(survivor, 1, &recovery).await).contains("does not answer"));
         let follower = cluster.start_node(other).await;
         let until = runtime::now() + PROPAGATION_WAIT;
@@ -131,7 +131,7 @@ fn a_node_that_stays_can_be_restarted_while_custodians_sign() {
             runtime::sleep(Duration::from_secs(1)).await;
         }
         cluster.node(survivor).wait_for_exit().await;
-        cluster.kill(survivor);
+        cluster.kill_node(survivor);
         cluster.start_node(survivor).await;
         wait_until("its HSM opens it", || cluster.node(survivor).is_open()).await;
         wait_until("the other one follows and is open", || follower.is_open()).await;
@@ -146,16 +146,16 @@ fn refuses_recovery_by_hsm_once_another_voter_was_back() {
         let cluster = open_cluster_with_hsm_slots().await;
         let survivor = cluster.leader();
         let others: Vec<u64> = (1..=3).filter(|n| *n != survivor).collect();
-        others.iter().for_each(|n| cluster.kill(*n));
+        others.iter().for_each(|n| cluster.kill_node(*n));
         let recovery = cluster.begin_recovery(survivor).await.unwrap();
         cluster.sign_mandate(survivor, 0, &recovery).await.unwrap();
         assert!(cluster.sign_mandate(survivor, 1, &recovery).await.unwrap().is_complete);
         cluster.node(survivor).wait_for_exit().await;
-        cluster.kill(survivor);
+        cluster.kill_node(survivor);
         cluster.start_node(others[0]).await;
         let node = cluster.start_node(survivor).await;
         wait_until("it leaves it to people", || node.unsealer().auto_unseal.requires_custodians()).await;
-        cluster.kill(others[0]);
+        cluster.kill_node(others[0]);
         runtime::sleep(PROPAGATION_WAIT).await;
         assert_eq!((node.ledger().config_chain().generation(), node.is_open()), (1, false));
         unseal_with_shares(&cluster, &node).await.unwrap();
@@ -166,7 +166,7 @@ fn refuses_recovery_by_hsm_once_another_voter_was_back() {
 #[test]
 fn refuses_mandate_with_staying_nodes_while_members_may_run_first_release() {
     run_with_paused_clock(async {
-        let cluster = TestCluster::initialized().await;
+        let cluster = TestCluster::start_initialized_and_sealed().await;
         assert!(
             refusal_message(cluster.begin_recovery_with_staying(1, &[2]).await)
                 .contains("some members may run a release")
