@@ -15,8 +15,9 @@ use tower::service_fn;
 
 /// Name in the TLS handshake if the address is not valid there. Nodes are identified by their URI instead.
 const SERVER_NAME: &str = "claviger.invalid";
-/// How often an idle connection is probed, and how long the answer may take, in milliseconds.
+/// The time between two pings on an idle connection.
 const KEEP_ALIVE_MS: u64 = 10_000;
+/// How long to wait for the answer to a ping.
 const KEEP_ALIVE_ANSWER_MS: u64 = 5_000;
 /// A node counts as silent after twice the latency of its last answer, within these bounds. So a slow link is not
 /// mistaken for silence.

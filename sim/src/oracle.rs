@@ -143,7 +143,7 @@ impl Oracle {
     }
 
     /// Adds the unsealing secret of a new share set. Call this before the new shares take effect.
-    pub fn add_unsealing_secret(&self, custodians: Digest, unsealing: [u8; 32]) {
+    pub fn remember_secret_to_open_keyrings(&self, custodians: Digest, unsealing: [u8; 32]) {
         self.unsealing_secrets.lock().insert(custodians, unsealing);
     }
 

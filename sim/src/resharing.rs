@@ -112,7 +112,7 @@ impl<'a> ResharingCeremony<'a> {
         let watched = shares.iter().map(|share| ("a new share".to_owned(), share[share.len() - 32..].to_vec()));
         let secrets = watched.chain([("the next unsealing secret".to_owned(), secret.to_vec())]);
         self.sim.invariants.secret_leak.watch_secrets_and_rescan_traffic(secrets);
-        oracle.add_unsealing_secret(self.new.id, secret);
+        oracle.remember_secret_to_open_keyrings(self.new.id, secret);
         true
     }
 

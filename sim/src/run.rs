@@ -209,7 +209,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
         None => all_phases.await,
         Some(invariant) => tokio::select! {
             () = all_phases => {}
-            () = runner.wait_for_violation(invariant) => {}
+            () = runner.wait_until_invariant_is_violated(invariant) => {}
         },
     }
     if options.canary {
@@ -254,7 +254,7 @@ impl SimRunner {
     }
 
     /// Completes when `invariant` is violated.
-    async fn wait_for_violation(&self, invariant: Invariant) {
+    async fn wait_until_invariant_is_violated(&self, invariant: Invariant) {
         while !self.sim.violations.to_vec().iter().any(|violation| violation.invariant == invariant) {
             tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }

@@ -266,7 +266,7 @@ async fn promote_and_wait(
 ) -> Result<v1::GetClusterStatusResponse, Failure> {
     let status = client.newest_cluster_status().await?;
     if find_member(&status, node)?.wanted() == v1::MemberRole::Voter {
-        in_place_of.map_or(Ok(()), |other| check_replaced_is_not_voter(&status, node, other))?;
+        in_place_of.map_or(Ok(()), |other| refuse_replacing_voter_with_voter(&status, node, other))?;
     } else {
         client.set_member_role(node, v1::MemberRole::Voter, in_place_of.unwrap_or(0)).await?;
         out.print_progress(&format!("node {node} becomes a voter when it has caught up; waiting"))?;
@@ -276,7 +276,11 @@ async fn promote_and_wait(
 
 /// Refuses to replace one voter with another: the cluster would lose a voter and gain none. If `other` is no voter any
 /// more, this command was given before, and continues.
-fn check_replaced_is_not_voter(status: &v1::GetClusterStatusResponse, node: u64, other: u64) -> Result<(), Failure> {
+fn refuse_replacing_voter_with_voter(
+    status: &v1::GetClusterStatusResponse,
+    node: u64,
+    other: u64,
+) -> Result<(), Failure> {
     if find_member(status, other)?.wanted() != v1::MemberRole::Voter {
         return Ok(());
     }
@@ -427,7 +431,7 @@ fn check_can_replace(status: &v1::GetClusterStatusResponse, old: u64, new: u64) 
             Err(Failure::new(format!("node {new} is retired, and its number cannot be used again"))
                 .with_next_step("after --with, name a number that no node ever had"))
         }
-        Ok(v1::MemberRole::Voter) => check_replaced_is_not_voter(status, new, old),
+        Ok(v1::MemberRole::Voter) => refuse_replacing_voter_with_voter(status, new, old),
         Ok(v1::MemberRole::Learner | v1::MemberRole::Unspecified) | Err(_) => Ok(()),
     }
 }
@@ -556,7 +560,8 @@ mod tests {
         assert!(check_can_replace(&learner, 1, 2).is_ok() && check_can_replace(&voter, 1, 3).is_ok());
         assert!(check_can_replace(&learner, 2, 1).is_ok(), "it was broken off after the votes had moved");
         assert!(
-            check_replaced_is_not_voter(&voter, 2, 1).is_err() && check_replaced_is_not_voter(&learner, 1, 2).is_ok()
+            refuse_replacing_voter_with_voter(&voter, 2, 1).is_err()
+                && refuse_replacing_voter_with_voter(&learner, 1, 2).is_ok()
         );
     }
 

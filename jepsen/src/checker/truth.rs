@@ -81,7 +81,7 @@ mod tests {
 
     /// Node 1 fails from 20 s to 40 s, and node 2 from 30 s to 50 s. The signals follow at once, except `signal`, which
     /// says "not serving" during `says_no_ms`.
-    fn check_with_signal(signal: Signal, says_no_ms: Range<u64>) -> CheckerVerdict {
+    fn verdict_with_signal_down(signal: Signal, says_no_ms: Range<u64>) -> CheckerVerdict {
         let mut history = single_node_history(
             probe_calls(1, 20_000..40_000).chain(probe_calls(2, 30_000..50_000)),
             Default::default(),
@@ -107,19 +107,25 @@ mod tests {
 
     #[test]
     fn signal_may_follow_within_five_seconds() {
-        assert_valid(&check_with_signal(Signal::GrpcHealth, 25_000..45_000));
+        assert_valid(&verdict_with_signal_down(Signal::GrpcHealth, 25_000..45_000));
     }
 
     #[test]
     fn late_signal_is_invalid_in_both_directions() {
-        assert_violation(&check_with_signal(Signal::GrpcHealth, 26_000..40_000), "failed at node 1 from 20.00 s");
-        assert_violation(&check_with_signal(Signal::Metric, 20_000..47_000), "claviger_serving said \"not serving\"");
+        assert_violation(
+            &verdict_with_signal_down(Signal::GrpcHealth, 26_000..40_000),
+            "failed at node 1 from 20.00 s",
+        );
+        assert_violation(
+            &verdict_with_signal_down(Signal::Metric, 20_000..47_000),
+            "claviger_serving said \"not serving\"",
+        );
     }
 
     #[test]
     fn exit_status_is_compared_with_the_whole_cluster() {
-        assert_violation(&check_with_signal(Signal::ExitStatus, 0..0), "failed at every node from 30.00 s");
-        assert_violation(&check_with_signal(Signal::ExitStatus, 20_000..40_000), "worked at one node or more");
+        assert_violation(&verdict_with_signal_down(Signal::ExitStatus, 0..0), "failed at every node from 30.00 s");
+        assert_violation(&verdict_with_signal_down(Signal::ExitStatus, 20_000..40_000), "worked at one node or more");
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub const TARGETS: &[Target] = &[
 ];
 
 /// Initial inputs that are not among the format vectors.
-pub fn initial_fuzz_inputs() -> Vec<Vec<u8>> {
+pub fn seeds() -> Vec<Vec<u8>> {
     let mut audit_log = Vec::new();
     let mut writer = AuditLogWriter::begin_file(AuditLogPosition::first(NodeId(1), None), &mut audit_log);
     writer.append(&mut sample_audit_record(), &mut audit_log);
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn fuzz_properties_hold_for_seeds_and_mutants() {
-        let seeds: Vec<_> = initial_fuzz_inputs().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
+        let seeds: Vec<_> = seeds().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
         claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds, 4_000);
     }
 
@@ -370,7 +370,7 @@ mod tests {
     /// Each format must be read at least once. Otherwise its target checks nothing.
     #[test]
     fn every_format_has_a_valid_seed() {
-        let all: Vec<_> = initial_fuzz_inputs().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
+        let all: Vec<_> = seeds().into_iter().chain(claviger_fuzz::seeds_from_vectors()).collect();
         let text = |seed: &[u8]| String::from_utf8(seed.to_vec()).unwrap_or_default();
         let read: [(&str, ParsesFn); 14] = [
             ("ciphertext", |b| Ciphertext::parse(b).is_ok()),

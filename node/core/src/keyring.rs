@@ -278,7 +278,7 @@ impl Keyring {
     }
 
     /// Stored in the material table, like [`Keyring::tenant_policy_record_key`].
-    pub fn last_use_record_key(&self, name: &KeyName) -> RecordKey {
+    pub fn storage_key_of_last_use(&self, name: &KeyName) -> RecordKey {
         self.derive_record_key(
             Table::Material,
             &record_tag_context_for_tenant(Table::Material, &name.tenant)

@@ -18,7 +18,7 @@ pub const TARGETS: &[Target] = &[("certificate", fuzz_certificate), ("config", f
 const DOMAIN: &str = "acme.example";
 
 /// Initial inputs, in addition to the format vectors.
-pub fn seed_inputs() -> Vec<Vec<u8>> {
+pub fn seeds() -> Vec<Vec<u8>> {
     let node = self_signed_certificate(&["spiffe://acme.example/claviger/node/2"]);
     let app = self_signed_certificate(&["spiffe://acme.example/claviger/service/app"]);
     let two = self_signed_certificate(&["spiffe://acme.example/claviger/service/app", "https://acme.example/"]);
@@ -86,12 +86,12 @@ mod tests {
 
     #[test]
     fn fuzz_targets_pass_on_seeds_and_mutants() {
-        claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seed_inputs(), 2_000);
+        claviger_fuzz::run_targets_on_seeds_and_mutations(TARGETS, &seeds(), 2_000);
     }
 
     #[test]
     fn fuzz_seeds_parse() {
-        let seeds = seed_inputs();
+        let seeds = seeds();
         let domain = DOMAIN.parse().unwrap();
         assert!(parse_peer_certificate(&seeds[0], &domain).is_ok());
         let caller = |n: usize| {

@@ -77,10 +77,10 @@ pub fn needs_operator_before_restart(error: &(dyn Error + 'static)) -> bool {
         || error.downcast_ref::<NodeExit>().is_some_and(|ended| ended.needs_operator)
 }
 
-/// Like [`run`], with hooks: for planted bugs, and for services to measure against.
+/// Like [`run_node`], with hooks: for planted bugs, and for services to measure against.
 ///
 /// # Errors
-/// As [`run`].
+/// As [`run_node`].
 pub fn run_node_with_hooks(file: &Path, hooks: Hooks) -> CommandResult {
     let config = DaemonConfig::load(file)?;
     logs::init_logging(&config.log);
@@ -91,7 +91,7 @@ pub fn run_node_with_hooks(file: &Path, hooks: Hooks) -> CommandResult {
 /// Runs a development node, which unseals itself, in a folder of its own.
 ///
 /// # Errors
-/// As [`run`].
+/// As [`run_node`].
 pub fn run_dev_node(
     data: &Path,
     listen: SocketAddr,

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The state of a node at one check.
+/// Whether a node was open and trusted at one check, and which snapshot it had installed last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrustObservation {
     /// The node's incarnation.

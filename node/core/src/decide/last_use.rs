@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 pub type KeyUses = BTreeMap<(KeyName, u32), u32>;
 
 pub fn read_last_use(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<LastUse, InternalError> {
-    let found = txn_ctx.sealed_records().read_and_decrypt(txn_ctx.view, &txn_ctx.keyring.last_use_record_key(name))?;
+    let found =
+        txn_ctx.sealed_records().read_and_decrypt(txn_ctx.view, &txn_ctx.keyring.storage_key_of_last_use(name))?;
     Ok(found.map(|(last_use, _)| last_use).unwrap_or_default())
 }
 
@@ -32,7 +33,7 @@ pub fn store_last_use_days(
         }
     }
     let put = |(name, last_use): (&KeyName, LastUse)| {
-        let record_key = txn_ctx.keyring.last_use_record_key(name);
+        let record_key = txn_ctx.keyring.storage_key_of_last_use(name);
         txn_ctx.sealed_records().seal_into_put(
             record_key,
             txn_ctx.view.version(&record_key),

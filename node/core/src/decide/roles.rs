@@ -1,7 +1,7 @@
 //! Sets, deletes and lists roles; denies and allows certificates.
 
 use super::draft::TxnDraft;
-use super::security_keys::remove_security_keys_of_holder;
+use super::security_keys::remove_security_keys_of_former_admin;
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::custody::resharing::PendingResharing;
@@ -314,7 +314,7 @@ fn check_and_clean_up_lost_roles<A: Action>(
         draft.add_precondition(other_administrator_precondition(txn_ctx, identity)?);
     }
     if loses(RoleKind::Administrator) {
-        remove_security_keys_of_holder(txn_ctx.view, draft, identity)?;
+        remove_security_keys_of_former_admin(txn_ctx.view, draft, identity)?;
     }
     if loses(RoleKind::Custodian) {
         check_enough_custodians_remain(txn_ctx, draft, identity)?;

@@ -138,7 +138,7 @@ pub fn set_security_key_policy(
 
 /// Removes the keys of an identity that stops being an administrator. Otherwise they would count again if another person got the
 /// same name and role.
-pub(super) fn remove_security_keys_of_holder(
+pub(super) fn remove_security_keys_of_former_admin(
     view: &dyn RecordView,
     draft: &mut TxnDraft<'_, '_>,
     holder: &Identity,

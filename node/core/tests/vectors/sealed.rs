@@ -449,7 +449,7 @@ fn stored_object_matches_vector() {
     );
     let record_keys = [
         ("tenant", ring.tenant_policy_record_key(&object.path.tenant)),
-        ("last_use", ring.last_use_record_key(&"tenants/acme/keys/invoice".parse().unwrap())),
+        ("last_use", ring.storage_key_of_last_use(&"tenants/acme/keys/invoice".parse().unwrap())),
         ("object", ring.object_record_key(&object.path)),
         ("destroyed", ring.destroyed_object_record_key(&object.path)),
         ("material", ring.object_material_record_key(&object.path)),

@@ -160,7 +160,7 @@ impl LedgerTestCluster {
     /// Why a node has halted, after enough time to learn of the others.
     pub async fn wait_for_fatal_errors(&self, n: u8) -> Vec<FatalError> {
         let fatals = self.network.fatals[&n].clone();
-        // Polls instead of waiting for the observer: the clock of these tests jumps to the next event.
+        // Polling costs no real time: the clock of these tests jumps to the next timer.
         let until = runtime::now() + HEARD_WITHIN;
         while fatals.0.lock().is_empty() && until.remaining() > Duration::ZERO {
             runtime::sleep(Duration::from_millis(100)).await;
