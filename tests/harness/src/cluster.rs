@@ -204,8 +204,10 @@ impl ProcessCluster {
     }
 
     async fn find_sealed_node(&self) -> Result<&NodeProcess> {
-        let status = self.status().await?;
-        let sealed = status.nodes.iter().find(|n| n.reachable && n.state() == SealState::Sealed);
+        // Just after its start, a node may still be unreachable for the node that is asked.
+        let is_sealed = |n: &NodeStatus| n.reachable && n.state() == SealState::Sealed;
+        let status = self.wait_for_node_statuses("one node sealed", |nodes| nodes.iter().any(is_sealed)).await?;
+        let sealed = status.nodes.iter().find(|n| is_sealed(n));
         let id = sealed.context("no node is sealed")?.node;
         self.nodes.iter().find(|n| n.id() == id).context("the sealed node was not started by the harness")
     }

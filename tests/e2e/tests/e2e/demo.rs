@@ -152,7 +152,12 @@ fn demo_claims_are_confirmed_independently() {
         let (folder, pids) = (cluster.folder.clone(), cluster.processes.clone());
         drop(cluster);
         assert!(!folder.exists());
-        assert!(find_node_pids(&folder).is_empty(), "something of {pids:?} still runs");
+        // A killed process ends only when it next gets a processor.
+        let killed_at = Instant::now();
+        while !find_node_pids(&folder).is_empty() {
+            assert!(killed_at.elapsed() < WITHIN, "something of {pids:?} still runs");
+            tokio::time::sleep(claviger_harness::process::LOOK_EVERY).await;
+        }
     });
 }
 

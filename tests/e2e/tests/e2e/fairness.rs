@@ -266,7 +266,12 @@ fn node_bounds_unread_stream_items_and_ends_the_stream_with_a_reason() {
         let more = resident_bytes(pid).unwrap().saturating_sub(before) >> 20;
         [2, 3].iter().for_each(|other| signal_node(&cluster, *other, Signal::CONT));
         assert!(more < 150, "{more} MiB are held of one caller's items, {count} were sent");
-        cluster.wait_for_leader(None).await.unwrap();
+        // Status and health may still be those from before the pause. Only a call shows that node 1 serves again.
+        let (mut keys, resumed_at) = (cluster.connect(1, &cluster.administrator).await.unwrap().keys(), Instant::now());
+        while let Err(error) = keys.get_key(GetKeyRequest { name: TEST_KEY.into(), ..Default::default() }).await {
+            assert!(resumed_at.elapsed() < SETTLED_WITHIN, "node 1 does not serve again: {error}");
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
 
         let late = "claviger_requests_total{operation=\"Encrypt\",outcome=\"deadline\"}";
         let (mut expired, begun) = (0.0, Instant::now());

@@ -190,7 +190,7 @@ fn refuses_a_wiped_disk_with_an_old_id() {
         let (data, aside) = (node.settings.data.clone(), node.settings.data.with_extension("aside"));
         std::fs::rename(&data, &aside).unwrap();
 
-        node.spawn(&cluster.folder).unwrap();
+        assert_eq!(cluster.start_stopped_node(3).await.unwrap(), SealState::Uninitialized);
         let client = load::new_client(&cluster, &cluster.administrator).unwrap();
         let mut rounds = 0..20;
         let created = create_keys_until(&client, "wiped", || rounds.next().is_none()).await;
@@ -324,8 +324,8 @@ async fn assert_exits_naming_folder_owner(cluster: &mut ProcessCluster, owner: &
     let folder = &cluster.folder;
     let node = cluster.nodes.iter_mut().find(|n| n.id() == 3).unwrap();
     node.write_config().unwrap();
-    node.spawn(folder).unwrap();
     let log_offset = node.read_log().unwrap().len();
+    node.spawn(folder).unwrap();
     let (code, log) = node.wait_for_exit(EXIT_TIMEOUT).unwrap();
     assert_eq!(code, 3, "an operator must look before it is restarted");
     let output = &log[log_offset..];

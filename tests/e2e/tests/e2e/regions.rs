@@ -9,6 +9,7 @@ use claviger_harness::ports;
 use claviger_harness::process::LOOK_EVERY;
 use claviger_harness::recovery;
 use claviger_harness::regions::{Regions, SimulatedRegion};
+use claviger_proto::v1::{NodeStatus, SealState};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -127,6 +128,10 @@ async fn check_recovery_from_loss_mid_switch(purpose: &str, lost: [u64; 3], left
     for written in attempts::read_journal(&journal).unwrap().into_iter().filter(|attempt| attempt.ok) {
         reader.get_key(&written.what).await.expect("every acknowledged key is there");
     }
+    // The nodes that stay may learn of the new generation after the ceremony, and get the root key later.
+    let is_open = |node: &NodeStatus| node.state() == SealState::Open;
+    let are_open = |all: &[NodeStatus]| left.iter().all(|id| all.iter().any(|node| node.node == *id && is_open(node)));
+    cluster.wait_for_node_statuses("open", are_open).await.unwrap();
     for node in left {
         assert_eq!(decrypt_as(&cluster, node, &cluster.service, TEST_KEY, &sealed).await.unwrap(), b"before");
     }

@@ -24,7 +24,8 @@ fn a_node_that_was_restarted_is_opened() {
         let mut shell = RunbookShell::start_with_open_cluster("runbook-restarted").await;
         shell.cluster.node_mut(2).unwrap().kill().unwrap();
         shell.cluster.start_stopped_node(2).await.unwrap();
-        assert!(node_has_seal_state(&shell.node_statuses().await, 2, SealState::Sealed));
+        let is_sealed = |nodes: &[NodeStatus]| node_has_seal_state(nodes, 2, SealState::Sealed);
+        shell.cluster.wait_for_node_statuses("sealed", is_sealed).await.unwrap();
         shell.follow_runbook("restarted").await;
         assert!(node_has_seal_state(&shell.node_statuses().await, 2, SealState::Open));
         check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
@@ -139,9 +140,9 @@ fn all_votes_move_to_other_nodes_and_back() {
         let joined = |nodes: &[NodeStatus]| nodes.iter().filter(|node| node.reachable && node.seated).count() == 6;
         shell.cluster.wait_for_node_statuses("joined", joined).await.unwrap();
         shell.follow_runbook("switch-region").await;
-        let voters: Vec<u64> =
-            shell.node_statuses().await.iter().filter(|node| node.votes).map(|node| node.node).collect();
-        assert_eq!(voters, [1, 2, 3]);
+        let are_back =
+            |nodes: &[NodeStatus]| nodes.iter().filter(|node| node.votes).map(|node| node.node).eq([1, 2, 3]);
+        shell.cluster.wait_for_node_statuses("switched back", are_back).await.unwrap();
     });
 }
 
