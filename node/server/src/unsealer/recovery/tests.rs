@@ -445,6 +445,8 @@ fn node_behind_its_config_chain_requests_no_mandate() {
 /// Restarts node 1 without its audit log.
 async fn restart_node_1_without_audit_log(cluster: &TestCluster) -> Arc<Node> {
     cluster.kill_node(1);
+    // The killed tasks hold the files open until the runtime has dropped them.
+    runtime::sleep(Duration::from_millis(1)).await;
     let disk = &cluster.envs[&1].disk;
     for file in disk.list_files().unwrap().iter().filter(|name| name.starts_with("audit-")) {
         disk.remove_file(file).unwrap();
