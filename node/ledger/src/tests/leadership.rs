@@ -108,12 +108,17 @@ fn far_follower_reads_within_four_round_trips_of_a_transfer() {
 fn lead_settles_when_the_fault_follows_the_leader() {
     run_with_paused_time(async {
         let (cluster, leader, [cut, bridge]) = start_stable_cluster().await;
-        let term = cluster.node(leader).status().term;
+        let mut leaders = vec![leader];
         for _ in 0..600 {
-            let leader = leader_seen_by(&cluster, bridge);
-            *cluster.network.dropped.lock() = [(cut, leader), (leader, cut)].into();
+            // During an election there is no leader, and the fault stays where it is.
+            if let Some(leader) = cluster.node(bridge).status().leader.map(|leader| leader.0 as u8) {
+                *cluster.network.dropped.lock() = [(cut, leader), (leader, cut)].into();
+                leaders.push(leader);
+            }
             runtime::sleep(Duration::from_millis(200)).await;
         }
-        assert_eq!(cluster.node(bridge).status().term - term, 2, "each of the two transfers the lead once");
+        // Leaders are counted, not terms: an election may end without a winner.
+        leaders.dedup();
+        assert_eq!(leaders.len(), 3, "each of the two transfers the lead once: {leaders:?}");
     });
 }
