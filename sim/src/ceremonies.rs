@@ -19,7 +19,7 @@ use claviger_core::drbg::{Drbg, Fresh};
 use claviger_core::error::{Error, InternalError, InvalidRequest};
 use claviger_core::name::{Identity, Lineage, NodeId};
 use claviger_core::policy::UseSet;
-use claviger_core::policy::{GrantRecord, KeyGrant, Operation};
+use claviger_core::policy::{GrantRecord, KeyGrant, KeySelector, Operation};
 use claviger_core::time::UnixMs;
 use claviger_ledger::LedgerView;
 use claviger_server::InitRequest;
@@ -45,14 +45,17 @@ pub async fn initialize_cluster_and_create_oracle(sim: &Arc<Simulation>) -> bool
 }
 
 fn build_init_request(sim: &Simulation) -> InitRequest {
-    let grant =
-        KeyGrant { tenant: "acme".parse().expect("a name"), key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
+    let grant = KeyGrant {
+        tenant: "acme".parse().expect("a name"),
+        keys: KeySelector::All,
+        uses: UseSet::from_encrypt_decrypt(true, true),
+    };
     let mut grants: Vec<GrantRecord> = sim
         .clients
         .iter()
-        .map(|principal| GrantRecord { identity: principal.identity.clone(), grants: vec![grant.clone()] })
+        .map(|principal| GrantRecord { grantee: principal.identity.clone().into(), grants: vec![grant.clone()] })
         .collect();
-    grants.sort_by(|a, b| a.identity.cmp(&b.identity));
+    grants.sort_by(|a, b| a.grantee.cmp(&b.grantee));
     InitRequest {
         threshold: sim.plan.threshold,
         custodians: sim.custodians.iter().map(|c| c.keys.clone()).collect(),

@@ -19,7 +19,7 @@ use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::key::{Algorithm, KeyRecord, Labels};
 use claviger_core::name::{KeyName, NodeId, RequestId};
 use claviger_core::policy::UseSet;
-use claviger_core::policy::{KeyGrant, Operation, RoleKind, RoleSet};
+use claviger_core::policy::{KeyGrant, KeySelector, Operation, RoleKind, RoleSet};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
     CreateKeyParams, DecryptRequest, DeleteRoleRequest, EncryptRequest, KeyRequest, OptionalIdempotencyKey,
@@ -572,11 +572,19 @@ async fn try_grant_or_revoke_rights(sim: &Arc<Simulation>, client: u64, granted:
         Box::pin(async move {
             let service = process.node.service();
             if !granted {
-                let request = DeleteRoleRequest { identity, expected: None, idempotency_key: None };
+                let request = DeleteRoleRequest { grantee: identity.into(), expected: None, idempotency_key: None };
                 return service.delete_role(ctx, request).await;
             }
-            let grant = KeyGrant { tenant: "acme".parse()?, key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
-            let role = CallerRoles { identity, kinds: RoleSet::from_kinds(&[RoleKind::KeyUser]), grants: vec![grant] };
+            let grant = KeyGrant {
+                tenant: "acme".parse()?,
+                keys: KeySelector::All,
+                uses: UseSet::from_encrypt_decrypt(true, true),
+            };
+            let role = CallerRoles {
+                grantee: identity.into(),
+                kinds: RoleSet::from_kinds(&[RoleKind::KeyUser]),
+                grants: vec![grant],
+            };
             service
                 .set_role(ctx, SetRoleRequest { role, expected: None, idempotency_key: None })
                 .await

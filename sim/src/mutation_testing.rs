@@ -18,7 +18,10 @@ const MEDIAN_SEEDS_MAX: u64 = 50;
 pub fn expected_invariant(mutant: Mutant) -> Invariant {
     match mutant {
         Mutant::CheckpointNotCompared | Mutant::TruncationKeepsApplied => Invariant::StateAgreement,
-        Mutant::SnapshotNotSynced => Invariant::Durability,
+        Mutant::PatternNotWatched | Mutant::GrantTenantNotChecked | Mutant::AddGrantsNotImplied => {
+            Invariant::Revocation
+        }
+        Mutant::SnapshotNotSynced | Mutant::UnsyncedRecordsSent | Mutant::NewVersionSigns => Invariant::Durability,
         Mutant::VoteNotPersisted | Mutant::HandshakeSkipped => Invariant::RaftSafety,
         // A node exits if it finds less log than it acknowledged, or records that no key decrypts.
         Mutant::AckBeforeSync | Mutant::MarkNotRead | Mutant::TermForgottenEarly => Invariant::NoNodeFailure,

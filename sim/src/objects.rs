@@ -10,7 +10,7 @@ use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectSpec};
-use claviger_core::policy::{GrantUse, KeyGrant, Operation, RoleKind, RoleSet, UseSet};
+use claviger_core::policy::{GrantUse, KeyGrant, KeySelector, Operation, RoleKind, RoleSet, UseSet};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{NewObjectRequest, SetRoleRequest};
 use std::sync::Arc;
@@ -94,11 +94,11 @@ impl ObjectWorkload {
         if answer == Err(Error::Denied) {
             let grant = KeyGrant {
                 tenant: self.tenant.clone(),
-                key: None,
+                keys: KeySelector::All,
                 uses: UseSet::from_uses(&[GrantUse::CreateObjects, GrantUse::ExportObjects, GrantUse::DestroyObjects]),
             };
             let role = CallerRoles {
-                identity: self.principal.identity.clone(),
+                grantee: self.principal.identity.clone().into(),
                 kinds: RoleSet::from_kinds(&[RoleKind::KeyUser]),
                 grants: vec![grant],
             };

@@ -240,6 +240,7 @@ fn grant_flag_for_use_mut(grant: &mut v1::KeyGrant, usage: GrantUse) -> &mut boo
         GrantUse::UseObjects => &mut grant.use_objects,
         GrantUse::ExportObjects => &mut grant.export_objects,
         GrantUse::DestroyObjects => &mut grant.destroy_objects,
+        GrantUse::Reencrypt | GrantUse::Administer => Box::leak(Box::new(false)),
     }
 }
 

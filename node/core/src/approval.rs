@@ -10,6 +10,7 @@ use crate::feature_level::FeatureLevel;
 use crate::member_list::{CustodianKeys, HOLDERS_MAX};
 use crate::name::{Digest, Identity, KeyHash, Lineage, RequestId, Signature};
 use crate::policy::Operation;
+use crate::spiffe::SpiffeId;
 use crate::time::UnixMs;
 
 const FORMAT: u16 = 1;
@@ -38,6 +39,7 @@ pub const APPROVABLE_OPERATIONS: &[Operation] = &[
     Operation::ImportKey,
     Operation::ExportKeyVersion,
     Operation::UpdateTenant,
+    Operation::AddGrants,
 ];
 
 /// Calls that need approval in a new cluster unless its init request says otherwise. A joining node and an HSM with a new slot
@@ -83,7 +85,7 @@ impl ApprovalPolicy {
     /// levels yet.
     pub fn check_for_new_cluster(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         if self.operations.iter().any(|operation| operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE) {
-            let wanted = "no call on key versions, imports or tenants in the first policy: add them with `claviger approval policy`";
+            let wanted = "no call on key versions, imports, tenants or grants in the first policy: add them with `claviger approval policy`";
             return Err(InvalidRequest::BadRequest(wanted));
         }
         self.check_satisfiable(threshold, custodians)
@@ -142,7 +144,7 @@ pub struct PendingApproval {
     pub custodians: Digest,
     /// Drawn when the request is filed, so that the same call can be requested again.
     pub nonce: [u8; 16],
-    pub requester: Identity,
+    pub requester: SpiffeId,
     pub operation: Operation,
     /// The request message of the call in protobuf, without its request id.
     pub body: Vec<u8>,
@@ -185,7 +187,7 @@ impl Canonical for PendingApproval {
             return Err(Malformed::Unknown);
         }
         let (lineage, generation, custodians) = (Lineage::read(r)?, r.u64()?, Digest::read(r)?);
-        let (nonce, requester, operation) = (r.array()?, Identity::read(r)?, Operation::read(r)?);
+        let (nonce, requester, operation) = (r.array()?, SpiffeId::read(r)?, Operation::read(r)?);
         let (expires, body) = (UnixMs(r.u64()?), r.len_prefixed(APPROVAL_BYTES_MAX)?.to_vec());
         Ok(PendingApproval { lineage, generation, custodians, nonce, requester, operation, body, expires })
     }
@@ -205,7 +207,7 @@ pub struct Approval {
 impl Approval {
     /// True if `custodian` signed this approval and is not the requester.
     pub fn is_valid_for(&self, pending: &PendingApproval, custodian: &CustodianKeys) -> bool {
-        let theirs = self.custodian == custodian.identity && custodian.identity != pending.requester;
+        let theirs = self.custodian == custodian.identity && pending.requester != custodian.identity;
         theirs && verify(&custodian.signing, &pending.signed_bytes(), &self.signature)
     }
 }

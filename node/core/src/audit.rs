@@ -3,11 +3,13 @@
 //! A call that changes the ledger leaves two records. The *intent* travels in the transaction, before the outcome is known. The
 //! *closing* record holds the intent's hash and the outcome; it is written to the audit log before the caller gets a response.
 
+mod call_details;
 mod filter;
 mod log_file;
 mod reader;
 pub mod subject;
 
+pub use call_details::{AUDITED_NAMES_BYTES_MAX, AUDITED_NAMES_MAX, AuditedContext, AuditedRequestId, CallDetails};
 pub use filter::RecordFilter;
 pub use log_file::{AuditLogHead, AuditLogPosition, AuditLogWriter, SignedHead};
 pub use reader::{AuditLogError, AuditLogErrorKind, AuditLogReader, AuditLogSummary, verify_audit_log};
@@ -15,9 +17,10 @@ pub use reader::{AuditLogError, AuditLogErrorKind, AuditLogReader, AuditLogSumma
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
 use crate::error::{Error, InvalidRequestKind, UnavailableKind};
-use crate::name::{Digest, Identity, KeyHash, NodeId, TxnId};
+use crate::name::{Digest, KeyHash, NodeId, TxnId};
 use crate::policy::Operation;
 use crate::record::Version;
+use crate::spiffe::SpiffeId;
 use crate::time::UnixMs;
 use std::fmt;
 
@@ -27,6 +30,8 @@ pub const AUDIT_RECORD_BYTES_MAX: usize = 1_024;
 const FORMAT: u16 = 1;
 /// Format of a record that names a second key.
 const FORMAT_TWO_KEYS: u16 = 2;
+/// Format of a record with [`CallDetails`], or of a workload's call.
+const FORMAT_WITH_DETAILS: u16 = 3;
 const INTENT_DOMAIN: &[u8] = b"claviger/v1/intent\0";
 
 /// One attempt, or several similar attempts.
@@ -39,7 +44,7 @@ pub struct AuditRecord {
     /// The node that wrote it.
     pub node: NodeId,
     /// None if the caller was not authenticated.
-    pub caller: Option<Identity>,
+    pub caller: Option<SpiffeId>,
     /// Hash of the caller's certificate key, if there was a certificate.
     pub key_hash: Option<KeyHash>,
     /// None for connections that ended before a call.
@@ -59,6 +64,8 @@ pub struct AuditRecord {
     pub txn: Option<TxnId>,
     /// On a closing record, the [`AuditRecord::intent_hash`] of its intent.
     pub intent: Option<Digest>,
+    /// Empty below feature level 7.
+    pub details: CallDetails,
 }
 
 impl AuditRecord {
@@ -78,6 +85,7 @@ impl AuditRecord {
             count: 1,
             txn: None,
             intent: None,
+            details: CallDetails::default(),
         }
     }
 
@@ -85,38 +93,50 @@ impl AuditRecord {
     /// count.
     pub fn can_merge_with(&self, other: &AuditRecord) -> bool {
         let AuditRecord { number: _, time: _, count: _, txn, intent, resource, destination, .. } = self;
-        let AuditRecord { node, caller, key_hash, operation, outcome, revision, .. } = self;
+        let AuditRecord { node, caller, key_hash, operation, outcome, revision, details, .. } = self;
         let alone = txn.is_none() && other.txn.is_none() && intent.is_none() && other.intent.is_none();
         let same_answer = (operation, outcome, revision) == (&other.operation, &other.outcome, &other.revision);
         let same_keys = (resource, destination) == (&other.resource, &other.destination);
-        alone && same_answer && same_keys && (node, key_hash, caller) == (&other.node, &other.key_hash, &other.caller)
+        let same_caller = || (node, key_hash, caller) == (&other.node, &other.key_hash, &other.caller);
+        alone && same_answer && same_keys && *details == other.details && same_caller()
     }
 
     /// The hash by which a closing record refers to this intent.
     pub fn intent_hash(&self) -> Digest {
         crypto::sha256(&[INTENT_DOMAIN, &self.to_bytes()])
     }
+
+    fn lowest_format_that_fits(&self) -> u16 {
+        if self.details != CallDetails::default() || matches!(self.caller, Some(SpiffeId::Workload(_))) {
+            FORMAT_WITH_DETAILS
+        } else if self.destination.is_some() {
+            FORMAT_TWO_KEYS
+        } else {
+            FORMAT
+        }
+    }
 }
 
 impl Canonical for AuditRecord {
     fn write(&self, w: &mut Writer) {
-        let format = if self.destination.is_some() { FORMAT_TWO_KEYS } else { FORMAT };
+        let format = self.lowest_format_that_fits();
         w.u16(format).u64(self.number).u64(self.time.0).u64(self.node.0);
         w.option(self.caller.as_ref()).option(self.key_hash.as_ref()).option(self.operation.as_ref());
         w.option(self.resource.as_ref());
         self.outcome.write(w);
         w.u64(self.revision).u64(self.count).option(self.txn.as_ref()).option(self.intent.as_ref());
-        if let Some(destination) = &self.destination {
+        if format == FORMAT_WITH_DETAILS {
+            self.details.write(w.option(self.destination.as_ref()));
+        } else if let Some(destination) = &self.destination {
             destination.write(w);
         }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let two_keys = match r.u16()? {
-            FORMAT => false,
-            FORMAT_TWO_KEYS => true,
-            _ => return Err(Malformed::Unknown),
-        };
-        Ok(AuditRecord {
+        let format = r.u16()?;
+        if !(FORMAT..=FORMAT_WITH_DETAILS).contains(&format) {
+            return Err(Malformed::Unknown);
+        }
+        let record = AuditRecord {
             number: r.u64()?,
             time: UnixMs(r.u64()?),
             node: NodeId::read(r)?,
@@ -129,8 +149,14 @@ impl Canonical for AuditRecord {
             count: r.u64()?,
             txn: r.option()?,
             intent: r.option()?,
-            destination: two_keys.then(|| ResourceTag::read(r)).transpose()?,
-        })
+            destination: match format {
+                FORMAT => None,
+                FORMAT_TWO_KEYS => Some(ResourceTag::read(r)?),
+                _ => r.option()?,
+            },
+            details: if format == FORMAT_WITH_DETAILS { CallDetails::read(r)? } else { CallDetails::default() },
+        };
+        if record.lowest_format_that_fits() == format { Ok(record) } else { Err(Malformed::Unknown) }
     }
 }
 

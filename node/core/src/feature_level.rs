@@ -27,6 +27,8 @@ impl FeatureLevel {
     pub const BOUND_STREAMS: FeatureLevel = FeatureLevel(7);
     /// Destroyed objects that can be restored, and quotas of objects.
     pub const RESTORABLE_OBJECTS: FeatureLevel = FeatureLevel(7);
+    /// Workloads, patterns, prefixes of key names, tenant administrators, former names, and the details of audit records.
+    pub const TEAMS: FeatureLevel = FeatureLevel(7);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(7);
 

@@ -2,7 +2,9 @@
 //! mutants, and `make fuzz` searches for inputs that break them.
 
 use crate::address::AddressAnnouncement;
-use crate::audit::{AuditLogPosition, AuditLogReader, AuditLogWriter, AuditRecord, SignedHead};
+use crate::audit::{
+    AuditLogPosition, AuditLogReader, AuditLogWriter, AuditRecord, AuditedRequestId, CallDetails, SignedHead, subject,
+};
 use crate::ciphertext::{
     CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, Ciphertext, EncryptionContext, OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX,
     StreamHeader, Suite,
@@ -15,7 +17,7 @@ use crate::custody::key_slot::KeySlot;
 use crate::custody::mandate::{Mandate, SignedMandate};
 use crate::custody::share::{Share, ShareFile};
 use crate::custody::transcript::{Transcript, TranscriptFile};
-use crate::decide::RoleCursor;
+use crate::decide::{FormerName, RoleCursor};
 use crate::kem::{KemPublic, SealedBox};
 use crate::key::{Algorithm, KeyRecord, KeyState, KeyVersion, Labels};
 use crate::member_list::{Countersignature, Custodians, Genesis, MemberList, SignedGenesis};
@@ -24,12 +26,13 @@ use crate::name::{
     VerifyingKey,
 };
 use crate::policy::Operation;
-use crate::policy::{DeniedRecord, GrantRecord, RoleBinding};
+use crate::policy::{DeniedRecord, GrantRecord, KeyGrant, RoleBinding, UseSet};
 use crate::record::{RecordKey, Table};
 use crate::secret::Secret32;
 use crate::security_key::{SecurityKeys, SshPublicKey, samples};
 use crate::snapshot::file::SnapshotFileReader;
 use crate::snapshot::{CHUNK_BYTES_MAX, HEADER_BYTES_MAX, SnapshotHeader, SnapshotPart, SnapshotProgress};
+use crate::spiffe::{Grantee, SpiffeId};
 use crate::ticket::{JoinTicket, TicketRecord};
 use crate::time::UnixMs;
 use crate::txn::{Checkpoint, Conflict, Effect, Precondition, Put, SignedBatch, Txn, TxnBatch, TxnOutcome};
@@ -48,6 +51,7 @@ pub const TARGETS: &[Target] = &[
     ("share-payload", fuzz_share_payload),
     ("ticket", fuzz_ticket),
     ("names", fuzz_names),
+    ("grantees", fuzz_grantees),
     ("transactions", fuzz_transactions),
     ("records", fuzz_records),
     ("roster-and-headers", fuzz_member_list_and_configs),
@@ -70,6 +74,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "purpose\nbackup\ntenant\nacme",
         "tenants/acme/keys/backup",
         "spiffe://acme.example/claviger/service/app",
+        "spiffe://acme.example/ns/shop/sa/api",
+        "spiffe://acme.example/ns/shop/*",
+        "tenants/acme/keys/orders-*",
         SHARE_FILE,
     ];
     let values = [sample_audit_record().to_bytes(), sample_txn().to_bytes(), sample_key_record().to_bytes()];
@@ -146,6 +153,12 @@ fn sample_audit_record() -> AuditRecord {
         count: 1,
         txn: None,
         intent: None,
+        details: CallDetails {
+            address: Some([192, 0, 2, 1].into()),
+            key_versions: [1, 2],
+            request_id: AuditedRequestId::new(b"req-1"),
+            ..CallDetails::default()
+        },
     }
 }
 
@@ -239,6 +252,23 @@ fn fuzz_names(bytes: &[u8]) {
     }
 }
 
+/// Workloads, patterns, and the resources of grants.
+fn fuzz_grantees(bytes: &[u8]) {
+    let Ok(text) = std::str::from_utf8(bytes) else { return };
+    assert_prints_as_same_text::<SpiffeId>(text);
+    assert_prints_as_same_text::<Grantee>(text);
+    if let Ok(grant) = KeyGrant::parse(text, UseSet::from_encrypt_decrypt(true, false)) {
+        assert!(subject::for_grant_scope(&grant) == text, "a resource has two forms");
+    }
+    let Ok(grantee) = text.parse::<Grantee>() else { return };
+    assert!(text.bytes().all(|b| b.is_ascii_graphic()), "a name that looks like another");
+    assert!(grantee.as_identity() == text.parse::<Identity>().ok().as_ref(), "one is taken for the other");
+    for above in grantee.with_patterns_above() {
+        assert!(above.includes(&grantee), "rights are read from a pattern that does not cover the caller");
+        assert!(Grantee::from_bytes(&above.to_bytes()) == Ok(above), "a pattern that cannot be stored");
+    }
+}
+
 fn fuzz_transactions(bytes: &[u8]) {
     assert_reencodes_to_same_bytes::<SignedBatch>(bytes);
     assert_reencodes_to_same_bytes::<TxnBatch>(bytes);
@@ -255,6 +285,7 @@ fn fuzz_records(bytes: &[u8]) {
     assert_reencodes_to_same_bytes::<RoleBinding>(bytes);
     assert_reencodes_to_same_bytes::<GrantRecord>(bytes);
     assert_reencodes_to_same_bytes::<DeniedRecord>(bytes);
+    assert_reencodes_to_same_bytes::<FormerName>(bytes);
     assert_reencodes_to_same_bytes::<TicketRecord>(bytes);
     assert_reencodes_to_same_bytes::<RoleCursor>(bytes);
     assert_reencodes_to_same_bytes::<AuditRecord>(bytes);

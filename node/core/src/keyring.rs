@@ -8,10 +8,11 @@ use crate::custody::key_slot::{RootKey, SLOTS_MAX};
 use crate::drbg::{Drbg, Fresh};
 use crate::kdf::{self, KdfContext, Label, SALT_BYTES, SU_BYTES, label};
 use crate::kem::{KEM_PUBLIC_BYTES, KemPublic};
-use crate::name::{Digest, Identity, KeyId, KeyName, Lineage, MaterialId, RequestId, Segment};
+use crate::name::{Digest, KeyId, KeyName, Lineage, MaterialId, RequestId, Segment};
 use crate::object::ObjectPath;
 use crate::record::{RecordKey, Table, TenantTag};
 use crate::secret::{Secret32, SecretBytes};
+use crate::spiffe::{Grantee, SpiffeId};
 use crate::time::UnixMs;
 use crate::txn::{SignedBatch, TxnBatch, TxnKey};
 
@@ -239,16 +240,21 @@ impl Keyring {
         RecordKey { tenant: self.tenant_tag(&name.tenant), ..self.derive_record_key(Table::Key, &ctx) }
     }
 
-    /// The record key of a key user's rights.
-    pub fn grant_record_key(&self, user: &Identity) -> RecordKey {
+    /// The record key of a grantee's rights.
+    pub fn grant_record_key(&self, grantee: &Grantee) -> RecordKey {
         self.derive_record_key(
             Table::Grant,
-            &record_tag_context_without_tenant(Table::Grant).len_prefixed(user.to_string().as_bytes()),
+            &record_tag_context_without_tenant(Table::Grant).len_prefixed(grantee.to_string().as_bytes()),
         )
     }
 
+    pub fn former_name_record_key(&self, text: &str) -> RecordKey {
+        let ctx = record_tag_context_without_tenant(Table::FormerName).len_prefixed(text.as_bytes());
+        self.derive_record_key(Table::FormerName, &ctx)
+    }
+
     /// The record key of the outcome of a caller's request.
-    pub fn request_record_key(&self, caller: &Identity, id: &RequestId) -> RecordKey {
+    pub fn request_record_key(&self, caller: &SpiffeId, id: &RequestId) -> RecordKey {
         let ctx = record_tag_context_without_tenant(Table::Request)
             .len_prefixed(caller.to_string().as_bytes())
             .fixed_width(&id.0);

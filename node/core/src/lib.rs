@@ -40,6 +40,7 @@ pub mod security_key;
 pub mod selftest;
 pub mod sharded_map;
 pub mod snapshot;
+pub mod spiffe;
 pub mod state;
 pub mod ticket;
 pub mod time;

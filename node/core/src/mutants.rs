@@ -127,6 +127,16 @@ mutants! {
     BadItemSpoils "bad-item-spoils";
     /// Cluster time may go back.
     TimeGoesBack "time-goes-back";
+    /// Cached rights do not depend on the records of patterns.
+    PatternNotWatched "pattern-not-watched";
+    /// `AddGrants` accepts grants of another tenant than the one that it was authorized for.
+    GrantTenantNotChecked "grant-tenant-not-checked";
+    /// A policy that lists `SetRole` lets `AddGrants` through.
+    AddGrantsNotImplied "add-grants-not-implied";
+    /// `ReadAudit` sends records that are not durable yet.
+    UnsyncedRecordsSent "unsynced-records-sent";
+    /// A rotation skips the next version of a signing key, so a version signs as soon as it is made.
+    NewVersionSigns "new-version-signs";
 }
 
 #[cfg(feature = "mutants")]

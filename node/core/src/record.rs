@@ -47,7 +47,7 @@ pub enum Table {
     Material = 129,
     /// The bucket keys that wrap key material: one record.
     WrappingKeys = 130,
-    /// Rights of key users, by hash of their URI.
+    /// The rights of each grantee to keys and objects, by its text.
     Grant = 131,
     /// The outcome of a caller's request, by caller and request id.
     Request = 132,
@@ -59,10 +59,12 @@ pub enum Table {
     PendingApproval = 135,
     /// Destroyed objects whose material is still kept, by tenant and id.
     RestorableObject = 136,
+    /// Names that no other record holds any more, but audit records may, by their text.
+    FormerName = 137,
 }
 
 impl Table {
-    const ALL: [Table; 24] = [
+    const ALL: [Table; 25] = [
         Table::ClusterConfig,
         Table::Slot,
         Table::MemberList,
@@ -87,6 +89,7 @@ impl Table {
         Table::Ticket,
         Table::PendingApproval,
         Table::RestorableObject,
+        Table::FormerName,
     ];
 
     /// True if tags and values of this table are secret.

@@ -13,8 +13,10 @@ use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
 
 /// The maximum number of security keys in a cluster, and per administrator.
-pub const SECURITY_KEYS_MAX: usize = 256;
+pub const SECURITY_KEYS_MAX: usize = 1_024;
 pub const SECURITY_KEYS_PER_HOLDER_MAX: usize = 8;
+/// The most keys that a release of feature level 6 reads.
+pub(crate) const SECURITY_KEYS_BEFORE_TEAMS_MAX: usize = 256;
 /// Largest difference between the time in a statement and the node's, in milliseconds.
 pub const CONFIRMATION_MS_MAX: u64 = 5 * 60 * 1_000;
 

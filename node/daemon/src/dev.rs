@@ -10,7 +10,7 @@ use crate::{
 use claviger_core::{
     error::{Error, InvalidRequest},
     name::{Identity, NodeId, Segment},
-    policy::{GrantRecord, GrantUse, KeyGrant, UseSet},
+    policy::{GrantRecord, GrantUse, KeyGrant, KeySelector, UseSet},
 };
 use claviger_env::entropy::Entropy;
 use claviger_server::InitRequest;
@@ -74,10 +74,10 @@ impl DevFolder {
         let tenant = TENANT.parse().expect("a constant name");
         let all = KeyGrant {
             tenant,
-            key: None,
+            keys: KeySelector::All,
             uses: UseSet::from_uses(&[GrantUse::Encrypt, GrantUse::Decrypt, GrantUse::Sign, GrantUse::Verify]),
         };
-        let grants = vec![GrantRecord { identity: parse_identity(APP), grants: vec![all] }];
+        let grants = vec![GrantRecord { grantee: parse_identity(APP).into(), grants: vec![all] }];
         let (administrators, custodians) = (vec![parse_identity(ME)], Vec::new());
         InitRequest { threshold: 0, custodians, administrators, grants, allow_unproven_shares: false, approvals: None }
     }
@@ -242,6 +242,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
         protocols: Protocols::default(),
         tls_clients: files("callers-ca.pem", "server.pem", "server.key"),
         tls_peers: files("peers-ca.pem", "peer.pem", "peer.key"),
+        tls_workloads: BTreeMap::new(),
         // Never dialled: this is the only node.
         peers: BTreeMap::from([(NodeId(1), any.to_string())]),
         administrators: vec![parse_identity(ME)],
@@ -251,6 +252,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
         raft: RaftSection::default(),
         strict_audit: false,
         audit_keep_days: 0,
+        audit_context: Vec::new(),
         limits: LimitsSection::default(),
         log: LogSection { format: LogFormat::Text, level: "info" },
     })

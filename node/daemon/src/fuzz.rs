@@ -59,7 +59,7 @@ fn fuzz_certificate(der: &[u8]) {
     let leaf = parse_leaf_certificate(der);
     let caller = leaf.as_ref().and_then(|leaf| Caller::from_certificate_uris(&leaf.uris, leaf.key_hash).ok());
     if let (Some(caller), Some(leaf)) = (caller, &leaf) {
-        assert!(leaf.uris == [caller.identity().to_string()], "a caller that the certificate does not name");
+        assert!(leaf.uris == [caller.id().to_string()], "a caller that the certificate does not name");
     }
     let domain: Segment = DOMAIN.parse().expect("a domain");
     if let Ok(peer) = parse_peer_certificate(der, &domain) {

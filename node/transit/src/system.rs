@@ -69,7 +69,7 @@ pub async fn check_mount_is_usable(session: &Session, tenant: Segment, fields: &
 
 pub fn describe_caller_as_token(session: &Session) -> RouteResult {
     Ok(TransitReply::with_data(json!({
-        "id": TOKEN, "accessor": "", "display_name": session.caller()?.identity().to_string(), "policies": [],
+        "id": TOKEN, "accessor": "", "display_name": session.caller()?.id().to_string(), "policies": [],
         "ttl": 0, "expire_time": null, "renewable": false, "type": "service",
     })))
 }

@@ -253,7 +253,7 @@ impl AuditLogModel {
         self.enter_incarnation(response.incarnation);
         let fits = |record: &&AuditRecord| {
             record.operation == Some(response.operation)
-                && record.caller.as_ref() == Some(response.caller)
+                && record.caller.as_ref().is_some_and(|id| id == response.caller)
                 && record.outcome == response.outcome
         };
         let mut counted = 0;

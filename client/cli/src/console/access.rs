@@ -40,7 +40,7 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
         @if waiting.is_empty() { p { "No call waits." } }
         @for call in waiting {
             @let number = call.pending.approval_id();
-            h3 { (call.pending.operation.as_str()) ", asked by " (call.pending.requester.name) }
+            h3 { (call.pending.operation.as_str()) ", asked by " (call.pending.requester) }
             (section_or_error(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
             (command_list(&[
                 ("Read and approve it", format!("claviger approval sign {number} --identity FILE")),

@@ -1,8 +1,8 @@
 //! Selects records in a search of an audit log.
 
 use super::{AuditRecord, ResourceTag};
-use crate::name::Identity;
 use crate::policy::Operation;
+use crate::spiffe::SpiffeId;
 use crate::time::UnixMs;
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub struct RecordFilter {
     pub until: Option<UnixMs>,
     /// Matches if the resource or the destination has one of these tags.
     pub tags: Option<BTreeSet<ResourceTag>>,
-    pub caller: Option<Identity>,
+    pub caller: Option<SpiffeId>,
     /// Empty: all operations.
     pub operations: Vec<Operation>,
     /// True to match only refused calls.

@@ -3,21 +3,24 @@
 
 use crate::decide::{CallerRoles, UpdateKeyRequest, UpdateTenantRequest};
 use crate::key::{DAY_MS, VERSIONS_MAX};
-use crate::name::{KeyHash, NodeId};
+use crate::name::{KeyHash, KeyName, NodeId, Segment};
 use crate::policy::{GrantUse, KeyGrant, RoleKind};
 use std::fmt::Display;
 
 const NUMBER_MAX: u64 = VERSIONS_MAX as u64;
 const VERBS: [&str; 2] = ["gave", "took"];
 /// Rights are recorded in pairs, so that a search has few texts to try.
-const PAIRS: [&[GrantUse]; 5] = [
+const PAIRS: [&[GrantUse]; 7] = [
     &[GrantUse::Encrypt, GrantUse::Decrypt],
     &[GrantUse::Sign, GrantUse::Verify],
     &[GrantUse::Manage],
     &[GrantUse::CreateObjects, GrantUse::UseObjects],
     &[GrantUse::ExportObjects, GrantUse::DestroyObjects],
+    &[GrantUse::Reencrypt],
+    &[GrantUse::Administer],
 ];
-const KEY_USES: &[&str] = &["encrypt", "decrypt", "encrypt,decrypt", "sign", "verify", "sign,verify", "manage"];
+const KEY_USES: &[&str] =
+    &["encrypt", "decrypt", "encrypt,decrypt", "sign", "verify", "sign,verify", "manage", "reencrypt", "administer"];
 const OBJECT_USES: &[&str] = &["create", "use", "create,use", "export", "destroy", "export,destroy"];
 
 pub fn for_node(node: NodeId) -> String {
@@ -84,14 +87,25 @@ pub fn for_grant_scope(grant: &KeyGrant) -> String {
     if grant.is_for_objects() {
         return for_tenant_objects(&grant.tenant);
     }
-    grant
-        .key
-        .as_ref()
-        .map_or_else(|| for_tenant_keys(&grant.tenant), |key| format!("tenants/{}/keys/{key}", grant.tenant))
+    format!("tenants/{}/keys/{}", grant.tenant, grant.keys)
 }
 
-/// Every text about a right to use `key`, which may also be a pattern from [`for_tenant_keys`] or
-/// [`for_tenant_objects`].
+/// The texts whose tags a record about this key may hold: its name, and every right that covers it.
+pub fn all_texts_about_key(key: &KeyName) -> Vec<String> {
+    let (name, tenant) = (key.key.as_str(), &key.tenant);
+    let prefixes = (0..=name.len()).map(|bytes| format!("tenants/{tenant}/keys/{}*", &name[..bytes]));
+    let scopes: Vec<String> = prefixes.chain([key.to_string()]).collect();
+    scopes.iter().flat_map(|scope| all_key_right_texts(scope)).chain([key.to_string()]).collect()
+}
+
+/// The tenant that a text of this module, the name of a key or the path of an object belongs to.
+pub fn tenant_named_in(text: &str) -> Option<Segment> {
+    // A right ends with its resource. Names have no spaces.
+    let (tenant, _) = text.rsplit(' ').next()?.strip_prefix("tenants/")?.split_once('/')?;
+    tenant.parse().ok()
+}
+
+/// Every text about a right to use `key`, which may be any text of [`for_grant_scope`].
 pub fn all_key_right_texts(key: &str) -> impl Iterator<Item = String> {
     let all = if key.ends_with("/objects/*") { OBJECT_USES } else { KEY_USES };
     VERBS.iter().flat_map(move |verb| all.iter().map(move |uses| format!("{verb} {uses} {key}")))
@@ -107,18 +121,25 @@ pub fn changed_right_texts(before: Option<&CallerRoles>, after: Option<&CallerRo
     [added_right_texts(before, after, gave), added_right_texts(after, before, took)].concat()
 }
 
+/// As [`changed_right_texts`], for grants alone.
+pub fn changed_grant_texts(before: &[KeyGrant], after: &[KeyGrant]) -> Vec<String> {
+    let [gave, took] = VERBS;
+    [added_grant_texts(before, after, gave), added_grant_texts(after, before, took)].concat()
+}
+
 /// The rights that are in `after`, but not in `before`.
 fn added_right_texts(before: Option<&CallerRoles>, after: Option<&CallerRoles>, verb: &str) -> Vec<String> {
     let Some(after) = after else { return Vec::new() };
     let kinds = after.kinds.iter().filter(|kind| *kind != RoleKind::KeyUser);
     let new = kinds.filter(|kind| before.is_none_or(|role| !role.kinds.contains(*kind)));
-    let mut rights: Vec<String> = new.map(|kind| format!("{verb} {}", kind.as_str())).collect();
-    for grant in &after.grants {
-        let known = before.and_then(|role| {
-            role.grants.iter().find(|old| {
-                old.tenant == grant.tenant && old.key == grant.key && old.is_for_objects() == grant.is_for_objects()
-            })
-        });
+    let grants = added_grant_texts(before.map_or(&[], |role| &role.grants), &after.grants, verb);
+    new.map(|kind| format!("{verb} {}", kind.as_str())).chain(grants).collect()
+}
+
+fn added_grant_texts(before: &[KeyGrant], after: &[KeyGrant], verb: &str) -> Vec<String> {
+    let mut rights = Vec::new();
+    for grant in after {
+        let known = before.iter().find(|old| old.resource() == grant.resource());
         let is_new = |usage: &GrantUse| grant.allows(*usage) && !known.is_some_and(|old| old.allows(*usage));
         for pair in PAIRS {
             let uses: Vec<&str> = pair.iter().copied().filter(is_new).map(GrantUse::as_str).collect();
@@ -137,13 +158,28 @@ mod tests {
     use crate::policy::UseSet;
 
     fn caller_roles_with(kinds: &[RoleKind], grants: &[(&str, bool, bool)]) -> CallerRoles {
-        let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| KeyGrant {
-            tenant: "acme".parse().unwrap(),
-            key: (*key != "*").then(|| key.parse().unwrap()),
-            uses: UseSet::from_encrypt_decrypt(*encrypt, *decrypt),
+        let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| {
+            KeyGrant::parse(&format!("tenants/acme/keys/{key}"), UseSet::from_encrypt_decrypt(*encrypt, *decrypt))
+                .unwrap()
         };
-        let identity = "spiffe://acme.example/claviger/service/app".parse().unwrap();
-        CallerRoles { identity, kinds: RoleSet::from_kinds(kinds), grants: grants.iter().map(grant).collect() }
+        let grantee = "spiffe://acme.example/claviger/service/app".parse().unwrap();
+        CallerRoles { grantee, kinds: RoleSet::from_kinds(kinds), grants: grants.iter().map(grant).collect() }
+    }
+
+    #[test]
+    fn texts_about_a_key_have_the_rights_of_its_prefixes() {
+        let texts = all_texts_about_key(&"tenants/acme/keys/ab".parse().unwrap());
+        let has = |scope: &str| texts.contains(&format!("took reencrypt tenants/acme/keys/{scope}"));
+        assert!(has("*") && has("a*") && has("ab*") && has("ab") && !has("a") && !has("b*"));
+    }
+
+    #[test]
+    fn only_resources_and_rights_name_a_tenant() {
+        let tenant = |text: &str| tenant_named_in(text).map(|tenant| tenant.to_string());
+        for text in ["tenants/acme/keys/*", "tenants/acme/objects/00", "gave decrypt tenants/acme/keys/a*"] {
+            assert_eq!(tenant(text).as_deref(), Some("acme"), "{text}");
+        }
+        assert_eq!((tenant("spiffe://d/tenants/acme/keys/a"), tenant("gave auditor")), (None, None));
     }
 
     #[test]

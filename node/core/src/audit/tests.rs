@@ -14,7 +14,7 @@ fn sample_record(n: u64) -> AuditRecord {
         number: 0,
         time: UnixMs(1_000 + n),
         node: NODE,
-        caller: n.is_multiple_of(2).then(|| parse_identity(ADMIN)),
+        caller: n.is_multiple_of(2).then(|| parse_identity(ADMIN).into()),
         key_hash: Some(KeyHash([n as u8; 32])),
         operation: Some(Operation::RotateKey),
         resource: Some(ResourceTag { key: 1, tag: [5; 32] }),
@@ -24,6 +24,7 @@ fn sample_record(n: u64) -> AuditRecord {
         count: 1,
         txn: Some(TxnId([n as u8; 16])),
         intent: None,
+        details: CallDetails::default(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The context of a message: name-value pairs that the ciphertext is bound to. Decryption needs the same pairs.
 
-use crate::codec::Writer;
+use crate::codec::{Reader, Writer};
 use std::borrow::Cow;
 use std::fmt;
 
@@ -57,6 +57,13 @@ impl EncryptionContext {
     /// Length of the canonical form.
     pub fn size_bytes(&self) -> usize {
         self.0.len()
+    }
+
+    /// The pairs, sorted by name.
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        // The count comes first.
+        let mut r = Reader::new(&self.0[4..]);
+        std::iter::from_fn(move || Some((r.text(CONTEXT_BYTES_MAX).ok()?, r.text(CONTEXT_BYTES_MAX).ok()?)))
     }
 
     /// The canonical form.

@@ -3,6 +3,7 @@
 //! decided on the state at the time of the repetition, with the rights that its caller has then.
 
 use super::draft::{TxnDraft, build_background_txn};
+use super::roles::has_role;
 use super::security_keys::{
     EXTRA_CONFIRMED_OPERATIONS, check_security_key_confirmation, needs_custodians_in_place_of_key,
 };
@@ -20,13 +21,14 @@ use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::member_list::Custodians;
 use crate::mutation;
-use crate::name::{Digest, Identity, RequestId, Signature};
+use crate::name::{Digest, RequestId, Signature};
 use crate::policy::{
     Action, ApproveRequest, DeniedRecord, Operation, Permit, RoleBinding, RoleKind, SetApprovalPolicy, WithdrawRequest,
 };
 use crate::record::{Collection, RecordKey, Table, TenantTag, Version};
 use crate::sealed_records::read_clear;
 use crate::security_key::{Confirmation, SecurityKeys};
+use crate::spiffe::SpiffeId;
 use crate::txn::{Precondition, Put, Txn};
 
 /// How long a call waits for approvals, in milliseconds of cluster time.
@@ -45,7 +47,7 @@ pub(crate) const POLICY_KEY: fn() -> RecordKey = || RecordKey::singleton(Table::
 /// The call that asks for a change.
 #[derive(Clone, Copy)]
 pub struct ChangeRequest<'a> {
-    pub requester: &'a Identity,
+    pub requester: &'a SpiffeId,
     pub operation: Operation,
     /// None if the caller cannot repeat the call.
     pub idempotency_key: Option<&'a IdempotencyKey>,
@@ -94,8 +96,11 @@ pub fn enforce_approvals_and_confirmation<T>(
     }
     let policy = read_approval_policy(txn_ctx)?;
     add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, POLICY_KEY()));
-    let wants =
-        policy.as_ref().is_some_and(|policy| policy_requires_approval(policy, request.operation, &decision.txn));
+    let call = (request.requester, request.operation);
+    let wants = match &policy {
+        Some(policy) => policy_covers_call(txn_ctx, policy, call)? || loosens_policy(policy, &decision.txn),
+        None => false,
+    };
     if !(wants || always_requires_approval(txn_ctx, request.operation)?) || mutation!(ApprovalsNotCounted) {
         check_security_key_confirmation(txn_ctx, request)?;
         return Ok(ApprovalVerdict::Proceed(decision));
@@ -109,10 +114,10 @@ pub fn enforce_approvals_and_confirmation<T>(
         let (txn, number) = create_pending_approval(txn_ctx, request, idempotency_key, &holders, drbg)?;
         return Ok(ApprovalVerdict::NeedsApproval(
             txn,
-            InvalidRequest::Unapproved(required_approvals(txn_ctx, request.operation, &holders)?, number),
+            InvalidRequest::Unapproved(required_approvals(txn_ctx, call, &holders)?, number),
         ));
     };
-    let wanted = required_approvals(txn_ctx, request.operation, &holders)?;
+    let wanted = required_approvals(txn_ctx, call, &holders)?;
     let missing =
         wanted.saturating_sub(count_approvals_and_add_preconditions(txn_ctx, &holders, &found, &mut decision.txn)?);
     if missing > 0 {
@@ -134,12 +139,28 @@ pub fn enforce_approvals_and_confirmation<T>(
     Ok(ApprovalVerdict::Proceed(decision))
 }
 
-/// True if the policy lists the operation, or if the transaction loosens the policy, whichever call makes it.
-fn policy_requires_approval(policy: &ApprovalPolicy, operation: Operation, txn: &Txn) -> bool {
-    let next = txn.puts.iter().find(|put| put.key == POLICY_KEY());
+/// True if the policy lists the operation, or one that it could get around. A cluster administrator could use `AddGrants` in place of
+/// `SetRole`. A tenant administrator cannot call `SetRole`, and the custodians have approved that right of theirs.
+fn policy_covers_call(
+    txn_ctx: &TxnContext<'_>,
+    policy: &ApprovalPolicy,
+    (requester, operation): (&SpiffeId, Operation),
+) -> Result<bool, InternalError> {
+    if policy.requires_approval(operation) {
+        return Ok(true);
+    }
+    let is_implied = operation == Operation::AddGrants
+        && policy.requires_approval(Operation::SetRole)
+        && !mutation!(AddGrantsNotImplied);
+    let requester = requester.as_identity().filter(|_| is_implied);
+    requester.map_or(Ok(false), |requester| has_role(txn_ctx.view, requester, RoleKind::Administrator))
+}
+
+/// True if the transaction loosens the policy, whichever call makes it.
+fn loosens_policy(policy: &ApprovalPolicy, txn: &Txn) -> bool {
     let loosens =
         |put: &Put| ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next));
-    policy.requires_approval(operation) || next.is_some_and(loosens)
+    txn.puts.iter().find(|put| put.key == POLICY_KEY()).is_some_and(loosens)
 }
 
 /// True if a call needs approvals whatever the policy says, because the custodians' shares could become useless. If too
@@ -168,13 +189,15 @@ const SLOTS_FREELY_REMOVED: usize = 2;
 /// custodians if there are fewer.
 fn required_approvals(
     txn_ctx: &TxnContext<'_>,
-    operation: Operation,
+    call @ (_, operation): (&SpiffeId, Operation),
     holders: &Custodians,
 ) -> Result<usize, InternalError> {
-    let listed =
-        |policy: &ApprovalPolicy| operation == Operation::SetApprovalPolicy || policy.requires_approval(operation);
-    let by_policy =
-        read_approval_policy(txn_ctx)?.filter(listed).map_or(0, |policy| usize::from(policy.required_approvals()));
+    let by_policy = match read_approval_policy(txn_ctx)? {
+        Some(policy) if operation == Operation::SetApprovalPolicy || policy_covers_call(txn_ctx, &policy, call)? => {
+            usize::from(policy.required_approvals())
+        }
+        Some(_) | None => 0,
+    };
     let (threshold, others) = (usize::from(holders.threshold), holders.holders.len().saturating_sub(1));
     let always = if always_requires_approval(txn_ctx, operation)? { threshold.min(others) } else { 0 };
     Ok(by_policy.min(threshold).min(others).max(always))
@@ -295,7 +318,7 @@ fn create_pending_approval(
 fn pick_approval_to_evict(
     txn_ctx: &TxnContext<'_>,
     holders: &Custodians,
-    requester: &Identity,
+    requester: &SpiffeId,
 ) -> Result<Option<RecordKey>, Error> {
     let (mut waiting, mut theirs) = (0, Vec::new());
     for (record_key, entry) in read_all_approvals(txn_ctx)? {
@@ -333,7 +356,7 @@ pub fn add_custodian_approval(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<(ApprovalRecord, usize)>, Error> {
-    let (holders, bearer) = (read_custodians(txn_ctx.view)?, permit.caller().identity().clone());
+    let (holders, bearer) = (read_custodians(txn_ctx.view)?, permit.caller().identity()?.clone());
     let found = find_pending_by_id(txn_ctx, &holders, &req.id)?.ok_or(InvalidRequest::NotFound)?;
     if found.pending.requester == bearer {
         return Err(InvalidRequest::OwnRequest.into());
@@ -349,7 +372,7 @@ pub fn add_custodian_approval(
     if after != found {
         draft.put_sealed(txn_ctx.keyring.approval_record_key(&req.id), &after.to_bytes(), drbg);
     }
-    let wanted = required_approvals(txn_ctx, found.pending.operation, &holders)?;
+    let wanted = required_approvals(txn_ctx, (&found.pending.requester, found.pending.operation), &holders)?;
     Ok(draft.finish_into_decision(metadata, &[], (after, wanted), drbg))
 }
 
@@ -439,7 +462,7 @@ pub fn list_approvals(
         let entry = txn_ctx.sealed_records().decrypt_and_parse::<ApprovalRecord>(record_key, record)?;
         match &holders {
             Some(holders) if is_still_pending(txn_ctx, holders, &entry)? => {
-                let needs = required_approvals(txn_ctx, entry.pending.operation, holders)?;
+                let needs = required_approvals(txn_ctx, (&entry.pending.requester, entry.pending.operation), holders)?;
                 let ApprovalRecord { pending, approvals, executed_at } = entry;
                 let counted = approvals
                     .into_iter()

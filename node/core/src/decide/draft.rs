@@ -113,7 +113,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
         if let (Some(IdempotencyKey { id, hash, .. }), Some(caller)) = (&metadata.request, &self.caller) {
             let (operation, expires) = (self.operation, self.txn_ctx.now.plus_ms(requests::REQUEST_KEPT_MS));
             let record = RequestRecord { operation, hash: *hash, expires, outcome: answer.to_vec() };
-            self.put_sealed(self.txn_ctx.keyring.request_record_key(caller.identity(), id), &record.to_bytes(), drbg);
+            self.put_sealed(self.txn_ctx.keyring.request_record_key(caller.id(), id), &record.to_bytes(), drbg);
         }
         if let Some(audit_record) = &metadata.audit_record {
             self.put_sealed(self.txn_ctx.keyring.record_key_of_audit_record(&txn.0), audit_record, drbg);

@@ -2,7 +2,7 @@
 
 use super::draft::TxnDraft;
 use super::tenants::charge_key_quota;
-use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use super::{Decision, TxnContext, TxnMetadata};
 use crate::algorithm::Purpose;
 use crate::codec::Canonical;
 use crate::crypto::private;
@@ -17,10 +17,8 @@ use crate::keyring::Keyring;
 use crate::material::{Material, MaterialContext, UsageMask, WrappingKeys};
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId};
-use crate::policy::{
-    Action, CreateKey, DisableKey, EnableKey, ListKeys, Permit, PrepareKeyVersion, RoleKind, RotateKey, UpdateKey,
-};
-use crate::record::{Collection, Record, RecordKey, Table, Version};
+use crate::policy::{Action, CreateKey, DisableKey, EnableKey, Permit, PrepareKeyVersion, RotateKey, UpdateKey};
+use crate::record::{Record, RecordKey, Version};
 use crate::sealed_records::SealedRecords;
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
@@ -162,7 +160,7 @@ pub fn rotate_key(
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
     key.require_enabled()?;
-    if key.version_for_encryption().is_err() && !permit.has_role(RoleKind::Administrator) {
+    if key.version_for_encryption().is_err() && !permit.is_held_by_administrator_of_scope() {
         let message = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
         return Err(InvalidRequest::FailedPrecondition(message).into());
     }
@@ -188,7 +186,7 @@ pub(super) fn add_version_and_advance_primary(
         None => None,
     };
     generate_new_primary_version(txn_ctx, draft, key, now, drbg)?;
-    key.primary = primary.unwrap_or(key.primary);
+    key.primary = primary.filter(|_| !mutation!(NewVersionSigns)).unwrap_or(key.primary);
     Ok(())
 }
 
@@ -276,7 +274,7 @@ pub fn update_key(
         if !(1..=key.primary).contains(&lowest) {
             return Err(InvalidRequest::BadVersion.into());
         }
-        if lowest < key.min_decrypt && !permit.has_role(RoleKind::Administrator) {
+        if lowest < key.min_decrypt && !permit.is_held_by_administrator_of_scope() {
             return Err(InvalidRequest::FailedPrecondition(
                 "only an administrator can let retired versions decrypt again",
             )
@@ -293,50 +291,6 @@ pub fn read_key(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<Option<(KeyR
         Some((key, _)) if key.name != *name => Err(MISPLACED),
         found => Ok(found),
     }
-}
-
-/// One page of a tenant's keys. Their order has no meaning: it follows the record tags.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyList {
-    /// Keys that the caller may see, each with the version of its record.
-    pub keys: Vec<(KeyRecord, Version)>,
-    /// Where the next page begins, if there may be one.
-    pub next: Option<[u8; 32]>,
-}
-
-/// Keys of the permit's tenant, after the page that ended at `after`. Reads at most `limit` records, or as many as fit
-/// into an answer, and leaves out keys that the caller may not see. So a page may be empty although more pages follow.
-///
-/// # Errors
-/// `BadRequest` if `after` is from another list.
-pub fn list_keys(
-    txn_ctx: &TxnContext<'_>,
-    permit: &Permit<ListKeys>,
-    after: Option<[u8; 32]>,
-    limit: usize,
-) -> Result<KeyList, Error> {
-    let tenant = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
-    let record_key_for = |tag| RecordKey { table: tenant.table, tenant: tenant.tenant, tag };
-    // Keys are never deleted, so the record at `after` must exist.
-    if after.is_some_and(|tag| txn_ctx.view.record(&record_key_for(tag)).is_none()) {
-        return Err(InvalidRequest::BadRequest("the page token of a page before, of the same tenant").into());
-    }
-    let found = txn_ctx.view.scan_collection(&tenant, after, limit);
-    let (mut keys, mut bytes) = (Vec::with_capacity(found.len()), 0);
-    for (n, (record_key, record)) in found.iter().enumerate() {
-        let key: KeyRecord = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
-        if txn_ctx.keyring.key_record_key(&key.name) != *record_key {
-            return Err(MISPLACED.into());
-        }
-        if permit.can_see_key(&key.name) {
-            keys.push((key, record.version));
-            bytes += record.value.len();
-        }
-        if n + 1 == limit || bytes >= LIST_PAGE_BYTES_MAX {
-            return Ok(KeyList { keys, next: Some(record_key.tag) });
-        }
-    }
-    Ok(KeyList { keys, next: None })
 }
 
 /// The material of one version, whatever the key's state: call [`KeyRecord::version_for_encryption`] or
@@ -373,7 +327,7 @@ pub(crate) fn fetch_and_decrypt_material(
 pub(super) const VERSION_LIMIT_MESSAGE: &str =
     "versions of this key: 4,096 at most; destroy old ones, or make another key and re-encrypt with it";
 
-const MISPLACED: InternalError = InternalError("a key record stands in another's place");
+pub(super) const MISPLACED: InternalError = InternalError("a key record stands in another's place");
 
 fn set_key_state<A: Action<On = KeyName>>(
     state: KeyState,
@@ -482,66 +436,4 @@ pub(super) fn write_key_and_finish(
     let bytes = key.to_bytes();
     draft.put_sealed(txn_ctx.keyring.key_record_key(&key.name), &bytes, drbg);
     Ok(draft.finish_into_decision(metadata, &bytes, key, drbg))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::test_cluster::{ADMIN, TestCluster, acme_key_name};
-    use super::*;
-
-    /// A key with the longest possible record, apart from labels.
-    fn key_with_most_versions(key: &str) -> KeyRecord {
-        let version = |n: usize| KeyVersion::new(n as u32, MaterialId([0; 8]), UnixMs(1));
-        KeyRecord {
-            id: KeyId([0; 16]),
-            name: acme_key_name(key),
-            algorithm: Algorithm::Aes256Gcm,
-            state: KeyState::Enabled,
-            primary: VERSIONS_MAX as u32,
-            min_decrypt: 1,
-            versions: (1..=VERSIONS_MAX).map(version).collect(),
-            labels: Labels::new(),
-            created: UnixMs(1),
-            updated: UnixMs(1),
-            policy: Default::default(),
-        }
-    }
-
-    #[test]
-    fn list_keys_limits_page_size_in_bytes() {
-        let mut cluster = TestCluster::new();
-        let keys: Vec<_> = (0..20).map(|n| key_with_most_versions(&format!("k{n}"))).collect();
-        for key in &keys {
-            cluster.put_sealed(cluster.keyring.key_record_key(&key.name), &key.to_bytes());
-        }
-        let permit = cluster.try_permit_for::<ListKeys>(ADMIN, "acme".parse().unwrap()).unwrap();
-        let (mut seen, mut after) = (Vec::new(), None);
-        loop {
-            let page = list_keys(&cluster.txn_ctx(), &permit, after, 256).unwrap();
-            assert!(page.keys.len() <= 13, "{} keys of 80 KiB", page.keys.len());
-            seen.extend(page.keys.into_iter().map(|(key, _)| key.name));
-            after = page.next;
-            if after.is_none() {
-                break;
-            }
-        }
-        seen.sort();
-        let mut all: Vec<_> = keys.into_iter().map(|key| key.name).collect();
-        all.sort();
-        assert_eq!(seen, all);
-    }
-
-    #[test]
-    fn refuses_page_token_of_another_tenant() {
-        let mut cluster = TestCluster::new();
-        let key = key_with_most_versions("k");
-        let record_key = cluster.keyring.key_record_key(&key.name);
-        cluster.put_sealed(record_key, &key.to_bytes());
-        let list = |tenant: &str| {
-            let permit = cluster.try_permit_for::<ListKeys>(ADMIN, tenant.parse().unwrap()).unwrap();
-            list_keys(&cluster.txn_ctx(), &permit, Some(record_key.tag), 256).map(|page| page.keys.len())
-        };
-        assert_eq!(list("acme"), Ok(0));
-        assert!(matches!(list("other"), Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));
-    }
 }

@@ -81,7 +81,7 @@ pub fn create_join_ticket(
     }
     check_room_for_member(&member_list)?;
     let issued = IssuedTicket { secret: drbg.fresh().into_bytes(), expires: txn_ctx.now.plus_ms(req.good_for_ms) };
-    let issued_by = permit.caller().identity().clone();
+    let issued_by = permit.caller().identity()?.clone();
     let key_hash = *permit.caller().key_hash();
     let record = TicketRecord { node: req.node, expires: issued.expires, issued_by, key_hash };
     let expired = find_expired_tickets_and_check_room(txn_ctx)?;

@@ -8,6 +8,8 @@ pub(crate) mod approvals;
 mod audit;
 pub(crate) mod draft;
 mod feature_level;
+mod grants;
+mod key_list;
 mod key_schedule;
 mod key_transfer;
 mod key_versions;
@@ -52,6 +54,11 @@ pub use approvals::{
 };
 pub use audit::{CLOSED_MAX, read_audit_records_in_ledger, store_head_and_delete_closed_records};
 pub use feature_level::raise_feature_level;
+pub use grants::{
+    GrantChange, GrantList, add_grants, list_grants, list_grants_of_grantee, read_grants_of,
+    read_grants_with_patterns_above, remove_grants,
+};
+pub use key_list::{KeyList, list_keys};
 pub use key_schedule::{
     VoterClocks, destroy_version_if_due, reschedule_rotation_if_too_far_ahead, rotate_key_if_due,
     scan_keys_of_all_tenants,
@@ -60,8 +67,8 @@ pub use key_transfer::{ImportKeyRequest, VersionId, check_and_record_key_export,
 pub use key_versions::{VersionChange, change_version_states};
 pub(crate) use keys::fetch_and_decrypt_material;
 pub use keys::{
-    CreateKeyRequest, KeyList, KeyOptions, NEEDS_RSA_KEY, UpdateKeyRequest, create_key, disable_key, enable_key,
-    list_keys, prepare_next_signing_key_version, read_key, read_key_version_material, rotate_key, update_key,
+    CreateKeyRequest, KeyOptions, NEEDS_RSA_KEY, UpdateKeyRequest, create_key, disable_key, enable_key,
+    prepare_next_signing_key_version, read_key, read_key_version_material, rotate_key, update_key,
 };
 pub use last_use::{KeyUses, read_last_use, store_last_use_days};
 pub use members::{
@@ -69,7 +76,7 @@ pub use members::{
     create_join_ticket, member_list_after_recovery, read_member_list, redeem_join_ticket,
     retire_learner_and_rotate_root, set_member_role,
 };
-pub use names::{AuditableName, list_auditable_names};
+pub use names::{AuditableName, FormerName, list_auditable_names};
 pub use objects::{
     NewObject, ObjectList, ObjectQuery, activate_object, destroy_object, generate_symmetric_key_object, list_objects,
     read_live_or_destroyed_object, read_object_with_material, revoke_object, store_object_with_given_material,
@@ -84,8 +91,8 @@ pub use restorable_objects::{
     scan_all_tenants_restorable_objects,
 };
 pub use roles::{
-    CallerRoles, DENIED_MAX, RoleCursor, RoleList, delete_role, deny_certificate, lift_certificate_denial,
-    list_denied_certificates, list_roles, read_roles_and_grants, set_role,
+    CallerRoles, DENIED_MAX, RoleCursor, RoleDeletion, RoleList, delete_role, deny_certificate,
+    lift_certificate_denial, list_denied_certificates, list_roles, read_roles_and_grants, set_role,
 };
 pub use security_keys::{
     add_security_key, read_security_keys, remove_security_key, replace_security_keys, set_security_key_policy,

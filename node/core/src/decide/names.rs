@@ -1,28 +1,68 @@
-//! Lists all names in the records, page by page: candidates for the tags in audit records.
+//! Lists all names in the records, page by page: candidates for the tags in audit records. Keeps the names that would otherwise
+//! vanish from the records.
 
 use super::TxnContext;
-use crate::codec::Canonical;
+use super::draft::TxnDraft;
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::drbg::Drbg;
 use crate::error::InternalError;
+use crate::feature_level::FeatureLevel;
 use crate::key::KeyRecord;
-use crate::name::{Identity, KeyHash, KeyName};
+use crate::name::{IDENTITY_BYTES_MAX, KeyHash, KeyName};
 use crate::object::{ObjectPath, ObjectRecord};
-use crate::policy::{DeniedRecord, GrantRecord, KeyGrant, RoleBinding};
+use crate::policy::{DeniedRecord, GrantRecord, GrantUse, KeyGrant, RoleBinding, UseSet};
 use crate::record::{Record, RecordKey, Table};
+use crate::spiffe::Grantee;
 
 /// Records that one call reads, at most.
 const RECORDS_PER_PAGE: usize = 256;
 /// Tables whose records contain names, in table order.
-const TABLES: [Table; 5] = [Table::RoleBinding, Table::Denied, Table::Key, Table::Material, Table::Grant];
+const TABLES: [Table; 6] =
+    [Table::RoleBinding, Table::Denied, Table::Key, Table::Material, Table::Grant, Table::FormerName];
+const FORMAT: u16 = 1;
 
 pub enum AuditableName {
     Key(KeyName),
     Object(ObjectPath),
-    /// A caller with roles or grants, or who denied a certificate.
-    Holder(Identity),
+    /// A present or former holder of roles or grants.
+    Holder(Grantee),
     /// The keys that a caller may use. They need not exist.
     Grant(KeyGrant),
     /// A denied certificate.
     Certificate(KeyHash),
+}
+
+/// The text of a grantee, of a grant's resource or of a certificate, as in [`crate::audit::subject`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FormerName(pub String);
+
+impl FormerName {
+    fn parse(&self) -> Option<AuditableName> {
+        let grant = |usage| KeyGrant::parse(&self.0, UseSet::from_uses(&[usage])).ok();
+        let certificate = || self.0.strip_prefix("certificate ")?.parse().ok().map(AuditableName::Certificate);
+        let resource = grant(GrantUse::Encrypt).or_else(|| grant(GrantUse::UseObjects)).map(AuditableName::Grant);
+        resource.or_else(certificate).or_else(|| self.0.parse().ok().map(AuditableName::Holder))
+    }
+}
+
+impl Canonical for FormerName {
+    fn write(&self, w: &mut Writer) {
+        w.u16(FORMAT).len_prefixed(self.0.as_bytes());
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? != FORMAT {
+            return Err(Malformed::Unknown);
+        }
+        Ok(FormerName(r.text(IDENTITY_BYTES_MAX)?.to_owned()))
+    }
+}
+
+/// Stores a name that this transaction removes, unless it is stored already or the feature level is too low.
+pub(super) fn keep_former_name(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_, '_>, text: String, drbg: &mut Drbg) {
+    let record_key = txn_ctx.keyring.former_name_record_key(&text);
+    if FeatureLevel::from_view(txn_ctx.view) >= FeatureLevel::TEAMS && txn_ctx.view.version(&record_key) == 0 {
+        draft.put_sealed(record_key, &FormerName(text).to_bytes(), drbg);
+    }
 }
 
 /// The names in the next `RECORDS_PER_PAGE` records after `after`, or from the start; and where to continue, if there
@@ -63,18 +103,22 @@ fn collect_names_in_record(
             txn_ctx.sealed_records().decrypt_and_parse::<ObjectRecord>(record_key, record)?.path,
         )),
         Table::Grant => {
-            let GrantRecord { identity, grants } = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
-            names.push(AuditableName::Holder(identity));
+            let GrantRecord { grantee, grants } = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
+            names.push(AuditableName::Holder(grantee));
             names.extend(grants.into_iter().map(AuditableName::Grant));
         }
         Table::RoleBinding => {
             let role_binding = RoleBinding::from_bytes(&record.value).map_err(|_| UNREADABLE)?;
-            names.push(AuditableName::Holder(role_binding.identity));
+            names.push(AuditableName::Holder(role_binding.identity.into()));
         }
         Table::Denied => {
             let denied = DeniedRecord::from_bytes(&record.value).map_err(|_| UNREADABLE)?;
             names.push(AuditableName::Certificate(denied.key_hash));
-            names.push(AuditableName::Holder(denied.denied_by));
+            names.push(AuditableName::Holder(denied.denied_by.into()));
+        }
+        Table::FormerName => {
+            let former: FormerName = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
+            names.push(former.parse().ok_or(InternalError("a former name cannot be read"))?);
         }
         _ => {}
     }

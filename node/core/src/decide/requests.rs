@@ -66,7 +66,7 @@ pub fn find_stored_outcome<A: Action>(
     permit: &Permit<A>,
     IdempotencyKey { id, hash, .. }: &IdempotencyKey,
 ) -> Result<Option<StoredOutcome>, Error> {
-    let key = txn_ctx.keyring.request_record_key(permit.caller().identity(), id);
+    let key = txn_ctx.keyring.request_record_key(permit.caller().id(), id);
     let Some((record, version)) = txn_ctx.sealed_records().read_and_decrypt::<RequestRecord>(txn_ctx.view, &key)?
     else {
         return Ok(None);

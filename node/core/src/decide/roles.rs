@@ -1,8 +1,11 @@
 //! Sets, deletes and lists roles; denies and allows certificates.
 
 use super::draft::TxnDraft;
+use super::grants::{self, GRANT_BYTES_MAX, GRANT_RECORDS};
+use super::names::keep_former_name;
 use super::security_keys::remove_security_keys_of_former_admin;
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use crate::audit::subject;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::custody::resharing::PendingResharing;
 use crate::drbg::Drbg;
@@ -10,11 +13,12 @@ use crate::error::{Error, InternalError, InvalidRequest};
 use crate::member_list::Custodians;
 use crate::name::{Identity, KeyHash};
 use crate::policy::{
-    Action, AllowCertificate, DeleteRole, DeniedRecord, DenyCertificate, GRANTS_MAX, GrantRecord, KeyGrant, Permit,
-    RoleBinding, RoleKind, RoleSet, SetRole,
+    Action, AllowCertificate, DeleteRole, DeniedRecord, DenyCertificate, GrantRecord, KeyGrant, Operation, Permit,
+    RoleBinding, RoleKind, RoleSet, SetRole, UseSet,
 };
 use crate::record::{Collection, RecordKey, RecordView, Table, TenantTag, Version};
 use crate::sealed_records;
+use crate::spiffe::Grantee;
 use crate::time::UnixMs;
 use crate::txn::Precondition;
 
@@ -22,18 +26,16 @@ use crate::txn::Precondition;
 pub const DENIED_MAX: usize = 4_096;
 /// Certificates that one administrator can deny, at most.
 const DENIED_BY_ONE_MAX: usize = DENIED_MAX / 4;
-/// Longest grant in an answer, in bytes: two names of 63 bytes, and their encoding.
-const GRANT_BYTES_MAX: usize = 160;
 /// Role bindings that one read returns in the search for another administrator.
 const ROLE_BINDINGS_AT_ONCE: usize = 64;
 
-/// All rights of one identity.
+/// All rights of one grantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallerRoles {
-    pub identity: Identity,
+    pub grantee: Grantee,
     /// Contains `KeyUser` if and only if there are grants.
     pub kinds: RoleSet,
-    /// At most [`GRANTS_MAX`], each key once.
+    /// At most [`GRANTS_MAX`](crate::policy::GRANTS_MAX), each key once.
     pub grants: Vec<KeyGrant>,
 }
 
@@ -49,18 +51,23 @@ impl CallerRoles {
         if user && self.kinds.contains(RoleKind::Administrator) {
             return Err(InvalidRequest::RolesExclude);
         }
-        self.check_grants()
+        if self.grantee.as_identity().is_none() && !self.roles_except_key_user().is_empty() {
+            return Err(grants::ROLE_FOR_WORKLOAD);
+        }
+        grants::check_each_resource_once(&self.grants)
     }
 
-    fn check_grants(&self) -> Result<(), InvalidRequest> {
-        if self.grants.len() > GRANTS_MAX {
-            return Err(InvalidRequest::TooManyInRequest("keys of one key user"));
-        }
-        let mut keys: Vec<_> = self.grants.iter().map(|g| (&g.tenant, &g.key, g.is_for_objects())).collect();
-        keys.sort_unstable();
-        let useful = self.grants.iter().all(|g| !g.uses.is_empty());
-        let once = keys.is_sorted_by(|a, b| a < b);
-        if useful && once { Ok(()) } else { Err(InvalidRequest::BadRequest("each key once, with at least one right")) }
+    fn new(grantee: Grantee, roles: RoleSet, grants: Vec<KeyGrant>) -> CallerRoles {
+        let kinds = if grants.is_empty() { roles } else { roles.with(RoleKind::KeyUser) };
+        CallerRoles { grantee, kinds, grants }
+    }
+
+    /// What `GetRole` and `ListRoles` show: they have no fields for `reencrypt` and `administer`. None if nothing else is left.
+    pub fn without_rights_unknown_to_roles(&self) -> Option<CallerRoles> {
+        let known = |grant: &KeyGrant| grant.with_uses(grant.uses.difference(UseSet::UNKNOWN_TO_ROLES));
+        let grants = self.grants.iter().filter_map(known).collect();
+        Some(CallerRoles::new(self.grantee.clone(), self.roles_except_key_user(), grants))
+            .filter(|role| !role.kinds.is_empty())
     }
 
     fn roles_except_key_user(&self) -> RoleSet {
@@ -73,7 +80,8 @@ pub(crate) fn has_role(view: &dyn RecordView, identity: &Identity, kind: RoleKin
     Ok(role_binding.is_some_and(|(role_binding, _)| role_binding.roles.contains(kind)))
 }
 
-/// Replaces the roles and grants of an identity.
+/// Replaces the roles and grants of a grantee. It keeps `reencrypt` and `administer`, which the request cannot name, unless it becomes an
+/// administrator. The outcome is all that it has then.
 ///
 /// # Errors
 /// `BadRequest`, `RolesExclude`, `TooManyInRequest`, `LastAdministrator`, `TooFewCustodians`.
@@ -85,31 +93,100 @@ pub fn set_role(
     drbg: &mut Drbg,
 ) -> Result<Decision<CallerRoles>, Error> {
     role.validate()?;
-    role.grants.iter().try_for_each(|grant| txn_ctx.require_feature_level(grant.uses.required_feature_level()))?;
+    let before = grants::read_grants_of(txn_ctx, &role.grantee)?;
+    let kept = if role.kinds.contains(RoleKind::Administrator) { Vec::new() } else { rights_unknown_to_roles(&before) };
+    let after =
+        CallerRoles::new(role.grantee.clone(), role.roles_except_key_user(), grants::add_up(&role.grants, &kept));
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    check_and_clean_up_lost_roles(txn_ctx, &mut draft, &permit, &role.identity, role.roles_except_key_user())?;
-    write_role_binding(&mut draft, &role);
-    write_grants(txn_ctx, &mut draft, &role, drbg);
-    Ok(draft.finish_into_decision(metadata, &[], role, drbg))
+    write_roles_and_grants(txn_ctx, &mut draft, &permit, &before, &after, drbg)?;
+    Ok(draft.finish_into_decision(metadata, &[], after, drbg))
 }
 
-/// Deletes all roles and grants of an identity.
+fn rights_unknown_to_roles(grants: &[KeyGrant]) -> Vec<KeyGrant> {
+    grants.iter().filter_map(|grant| grant.with_uses(grant.uses.intersection(UseSet::UNKNOWN_TO_ROLES))).collect()
+}
+
+/// What `DeleteRole` takes from a grantee.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoleDeletion {
+    Everything,
+    /// All that `GetRole` shows. A program that has read the role and takes its last right knows of nothing else.
+    RightsKnownToRoles,
+}
+
+/// Deletes the roles and grants of a grantee. The outcome is what it keeps.
 ///
 /// # Errors
 /// `NotFound`, `LastAdministrator`, `TooFewCustodians`.
 pub fn delete_role(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DeleteRole>,
-    identity: &Identity,
+    (grantee, deletion): (&Grantee, RoleDeletion),
     metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Result<Decision<()>, Error> {
-    read_roles_and_grants(txn_ctx, identity)?.ok_or(InvalidRequest::NotFound)?;
+) -> Result<Decision<CallerRoles>, Error> {
+    let (before, _) = read_roles_and_grants(txn_ctx, grantee)?.ok_or(InvalidRequest::NotFound)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    check_and_clean_up_lost_roles(txn_ctx, &mut draft, &permit, identity, RoleSet::default())?;
-    draft.delete(RoleBinding::record_key(identity));
-    draft.delete(txn_ctx.keyring.grant_record_key(identity));
-    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
+    let kept = match deletion {
+        RoleDeletion::Everything => Vec::new(),
+        RoleDeletion::RightsKnownToRoles => rights_unknown_to_roles(&before.grants),
+    };
+    let after = CallerRoles::new(grantee.clone(), RoleSet::default(), kept);
+    if after == before {
+        return Err(InvalidRequest::NotFound.into());
+    }
+    write_roles_and_grants(txn_ctx, &mut draft, &permit, &before.grants, &after, drbg)?;
+    Ok(draft.finish_into_decision(metadata, &[], after, drbg))
+}
+
+/// Gives a grantee the roles and grants of `after`, and does all that follows from the rights that it loses.
+pub(super) fn write_roles_and_grants<A: Action>(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    permit: &Permit<A>,
+    grants_before: &[KeyGrant],
+    after: &CallerRoles,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    let record = GrantRecord { grantee: after.grantee.clone(), grants: after.grants.clone() };
+    grants::write_grant_record(txn_ctx, draft, grants_before, &record, drbg)?;
+    if after.kinds.is_empty() {
+        keep_former_name(txn_ctx, draft, after.grantee.to_string(), drbg);
+    }
+    let Some(identity) = after.grantee.as_identity() else { return Ok(()) };
+    let (roles_before, roles) = (read_cluster_roles(txn_ctx.view, &after.grantee)?.0, after.roles_except_key_user());
+    check_and_clean_up_lost_roles(txn_ctx, draft, permit, identity, (roles_before, roles))?;
+    let administers =
+        |roles: RoleSet, grants| roles.contains(RoleKind::Administrator) || grants::has_administer(grants);
+    if administers(roles_before, grants_before) && !administers(roles, &after.grants) {
+        remove_security_keys_of_former_admin(txn_ctx.view, draft, identity)?;
+    }
+    let record_key = RoleBinding::record_key(identity);
+    if roles.is_empty() {
+        draft.delete(record_key);
+    } else if roles != roles_before || A::OPERATION == Operation::SetRole {
+        // `SetRole` answers with its own revision as that of the role, so it always writes.
+        draft.put_clear(record_key, &RoleBinding { identity: identity.clone(), roles });
+    } else {
+        draft.require_unchanged(&record_key);
+    }
+    Ok(())
+}
+
+/// The roles of a grantee, with these grants in place of its own.
+pub(super) fn read_roles_and_attach_grants(
+    view: &dyn RecordView,
+    grantee: &Grantee,
+    grants: Vec<KeyGrant>,
+) -> Result<CallerRoles, InternalError> {
+    Ok(CallerRoles::new(grantee.clone(), read_cluster_roles(view, grantee)?.0, grants))
+}
+
+/// With the version of their record, or 0.
+fn read_cluster_roles(view: &dyn RecordView, grantee: &Grantee) -> Result<(RoleSet, Version), InternalError> {
+    let Some(identity) = grantee.as_identity() else { return Ok((RoleSet::default(), 0)) };
+    let role_binding = sealed_records::read_clear::<RoleBinding>(view, &RoleBinding::record_key(identity))?;
+    Ok(role_binding.map_or((RoleSet::default(), 0), |(record, version)| (record.roles, version)))
 }
 
 /// Denies all certificates with that key.
@@ -128,14 +205,14 @@ pub fn deny_certificate(
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let denied = list_denied_certificates(txn_ctx.view)?;
-    let theirs = denied.iter().filter(|one| one.denied_by == *permit.caller().identity()).count();
+    let denied_by = permit.caller().identity()?.clone();
+    let theirs = denied.iter().filter(|one| one.denied_by == denied_by).count();
     // Allowing a certificate again may need approvals, so one administrator alone must not be able to fill the table.
     if denied.len() >= DENIED_MAX || theirs >= DENIED_BY_ONE_MAX {
         return Err(InvalidRequest::TooMany("denied certificates").into());
     }
     draft.add_precondition(Precondition::Members(DENIED, txn_ctx.view.collection_version(&DENIED)));
-    let record =
-        DeniedRecord { key_hash, denied_by: permit.caller().identity().clone(), since: txn_ctx.display_time() };
+    let record = DeniedRecord { key_hash, denied_by, since: txn_ctx.display_time() };
     draft.put_clear(DeniedRecord::record_key(&key_hash), &record);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
@@ -153,25 +230,22 @@ pub fn lift_certificate_denial(
     txn_ctx.view.record(&record_key).ok_or(InvalidRequest::NotFound)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.delete(record_key);
+    keep_former_name(txn_ctx, &mut draft, subject::for_certificate(&key_hash), drbg);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
-/// The roles and grants of an identity, and the newest version among their records.
+/// The roles and grants of a grantee, and the newest version among their records.
 pub fn read_roles_and_grants(
     txn_ctx: &TxnContext<'_>,
-    identity: &Identity,
+    grantee: &Grantee,
 ) -> Result<Option<(CallerRoles, Version)>, InternalError> {
-    let role_binding = sealed_records::read_clear::<RoleBinding>(txn_ctx.view, &RoleBinding::record_key(identity))?;
+    let (roles, first) = read_cluster_roles(txn_ctx.view, grantee)?;
     let grant = txn_ctx
         .sealed_records()
-        .read_and_decrypt::<GrantRecord>(txn_ctx.view, &txn_ctx.keyring.grant_record_key(identity))?;
-    if role_binding.is_none() && grant.is_none() {
-        return Ok(None);
-    }
-    let (roles, first) = role_binding.map_or((RoleSet::default(), 0), |(record, version)| (record.roles, version));
+        .read_and_decrypt::<GrantRecord>(txn_ctx.view, &txn_ctx.keyring.grant_record_key(grantee))?;
     let (grants, second) = grant.map_or((Vec::new(), 0), |(record, version)| (record.grants, version));
-    let kinds = if grants.is_empty() { roles } else { roles.with(RoleKind::KeyUser) };
-    Ok(Some((CallerRoles { identity: identity.clone(), kinds, grants }, first.max(second))))
+    let role = CallerRoles::new(grantee.clone(), roles, grants);
+    Ok((!role.kinds.is_empty()).then_some((role, first.max(second))))
 }
 
 /// Position in the list of roles: first identities with cluster roles, then those that are only key users.
@@ -231,7 +305,6 @@ pub fn list_denied_certificates(view: &dyn RecordView) -> Result<Vec<DeniedRecor
 }
 
 const ROLE_BINDINGS: Collection = Collection { table: Table::RoleBinding, tenant: TenantTag([0; 16]) };
-const USERS: Collection = Collection { table: Table::Grant, tenant: TenantTag([0; 16]) };
 const DENIED: Collection = Collection { table: Table::Denied, tenant: TenantTag([0; 16]) };
 
 fn list_holders_of_cluster_roles(
@@ -243,7 +316,7 @@ fn list_holders_of_cluster_roles(
     let mut roles = Vec::with_capacity(found.len());
     for (n, (record_key, record)) in found.iter().enumerate() {
         let role_binding = parse_role_binding(&record.value)?;
-        roles.extend(read_roles_and_grants(txn_ctx, &role_binding.identity)?);
+        roles.extend(read_roles_and_grants(txn_ctx, &role_binding.identity.into())?);
         if n + 1 == limit || is_page_full(&roles) {
             return Ok(RoleList { roles, next: Some(RoleCursor::ClusterRoles(record_key.tag)) });
         }
@@ -256,12 +329,12 @@ fn list_key_users_without_cluster_role(
     after: Option<[u8; 32]>,
     limit: usize,
 ) -> Result<RoleList, InternalError> {
-    let found = txn_ctx.view.scan_collection(&USERS, after, limit);
+    let found = txn_ctx.view.scan_collection(&GRANT_RECORDS, after, limit);
     let mut roles = Vec::with_capacity(found.len());
     for (n, (record_key, record)) in found.iter().enumerate() {
         let user: GrantRecord = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
-        if txn_ctx.view.record(&RoleBinding::record_key(&user.identity)).is_none() {
-            roles.extend(read_roles_and_grants(txn_ctx, &user.identity)?);
+        if read_cluster_roles(txn_ctx.view, &user.grantee)?.0.is_empty() {
+            roles.push((CallerRoles::new(user.grantee, RoleSet::default(), user.grants), record.version));
         }
         if n + 1 == limit || is_page_full(&roles) {
             return Ok(RoleList { roles, next: Some(RoleCursor::Users(Some(record_key.tag))) });
@@ -276,24 +349,7 @@ fn is_page_full(roles: &[(CallerRoles, Version)]) -> bool {
 }
 
 fn parse_role_binding(value: &[u8]) -> Result<RoleBinding, InternalError> {
-    RoleBinding::from_bytes(value).map_err(|_| InternalError("a steward record cannot be read"))
-}
-
-fn write_role_binding(draft: &mut TxnDraft<'_, '_>, role: &CallerRoles) {
-    let record_key = RoleBinding::record_key(&role.identity);
-    match role.roles_except_key_user() {
-        none if none.is_empty() => draft.delete(record_key),
-        roles => draft.put_clear(record_key, &RoleBinding { identity: role.identity.clone(), roles }),
-    }
-}
-
-fn write_grants(txn_ctx: &TxnContext<'_>, draft: &mut TxnDraft<'_, '_>, role: &CallerRoles, drbg: &mut Drbg) {
-    let record_key = txn_ctx.keyring.grant_record_key(&role.identity);
-    if role.grants.is_empty() {
-        return draft.delete(record_key);
-    }
-    let record = GrantRecord { identity: role.identity.clone(), grants: role.grants.clone() };
-    draft.put_sealed(record_key, &record.to_bytes(), drbg);
+    RoleBinding::from_bytes(value).map_err(|_| InternalError("a role binding cannot be read"))
 }
 
 /// Refuses a change that would leave the cluster without an administrator, or with too few custodians to unseal it.
@@ -303,18 +359,13 @@ fn check_and_clean_up_lost_roles<A: Action>(
     draft: &mut TxnDraft<'_, '_>,
     permit: &Permit<A>,
     identity: &Identity,
-    roles: RoleSet,
+    (before, roles): (RoleSet, RoleSet),
 ) -> Result<(), Error> {
-    let before = sealed_records::read_clear::<RoleBinding>(txn_ctx.view, &RoleBinding::record_key(identity))?;
-    let before = before.map_or(RoleSet::default(), |(record, _)| record.roles);
     let loses = |kind| before.contains(kind) && !roles.contains(kind);
     // An administrator who removes another's role remains one, because the permit has that precondition. So another
     // administrator must exist only if the caller removes their own role.
-    if loses(RoleKind::Administrator) && identity == permit.caller().identity() {
+    if loses(RoleKind::Administrator) && permit.caller().id() == identity {
         draft.add_precondition(other_administrator_precondition(txn_ctx, identity)?);
-    }
-    if loses(RoleKind::Administrator) {
-        remove_security_keys_of_former_admin(txn_ctx.view, draft, identity)?;
     }
     if loses(RoleKind::Custodian) {
         check_enough_custodians_remain(txn_ctx, draft, identity)?;
@@ -393,15 +444,14 @@ fn check_enough_custodians_remain(
 mod tests {
     use super::super::test_cluster::{TestCluster, parse_identity};
     use super::*;
-    use crate::policy::Cluster;
-    use crate::policy::UseSet;
+    use crate::policy::{Cluster, GRANTS_MAX, KeySelector};
 
     #[test]
     fn list_roles_limits_page_size_in_bytes() {
         let mut cluster = TestCluster::new();
         let key = |n: usize| KeyGrant {
             tenant: "acme".parse().unwrap(),
-            key: Some(format!("k{n}").parse().unwrap()),
+            keys: KeySelector::Key(format!("k{n}").parse().unwrap()),
             uses: UseSet::from_encrypt_decrypt(true, true),
         };
         for n in 0..40 {
@@ -411,7 +461,7 @@ mod tests {
                 0 => RoleSet::from_kinds(&[RoleKind::KeyUser]),
                 _ => RoleSet::from_kinds(&[RoleKind::KeyUser, RoleKind::Auditor]),
             };
-            let role = CallerRoles { identity, kinds, grants: (0..GRANTS_MAX).map(key).collect() };
+            let role = CallerRoles { grantee: identity.into(), kinds, grants: (0..GRANTS_MAX).map(key).collect() };
             let (permit, mut drbg) = (cluster.admin_permit(Cluster), cluster.fork_drbg());
             let decision = set_role(&cluster.txn_ctx(), permit, role, TxnMetadata::default(), &mut drbg).unwrap();
             cluster.apply(&decision.txn).unwrap();

@@ -2,6 +2,7 @@
 
 use super::approvals::{ChangeRequest, current_generation};
 use super::draft::TxnDraft;
+use super::grants::{has_administer, read_grants_of};
 use super::roles::has_role;
 use super::{Decision, TxnContext, TxnMetadata};
 use crate::drbg::Drbg;
@@ -15,7 +16,8 @@ use crate::policy::{
 use crate::record::{RecordKey, RecordView, Table};
 use crate::sealed_records::read_clear;
 use crate::security_key::{
-    CONFIRMATION_MS_MAX, SECURITY_KEYS_MAX, SECURITY_KEYS_PER_HOLDER_MAX, SecurityKey, SecurityKeys, SshPublicKey,
+    CONFIRMATION_MS_MAX, SECURITY_KEYS_BEFORE_TEAMS_MAX, SECURITY_KEYS_MAX, SECURITY_KEYS_PER_HOLDER_MAX, SecurityKey,
+    SecurityKeys, SshPublicKey,
 };
 
 /// Calls that need a security key, or custodians in its place, although no approval policy can list them.
@@ -66,21 +68,24 @@ fn append_security_key_and_finish<A: Action>(
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     txn_ctx.require_feature_level(FeatureLevel::SECURITY_KEYS)?;
-    if !has_role(txn_ctx.view, holder, RoleKind::Administrator)? {
-        return Err(
-            InvalidRequest::FailedPrecondition("only administrators have security keys: give that role first").into()
-        );
+    if !is_cluster_or_tenant_administrator(txn_ctx, holder)? {
+        let reason = "only administrators have security keys: give that role first, or `administer` in a tenant";
+        return Err(InvalidRequest::FailedPrecondition(reason).into());
     }
     if record.keys.iter().any(|key| key.public == *public) {
         return Err(InvalidRequest::FailedPrecondition("this security key is registered already").into());
     }
     if record.keys.len() >= SECURITY_KEYS_MAX || record.keys_of_holder(holder).count() >= SECURITY_KEYS_PER_HOLDER_MAX {
-        return Err(InvalidRequest::TooMany("security keys: 8 for an administrator, 256 in all").into());
+        return Err(InvalidRequest::TooMany("security keys: 8 for an administrator, 1,024 in all").into());
     }
-    let (added_by, added) = (permit.caller().identity().clone(), txn_ctx.display_time());
+    if record.keys.len() >= SECURITY_KEYS_BEFORE_TEAMS_MAX {
+        txn_ctx.require_feature_level(FeatureLevel::TEAMS)?;
+    }
+    let (added_by, added) = (permit.caller().identity()?.clone(), txn_ctx.display_time());
     record.keys.push(SecurityKey { holder: holder.clone(), public: public.clone(), added_by, added });
     let mut draft = TxnDraft::from_permit(txn_ctx, permit);
     draft.require_unchanged(&RoleBinding::record_key(holder));
+    draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&holder.clone().into()));
     draft.put_clear(SecurityKeys::record_key(), &record);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
@@ -98,10 +103,7 @@ pub fn remove_security_key(
     let is_named = |key: &SecurityKey| key.holder == *holder && key.public.fingerprint() == fingerprint;
     let index = record.keys.iter().position(is_named).ok_or(InvalidRequest::NotFound)?;
     record.keys.remove(index);
-    if record.required.is_some()
-        && holder == permit.caller().identity()
-        && record.keys_of_holder(holder).next().is_none()
-    {
+    if record.required.is_some() && permit.caller().id() == holder && record.keys_of_holder(holder).next().is_none() {
         return Err(InvalidRequest::FailedPrecondition("this is your last security key: add another one first").into());
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
@@ -143,12 +145,21 @@ pub(super) fn remove_security_keys_of_former_admin(
     draft: &mut TxnDraft<'_, '_>,
     holder: &Identity,
 ) -> Result<(), InternalError> {
+    // Members below that level cannot read a precondition on this table.
+    if FeatureLevel::from_view(view) >= FeatureLevel::SECURITY_KEYS {
+        draft.require_unchanged(&SecurityKeys::record_key());
+    }
     let mut record = read_security_keys(view)?;
     if record.keys_of_holder(holder).next().is_some() {
         record.keys.retain(|key| key.holder != *holder);
         draft.put_clear(SecurityKeys::record_key(), &record);
     }
     Ok(())
+}
+
+fn is_cluster_or_tenant_administrator(txn_ctx: &TxnContext<'_>, identity: &Identity) -> Result<bool, InternalError> {
+    Ok(has_role(txn_ctx.view, identity, RoleKind::Administrator)?
+        || has_administer(&read_grants_of(txn_ctx, &identity.clone().into())?))
 }
 
 /// True if custodians must approve the call in place of a security key, which may be lost.
@@ -177,7 +188,8 @@ pub(super) fn check_security_key_confirmation(
     // Custodians agree to new shares with their old ones. A lost security key must not delay that.
     let by_custodians =
         operation == Operation::ConsentToResharing || needs_custodians_in_place_of_key(txn_ctx.view, operation)?;
-    if !required || by_custodians || !has_role(txn_ctx.view, requester, RoleKind::Administrator)? {
+    let Some(requester) = requester.as_identity().filter(|_| required && !by_custodians) else { return Ok(()) };
+    if !is_cluster_or_tenant_administrator(txn_ctx, requester)? {
         return Ok(());
     }
     if record.keys_of_holder(requester).next().is_none() {

@@ -18,7 +18,7 @@ use crate::member_list::{
 use crate::name::{Digest, DiskId, Identity, KeyHash, KeyName, Lineage, NodeId, RequestId};
 use crate::policy::UseSet;
 use crate::policy::{
-    Action, Caller, Cluster, DenialReason, GrantRecord, KeyGrant, NodeSealState, Permit, Rights, authorize,
+    Action, Caller, Cluster, DenialReason, GrantRecord, KeyGrant, KeySelector, NodeSealState, Permit, Rights, authorize,
 };
 use crate::record::{Collection, Record, RecordKey, RecordView, Table, Version};
 use crate::sealed_records::SealedRecords;
@@ -181,12 +181,15 @@ impl TestCluster {
         let mut keyring = Keyring::generate(&mut drbg);
         let signed_genesis = test_genesis(&keyring);
         let lineage = Lineage(sha256(&[&signed_genesis.genesis.signed_bytes()]).0);
-        let all =
-            KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
+        let all = KeyGrant {
+            tenant: "acme".parse().unwrap(),
+            keys: KeySelector::All,
+            uses: UseSet::from_encrypt_decrypt(true, true),
+        };
         let req = ClusterInit {
             signed_genesis,
             administrators: vec![parse_identity(ADMIN)],
-            grants: vec![GrantRecord { identity: parse_identity(USER), grants: vec![all] }],
+            grants: vec![GrantRecord { grantee: parse_identity(USER).into(), grants: vec![all] }],
             static_key: None,
             allow_unverified_shares,
             approvals: None,

@@ -327,11 +327,12 @@ fn lists_show_a_key_user_only_what_is_granted() {
     ["a", "b", "c"].iter().for_each(|key| drop(create_test_key(&mut cluster, key)));
     let only = KeyGrant {
         tenant: "acme".parse().unwrap(),
-        key: Some("b".parse().unwrap()),
+        keys: KeySelector::Key("b".parse().unwrap()),
         uses: UseSet::from_encrypt_decrypt(false, true),
     };
     let kinds = RoleSet::from_kinds(&[RoleKind::KeyUser]);
-    apply_set_role(&mut cluster, CallerRoles { identity: parse_identity(SECOND), kinds, grants: vec![only] }).unwrap();
+    apply_set_role(&mut cluster, CallerRoles { grantee: parse_identity(SECOND).into(), kinds, grants: vec![only] })
+        .unwrap();
     let names = |uri: &str| {
         let permit = cluster.try_permit_for::<ListKeys>(uri, "acme".parse().unwrap()).unwrap();
         let (mut names, mut after) = (Vec::new(), None);
@@ -365,7 +366,7 @@ fn refuses_records_that_were_moved_or_changed() {
         decide_key_call(&mut cluster, KeyCall::Rotate, "invoices", TxnMetadata::default()),
         Err(Error::Internal(_))
     ));
-    let grant = cluster.keyring.grant_record_key(&parse_identity(USER));
+    let grant = cluster.keyring.grant_record_key(&parse_identity(USER).into());
     cluster.put_sealed(grant, b"no grant");
     assert!(Rights::read(&cluster.records, Some(&cluster.txn_ctx().sealed_records()), &test_caller(USER)).is_err());
     let admin = RoleBinding::record_key(&parse_identity(ADMIN));
@@ -380,7 +381,7 @@ fn to_strings(words: &[&str]) -> Vec<String> {
 }
 
 fn make_role(uri: &str, kinds: &[RoleKind]) -> CallerRoles {
-    CallerRoles { identity: parse_identity(uri), kinds: RoleSet::from_kinds(kinds), grants: Vec::new() }
+    CallerRoles { grantee: parse_identity(uri).into(), kinds: RoleSet::from_kinds(kinds), grants: Vec::new() }
 }
 
 fn apply_set_role(cluster: &mut TestCluster, role: CallerRoles) -> Result<Version, Error> {
@@ -395,7 +396,7 @@ fn apply_delete_role(cluster: &mut TestCluster, uri: &str) -> Result<Version, Er
     let decision = delete_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        &parse_identity(uri),
+        (&parse_identity(uri).into(), RoleDeletion::Everything),
         TxnMetadata::default(),
         &mut drbg,
     )?;
@@ -430,10 +431,10 @@ fn apply_allow_certificate(cluster: &mut TestCluster, key_hash: KeyHash) -> Resu
 fn roles_are_set_read_listed_and_deleted() {
     let mut cluster = TestCluster::new();
     let version = apply_set_role(&mut cluster, make_role(SECOND, &[RoleKind::Auditor, RoleKind::Operator])).unwrap();
-    let (read, at) = read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(SECOND)).unwrap().unwrap();
+    let (read, at) = read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(SECOND).into()).unwrap().unwrap();
     assert_eq!((read, at), (make_role(SECOND, &[RoleKind::Operator, RoleKind::Auditor]), version));
     assert!(
-        read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(USER))
+        read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(USER).into())
             .unwrap()
             .unwrap()
             .0
@@ -443,7 +444,7 @@ fn roles_are_set_read_listed_and_deleted() {
     let (mut seen, mut after, mut pages) = (Vec::new(), None, 0);
     loop {
         let page = list_roles(&cluster.txn_ctx(), after, 3).unwrap();
-        seen.extend(page.roles.into_iter().map(|(role, _)| role.identity.to_string()));
+        seen.extend(page.roles.into_iter().map(|(role, _)| role.grantee.to_string()));
         pages += 1;
         after = page.next.map(|cursor| RoleCursor::from_bytes(&cursor.to_bytes()).unwrap());
         if after.is_none() {
@@ -456,7 +457,7 @@ fn roles_are_set_read_listed_and_deleted() {
     all.sort();
     assert_eq!((seen, pages), (all, 4));
     apply_delete_role(&mut cluster, SECOND).unwrap();
-    assert_eq!(read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(SECOND)), Ok(None));
+    assert_eq!(read_roles_and_grants(&cluster.txn_ctx(), &parse_identity(SECOND).into()), Ok(None));
     assert_eq!(apply_delete_role(&mut cluster, SECOND), Err(InvalidRequest::NotFound.into()));
 }
 
@@ -467,9 +468,12 @@ fn set_role_replaces_previous_roles() {
     assert_eq!(cluster.count_live_records(Table::Grant), 0);
     assert!(cluster.try_permit_for::<Encrypt>(USER, acme_key_name("invoices")).is_err());
     let kinds = RoleSet::from_kinds(&[RoleKind::KeyUser]);
-    let grants =
-        vec![KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, false) }];
-    apply_set_role(&mut cluster, CallerRoles { identity: parse_identity(USER), kinds, grants }).unwrap();
+    let grants = vec![KeyGrant {
+        tenant: "acme".parse().unwrap(),
+        keys: KeySelector::All,
+        uses: UseSet::from_encrypt_decrypt(true, false),
+    }];
+    apply_set_role(&mut cluster, CallerRoles { grantee: parse_identity(USER).into(), kinds, grants }).unwrap();
     assert!(cluster.try_permit_for::<Encrypt>(USER, acme_key_name("invoices")).is_ok());
     assert!(cluster.try_permit_for::<Decrypt>(USER, acme_key_name("invoices")).is_err());
     assert!(cluster.try_permit_for::<TailAudit>(USER, Cluster).is_err());
@@ -478,7 +482,11 @@ fn set_role_replaces_previous_roles() {
 #[test]
 fn refuses_roles_that_contradict_themselves() {
     let mut cluster = TestCluster::new();
-    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
+    let grant = KeyGrant {
+        tenant: "acme".parse().unwrap(),
+        keys: KeySelector::All,
+        uses: UseSet::from_encrypt_decrypt(true, true),
+    };
     let with = |kinds: &[RoleKind], grants: Vec<KeyGrant>| CallerRoles { grants, ..make_role(SECOND, kinds) };
     let useless = KeyGrant { uses: UseSet::from_encrypt_decrypt(false, false), ..grant.clone() };
     let before = cluster.digest_of_all_records();
@@ -493,7 +501,7 @@ fn refuses_roles_that_contradict_themselves() {
     }
     let both = with(&[RoleKind::KeyUser, RoleKind::Administrator], vec![grant.clone()]);
     assert_eq!(apply_set_role(&mut cluster, both), Err(InvalidRequest::RolesExclude.into()));
-    let key = |n: usize| KeyGrant { key: Some(format!("k{n}").parse().unwrap()), ..grant.clone() };
+    let key = |n: usize| KeyGrant { keys: KeySelector::Key(format!("k{n}").parse().unwrap()), ..grant.clone() };
     let many = with(&[RoleKind::KeyUser], (0..=GRANTS_MAX).map(key).collect());
     assert_eq!(
         apply_set_role(&mut cluster, many),
@@ -517,14 +525,20 @@ fn refuses_to_lose_the_last_administrator() {
     let one = delete_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        &parse_identity(ADMIN),
+        (&parse_identity(ADMIN).into(), RoleDeletion::Everything),
         TxnMetadata::default(),
         &mut drbg,
     )
     .unwrap();
     let permit = cluster.try_permit_for::<DeleteRole>(SECOND, Cluster).unwrap();
-    let two =
-        delete_role(&cluster.txn_ctx(), permit, &parse_identity(SECOND), TxnMetadata::default(), &mut drbg).unwrap();
+    let two = delete_role(
+        &cluster.txn_ctx(),
+        permit,
+        (&parse_identity(SECOND).into(), RoleDeletion::Everything),
+        TxnMetadata::default(),
+        &mut drbg,
+    )
+    .unwrap();
     assert!(cluster.apply(&one.txn).is_ok());
     assert!(cluster.apply(&two.txn).is_err());
     assert!(cluster.try_permit_for::<SetRole>(SECOND, Cluster).is_ok());

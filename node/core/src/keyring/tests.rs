@@ -77,14 +77,14 @@ fn refuses_a_plaintext_out_of_order_or_without_keys() {
 fn different_records_get_different_record_keys() {
     let ring = test_keyring(1);
     let key = |s: &str| ring.key_record_key(&s.parse().unwrap());
-    let alice: Identity = "spiffe://example.org/claviger/service/alice".parse().unwrap();
+    let alice: SpiffeId = "spiffe://example.org/claviger/service/alice".parse().unwrap();
     let (id, material) = (KeyId([1; 16]), MaterialId([1; 8]));
     let record_keys = [
         key("tenants/a/keys/b"),
         key("tenants/b/keys/a"),
         key("tenants/ab/keys/c"),
         key("tenants/a/keys/bc"),
-        ring.grant_record_key(&alice),
+        ring.grant_record_key(&alice.clone().into()),
         ring.request_record_key(&alice, &RequestId([1; 16])),
         ring.request_record_key(&alice, &RequestId([2; 16])),
         ring.material_record_key(&id, 1, &material),

@@ -1,9 +1,10 @@
 //! The authorization matrix: RPC, role and seal state. An RPC without a rule is denied, and a node does not start if
 //! one of its RPCs has no rule.
 
+use super::grant::GrantUse;
 use super::operation::Operation;
 use super::permit::DenialReason;
-use super::role::{GrantUse, RoleKind};
+use super::role::RoleKind;
 use Operation::*;
 use RoleKind::{Administrator, Auditor, Custodian, Operator};
 
@@ -28,15 +29,20 @@ pub enum AllowedCallers {
     ClusterRolesAndFounders(&'static [RoleKind]),
     /// Callers with one of these roles, and key users for keys in their grants, whatever use those allow.
     ClusterRolesAndKeyUsers(&'static [RoleKind]),
-    /// Key users whose grants allow this use of the key. Never administrators, whatever other roles they have.
+    /// Callers with one of these roles, and the administrators of the tenant.
+    ClusterRolesAndTenantAdministrators(&'static [RoleKind]),
+    /// Key users whose grants allow this use of the key. Never administrators of the cluster or of that tenant, whatever
+    /// else they have.
     Users(GrantUse),
+    /// As `Users`, with `decrypt` or `reencrypt`.
+    ReEncrypters,
     /// Key users with any grant; each item of the call is then authorized as a call of its own. Never administrators.
     KeyUsers,
-    /// Administrators, and key users with the right to manage the key.
+    /// Administrators of the cluster or of the tenant, and key users with the right to manage the key.
     KeyManagers,
     /// Key users with this right to the objects of the tenant. Never administrators.
     ObjectUsers(GrantUse),
-    /// Administrators, auditors, and key users with any right to the objects of the tenant.
+    /// Administrators of the cluster or of the tenant, auditors, and key users with any right to the objects of the tenant.
     ObjectReaders,
 }
 
@@ -62,6 +68,8 @@ const fn new_rule(operation: Operation, states: AllowedStates, callers: AllowedC
 
 const ADMINISTRATOR: AllowedCallers = AllowedCallers::ClusterRoles(&[Administrator]);
 const READER: AllowedCallers = AllowedCallers::ClusterRoles(&[Administrator, Auditor]);
+const TENANT_ADMINISTRATOR: AllowedCallers = AllowedCallers::ClusterRolesAndTenantAdministrators(&[Administrator]);
+const TENANT_READER: AllowedCallers = AllowedCallers::ClusterRolesAndTenantAdministrators(&[Administrator, Auditor]);
 const CEREMONY: AllowedCallers = AllowedCallers::ClusterRoles(&[Operator, Custodian, Administrator]);
 
 /// One rule for each call.
@@ -128,27 +136,27 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(CreateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
     new_rule(UpdateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
     // A program that manages a key must not enable a key that an administrator has disabled.
-    new_rule(EnableKey, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(EnableKey, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(DisableKey, AllowedStates::Open, AllowedCallers::KeyManagers),
     new_rule(RotateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
     new_rule(PrepareKeyVersion, AllowedStates::Open, AllowedCallers::KeyManagers),
-    new_rule(EnableKeyVersion, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(EnableKeyVersion, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(DisableKeyVersion, AllowedStates::Open, AllowedCallers::KeyManagers),
     new_rule(DestroyKeyVersion, AllowedStates::Open, AllowedCallers::KeyManagers),
-    new_rule(RestoreKeyVersion, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(RestoreKeyVersion, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(ImportKey, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ExportKeyVersion, AllowedStates::Open, ADMINISTRATOR),
     new_rule(UpdateTenant, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ListTenants, AllowedStates::Open, READER),
-    new_rule(GetTenant, AllowedStates::Open, READER),
+    new_rule(GetTenant, AllowedStates::Open, TENANT_READER),
     new_rule(GetPublicKey, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
     new_rule(GetPublicKeySet, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
     new_rule(GetKey, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
     new_rule(ListKeys, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
     new_rule(Encrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Encrypt)),
     new_rule(Decrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
-    // For the key that encrypted. For the new key, the caller also needs the right to `Encrypt`.
-    new_rule(ReEncrypt, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
+    // For the key that encrypted. Unless `reencrypt` covers the call, it also needs permits to `Decrypt` and to `Encrypt`.
+    new_rule(ReEncrypt, AllowedStates::Open, AllowedCallers::ReEncrypters),
     new_rule(BatchEncrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
     new_rule(BatchDecrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
     new_rule(BatchReEncrypt, AllowedStates::Open, AllowedCallers::KeyUsers),
@@ -170,8 +178,8 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(ActivateObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::CreateObjects)),
     new_rule(RevokeObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::DestroyObjects)),
     new_rule(DestroyObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::DestroyObjects)),
-    new_rule(RestoreObject, AllowedStates::Open, ADMINISTRATOR),
-    new_rule(ListRestorableObjects, AllowedStates::Open, READER),
+    new_rule(RestoreObject, AllowedStates::Open, TENANT_ADMINISTRATOR),
+    new_rule(ListRestorableObjects, AllowedStates::Open, TENANT_READER),
     new_rule(SetObjectQuota, AllowedStates::Open, ADMINISTRATOR),
     new_rule(GetObject, AllowedStates::Open, AllowedCallers::ObjectReaders),
     new_rule(ListObjects, AllowedStates::Open, AllowedCallers::ObjectReaders),
@@ -186,6 +194,11 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(GetRole, AllowedStates::Open, READER),
     new_rule(ListRoles, AllowedStates::Open, READER),
     new_rule(ListDeniedCertificates, AllowedStates::Open, READER),
+    // Only the cluster's administrators give and take `administer`: `decide::grants` checks that.
+    new_rule(AddGrants, AllowedStates::Open, TENANT_ADMINISTRATOR),
+    new_rule(RemoveGrants, AllowedStates::Open, TENANT_ADMINISTRATOR),
+    new_rule(ListGrants, AllowedStates::Open, TENANT_READER),
+    new_rule(GetCaller, AllowedStates::Open, AllowedCallers::Anyone),
     new_rule(ListApprovals, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Auditor, Custodian])),
     // Stops an operation, so it never needs approvals.
     new_rule(WithdrawRequest, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Custodian])),
@@ -198,6 +211,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(ReplaceSecurityKeys, AllowedStates::Open, ADMINISTRATOR),
     new_rule(SetSecurityKeyPolicy, AllowedStates::Open, ADMINISTRATOR),
     new_rule(TailAudit, AllowedStates::Open, READER),
+    new_rule(ReadAudit, AllowedStates::Open, TENANT_READER),
     new_rule(GetAuditHead, AllowedStates::Open, READER),
 ];
 

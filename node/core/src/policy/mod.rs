@@ -4,6 +4,7 @@
 //! gets the same answer for missing and forbidden ones.
 
 mod caller;
+mod grant;
 mod matrix;
 mod operation;
 mod permit;
@@ -12,13 +13,15 @@ mod rights;
 mod role;
 
 pub use caller::{Caller, Unauthenticated};
+pub use grant::{GRANTS_MAX, GrantRecord, GrantUse, KeyGrant, KeySelector, UseSet};
 pub use matrix::{AccessRule, AllowedCallers, MATRIX, NodeSealState};
 pub use operation::action::*;
 pub use operation::{Action, Cluster, Operation, Scope, action};
 pub use permit::{DenialReason, Permit, authorize};
 pub use requirement::describe_required_right;
 pub use rights::Rights;
-pub use role::{DeniedRecord, GRANTS_MAX, GrantRecord, GrantUse, KeyGrant, RoleBinding, RoleKind, RoleSet, UseSet};
+pub(crate) use rights::read_grants;
+pub use role::{DeniedRecord, RoleBinding, RoleKind, RoleSet};
 
 #[cfg(test)]
 mod tests;

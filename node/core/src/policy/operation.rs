@@ -26,6 +26,13 @@ impl Scope for Segment {
     }
 }
 
+/// One tenant, or the whole cluster.
+impl Scope for Option<Segment> {
+    fn tenant_and_key(&self) -> (Option<&Segment>, Option<&KeyName>) {
+        (self.as_ref(), None)
+    }
+}
+
 impl Scope for KeyName {
     fn tenant_and_key(&self) -> (Option<&Segment>, Option<&KeyName>) {
         (Some(&self.tenant), Some(self))
@@ -50,6 +57,7 @@ mod sealed {
     pub trait Sealed {}
     impl Sealed for super::Cluster {}
     impl Sealed for crate::name::Segment {}
+    impl Sealed for Option<crate::name::Segment> {}
     impl Sealed for crate::name::KeyName {}
     impl Sealed for crate::object::ObjectPath {}
 }
@@ -206,6 +214,11 @@ operations! {
     104 Objects      RestoreObject          ObjectPath, 7 UpdateKey;
     105 Objects      ListRestorableObjects  Segment,    7 ListKeys;
     106 Objects      SetObjectQuota         Segment,    7 UpdateKey;
+    107 Roles        AddGrants              Segment,    7 SetRole;
+    108 Roles        RemoveGrants           Segment,    7 SetRole;
+    109 Roles        ListGrants             Option<Segment>, 7 ListRoles;
+    110 Roles        GetCaller              Cluster,    7 GetRole;
+    111 Audit        ReadAudit              Option<Segment>, 7 TailAudit;
 }
 
 /// The highest number that 0.1.0 reads.

@@ -1,10 +1,12 @@
 //! Permits, and the function that issues them.
 
 use super::caller::Caller;
+use super::grant::{GrantRecord, GrantUse, KeyGrant, KeySelector};
 use super::matrix::{AccessRule, AllowedCallers, NodeSealState};
+use super::operation::action::{GetCaller, ListKeys, ReEncrypt};
 use super::operation::{Action, Scope};
 use super::rights::Rights;
-use super::role::{GrantUse, KeyGrant, RoleKind};
+use super::role::{RoleKind, RoleSet};
 use crate::error::{Error, InvalidRequest, UnavailableReason};
 use crate::name::KeyName;
 use crate::txn::Precondition;
@@ -82,9 +84,30 @@ impl<A: Action> Permit<A> {
         self.rights.has_role(RoleKind::Custodian)
     }
 
-    /// True if the caller may learn that the key exists. Lists leave out other keys.
-    pub fn can_see_key(&self, name: &KeyName) -> bool {
-        self.rights.can_see_key(name)
+    /// True for administrators of the cluster, and of the tenant that the permit covers.
+    pub fn is_held_by_administrator_of_scope(&self) -> bool {
+        self.rights.administers(self.on.tenant_and_key().0)
+    }
+}
+
+impl Permit<ListKeys> {
+    /// The keys of the tenant whose existence the caller may learn. Lists leave out other keys.
+    pub fn visible_keys(&self) -> Vec<KeySelector> {
+        self.rights.visible_keys(&self.on)
+    }
+}
+
+impl Permit<ReEncrypt> {
+    /// True if the caller has the right `reencrypt`, which is enough while key and context stay the same.
+    pub fn allows_same_key_and_context(&self) -> bool {
+        self.rights.can_use_key(&self.on, GrantUse::Reencrypt)
+    }
+}
+
+impl Permit<GetCaller> {
+    /// The caller's roles; its own grants, and then those of the patterns that cover it.
+    pub fn roles_and_grants(&self) -> (RoleSet, Vec<GrantRecord>) {
+        (self.rights.roles(), self.rights.grant_records().to_vec())
     }
 }
 
@@ -135,32 +158,31 @@ pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: NodeSealState) -> 
 }
 
 fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl Scope) -> bool {
-    let to_objects = |grant: &&KeyGrant| grant.is_for_objects() && on.tenant_and_key().0 == Some(&grant.tenant);
-    let object_grant = || rights.grants().iter().find(to_objects);
+    let (tenant, key) = on.tenant_and_key();
+    let has_one_of = |kinds: &[RoleKind]| kinds.iter().any(|kind| rights.has_role(*kind));
+    let can_use = |usage| key.is_some_and(|key| rights.can_use_key(key, usage));
+    let is_for_these_objects = |grant: &KeyGrant| grant.is_for_objects() && tenant == Some(&grant.tenant);
     match callers {
         AllowedCallers::Anyone => true,
         AllowedCallers::Founders => rights.is_founder(),
-        AllowedCallers::ClusterRoles(kinds) => kinds.iter().any(|kind| rights.has_role(*kind)),
-        AllowedCallers::ClusterRolesAndFounders(kinds) => {
-            rights.is_founder() || kinds.iter().any(|kind| rights.has_role(*kind))
+        AllowedCallers::ClusterRoles(kinds) => has_one_of(kinds),
+        AllowedCallers::ClusterRolesAndFounders(kinds) => rights.is_founder() || has_one_of(kinds),
+        AllowedCallers::ClusterRolesAndKeyUsers(kinds) => has_one_of(kinds) || has_grant_in_scope(rights, on),
+        AllowedCallers::ClusterRolesAndTenantAdministrators(kinds) => {
+            has_one_of(kinds) || tenant.is_some_and(|tenant| rights.is_tenant_administrator(tenant))
         }
-        AllowedCallers::ClusterRolesAndKeyUsers(kinds) => {
-            kinds.iter().any(|kind| rights.has_role(*kind)) || has_grant_in_scope(rights, on)
-        }
-        AllowedCallers::Users(usage) => match on.tenant_and_key() {
-            (_, Some(key)) => !rights.has_role(RoleKind::Administrator) && rights.can_use_key(key, usage),
-            (_, None) => false,
-        },
-        AllowedCallers::KeyUsers => !rights.has_role(RoleKind::Administrator) && !rights.grants().is_empty(),
-        AllowedCallers::KeyManagers => {
-            rights.has_role(RoleKind::Administrator)
-                || is_among_allowed_callers(AllowedCallers::Users(GrantUse::Manage), rights, on)
-        }
+        AllowedCallers::Users(usage) => can_use(usage),
+        AllowedCallers::ReEncrypters => can_use(GrantUse::Decrypt) || can_use(GrantUse::Reencrypt),
+        AllowedCallers::KeyUsers => !rights.has_role(RoleKind::Administrator) && rights.grants().next().is_some(),
+        AllowedCallers::KeyManagers => rights.administers(tenant) || can_use(GrantUse::Manage),
         AllowedCallers::ObjectUsers(usage) => {
-            !rights.has_role(RoleKind::Administrator) && object_grant().is_some_and(|grant| grant.allows(usage))
+            !rights.administers(tenant)
+                && rights.grants().any(|grant| is_for_these_objects(grant) && grant.allows(usage))
         }
         AllowedCallers::ObjectReaders => {
-            rights.has_role(RoleKind::Administrator) || rights.has_role(RoleKind::Auditor) || object_grant().is_some()
+            rights.administers(tenant)
+                || rights.has_role(RoleKind::Auditor)
+                || rights.grants().any(is_for_these_objects)
         }
     }
 }
@@ -168,8 +190,8 @@ fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl 
 /// True if a grant covers that key, or any key of that tenant.
 fn has_grant_in_scope(rights: &Rights, on: &impl Scope) -> bool {
     match on.tenant_and_key() {
-        (_, Some(key)) => rights.grants().iter().any(|g| g.covers_key(key)),
-        (Some(tenant), None) => rights.grants().iter().any(|g| g.tenant == *tenant && !g.is_for_objects()),
+        (_, Some(key)) => rights.grants().any(|g| g.covers_key(key)),
+        (Some(tenant), None) => rights.grants().any(|g| g.tenant == *tenant && !g.is_for_objects()),
         (None, None) => false,
     }
 }

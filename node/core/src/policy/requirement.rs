@@ -10,7 +10,14 @@ const FOUNDER: &str = "an identity that `[founders]` names in the node's configu
 pub fn describe_required_right(operation: Operation) -> String {
     let Some(rule) = AccessRule::for_operation(operation) else { return "a rule that this release lacks".to_owned() };
     match (operation, rule.callers) {
-        (Operation::ReEncrypt, _) => "the right `decrypt` to the old key and `encrypt` to the new one".to_owned(),
+        (_, AllowedCallers::ReEncrypters) => {
+            "the right `decrypt` to the old key and `encrypt` to the new one, or `reencrypt` if key and context stay the same"
+                .to_owned()
+        }
+        (Operation::AddGrants | Operation::RemoveGrants, _) => {
+            "the role `administrator`; the right `administer` to the tenant is enough for all rights except `administer`"
+                .to_owned()
+        }
         // Every caller may sign for new shares; it is denied only if it finishes without some proofs.
         (Operation::ConsentToResharing, _) => describe_roles(&[RoleKind::Administrator]),
         (_, AllowedCallers::Anyone) => "a certificate that is not denied".to_owned(),
@@ -18,6 +25,9 @@ pub fn describe_required_right(operation: Operation) -> String {
         (_, AllowedCallers::ClusterRoles(kinds)) => describe_roles(kinds),
         (_, AllowedCallers::ClusterRolesAndFounders(kinds)) => {
             format!("{}; on a node without a cluster, {FOUNDER}", describe_roles(kinds))
+        }
+        (_, AllowedCallers::ClusterRolesAndTenantAdministrators(kinds)) => {
+            format!("{}, or the right `administer` to the tenant", describe_roles(kinds))
         }
         (Operation::ListKeys, AllowedCallers::ClusterRolesAndKeyUsers(kinds)) => {
             format!("any right to a key of the tenant, or {}", describe_roles(kinds))

@@ -1,12 +1,16 @@
 //! The rights of one caller at one revision, with the records that they were read from.
 
 use super::caller::Caller;
-use super::role::{DeniedRecord, GrantRecord, GrantUse, KeyGrant, RoleBinding, RoleKind, RoleSet};
+use super::grant::{GrantRecord, GrantUse, KeyGrant, KeySelector};
+use super::role::{DeniedRecord, RoleBinding, RoleKind, RoleSet};
 use crate::error::InternalError;
+use crate::mutation;
 use crate::name::{Identity, KeyName, Segment};
 use crate::record::{RecordKey, RecordView};
 use crate::sealed_records::{self, SealedRecords};
+use crate::spiffe::Grantee;
 use crate::txn::Precondition;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The rights of one caller. Cheap to clone. A cache may keep them while [`Rights::is_current`] is true.
@@ -19,7 +23,8 @@ struct RightsInner {
     denied: bool,
     founder: bool,
     roles: RoleSet,
-    grants: Vec<KeyGrant>,
+    /// The caller's own, and those of each pattern that covers it. Rights add up.
+    records: Vec<GrantRecord>,
     preconditions: Vec<Precondition>,
 }
 
@@ -39,18 +44,27 @@ impl Rights {
             key
         };
         let denied = rely(DeniedRecord::record_key(caller.key_hash()));
-        let role_binding = rely(RoleBinding::record_key(caller.identity()));
-        let grant = sealed_records.map(|b| (b, rely(b.keyring.grant_record_key(caller.identity()))));
-        let grants = match grant {
-            Some((sealed_records, key)) => read_grants(sealed_records, view, &key, caller.identity())?,
-            None => Vec::new(),
+        let roles = match caller.id().as_identity() {
+            Some(identity) => read_cluster_roles(view, &rely(RoleBinding::record_key(identity)), identity)?,
+            None => RoleSet::default(),
         };
+        let mut records = Vec::new();
+        if let Some(sealed_records) = sealed_records {
+            for grantee in Grantee::One(caller.id().clone()).with_patterns_above() {
+                let key = sealed_records.keyring.grant_record_key(&grantee);
+                if !(matches!(grantee, Grantee::Pattern(_)) && mutation!(PatternNotWatched)) {
+                    rely(key);
+                }
+                let grants = read_grants(sealed_records, view, &key, &grantee)?;
+                records.extend((!grants.is_empty()).then_some(GrantRecord { grantee, grants }));
+            }
+        }
         Ok(Rights(Arc::new(RightsInner {
             caller: caller.clone(),
             denied: view.record(&denied).is_some(),
             founder: false,
-            roles: read_cluster_roles(view, &role_binding, caller.identity())?,
-            grants,
+            roles,
+            records,
             preconditions,
         })))
     }
@@ -61,9 +75,9 @@ impl Rights {
         Rights(Arc::new(RightsInner {
             caller: caller.clone(),
             denied: false,
-            founder: founders.contains(caller.identity()),
+            founder: founders.iter().any(|founder| caller.id() == founder),
             roles: RoleSet::default(),
-            grants: Vec::new(),
+            records: Vec::new(),
             preconditions: Vec::new(),
         }))
     }
@@ -75,12 +89,13 @@ impl Rights {
     /// True if the caller may do more than every holder of a trusted certificate. On a sealed node, grants do not
     /// count.
     pub fn has_any_right(&self) -> bool {
-        self.0.founder || !self.0.roles.is_empty() || !self.0.grants.is_empty()
+        self.0.founder || !self.0.roles.is_empty() || !self.0.records.is_empty()
     }
 
-    /// The tenants in which the caller has rights to objects.
+    /// The tenants in which the caller has rights to objects, each once.
     pub fn tenants_with_object_rights(&self) -> Vec<Segment> {
-        self.0.grants.iter().filter(|grant| grant.is_for_objects()).map(|grant| grant.tenant.clone()).collect()
+        let for_objects = self.grants().filter(|grant| grant.is_for_objects());
+        for_objects.map(|grant| grant.tenant.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// One for each record that the rights were read from, also for missing records.
@@ -108,18 +123,39 @@ impl Rights {
         self.0.roles.contains(kind)
     }
 
-    pub(super) fn grants(&self) -> &[KeyGrant] {
-        &self.0.grants
+    pub(super) fn roles(&self) -> RoleSet {
+        self.0.roles
     }
 
+    pub(super) fn grant_records(&self) -> &[GrantRecord] {
+        &self.0.records
+    }
+
+    pub(super) fn grants(&self) -> impl Iterator<Item = &KeyGrant> {
+        self.0.records.iter().flat_map(|record| &record.grants)
+    }
+
+    pub(super) fn is_tenant_administrator(&self, tenant: &Segment) -> bool {
+        self.grants().any(|grant| grant.allows(GrantUse::Administer) && grant.tenant == *tenant)
+    }
+
+    /// True for administrators of the cluster or of this tenant.
+    pub(super) fn administers(&self, tenant: Option<&Segment>) -> bool {
+        self.has_role(RoleKind::Administrator) || tenant.is_some_and(|tenant| self.is_tenant_administrator(tenant))
+    }
+
+    /// False for the key's administrators, whatever their grants say.
     pub(super) fn can_use_key(&self, key: &KeyName, usage: GrantUse) -> bool {
-        self.0.grants.iter().any(|g| g.covers_key(key) && g.allows(usage))
+        !self.administers(Some(&key.tenant)) && self.grants().any(|grant| grant.allows(usage) && grant.covers_key(key))
     }
 
-    /// True if the caller may learn that the key exists.
-    pub(super) fn can_see_key(&self, key: &KeyName) -> bool {
-        let all = self.has_role(RoleKind::Administrator) || self.has_role(RoleKind::Auditor);
-        all || self.0.grants.iter().any(|g| g.covers_key(key))
+    /// The keys of a tenant whose existence the caller may learn.
+    pub(super) fn visible_keys(&self, tenant: &Segment) -> Vec<KeySelector> {
+        if self.has_role(RoleKind::Administrator) || self.has_role(RoleKind::Auditor) {
+            return vec![KeySelector::All];
+        }
+        let for_keys = self.grants().filter(|grant| grant.tenant == *tenant && !grant.is_for_objects());
+        for_keys.map(|grant| grant.keys.clone()).collect()
     }
 }
 
@@ -127,19 +163,20 @@ fn read_cluster_roles(view: &dyn RecordView, key: &RecordKey, identity: &Identit
     match sealed_records::read_clear::<RoleBinding>(view, key)? {
         None => Ok(RoleSet::default()),
         Some((record, _)) if record.identity == *identity => Ok(record.roles),
-        Some(_) => Err(InternalError("a steward record stands in another's place")),
+        Some(_) => Err(InternalError("a role binding stands in another's place")),
     }
 }
 
-fn read_grants(
+/// `key` is the grantee's record key. Empty if there is no record.
+pub(crate) fn read_grants(
     sealed_records: &SealedRecords<'_>,
     view: &dyn RecordView,
     key: &RecordKey,
-    identity: &Identity,
+    grantee: &Grantee,
 ) -> Result<Vec<KeyGrant>, InternalError> {
     match sealed_records.read_and_decrypt::<GrantRecord>(view, key)? {
         None => Ok(Vec::new()),
-        Some((record, _)) if record.identity == *identity => Ok(record.grants),
+        Some((record, _)) if record.grantee == *grantee => Ok(record.grants),
         Some(_) => Err(InternalError("a grant record stands in another's place")),
     }
 }

@@ -1,18 +1,13 @@
-//! Records of roles, grants and denied certificates. Role bindings and denials are stored in clear, grants are sealed.
+//! Records of roles and denied certificates. Both are stored in clear, so that a sealed node can read them.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::crypto;
 use crate::error::labeled_enum;
-use crate::feature_level::FeatureLevel;
-use crate::name::{Identity, KeyHash, KeyName, Segment};
+use crate::name::{Identity, KeyHash};
 use crate::record::{RecordKey, Table};
 use crate::time::UnixMs;
 
-pub const GRANTS_MAX: usize = 256;
-
 const FORMAT: u16 = 1;
-/// Of grants: a set of uses in place of two booleans.
-const FORMAT_WITH_USES: u16 = 2;
 
 labeled_enum! {
     RoleKind {
@@ -93,138 +88,6 @@ impl Canonical for RoleBinding {
         let roles: RoleSet = RoleKind::ALL.iter().copied().filter(|k| RoleSet(bits).contains(*k)).collect();
         let good = roles.0 == bits && !roles.is_empty() && !roles.contains(RoleKind::KeyUser);
         if good { Ok(RoleBinding { identity, roles }) } else { Err(Malformed::Unknown) }
-    }
-}
-
-labeled_enum! {
-    /// What a grant allows. The number is its bit in a [`UseSet`].
-    GrantUse {
-        Encrypt = 0 "encrypt",
-        Decrypt = 1 "decrypt",
-        Sign = 2 "sign",
-        Verify = 3 "verify",
-        Manage = 4 "manage",
-        CreateObjects = 5 "create",
-        UseObjects = 6 "use",
-        ExportObjects = 7 "export",
-        DestroyObjects = 8 "destroy",
-    }
-}
-
-impl GrantUse {
-    pub fn is_for_objects(self) -> bool {
-        self >= GrantUse::CreateObjects
-    }
-}
-
-/// Stored in 16 bits, so that further rights need no other format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct UseSet(u16);
-
-impl UseSet {
-    pub fn from_uses(uses: &[GrantUse]) -> Self {
-        uses.iter().copied().collect()
-    }
-    /// The sets that format 1 holds.
-    pub fn from_encrypt_decrypt(encrypt: bool, decrypt: bool) -> Self {
-        UseSet(u16::from(encrypt) | u16::from(decrypt) << 1)
-    }
-    pub fn contains(self, usage: GrantUse) -> bool {
-        self.0 & 1 << usage as u8 != 0
-    }
-    pub fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-    pub fn iter(self) -> impl Iterator<Item = GrantUse> {
-        GrantUse::ALL.iter().copied().filter(move |usage| self.contains(*usage))
-    }
-    /// The level from which on every member reads it.
-    pub fn required_feature_level(self) -> FeatureLevel {
-        match self.iter().max() {
-            None | Some(GrantUse::Encrypt | GrantUse::Decrypt) => FeatureLevel::FIRST,
-            Some(GrantUse::Sign | GrantUse::Verify) => FeatureLevel::KEY_LIFECYCLE,
-            Some(_) => FeatureLevel::OBJECTS,
-        }
-    }
-}
-
-impl FromIterator<GrantUse> for UseSet {
-    fn from_iter<I: IntoIterator<Item = GrantUse>>(uses: I) -> Self {
-        UseSet(uses.into_iter().fold(0, |bits, usage| bits | 1 << usage as u8))
-    }
-}
-
-/// A right to use one key, all keys of a tenant, or all its objects.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyGrant {
-    pub tenant: Segment,
-    /// None: all keys of the tenant, future ones too.
-    pub key: Option<Segment>,
-    pub uses: UseSet,
-}
-
-impl KeyGrant {
-    pub fn covers_key(&self, name: &KeyName) -> bool {
-        self.tenant == name.tenant && self.key.as_ref().is_none_or(|key| *key == name.key) && !self.is_for_objects()
-    }
-
-    /// Such a grant has no `key`, and no rights to keys.
-    pub fn is_for_objects(&self) -> bool {
-        self.uses.0 >> GrantUse::CreateObjects as u8 != 0
-    }
-
-    pub fn allows(&self, usage: GrantUse) -> bool {
-        self.uses.contains(usage)
-    }
-}
-
-/// The grants of one key user: plaintext of a record of the grant table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GrantRecord {
-    pub identity: Identity,
-    /// 1 to [`GRANTS_MAX`].
-    pub grants: Vec<KeyGrant>,
-}
-
-impl GrantRecord {
-    /// The lowest format that holds the record.
-    fn lowest_format_that_fits(&self) -> u16 {
-        if self.grants.iter().all(|grant| grant.uses.required_feature_level() == FeatureLevel::FIRST) {
-            FORMAT
-        } else {
-            FORMAT_WITH_USES
-        }
-    }
-}
-
-impl Canonical for GrantRecord {
-    fn write(&self, w: &mut Writer) {
-        let format = self.lowest_format_that_fits();
-        w.u16(format);
-        self.identity.write(w);
-        w.u32(u32::try_from(self.grants.len()).expect("grants are bounded"));
-        for grant in &self.grants {
-            grant.tenant.write(w);
-            w.option(grant.key.as_ref());
-            match format {
-                FORMAT => w.bool(grant.allows(GrantUse::Encrypt)).bool(grant.allows(GrantUse::Decrypt)),
-                _ => w.u16(grant.uses.0),
-            };
-        }
-    }
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (format, identity, count) = (r.u16()?, Identity::read(r)?, r.u32()? as usize);
-        if count > GRANTS_MAX {
-            return Err(Malformed::Oversize);
-        }
-        let grant = |_| {
-            let (tenant, key) = (Segment::read(r)?, r.option()?);
-            let uses =
-                if format == FORMAT { UseSet::from_encrypt_decrypt(r.bool()?, r.bool()?) } else { UseSet(r.u16()?) };
-            if uses == uses.iter().collect() { Ok(KeyGrant { tenant, key, uses }) } else { Err(Malformed::Unknown) }
-        };
-        let record = GrantRecord { identity, grants: (0..count).map(grant).collect::<Result<_, _>>()? };
-        if record.lowest_format_that_fits() == format { Ok(record) } else { Err(Malformed::Unknown) }
     }
 }
 

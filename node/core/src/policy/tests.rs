@@ -181,9 +181,13 @@ fn key_user_can_use_and_see_only_granted_keys() {
 #[test]
 fn administrators_never_use_keys() {
     let mut cluster = TestCluster::new();
-    let grant = KeyGrant { tenant: "acme".parse().unwrap(), key: None, uses: UseSet::from_encrypt_decrypt(true, true) };
-    let record = GrantRecord { identity: parse_identity(ADMIN), grants: vec![grant] };
-    cluster.put_sealed(cluster.keyring.grant_record_key(&parse_identity(ADMIN)), &record.to_bytes());
+    let grant = KeyGrant {
+        tenant: "acme".parse().unwrap(),
+        keys: KeySelector::All,
+        uses: UseSet::from_encrypt_decrypt(true, true),
+    };
+    let record = GrantRecord { grantee: parse_identity(ADMIN).into(), grants: vec![grant] };
+    cluster.put_sealed(cluster.keyring.grant_record_key(&parse_identity(ADMIN).into()), &record.to_bytes());
     assert!(cluster.try_permit_for::<Encrypt>(ADMIN, acme_key_name("invoices")).is_err());
     assert!(cluster.try_permit_for::<Decrypt>(ADMIN, acme_key_name("invoices")).is_err());
     assert!(cluster.try_permit_for::<ReEncrypt>(ADMIN, acme_key_name("invoices")).is_err());
@@ -199,11 +203,12 @@ fn re_encrypt_needs_decrypt_on_old_key_and_encrypt_on_new() {
     let mut cluster = TestCluster::new();
     let grant = |key: &str, encrypt: bool| KeyGrant {
         tenant: "acme".parse().unwrap(),
-        key: Some(key.parse().unwrap()),
+        keys: KeySelector::Key(key.parse().unwrap()),
         uses: UseSet::from_encrypt_decrypt(encrypt, !encrypt),
     };
-    let record = GrantRecord { identity: parse_identity(USER), grants: vec![grant("old", false), grant("new", true)] };
-    cluster.put_sealed(cluster.keyring.grant_record_key(&parse_identity(USER)), &record.to_bytes());
+    let record =
+        GrantRecord { grantee: parse_identity(USER).into(), grants: vec![grant("old", false), grant("new", true)] };
+    cluster.put_sealed(cluster.keyring.grant_record_key(&parse_identity(USER).into()), &record.to_bytes());
     let from = |key: &str| cluster.try_permit_for::<ReEncrypt>(USER, acme_key_name(key)).is_ok();
     let to = |key: &str| cluster.try_permit_for::<Encrypt>(USER, acme_key_name(key)).is_ok();
     assert_eq!((from("old"), from("new")), (true, false));
@@ -232,11 +237,16 @@ fn refuses_certificates_without_exactly_one_identity() {
     let hash = KeyHash([1; 32]);
     let uri = |text: &str| text.to_owned();
     let ours = custodian_identity("alice").to_string();
-    let authenticate = |uris: &[String]| Caller::from_certificate_uris(uris, hash).map(|c| c.identity().to_string());
+    let authenticate = |uris: &[String]| Caller::from_certificate_uris(uris, hash).map(|c| c.id().to_string());
     assert_eq!(authenticate(&[]), Err(Unauthenticated::NoIdentity));
     assert_eq!(authenticate(&[ours.clone(), ours.clone()]), Err(Unauthenticated::SeveralIdentities));
     assert_eq!(authenticate(&[ours.clone(), uri("https://example.org")]), Err(Unauthenticated::SeveralIdentities));
-    for foreign in ["", "spiffe://example.org/other/operator/a", "SPIFFE://example.org/claviger/operator/a"] {
+    for foreign in [
+        "",
+        "spiffe://example.org/claviger/other/a",
+        "spiffe://example.org/ns/*",
+        "SPIFFE://example.org/claviger/operator/a",
+    ] {
         assert_eq!(authenticate(&[uri(foreign)]), Err(Unauthenticated::ForeignIdentity));
     }
     assert_eq!(authenticate(std::slice::from_ref(&ours)), Ok(ours));
@@ -267,7 +277,7 @@ prop_compose! {
 
 prop_compose! {
     fn grant()(tenant in segment(), key in proptest::option::of(segment()), encrypt: bool, decrypt: bool) -> KeyGrant {
-        KeyGrant { tenant, key, uses: UseSet::from_encrypt_decrypt(encrypt, decrypt) }
+        KeyGrant { tenant, keys: key.map_or(KeySelector::All, KeySelector::Key), uses: UseSet::from_encrypt_decrypt(encrypt, decrypt) }
     }
 }
 
@@ -275,7 +285,7 @@ proptest! {
     #[test]
     fn rights_records_round_trip(grants in proptest::collection::vec(grant(), 0..20), bits in 0usize..16, hash: [u8; 32]) {
         let identity: Identity = parse_identity(USER);
-        let record = GrantRecord { identity: identity.clone(), grants };
+        let record = GrantRecord { grantee: identity.clone().into(), grants };
         prop_assert_eq!(GrantRecord::from_bytes(&record.to_bytes()), Ok(record));
         let four = [RoleKind::Administrator, RoleKind::Operator, RoleKind::Custodian, RoleKind::Auditor];
         let roles: RoleSet = four.into_iter().enumerate().filter(|(i, _)| bits >> i & 1 == 1).map(|(_, k)| k).collect();
@@ -296,8 +306,9 @@ proptest! {
     #[test]
     fn grant_covers_only_keys_it_names(grant in grant(), tenant in segment(), key in segment()) {
         let other = KeyName { tenant, key };
-        let own = KeyName { tenant: grant.tenant.clone(), key: grant.key.clone().unwrap_or(other.key.clone()) };
+        let named = if let KeySelector::Key(key) = &grant.keys { Some(key.clone()) } else { None };
+        let own = KeyName { tenant: grant.tenant.clone(), key: named.clone().unwrap_or(other.key.clone()) };
         prop_assert!(grant.covers_key(&own));
-        prop_assert_eq!(grant.covers_key(&other), grant.tenant == other.tenant && grant.key.iter().all(|k| *k == other.key));
+        prop_assert_eq!(grant.covers_key(&other), grant.tenant == other.tenant && named.iter().all(|k| *k == other.key));
     }
 }

@@ -333,11 +333,11 @@ fn sealed_keyring_matches_vector() {
 #[test]
 fn record_keys_match_vectors() {
     let (v, ring) = (load_vectors("keyring"), vector_keyring());
-    let user = "spiffe://example.org/claviger/service/alice".parse().unwrap();
+    let user: claviger_core::spiffe::SpiffeId = "spiffe://example.org/claviger/service/alice".parse().unwrap();
     let material = MaterialId([0xab, 0xcd, 0, 0, 0, 0, 0, 1]);
     let record_keys = [
         ("key", ring.key_record_key(&"tenants/acme/keys/invoice".parse().unwrap())),
-        ("grant", ring.grant_record_key(&user)),
+        ("grant", ring.grant_record_key(&user.clone().into())),
         ("request", ring.request_record_key(&user, &RequestId([1; 16]))),
         ("material", ring.material_record_key(&KeyId([2; 16]), 3, &material)),
         ("page", ring.record_key_of_audit_record(&[4; 16])),

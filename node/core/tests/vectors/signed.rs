@@ -199,8 +199,9 @@ fn signed_approval_matches_vector() {
     assert!(approval.is_valid_for(&pending, &who));
     let other = PendingApproval { nonce: [0x65; 16], ..pending.clone() };
     assert!(!approval.is_valid_for(&other, &who), "another nonce makes it another call");
-    let own = CustodianKeys { identity: pending.requester.clone(), ..who };
-    assert!(!Approval { custodian: pending.requester.clone(), ..approval }.is_valid_for(&pending, &own));
+    let requester = pending.requester.as_identity().unwrap();
+    let own = CustodianKeys { identity: requester.clone(), ..who };
+    assert!(!Approval { custodian: requester.clone(), ..approval }.is_valid_for(&pending, &own));
 }
 
 fn sample_txn_with_put_and_delete(key: RecordKey, grant: RecordKey) -> Txn {

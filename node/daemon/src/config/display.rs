@@ -21,6 +21,11 @@ impl fmt::Display for DaemonConfig {
         }
         write_tls_section(f, "tls.clients", &self.tls_clients)?;
         write_tls_section(f, "tls.peers", &self.tls_peers)?;
+        if !self.tls_workloads.is_empty() {
+            writeln!(f, "[tls.workloads]")?;
+            self.tls_workloads.iter().try_for_each(|(domain, file)| writeln!(f, "{domain:?} = {file:?}"))?;
+            writeln!(f)?;
+        }
         writeln!(f, "[peers]")?;
         self.peers.iter().try_for_each(|(id, address)| writeln!(f, "{id} = {address:?}"))?;
         let uris: Vec<String> = self.administrators.iter().map(ToString::to_string).collect();
@@ -39,7 +44,8 @@ impl fmt::Display for DaemonConfig {
         writeln!(f, "snapshot_chunk_bytes = {}", raft.snapshot_chunk_bytes)?;
         writeln!(f, "keep_entries = {}\nkeep_bytes = {}", raft.keep_entries, raft.keep_bytes)?;
         writeln!(f, "keep_entries_max = {}\nkeep_bytes_max = {}\n", raft.keep_entries_max, raft.keep_bytes_max)?;
-        writeln!(f, "[audit]\nstrict = {}\nkeep_days = {}\n", self.strict_audit, self.audit_keep_days)?;
+        writeln!(f, "[audit]\nstrict = {}\nkeep_days = {}", self.strict_audit, self.audit_keep_days)?;
+        writeln!(f, "context = {:?}\n", self.audit_context)?;
         writeln!(f, "[limits]\nhandshakes = {}\nconnections = {}", limits.handshakes, limits.connections)?;
         writeln!(f, "streams_per_connection = {}", limits.streams_per_connection)?;
         writeln!(f, "connection_age_seconds = {}", limits.connection_age_seconds)?;

@@ -12,8 +12,10 @@ mod tests;
 
 pub use error::{ConfigFileError, ConfigFileErrors};
 
+use claviger_core::audit::{AUDITED_NAMES_BYTES_MAX, AUDITED_NAMES_MAX};
 use claviger_core::name::{Identity, NodeId, Segment};
-use reader::ConfigReader;
+use claviger_core::spiffe::check_trust_domain;
+use reader::{ConfigReader, SECTION_OF_DOMAINS};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -36,6 +38,8 @@ pub struct DaemonConfig {
     pub protocols: Protocols,
     pub tls_clients: TlsFiles,
     pub tls_peers: TlsFiles,
+    /// For each trust domain, a PEM file of authorities that count only for its workloads.
+    pub tls_workloads: BTreeMap<String, PathBuf>,
     /// Addresses (`host:port`) of all nodes in the cluster, including this one.
     pub peers: BTreeMap<NodeId, String>,
     /// These identities may initialize the cluster. Once it exists, its own role bindings apply.
@@ -49,6 +53,8 @@ pub struct DaemonConfig {
     pub strict_audit: bool,
     /// Days for which audit records are kept, 0 for ever: `[audit] keep_days`.
     pub audit_keep_days: u64,
+    /// Names of the context pairs that audit records hold in clear: `[audit] context`.
+    pub audit_context: Vec<String>,
     pub limits: LimitsSection,
     pub log: LogSection,
 }
@@ -231,12 +237,14 @@ impl DaemonConfig {
                 (read_raft_section(&mut r), read_limits_section(&mut r), read_log_section(&mut r));
             let strict_audit = r.read_bool("audit", "strict", false);
             let audit_keep_days = r.read_number("audit", "keep_days", Some(0), 0..=KEEP_DAYS_MAX);
+            let (tls_workloads, audit_context) = (read_workload_authorities(&mut r), read_audit_context(&mut r));
             Some(DaemonConfig {
                 node: node?,
                 listen: listen?,
                 protocols: protocols?,
                 tls_clients: tls_clients?,
                 tls_peers: tls_peers?,
+                tls_workloads,
                 peers: peers?,
                 administrators: administrators?,
                 unseal: unseal?,
@@ -245,6 +253,7 @@ impl DaemonConfig {
                 raft: raft?,
                 strict_audit: strict_audit?,
                 audit_keep_days: audit_keep_days?,
+                audit_context: audit_context?,
                 limits: limits?,
                 log: log?,
             })
@@ -320,6 +329,30 @@ fn read_tls_files(r: &mut ConfigReader, section: &'static str) -> Option<TlsFile
     Some(TlsFiles { ca: ca?, cert: cert?, key: key? })
 }
 
+fn read_workload_authorities(r: &mut ConfigReader) -> BTreeMap<String, PathBuf> {
+    let mut authorities = BTreeMap::new();
+    for (domain, file) in r.read_free_form_section(SECTION_OF_DOMAINS) {
+        match (check_trust_domain(&domain), r.resolve_path(&file)) {
+            (Ok(()), Some(file)) => _ = authorities.insert(domain, file),
+            (Err(bad), _) => r.reject_free_form_value(SECTION_OF_DOMAINS, &domain, &bad.to_string()),
+            (_, None) => r.reject_free_form_value(SECTION_OF_DOMAINS, &domain, "wanted the path of a PEM file"),
+        }
+    }
+    authorities
+}
+
+fn read_audit_context(r: &mut ConfigReader) -> Option<Vec<String>> {
+    let names = r.read_string_list("audit", "context", Some(Vec::new()))?;
+    let bytes: usize = names.iter().map(String::len).sum();
+    if names.len() > AUDITED_NAMES_MAX || bytes > AUDITED_NAMES_BYTES_MAX {
+        r.reject_value("audit", "context", "wanted at most 8 names, of 128 bytes together");
+    }
+    if names.iter().any(|name| name.is_empty() || name.contains(char::is_control)) {
+        r.reject_value("audit", "context", "wanted names that are not empty, and have no control characters");
+    }
+    Some(names)
+}
+
 fn read_peer_addresses(r: &mut ConfigReader, this: Option<NodeId>) -> Option<BTreeMap<NodeId, String>> {
     let mut peers = BTreeMap::new();
     for (id, address) in r.read_free_form_section("peers") {
@@ -360,7 +393,7 @@ fn is_host_and_port(address: &str) -> bool {
 }
 
 fn read_administrators(r: &mut ConfigReader) -> Option<Vec<Identity>> {
-    let uris = r.read_string_list("founders", "administrators")?;
+    let uris = r.read_string_list("founders", "administrators", None)?;
     let parsed: Result<Vec<Identity>, _> = uris.iter().map(|u| u.parse()).collect();
     match parsed {
         Ok(list) if !list.is_empty() => Some(list),

@@ -15,6 +15,8 @@ const EXPECTED_NAME: &str = "a name: [a-z0-9][a-z0-9._-]{0,62}";
 
 /// Prefix of all our environment variables.
 pub(super) const ENV_PREFIX: &str = "CLAVIGERD_";
+/// Its keys are trust domains, which have dots.
+pub(super) const SECTION_OF_DOMAINS: &str = "tls.workloads";
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// A value before it is checked.
@@ -84,16 +86,34 @@ impl<'a> ConfigReader<'a> {
         for (key, value) in table {
             let (name, line) = (key.get_ref().to_string(), line_number_of_span(text, &key.span()));
             match value.get_ref() {
+                // TOML reads an unquoted `example.org = "…"` as the key `org` in a table `example`.
+                DeValue::Table(inner) if section == SECTION_OF_DOMAINS => {
+                    self.collect_dotted_keys(text, section, &name, inner);
+                }
                 DeValue::Table(inner) => {
                     let path = if section.is_empty() { name } else { format!("{section}.{name}") };
                     self.sections.entry(path.clone()).or_insert(line);
                     self.collect_settings_from_table(text, &path, inner);
                 }
-                leaf => {
-                    self.settings
-                        .insert((section.to_owned(), name), FileSetting { line, raw: toml_to_raw_value(leaf) });
-                }
+                leaf => self.add_setting(section, name, line, leaf),
             }
+        }
+    }
+
+    fn collect_dotted_keys(&mut self, text: &str, section: &str, start: &str, table: &DeTable<'_>) {
+        for (key, value) in table {
+            let (name, line) = (format!("{start}.{}", key.get_ref()), line_number_of_span(text, &key.span()));
+            match value.get_ref() {
+                DeValue::Table(inner) => self.collect_dotted_keys(text, section, &name, inner),
+                leaf => self.add_setting(section, name, line, leaf),
+            }
+        }
+    }
+
+    fn add_setting(&mut self, section: &str, name: String, line: usize, value: &DeValue<'_>) {
+        let setting = FileSetting { line, raw: toml_to_raw_value(value) };
+        if self.settings.insert((section.to_owned(), name.clone()), setting).is_some() {
+            self.add_error(self.format_location(line), section, &name, "is set twice");
         }
     }
 
@@ -144,10 +164,13 @@ impl<'a> ConfigReader<'a> {
 
     /// A path, relative to the file's folder.
     pub(super) fn read_path(&mut self, section: &'static str, key: &'static str) -> Option<PathBuf> {
-        let base = self.file.parent().unwrap_or(Path::new("")).to_owned();
-        let given =
-            |raw: &RawValue| home::resolve_against_home_or_base(&base, raw_as_str(raw).filter(|t| !t.is_empty())?);
-        self.read_setting(section, key, None, "a path", given)
+        let file = self.file;
+        self.read_setting(section, key, None, "a path", |raw| resolve_path_in_file(file, raw_as_str(raw)?))
+    }
+
+    /// As [`ConfigReader::read_path`], for a value of a free-form section.
+    pub(super) fn resolve_path(&self, text: &str) -> Option<PathBuf> {
+        resolve_path_in_file(self.file, text)
     }
 
     /// A text that is not empty.
@@ -192,8 +215,13 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// A list of texts. An environment variable separates them by commas.
-    pub(super) fn read_string_list(&mut self, section: &'static str, key: &'static str) -> Option<Vec<String>> {
-        self.read_setting(section, key, None, "a list of texts", |raw| match raw {
+    pub(super) fn read_string_list(
+        &mut self,
+        section: &'static str,
+        key: &'static str,
+        default: Option<Vec<String>>,
+    ) -> Option<Vec<String>> {
+        self.read_setting(section, key, default, "a list of texts", |raw| match raw {
             RawValue::List(items) => Some(items.clone()),
             RawValue::Variable(text) => Some(text.split(',').map(|t| t.trim().to_owned()).collect()),
             RawValue::Text(_) | RawValue::Number(_) | RawValue::Flag(_) | RawValue::Other => None,
@@ -358,6 +386,10 @@ fn without_empty_or_kubernetes_variables(mut variables: BTreeMap<String, String>
     };
     variables.retain(|name, value| !value.is_empty() && !injected(name));
     variables
+}
+
+fn resolve_path_in_file(file: &Path, text: &str) -> Option<PathBuf> {
+    home::resolve_against_home_or_base(file.parent().unwrap_or(Path::new("")), Some(text).filter(|t| !t.is_empty())?)
 }
 
 fn unknown_name_message(what: &str, guess: Option<&str>) -> String {

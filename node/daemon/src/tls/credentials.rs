@@ -1,6 +1,7 @@
 //! Reads all TLS files once, and builds the configurations for listeners and for calls to peers.
 
 use super::{
+    callers::CallerVerifier,
     files::{
         CredentialFileError, file_error, read_authorities, read_certificate_chain, read_earliest_expiry,
         read_private_key,
@@ -24,7 +25,7 @@ use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{NoServerSessionStorage, danger::ClientCertVerifier},
     version::{TLS12, TLS13},
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -73,11 +74,7 @@ impl TlsCredentials {
         let domain = peers.check_node_id_and_get_trust_domain(&config.tls_peers.cert, config.node.id)?;
         let identity = parse_peer_certificate(&peers.chain[0], &domain)
             .map_err(|error| file_error(&config.tls_peers.cert, error))?;
-        let callers = read_authorities(&config.tls_clients.ca)?;
-        let callers = WebPkiClientVerifier::builder_with_provider(callers, provider.clone()).build();
-        let callers =
-            callers.map_err(|_| file_error(&config.tls_clients.ca, "holds no CA certificate that can be used"))?;
-        let callers = RefusalLoggingVerifier::new(callers, "tls.clients");
+        let callers = RefusalLoggingVerifier::new(CallerVerifier::load(config, &provider)?, "tls.clients");
         let nodes = peers.build_peer_verifier(&config.tls_peers, &provider, &domain, now)?;
         let logging_nodes_verifier = RefusalLoggingVerifier::new(nodes.clone(), "tls.peers");
         let expiries = [

@@ -119,9 +119,9 @@ impl LiveTls {
 
     /// Inode, change time and size of each file: one of them differs after a change.
     fn file_stamps(&self) -> Vec<Option<(u64, i64, i64, u64)>> {
-        let DaemonConfig { tls_clients, tls_peers, .. } = &self.config;
+        let DaemonConfig { tls_clients, tls_peers, tls_workloads, .. } = &self.config;
         let files = [tls_clients, tls_peers].into_iter().flat_map(|t| [&t.ca, &t.cert, &t.key]);
-        files.map(|f| file_stamp(f)).collect()
+        files.chain(tls_workloads.values()).map(|f| file_stamp(f)).collect()
     }
 }
 

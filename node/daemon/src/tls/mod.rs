@@ -2,6 +2,7 @@
 //!
 //! Sessions are never resumed: a resumed session would skip the check of the certificate.
 
+mod callers;
 mod credentials;
 mod expiry_warnings;
 mod files;

@@ -72,7 +72,12 @@ impl ClientCertVerifier for RefusalLoggingVerifier {
                 tracing::warn!(?uri, ?issuer, %why, "refused a certificate that has expired; `claviger cert renew` renews it");
             } else {
                 let section = self.section;
-                tracing::warn!(?uri, ?issuer, %why, "refused a certificate of this issuer; `ca` under [{section}] names the authorities that are accepted");
+                let workloads = if section == "tls.clients" {
+                    ", and [tls.workloads] those for the workloads of a trust domain"
+                } else {
+                    ""
+                };
+                tracing::warn!(?uri, ?issuer, %why, "refused a certificate of this issuer; `ca` under [{section}] names the authorities that are accepted{workloads}");
             }
         }
         verified

@@ -29,6 +29,12 @@ impl Audit for GrpcApi {
         self.audit_and_respond(ctx, answer.map(to_stream)).await
     }
 
+    type ReadAuditStream = futures_util::stream::Empty<Result<v1::ReadAuditResponse, Status>>;
+
+    async fn read_audit(&self, _: Request<v1::ReadAuditRequest>) -> GrpcResult<Self::ReadAuditStream> {
+        Err(Status::unimplemented("ReadAudit"))
+    }
+
     async fn get_audit_head(&self, request: Request<v1::GetAuditHeadRequest>) -> GrpcResult<v1::GetAuditHeadResponse> {
         let (ctx, req) = self.begin_request(request, Operation::GetAuditHead);
         let answer = async {

@@ -50,7 +50,13 @@ pub(crate) fn fuzz_unary_requests(bytes: &[u8]) {
         let requested = given.role.expect("a role without a role");
         let kinds = |number: &i32| v1::RoleKind::try_from(*number).is_ok_and(|kind| kind != v1::RoleKind::Unspecified);
         assert!(requested.kinds.iter().all(kinds), "a kind of role that nobody knows was passed over");
-        assert!(role.grants.len() == requested.keys.len() && role.identity.to_string() == requested.identity);
+        assert!(role.grants.len() == requested.keys.len() && role.grantee.to_string() == requested.identity);
+    }
+    if let Some((given, req)) = decode_and_convert::<v1::AddGrantsRequest, _>(bytes, convert::parse_add_grants) {
+        assert!(req.change.grants.len() == given.grants.len() && req.change.grantee.to_string() == given.grantee);
+    }
+    if let Some((_, req)) = decode_and_convert::<v1::ListGrantsRequest, _>(bytes, convert::parse_list_grants) {
+        assert!((1..=256).contains(&req.limit));
     }
     if let Some((_, req)) = decode_and_convert::<v1::ListKeysRequest, _>(bytes, convert::parse_list_keys) {
         assert!((1..=256).contains(&req.limit));

@@ -1,4 +1,4 @@
-//! Roles and denied certificates: `claviger.v1.Roles`.
+//! Roles, grants and denied certificates: `claviger.v1.Roles`.
 
 use super::{GrpcApi, GrpcResult, convert};
 use claviger_core::policy::Operation;
@@ -98,5 +98,33 @@ impl Roles for GrpcApi {
         }
         .await;
         self.audit_and_respond(ctx, answer).await
+    }
+
+    async fn add_grants(&self, request: Request<v1::AddGrantsRequest>) -> GrpcResult<v1::AddGrantsResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::AddGrants);
+        let answer =
+            async { self.service.add_grants(ctx.authenticated()?, convert::parse_add_grants(req)?).await }.await;
+        self.audit_and_respond(ctx, answer.map(convert::add_grants_response)).await
+    }
+
+    async fn remove_grants(&self, request: Request<v1::RemoveGrantsRequest>) -> GrpcResult<v1::RemoveGrantsResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::RemoveGrants);
+        let answer =
+            async { self.service.remove_grants(ctx.authenticated()?, convert::parse_remove_grants(req)?).await }.await;
+        self.audit_and_respond(ctx, answer.map(convert::remove_grants_response)).await
+    }
+
+    async fn list_grants(&self, request: Request<v1::ListGrantsRequest>) -> GrpcResult<v1::ListGrantsResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::ListGrants);
+        let answer =
+            async { self.service.list_grants(ctx.authenticated()?, convert::parse_list_grants(req)?).await }.await;
+        self.audit_and_respond(ctx, answer.map(convert::list_grants_response)).await
+    }
+
+    async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> GrpcResult<v1::GetCallerResponse> {
+        let (ctx, req) = self.begin_request(request, Operation::GetCaller);
+        let answer =
+            async { self.service.get_caller(ctx.authenticated()?, convert::parse_get_caller(req)?).await }.await;
+        self.audit_and_respond(ctx, answer.map(convert::get_caller_response)).await
     }
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Callers whose rights are cached, at most.
-const CACHED_RIGHTS_MAX: usize = 4_096;
+const CACHED_RIGHTS_MAX: usize = 16_384;
 
 /// The hash of the certificate's key, and whether the node was open when the rights were read.
 type RightsCacheKey = (KeyHash, bool);
@@ -109,8 +109,9 @@ impl Authorizer {
         let sealed_records = opened.map(UnsealedKeys::sealed_record_reader);
         let rights = Rights::read(view, sealed_records.as_ref(), caller)?;
         let mut cache = self.cache.write();
+        // Pods get new keys often. If only one entry made room, most of the cache would hold keys that are gone.
         if cache.len() >= CACHED_RIGHTS_MAX {
-            cache.pop_first();
+            cache.clear();
         }
         let current_at_revision = AtomicU64::new(view.applied_position().revision);
         cache.insert(cache_key, CachedRights { rights: rights.clone(), current_at_revision });

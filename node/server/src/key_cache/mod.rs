@@ -81,7 +81,17 @@ pub fn encrypt(
     plaintext: &SecretBytes,
     context: &EncryptionContext,
 ) -> Result<EncryptOutput, Error> {
-    let key = key_access.key_for_purpose(permit.key_name(), Purpose::Encrypt)?;
+    encrypt_message(key_access, permit.key_name(), plaintext, context)
+}
+
+/// The caller's right to the key must be checked first.
+fn encrypt_message(
+    key_access: &KeyAccess<'_>,
+    name: &KeyName,
+    plaintext: &SecretBytes,
+    context: &EncryptionContext,
+) -> Result<EncryptOutput, Error> {
+    let key = key_access.key_for_purpose(name, Purpose::Encrypt)?;
     let version = key.record.version_for_encryption()?.number;
     if key.record.algorithm != Algorithm::Aes256Gcm {
         require_empty_context(context)?;
@@ -131,19 +141,22 @@ pub fn decrypt(
 }
 
 /// Decrypts with `from`'s key, and encrypts again with the primary version of `to`'s key. The plaintext does not leave
-/// this function. `contexts`: the old one, and the new one.
+/// this function. `contexts`: the old one, and the new one. Without `to`, key and context stay the same.
 ///
 /// # Errors
 /// Those of [`decrypt`] and of [`encrypt`].
 pub fn re_encrypt(
     key_access: &KeyAccess<'_>,
     from: Permit<ReEncrypt>,
-    to: Permit<Encrypt>,
+    to: Option<Permit<Encrypt>>,
     ciphertext: (&[u8], u32),
     contexts: (&EncryptionContext, &EncryptionContext),
 ) -> Result<ReEncryptOutput, Error> {
     let decrypted = key_access.decrypt_message(from.key_name(), ciphertext, contexts.0)?;
-    let EncryptOutput { ciphertext, version } = encrypt(key_access, to, &decrypted.plaintext, contexts.1)?;
+    let EncryptOutput { ciphertext, version } = match to {
+        Some(to) => encrypt(key_access, to, &decrypted.plaintext, contexts.1)?,
+        None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, contexts.0)?,
+    };
     Ok(ReEncryptOutput { ciphertext, version, source_version: decrypted.version })
 }
 

@@ -177,7 +177,8 @@ impl Membership {
         let caller = result.as_ref().ok().cloned().flatten();
         let record =
             AuditRecord::new(self.service.config.node, self.service.env.clock.now(), OutcomeCode::from_result(result));
-        let record = AuditRecord { caller, operation: Some(Operation::SetMemberRole), ..record };
+        let record =
+            AuditRecord { caller: caller.map(Into::into), operation: Some(Operation::SetMemberRole), ..record };
         self.service
             .audit_log
             .append_record(record)

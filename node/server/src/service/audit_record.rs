@@ -68,7 +68,7 @@ impl Service {
             number: 0,
             time: self.env.clock.now(),
             node: self.config.node,
-            caller: fields.caller.map(|c| c.identity().clone()),
+            caller: fields.caller.map(|c| c.id().clone()),
             key_hash: fields.caller.map(|c| *c.key_hash()),
             operation: Some(self.operation_as_audited_at_feature_level(fields.operation)),
             resource: fields.keys.resource.as_ref().and_then(tag).or_else(|| fields.subject.and_then(tag_text)),
@@ -78,6 +78,7 @@ impl Service {
             count: 1,
             txn: fields.proposed.map(|(txn, _)| txn),
             intent: fields.proposed.map(|(_, intent)| intent),
+            details: Default::default(),
         }
     }
 
@@ -88,7 +89,7 @@ impl Service {
             ..AuditRecordFields::without_caller(Operation::OfferShare)
         });
         self.audit_log
-            .append_record(AuditRecord { caller: Some(bearer.clone()), ..record })
+            .append_record(AuditRecord { caller: Some(bearer.clone().into()), ..record })
             .map_err(|_| UnavailableReason::AuditLogFull.into())
     }
 

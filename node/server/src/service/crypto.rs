@@ -132,8 +132,15 @@ impl KeyOperation for ReEncryptRequest {
     }
     fn execute(&self, access: &CallerAccess<'_>) -> Result<ReEncryptOutput, Error> {
         let from = access.authorize::<ReEncrypt>(self.name.clone())?;
-        let to = access.authorize::<Encrypt>(self.destination_key().clone())?;
         let contexts = (&self.context, self.new_context.as_ref().unwrap_or(&self.context));
+        // With another key or context, an accomplice could decrypt the result. So that needs the rights to do both.
+        let is_in_place = *self.destination_key() == self.name && contexts.0 == contexts.1;
+        let to = if is_in_place && from.allows_same_key_and_context() {
+            None
+        } else {
+            drop(access.authorize::<Decrypt>(self.name.clone())?);
+            Some(access.authorize::<Encrypt>(self.destination_key().clone())?)
+        };
         key_cache::re_encrypt(access.key_access()?, from, to, (&self.ciphertext, self.version), contexts)
     }
 }
@@ -152,7 +159,7 @@ impl Service {
     }
 
     /// Decrypts a ciphertext and encrypts it with the primary version of the same key or of another one. Needs the rights
-    /// to decrypt with the first and to encrypt with the second.
+    /// to decrypt with the first and to encrypt with the second; or `reencrypt`, if key and context stay the same.
     pub async fn re_encrypt(
         &self,
         ctx: &RequestContext,

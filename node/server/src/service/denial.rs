@@ -3,7 +3,8 @@
 use super::Service;
 use super::audit_items::KeyNames;
 use claviger_core::error::Error;
-use claviger_core::policy::action::GetSealStatus;
+use claviger_core::name::KeyName;
+use claviger_core::policy::action::{EnableKey, GetSealStatus};
 use claviger_core::policy::{
     AccessRule, AllowedCallers, Caller, Cluster, Operation, RoleKind, describe_required_right,
 };
@@ -11,7 +12,7 @@ use claviger_core::policy::{
 impl Service {
     /// Names the caller, what it asked for, and the right or role that this needs.
     pub(super) fn denial_message(&self, caller: &Caller, operation: Operation, keys: &KeyNames) -> String {
-        let (identity, view, opened) = (caller.identity(), self.ledger.view(), self.seal.unsealed_keys().ok());
+        let (identity, view, opened) = (caller.id(), self.ledger.view(), self.seal.unsealed_keys().ok());
         // Every caller gets this permit, unless its certificate is denied.
         let permit = self.authorizer.authorize::<GetSealStatus>(caller, Cluster, &view, opened.as_deref());
         if matches!(permit, Err(Error::Denied)) {
@@ -26,9 +27,19 @@ impl Service {
             (None, _) => String::new(),
         };
         let is_for_users = AccessRule::for_operation(operation).is_some_and(|rule| {
-            matches!(rule.callers, AllowedCallers::Users(_) | AllowedCallers::KeyUsers | AllowedCallers::ObjectUsers(_))
+            matches!(
+                rule.callers,
+                AllowedCallers::Users(_)
+                    | AllowedCallers::ReEncrypters
+                    | AllowedCallers::KeyUsers
+                    | AllowedCallers::ObjectUsers(_)
+            )
         });
-        let is_excluded = is_for_users && permit.is_ok_and(|permit| permit.has_role(RoleKind::Administrator));
+        let administers_key = |key: &KeyName| {
+            self.authorizer.authorize::<EnableKey>(caller, key.clone(), &view, opened.as_deref()).is_ok()
+        };
+        let is_administrator = permit.is_ok_and(|permit| permit.has_role(RoleKind::Administrator));
+        let is_excluded = is_for_users && (is_administrator || keys.resource.as_ref().is_some_and(administers_key));
         let excluded = if is_excluded { ", and an administrator cannot use keys" } else { "" };
         format!(
             "denied: {identity} may not call {}{key_phrase}: that needs {}{excluded}",

@@ -17,6 +17,7 @@ mod cluster_time;
 mod crypto;
 mod data_keys;
 mod denial;
+mod grants;
 mod health;
 mod idle_timeout;
 mod key_transfer;
@@ -46,6 +47,7 @@ pub use chunks::{
 };
 pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 pub use data_keys::{DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX};
+pub use grants::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
 pub use key_transfer::{ExportRequest, ImportRequest};
 pub use key_versions::KeyVersionRequest;
 pub use keys::{CreateKeyParams, DERIVED_LABEL, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, UpdateKeyParams};

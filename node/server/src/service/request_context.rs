@@ -184,6 +184,12 @@ impl Service {
         arrived_at: Duration,
     ) -> RequestContext {
         let (service, state) = (self.clone(), Mutex::default());
+        // An older release does not start on an audit log that names a workload.
+        let caller = caller.and_then(|caller| {
+            let is_known =
+                caller.id().as_identity().is_some() || self.ledger.view().feature_level() >= FeatureLevel::TEAMS;
+            if is_known { Ok(caller) } else { Err(Unauthenticated::WorkloadNeedsUpgrade) }
+        });
         RequestContext {
             service,
             operation,
@@ -222,7 +228,7 @@ impl RequestContext {
         idempotency_key: Option<&'a IdempotencyKey>,
     ) -> Result<ChangeRequest<'a>, Error> {
         Ok(ChangeRequest {
-            requester: self.caller()?.identity(),
+            requester: self.caller()?.id(),
             operation,
             idempotency_key,
             confirmation: self.confirmation.as_deref(),

@@ -3,14 +3,15 @@
 use super::change::OptionalIdempotencyKey;
 use super::{ReadOptions, RequestContext, Service};
 use claviger_core::audit::subject;
-use claviger_core::decide::{self, CallerRoles, Decision, RoleCursor};
+use claviger_core::decide::{self, CallerRoles, Decision, RoleCursor, RoleDeletion};
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::name::{Identity, KeyHash};
+use claviger_core::name::KeyHash;
 use claviger_core::policy::action::{
     AllowCertificate, DeleteRole, DenyCertificate, GetRole, ListDeniedCertificates, ListRoles, SetRole,
 };
 use claviger_core::policy::{Cluster, DeniedRecord};
 use claviger_core::record::Version;
+use claviger_core::spiffe::Grantee;
 
 /// The roles of an identity, and the version at which they were written.
 pub type RoleWithRevision = (CallerRoles, Version);
@@ -24,8 +25,8 @@ pub struct SetRoleRequest {
 }
 
 pub struct DeleteRoleRequest {
-    pub identity: Identity,
-    /// As in [`SetRoleRequest`].
+    pub grantee: Grantee,
+    /// As in [`SetRoleRequest`]. With it, `reencrypt` and `administer` stay.
     pub expected: Option<Version>,
     pub idempotency_key: OptionalIdempotencyKey,
 }
@@ -35,8 +36,12 @@ fn check_role_has_expected_revision(
     expected: Option<Version>,
     before: Option<&RoleWithRevision>,
 ) -> Result<(), InvalidRequest> {
-    let version = before.map_or(0, |(_, version)| *version);
+    let version = before.and_then(hide_rights_unknown_to_roles).map_or(0, |(_, version)| version);
     if expected.is_some_and(|expected| expected != version) { Err(InvalidRequest::Stale) } else { Ok(()) }
+}
+
+fn hide_rights_unknown_to_roles((role, version): &RoleWithRevision) -> Option<RoleWithRevision> {
+    Some((role.without_rights_unknown_to_roles()?, *version))
 }
 
 pub struct RolePage {
@@ -51,13 +56,17 @@ impl Service {
     /// Replaces the roles and keys of an identity.
     pub async fn set_role(&self, ctx: &RequestContext, req: SetRoleRequest) -> Result<RoleWithRevision, Error> {
         let SetRoleRequest { role, expected, idempotency_key } = req;
-        ctx.set_audit_subject(role.identity.to_string());
+        ctx.set_audit_subject(role.grantee.to_string());
         let (_, version) = self
             .commit_change::<SetRole, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                let before = decide::read_roles_and_grants(txn_ctx, &role.identity)?;
+                let before = decide::read_roles_and_grants(txn_ctx, &role.grantee)?;
                 check_role_has_expected_revision(expected, before.as_ref())?;
-                ctx.set_audit_details(subject::changed_right_texts(before.as_ref().map(|(role, _)| role), Some(&role)));
-                let Decision { txn, .. } = decide::set_role(txn_ctx, permit, role.clone(), metadata, drbg)?;
+                let before = before.map(|(role, _)| role);
+                // A refused change is recorded as it was asked for.
+                let known = before.as_ref().and_then(CallerRoles::without_rights_unknown_to_roles);
+                ctx.set_audit_details(subject::changed_right_texts(known.as_ref(), Some(&role)));
+                let Decision { txn, outcome } = decide::set_role(txn_ctx, permit, role.clone(), metadata, drbg)?;
+                ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&outcome)));
                 Ok(Decision { txn, outcome: () })
             })
             .await?;
@@ -66,14 +75,19 @@ impl Service {
 
     /// Removes all rights of an identity.
     pub async fn delete_role(&self, ctx: &RequestContext, req: DeleteRoleRequest) -> Result<u64, Error> {
-        let DeleteRoleRequest { identity, expected, idempotency_key } = req;
-        ctx.set_audit_subject(identity.to_string());
+        let DeleteRoleRequest { grantee, expected, idempotency_key } = req;
+        let deletion = if expected.is_some() { RoleDeletion::RightsKnownToRoles } else { RoleDeletion::Everything };
+        ctx.set_audit_subject(grantee.to_string());
         let (_, version) = self
             .commit_change::<DeleteRole, _>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-                let before = decide::read_roles_and_grants(txn_ctx, &identity)?;
+                let before = decide::read_roles_and_grants(txn_ctx, &grantee)?;
                 check_role_has_expected_revision(expected, before.as_ref())?;
-                ctx.set_audit_details(subject::changed_right_texts(before.as_ref().map(|(role, _)| role), None));
-                decide::delete_role(txn_ctx, permit, &identity, metadata, drbg)
+                let before = before.map(|(role, _)| role);
+                ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), None));
+                let Decision { txn, outcome } =
+                    decide::delete_role(txn_ctx, permit, (&grantee, deletion), metadata, drbg)?;
+                ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&outcome)));
+                Ok(Decision { txn, outcome: () })
             })
             .await?;
         Ok(version)
@@ -110,15 +124,18 @@ impl Service {
     }
 
     /// Also returns the revision that the answer reflects.
-    pub async fn get_role(&self, ctx: &RequestContext, identity: Identity) -> Result<(RoleWithRevision, u64), Error> {
-        ctx.set_audit_subject(identity.to_string());
+    pub async fn get_role(&self, ctx: &RequestContext, grantee: Grantee) -> Result<(RoleWithRevision, u64), Error> {
+        ctx.set_audit_subject(grantee.to_string());
         let read_view = self.await_view_and_authorize_cluster_call::<GetRole>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
         let role = decide::read_roles_and_grants(
             &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
-            &identity,
+            &grantee,
         )?;
-        Ok((role.ok_or(InvalidRequest::NotFound)?, read_view.revision()))
+        Ok((
+            role.as_ref().and_then(hide_rights_unknown_to_roles).ok_or(InvalidRequest::NotFound)?,
+            read_view.revision(),
+        ))
     }
 
     pub async fn list_roles(
@@ -134,7 +151,8 @@ impl Service {
             after,
             limit,
         )?;
-        Ok(RolePage { roles: list.roles, next: list.next, revision: read_view.revision() })
+        let roles = list.roles.iter().filter_map(hide_rights_unknown_to_roles).collect();
+        Ok(RolePage { roles, next: list.next, revision: read_view.revision() })
     }
 
     pub async fn list_denied_certificates(

@@ -50,8 +50,8 @@ impl Service {
         }
         let (caller, read_view) = (ctx.caller()?, ctx.await_read_view(ReadOptions::default()).await?);
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let grants =
-            decide::read_roles_and_grants(&txn_ctx, caller.identity())?.into_iter().flat_map(|(role, _)| role.grants);
+        let records = decide::read_grants_with_patterns_above(&txn_ctx, &caller.id().clone().into())?;
+        let grants = records.into_iter().flat_map(|record| record.grants);
         let mut names: Vec<Segment> = grants.map(|grant| grant.tenant).collect();
         names.sort_unstable();
         names.dedup();

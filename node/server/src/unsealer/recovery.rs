@@ -187,7 +187,7 @@ impl Unsealer {
         {
             return Err(InvalidRequest::FailedPrecondition("this node has its mandate already: open it").into());
         }
-        Ok(caller.identity())
+        caller.identity()
     }
 
     /// Requests a mandate for this state, or returns the one that is already requested.
@@ -309,9 +309,9 @@ impl Unsealer {
             self.service.authorizer.authorize::<ConsentToRecovery>(caller, Cluster, &view, opened.as_deref())?;
         drop((view, opened));
         self.check_recovery_possible_or_discard_it().await?;
-        let (recovery, signed_mandate) = self.add_recovery_consent(caller.identity(), req)?;
+        let (recovery, signed_mandate) = self.add_recovery_consent(caller.identity()?, req)?;
         tracing::info!(
-            bearer = %caller.identity(),
+            bearer = %caller.id(),
             mandate = %recovery.gathering.mandate().digest(),
             "a custodian has signed the mandate"
         );

@@ -90,8 +90,8 @@ impl Unsealer {
         )?;
         drop(read_view);
         let theirs = |underway: &PendingResharing| {
-            let who = permit.caller().identity();
-            permit.has_cluster_role() || underway.resharing().next.holders.iter().any(|h| h.keys.identity == *who)
+            let who = permit.caller().id();
+            permit.has_cluster_role() || underway.resharing().next.holders.iter().any(|h| *who == h.keys.identity)
         };
         let underway = underway.filter(theirs).ok_or(InvalidRequest::NoCeremony)?;
         Ok(PendingReshare {
@@ -158,7 +158,7 @@ impl Unsealer {
         {
             let read_view = self.service.await_view_and_authorize_cluster_call::<ConsentToResharing>(ctx).await?;
             let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.service.env.clock.now());
-            decide::check_can_finish_with_unproven_shares(&txn_ctx, ctx.caller()?.identity(), req)?;
+            decide::check_can_finish_with_unproven_shares(&txn_ctx, ctx.caller()?.identity()?, req)?;
         }
         self.commit_with_new_root::<ConsentToResharing>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
             decide::finish_resharing_with_unproven_shares(txn_ctx, permit, (req, next), stamp, drbg)

@@ -63,8 +63,7 @@ impl Unsealer {
             seal_epoch: config.map_or(0, |h| h.seal_epoch),
             shares: custodians.as_ref().map(|c| (c.threshold, c.holders.len().try_into().unwrap_or(u8::MAX))),
             share_epoch: custodians.as_ref().map_or(0, |c| c.epoch),
-            callers_share: custodians
-                .and_then(|c| c.holders.into_iter().find(|h| h.keys.identity == *caller.identity())),
+            callers_share: custodians.and_then(|c| c.holders.into_iter().find(|h| *caller.id() == h.keys.identity)),
             cluster: self.service.config.cluster.clone(),
             region: self.service.config.region.clone(),
             slot_kind: self.service.config.unseal.as_str(),

@@ -69,7 +69,7 @@ impl Unsealer {
         ctx: &RequestContext,
         req: InitRequest,
     ) -> Result<InitOutcome, Error> {
-        if let Some(outcome) = self.cached_init_outcome(ctx.caller()?.identity(), &req) {
+        if let Some(outcome) = self.cached_init_outcome(ctx.caller()?.identity()?, &req) {
             return Ok(outcome);
         }
         let _permit = self.service.authorizer.authorize::<Initialize>(
@@ -99,7 +99,7 @@ impl Unsealer {
         if !self.service.config.unseal.is_by_custodians() {
             return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
         }
-        let (view, opener) = (read_view.ledger.clone(), caller.identity().clone());
+        let (view, opener) = (read_view.ledger.clone(), caller.identity()?.clone());
         drop(read_view);
         if let Some(running_ceremony) = self.find_waiting_ceremony().await? {
             return Ok(running_ceremony);
@@ -131,7 +131,7 @@ impl Unsealer {
     ) -> Result<OfferShareOutcome, Error> {
         let (read_view, caller) =
             (self.service.await_view_and_authorize_cluster_call::<OfferShare>(ctx).await?, ctx.caller()?);
-        let bearer = caller.identity().clone();
+        let bearer = caller.identity()?.clone();
         let view = read_view.ledger.clone();
         drop(read_view);
         let OfferShareRequest { ceremony, index, sealed_share, proofs } = req;

@@ -18,7 +18,7 @@ fn test_caller() -> Identity {
 
 fn new_record(operation: Operation) -> AuditRecord {
     AuditRecord {
-        caller: Some(test_caller()),
+        caller: Some(test_caller().into()),
         operation: Some(operation),
         ..AuditRecord::new(NodeId(1), UnixMs(1), OutcomeCode::Ok)
     }

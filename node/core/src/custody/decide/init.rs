@@ -117,7 +117,7 @@ pub fn build_init_txn_and_deal_shares(
         puts.push_clear_record(RoleBinding::record_key(&role_binding.identity), &role_binding)
     });
     for grant in &req.grants {
-        puts.push_sealed(keyring, &lineage, keyring.grant_record_key(&grant.identity), &grant.to_bytes(), drbg);
+        puts.push_sealed(keyring, &lineage, keyring.grant_record_key(&grant.grantee), &grant.to_bytes(), drbg);
     }
     Ok(ClusterInitTxn { txn: puts.into_txn(&req, drbg), shares: locked.shares })
 }
@@ -188,12 +188,16 @@ pub fn validate_administrators_and_grants(
     if administrators.is_empty() {
         return Err(InvalidRequest::BadRequest("at least one administrator"));
     }
-    let mut users: Vec<_> = grants.iter().map(|grant| &grant.identity).collect();
+    let mut users: Vec<_> = grants.iter().map(|grant| &grant.grantee).collect();
     users.sort_unstable();
     if !users.is_sorted_by(|a, b| a < b) || grants.iter().any(|grant| grant.grants.is_empty()) {
         return Err(InvalidRequest::BadRequest("each key user once, with at least one key"));
     }
-    if users.iter().any(|user| administrators.contains(user)) { Err(InvalidRequest::RolesExclude) } else { Ok(()) }
+    if users.iter().filter_map(|user| user.as_identity()).any(|user| administrators.contains(user)) {
+        Err(InvalidRequest::RolesExclude)
+    } else {
+        Ok(())
+    }
 }
 
 fn create_first_slot_for_static_key(

@@ -63,7 +63,7 @@ pub fn begin_resharing(
     drbg: &mut Drbg,
 ) -> Result<Decision<BegunResharing>, Error> {
     let before = read_custodians(txn_ctx.view)?;
-    check_no_resharing_by_another_admin(txn_ctx, permit.caller().identity())?;
+    check_no_resharing_by_another_admin(txn_ctx, permit.caller().identity()?)?;
     let (signed_genesis, _): (SignedGenesis, _) = read_clear(txn_ctx.view, &RecordKey::singleton(Table::Genesis))?
         .ok_or(InternalError("an open node has no genesis"))?;
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
@@ -90,7 +90,7 @@ pub fn begin_resharing(
     // Counted from the displayed date, not from cluster time, which advances only once a minute: transcripts show it as
     // the time of dealing.
     let (expires, opener) =
-        (txn_ctx.display_time().max(txn_ctx.now).plus_ms(RESHARING_MS), permit.caller().identity().clone());
+        (txn_ctx.display_time().max(txn_ctx.now).plus_ms(RESHARING_MS), permit.caller().identity()?.clone());
     let (lineage, generation) = (txn_ctx.lineage, newest.config.generation);
     let resharing = Resharing { lineage, generation, next, slot, expires, opener };
     let signed = SignedResharing { resharing, custodians: before, consents: Vec::new() };
@@ -164,7 +164,7 @@ pub fn add_resharing_proof_or_consent(
     let found = pending_resharing(txn_ctx)?.filter(|one| one.resharing().digest() == req.resharing);
     let found = found.ok_or(InvalidRequest::NoCeremony)?;
     let PendingResharing { mut signed, mut proven, mut proven_at, mut agreed_at } = found.clone();
-    let bearer = permit.caller().identity();
+    let bearer = permit.caller().identity()?;
     let arrival = |given: &Consent| ConsentArrival { index: given.index, time: txn_ctx.display_time() };
     if let Some(given) = &req.proven
         && consent::verify_and_add_if_new(&req.resharing, &signed.resharing.next, &mut proven, bearer, given.clone())?

@@ -4,6 +4,7 @@ use super::*;
 use crate::crypto::sign;
 use crate::custody::decide::reshare::tests::{apply_begin_resharing, apply_share_swap, prove_all_new_shares_and_agree};
 use crate::custody::key_slot::RootKey;
+use crate::decide::RoleDeletion;
 use crate::decide::test_cluster::{
     ADMIN, TestCluster, custodian_identity, metadata_with_idempotency_key, parse_identity, signing_key_from_seed,
     test_caller,
@@ -17,7 +18,7 @@ use crate::time::UnixMs;
 const SECOND: &str = "spiffe://example.org/claviger/operator/second";
 
 fn make_role(uri: &str, kinds: &[RoleKind]) -> CallerRoles {
-    CallerRoles { identity: parse_identity(uri), kinds: RoleSet::from_kinds(kinds), grants: Vec::new() }
+    CallerRoles { grantee: parse_identity(uri).into(), kinds: RoleSet::from_kinds(kinds), grants: Vec::new() }
 }
 
 /// Handles a decision as the server does.
@@ -27,7 +28,7 @@ fn enforce_approvals_and_apply<T>(
     metadata: &TxnMetadata,
     decided: Decision<T>,
 ) -> Result<(), Error> {
-    let (by, mut drbg) = (parse_identity(by), cluster.fork_drbg());
+    let (by, mut drbg) = (parse_identity(by).into(), cluster.fork_drbg());
     let change =
         ChangeRequest { requester: &by, operation, idempotency_key: metadata.request.as_ref(), confirmation: None };
     match enforce_approvals_and_confirmation(&cluster.txn_ctx(), &change, decided, &mut drbg)? {
@@ -58,7 +59,7 @@ fn removing_last_non_custodian_slot_needs_approval() {
         let decided =
             empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<crate::policy::RemoveSlot>(Cluster), &mut drbg);
         let change = ChangeRequest {
-            requester: &parse_identity(ADMIN),
+            requester: &parse_identity(ADMIN).into(),
             operation: Operation::RemoveSlot,
             idempotency_key: metadata.request.as_ref(),
             confirmation: None,
@@ -248,7 +249,7 @@ fn only_approvals_of_current_custodians_count() {
     let decided = delete_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        &custodian_identity("bob"),
+        (&custodian_identity("bob").into(), RoleDeletion::Everything),
         TxnMetadata::default(),
         &mut drbg,
     )

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::codec::Canonical;
+use crate::decide::RoleDeletion;
 use crate::decide::test_cluster::{ADMIN, TestCluster, USER, metadata_with_idempotency_key, parse_identity};
 use crate::decide::{
     ApprovalVerdict, CallerRoles, delete_role, empty_decision, enforce_approvals_and_confirmation, set_role,
@@ -31,7 +32,7 @@ fn cluster_with_security_keys() -> TestCluster {
     cluster.now = NOW;
     cluster.put_clear(FeatureLevel::record_key(), FeatureLevel::SECURITY_KEYS.to_bytes());
     let second = CallerRoles {
-        identity: parse_identity(SECOND),
+        grantee: parse_identity(SECOND).into(),
         kinds: RoleSet::from_kinds(&[RoleKind::Administrator]),
         grants: Vec::new(),
     };
@@ -56,7 +57,7 @@ fn preconditions_if_call_may_proceed(
     let (mut drbg, metadata) = (cluster.fork_drbg(), metadata_with_idempotency_key(1, "body"));
     let decided = empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<GetSealStatus>(Cluster), &mut drbg);
     let change = ChangeRequest {
-        requester: &parse_identity(by),
+        requester: &parse_identity(by).into(),
         operation,
         idempotency_key: metadata.request.as_ref(),
         confirmation,
@@ -139,7 +140,7 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
 
     let idempotency_key = metadata_with_idempotency_key(1, "body").request;
     let change = ChangeRequest {
-        requester: &parse_identity(ADMIN),
+        requester: &parse_identity(ADMIN).into(),
         operation: enable,
         idempotency_key: idempotency_key.as_ref(),
         confirmation: Some(&at(NOW.0)),
@@ -153,7 +154,7 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
     assert_eq!(ahead(48), Ok(()), "cluster time that ran ahead of the clocks");
 
     let change = ChangeRequest {
-        requester: &parse_identity(ADMIN),
+        requester: &parse_identity(ADMIN).into(),
         operation: enable,
         idempotency_key: None,
         confirmation: Some(&at(NOW.0)),
@@ -190,7 +191,7 @@ fn security_key_has_one_administrator_and_is_removed_with_role() {
     let ninth = apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(18)));
     assert!(matches!(ninth, Err(Error::InvalidRequest(InvalidRequest::TooMany(_)))));
     apply!(cluster, replace_security_keys, (&parse_identity(ADMIN), &test_public_key(18))).unwrap();
-    apply!(cluster, delete_role, &parse_identity(SECOND)).unwrap();
+    apply!(cluster, delete_role, (&parse_identity(SECOND).into(), RoleDeletion::Everything)).unwrap();
     let only = SecurityKey {
         holder: parse_identity(ADMIN),
         public: test_public_key(18),

@@ -76,6 +76,7 @@ pub(in crate::api) fn audit_record_response(
         key_hash: record.key_hash.as_ref().map(ToString::to_string).unwrap_or_default(),
         resource_name: resource.unwrap_or_default(),
         destination_name: destination.unwrap_or_default(),
+        ..Default::default()
     };
     v1::TailAuditResponse { page: Some(proto_record), searched: None }
 }

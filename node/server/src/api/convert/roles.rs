@@ -9,8 +9,9 @@ use claviger_core::audit::subject;
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{CallerRoles, RoleCursor};
 use claviger_core::error::InvalidRequest;
-use claviger_core::name::{Identity, KeyHash, KeyName};
+use claviger_core::name::KeyHash;
 use claviger_core::policy::{DeniedRecord, GRANTS_MAX, GrantUse, KeyGrant, RoleKind, RoleSet, UseSet};
+use claviger_core::spiffe::Grantee;
 use claviger_proto::v1;
 
 pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResult<SetRoleRequest> {
@@ -21,7 +22,7 @@ pub(in crate::api) fn parse_set_role(mut req: v1::SetRoleRequest) -> ConvertResu
     }
     let kinds = role.kinds.iter().map(|number| parse_role_kind(*number)).collect::<ConvertResult<RoleSet>>()?;
     let grants = role.keys.iter().map(parse_key_grant).collect::<ConvertResult<_>>()?;
-    let role = CallerRoles { identity: parse_name("role.identity", &role.identity)?, kinds, grants };
+    let role = CallerRoles { grantee: parse_name("role.identity", &role.identity)?, kinds, grants };
     Ok(SetRoleRequest { role, expected: req.expected_revision, idempotency_key })
 }
 
@@ -50,34 +51,29 @@ fn parse_key_grant(grant: &v1::KeyGrant) -> ConvertResult<KeyGrant> {
         (GrantUse::DestroyObjects, grant.destroy_objects),
     ];
     let uses: UseSet = flags.into_iter().filter_map(|(usage, is_set)| is_set.then_some(usage)).collect();
-    if uses.is_empty() {
-        return Err(bad_request("at least one right for every key"));
+    parse_resource("role.keys.key", &grant.key, uses)
+}
+
+/// The error of a bad name names `field`.
+pub(super) fn parse_resource(field: &'static str, resource: &str, uses: UseSet) -> ConvertResult<KeyGrant> {
+    KeyGrant::parse(resource, uses).map_err(|error| match error {
+        InvalidRequest::BadName(bad) => InvalidRequest::BadNameIn(field, bad).into(),
+        other => other.into(),
+    })
+}
+
+pub(super) fn role_kind_to_proto(kind: RoleKind) -> i32 {
+    match kind {
+        RoleKind::Administrator => v1::RoleKind::Administrator,
+        RoleKind::Operator => v1::RoleKind::Operator,
+        RoleKind::Custodian => v1::RoleKind::Custodian,
+        RoleKind::Auditor => v1::RoleKind::Auditor,
+        RoleKind::KeyUser => v1::RoleKind::KeyUser,
     }
-    let objects = grant.key.strip_suffix("/objects/*");
-    if uses.iter().any(|usage| usage.is_for_objects() != objects.is_some()) {
-        return Err(bad_request(
-            "create, use, export and destroy for tenants/{tenant}/objects/*, and the other rights for keys",
-        ));
-    }
-    if let Some(tenant) = objects.or(grant.key.strip_suffix("/keys/*")) {
-        let tenant = tenant.strip_prefix("tenants/").ok_or(bad_request("tenants/{tenant}/keys/{key}, or /keys/*"))?;
-        return Ok(KeyGrant { tenant: parse_name("role.keys.key", tenant)?, key: None, uses });
-    }
-    let name: KeyName = parse_name("role.keys.key", &grant.key)?;
-    Ok(KeyGrant { tenant: name.tenant, key: Some(name.key), uses })
+    .into()
 }
 
 fn role_to_proto((role, revision): RoleWithRevision) -> v1::Role {
-    let kind = |kind: RoleKind| -> i32 {
-        match kind {
-            RoleKind::Administrator => v1::RoleKind::Administrator,
-            RoleKind::Operator => v1::RoleKind::Operator,
-            RoleKind::Custodian => v1::RoleKind::Custodian,
-            RoleKind::Auditor => v1::RoleKind::Auditor,
-            RoleKind::KeyUser => v1::RoleKind::KeyUser,
-        }
-        .into()
-    };
     let grant = |grant: &KeyGrant| v1::KeyGrant {
         key: subject::for_grant_scope(grant),
         encrypt: grant.allows(GrantUse::Encrypt),
@@ -91,8 +87,8 @@ fn role_to_proto((role, revision): RoleWithRevision) -> v1::Role {
         destroy_objects: grant.allows(GrantUse::DestroyObjects),
     };
     v1::Role {
-        identity: role.identity.to_string(),
-        kinds: role.kinds.iter().map(kind).collect(),
+        identity: role.grantee.to_string(),
+        kinds: role.kinds.iter().map(role_kind_to_proto).collect(),
         keys: role.grants.iter().map(grant).collect(),
         revision,
     }
@@ -102,7 +98,7 @@ pub(in crate::api) fn set_role_response(role: RoleWithRevision) -> v1::SetRoleRe
     v1::SetRoleResponse { revision: role.1, role: Some(role_to_proto(role)) }
 }
 
-pub(in crate::api) fn parse_get_role(req: v1::GetRoleRequest) -> ConvertResult<Identity> {
+pub(in crate::api) fn parse_get_role(req: v1::GetRoleRequest) -> ConvertResult<Grantee> {
     parse_name("identity", &req.identity)
 }
 
@@ -132,7 +128,7 @@ pub(in crate::api) fn list_roles_response(page: RolePage) -> v1::ListRolesRespon
 pub(in crate::api) fn parse_delete_role(mut req: v1::DeleteRoleRequest) -> ConvertResult<DeleteRoleRequest> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     Ok(DeleteRoleRequest {
-        identity: parse_name("identity", &req.identity)?,
+        grantee: parse_name("identity", &req.identity)?,
         expected: req.expected_revision,
         idempotency_key,
     })

@@ -28,7 +28,8 @@ fn read_audit_records_and_log_size(test_node: &TestNode) -> (Vec<AuditRecord>, u
 /// Returns how many calls of `caller` the audit log counts, and in how many audit records.
 fn count_audited_calls_and_records_of(test_node: &TestNode, caller: &TestPerson) -> (u64, usize) {
     let (records, _) = read_audit_records_and_log_size(test_node);
-    let theirs: Vec<_> = records.iter().filter(|record| record.caller.as_ref() == Some(&caller.identity)).collect();
+    let theirs: Vec<_> =
+        records.iter().filter(|record| record.caller.as_ref().is_some_and(|id| *id == caller.identity)).collect();
     (theirs.iter().map(|record| record.count).sum(), theirs.len())
 }
 

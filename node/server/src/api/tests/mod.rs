@@ -8,6 +8,7 @@ mod chunks;
 mod clocks;
 mod cluster;
 mod errors;
+mod grants;
 mod growth;
 mod health;
 mod key_lifecycle;
@@ -23,7 +24,7 @@ use crate::node::{Node, NodeConfig, UnsealMethod};
 use crate::test_cluster::{TestCluster, TestPerson, run_with_paused_clock};
 use claviger_core::audit::AuditRecord;
 use claviger_core::policy::UseSet;
-use claviger_core::policy::{GrantRecord, KeyGrant};
+use claviger_core::policy::{GrantRecord, KeyGrant, KeySelector};
 use claviger_core::secret::Secret32;
 use claviger_env::runtime;
 use claviger_proto::v1::{
@@ -176,10 +177,10 @@ impl TestNode {
 fn grant_record(caller: &TestPerson, keys: &[(&str, bool, bool)]) -> GrantRecord {
     let grant = |(key, encrypt, decrypt): &(&str, bool, bool)| KeyGrant {
         tenant: "acme".parse().unwrap(),
-        key: Some(key.parse().unwrap()),
+        keys: KeySelector::Key(key.parse().unwrap()),
         uses: UseSet::from_encrypt_decrypt(*encrypt, *decrypt),
     };
-    GrantRecord { identity: caller.identity.clone(), grants: keys.iter().map(grant).collect() }
+    GrantRecord { grantee: caller.identity.clone().into(), grants: keys.iter().map(grant).collect() }
 }
 
 fn full_key_name(name: &str) -> String {

@@ -4,6 +4,7 @@ use super::*;
 use crate::crypto::sign;
 use crate::custody::ceremony::{ShareRefusalReason, ShareRefused};
 use crate::custody::key_slot::SlotKek;
+use crate::decide::RoleDeletion;
 use crate::decide::test_cluster::{
     ADMIN, CUSTODIANS, TestCluster, custodian_identity, custodian_signing_key, metadata_with_idempotency_key,
     next_root_on_node_1,
@@ -224,8 +225,14 @@ fn consent_counts_only_from_the_holder_and_for_the_current_resharing() {
 pub(crate) fn remove_custodian_role(cluster: &mut TestCluster, who: &str) {
     let mut drbg = cluster.fork_drbg();
     let permit = cluster.admin_permit(Cluster);
-    let taken =
-        delete_role(&cluster.txn_ctx(), permit, &custodian_identity(who), TxnMetadata::default(), &mut drbg).unwrap();
+    let taken = delete_role(
+        &cluster.txn_ctx(),
+        permit,
+        (&custodian_identity(who).into(), RoleDeletion::Everything),
+        TxnMetadata::default(),
+        &mut drbg,
+    )
+    .unwrap();
     cluster.apply(&taken.txn).unwrap();
 }
 

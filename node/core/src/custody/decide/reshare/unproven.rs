@@ -73,7 +73,7 @@ pub fn finish_resharing_with_unproven_shares(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
-    let caller = permit.caller().identity();
+    let caller = permit.caller().identity()?;
     let found = check_can_finish_with_unproven_shares(txn_ctx, caller, req)?;
     let ShareSwap { update, deletes } = ShareSwap::new(txn_ctx, found, next, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);

@@ -1,0 +1,304 @@
+//! Adds, removes and lists the grants of one tenant. A grantee has one record for all tenants, and these calls change only the
+//! entries of the tenant that their permit covers.
+
+use super::draft::TxnDraft;
+use super::names::keep_former_name;
+use super::roles::{read_roles_and_attach_grants, write_roles_and_grants};
+use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
+use crate::audit::subject;
+use crate::codec::Canonical;
+use crate::drbg::Drbg;
+use crate::error::{Error, InternalError, InvalidRequest};
+use crate::mutation;
+use crate::name::{KeyName, Segment};
+use crate::policy::{
+    Action, AddGrants, GRANTS_MAX, GrantRecord, GrantUse, KeyGrant, KeySelector, ListGrants, Permit, RemoveGrants,
+    RoleKind, UseSet, read_grants,
+};
+use crate::record::{Collection, Table, TenantTag};
+use crate::spiffe::Grantee;
+use crate::txn::Precondition;
+
+/// Entries of one grantee that a tenant's administrators may fill, so that room is left for other tenants.
+const GRANTS_OF_TENANT_MAX: usize = GRANTS_MAX / 4;
+/// Longest grant in an answer, in bytes: two names of 63 bytes, and their encoding.
+pub(super) const GRANT_BYTES_MAX: usize = 160;
+/// Records that are read for one page, at most. Most of them may be of other tenants.
+const RECORDS_READ_MAX: usize = 2_048;
+const RECORDS_AT_ONCE: usize = 128;
+
+pub(super) const GRANT_RECORDS: Collection = Collection { table: Table::Grant, tenant: TenantTag([0; 16]) };
+
+pub(super) const ROLE_FOR_WORKLOAD: InvalidRequest = InvalidRequest::BadRequest(
+    "only rights to keys and objects for a workload or a pattern; a role or administer needs a name such as \
+     spiffe://example.org/claviger/operator/tina",
+);
+
+/// The rights to add or to remove.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GrantChange {
+    pub grantee: Grantee,
+    /// 1 to [`GRANTS_MAX`], each resource once.
+    pub grants: Vec<KeyGrant>,
+}
+
+/// The outcome is the grantee's grants in the tenant after the change. They may be none.
+///
+/// # Errors
+/// `Denied` if a tenant administrator names `administer`; `BadRequest`, `RolesExclude`, `TooMany`, `FailedPrecondition`.
+pub fn add_grants(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<AddGrants>,
+    change: &GrantChange,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<GrantRecord>, Error> {
+    check_change(&permit, change)?;
+    let before = read_grants_of(txn_ctx, &change.grantee)?;
+    let after = add_up(&before, &change.grants);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    if !permit.has_role(RoleKind::Administrator) {
+        let of_tenant = after.iter().filter(|grant| grant.tenant == *permit.scope()).count();
+        if after.len() > before.len() && of_tenant > GRANTS_OF_TENANT_MAX {
+            let limit = "grants of one tenant to one grantee, 64: use a prefix, as orders-*";
+            return Err(InvalidRequest::TooMany(limit).into());
+        }
+        let count_for_objects = |grants: &[KeyGrant]| grants.iter().filter(|grant| grant.is_for_objects()).count();
+        if count_for_objects(&after) > count_for_objects(&before) {
+            check_no_objects_in_other_tenant(txn_ctx, &mut draft, &change.grantee, permit.scope())?;
+        }
+    }
+    write_and_finish(txn_ctx, draft, &permit, (&change.grantee, &before, after), metadata, drbg)
+}
+
+/// Skips rights that the grantee does not have. The outcome is as for [`add_grants`].
+///
+/// # Errors
+/// `Denied` if a tenant administrator names `administer`; `BadRequest`.
+pub fn remove_grants(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<RemoveGrants>,
+    change: &GrantChange,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<GrantRecord>, Error> {
+    check_change(&permit, change)?;
+    let before = read_grants_of(txn_ctx, &change.grantee)?;
+    let reduce = |grant: &KeyGrant| {
+        let removed = change.grants.iter().find(|removed| removed.resource() == grant.resource());
+        grant.with_uses(grant.uses.difference(removed.map_or(UseSet::default(), |removed| removed.uses)))
+    };
+    let (after, draft) = (before.iter().filter_map(reduce).collect(), TxnDraft::from_permit(txn_ctx, &permit));
+    write_and_finish(txn_ctx, draft, &permit, (&change.grantee, &before, after), metadata, drbg)
+}
+
+fn check_change<A: Action<On = Segment>>(permit: &Permit<A>, change: &GrantChange) -> Result<(), Error> {
+    let is_cluster_administrator = permit.has_role(RoleKind::Administrator);
+    if change.grants.iter().any(|grant| grant.tenant != *permit.scope()) && !mutation!(GrantTenantNotChecked) {
+        let wanted = InvalidRequest::BadRequest("only grants of the tenant that the request names");
+        return Err(if is_cluster_administrator { wanted.into() } else { Error::Denied });
+    }
+    if has_administer(&change.grants) && !is_cluster_administrator {
+        return Err(Error::Denied);
+    }
+    if change.grants.is_empty() {
+        return Err(InvalidRequest::BadRequest("at least one grant").into());
+    }
+    Ok(check_each_resource_once(&change.grants)?)
+}
+
+fn write_and_finish<A: Action<On = Segment>>(
+    txn_ctx: &TxnContext<'_>,
+    mut draft: TxnDraft<'_, '_>,
+    permit: &Permit<A>,
+    (grantee, before, after): (&Grantee, &[KeyGrant], Vec<KeyGrant>),
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<GrantRecord>, Error> {
+    let after = read_roles_and_attach_grants(txn_ctx.view, grantee, after)?;
+    if after.kinds.contains(RoleKind::Administrator) && !after.grants.is_empty() {
+        return Err(InvalidRequest::RolesExclude.into());
+    }
+    if after.grants == before {
+        draft.require_unchanged(&txn_ctx.keyring.grant_record_key(grantee));
+    } else {
+        write_roles_and_grants(txn_ctx, &mut draft, permit, before, &after, drbg)?;
+    }
+    let outcome = keep_tenant(GrantRecord { grantee: after.grantee, grants: after.grants }, Some(permit.scope()));
+    Ok(draft.finish_into_decision(metadata, &outcome.to_bytes(), outcome, drbg))
+}
+
+/// A KMIP client that names no tenant works in the only one where it has rights to objects. A right in a second tenant would stop it, so
+/// one team must not be able to give it to the clients of another.
+fn check_no_objects_in_other_tenant(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    grantee: &Grantee,
+    tenant: &Segment,
+) -> Result<(), Error> {
+    let mut overlapping = read_grants_with_patterns_above(txn_ctx, grantee)?;
+    for above in grantee.with_patterns_above() {
+        draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&above));
+    }
+    if let Grantee::Pattern(_) = grantee {
+        draft.add_precondition(Precondition::Members(GRANT_RECORDS, txn_ctx.view.collection_version(&GRANT_RECORDS)));
+        for (record_key, record) in txn_ctx.view.scan_collection(&GRANT_RECORDS, None, usize::MAX) {
+            let record: GrantRecord = txn_ctx.sealed_records().decrypt_and_parse(&record_key, &record)?;
+            overlapping.extend(Some(record).filter(|record| grantee.includes(&record.grantee)));
+        }
+    }
+    if overlapping
+        .iter()
+        .flat_map(|record| &record.grants)
+        .any(|grant| grant.is_for_objects() && grant.tenant != *tenant)
+    {
+        let reason = "these callers have rights to objects in another tenant, and KMIP clients would no longer find theirs: \
+                      name other callers, or ask an administrator of the cluster";
+        return Err(InvalidRequest::FailedPrecondition(reason).into());
+    }
+    Ok(())
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GrantList {
+    /// Each has at least one grant, and only grants of the tenant that was asked for.
+    pub records: Vec<GrantRecord>,
+    /// Where the next page begins, if there may be one.
+    pub next: Option<[u8; 32]>,
+}
+
+/// Up to `limit` grantees after `after`. A page may be empty although more pages follow.
+pub fn list_grants(
+    txn_ctx: &TxnContext<'_>,
+    permit: &Permit<ListGrants>,
+    mut after: Option<[u8; 32]>,
+    limit: usize,
+) -> Result<GrantList, InternalError> {
+    let (mut records, mut bytes_read, mut grants) = (Vec::new(), 0, 0);
+    for _ in 0..RECORDS_READ_MAX / RECORDS_AT_ONCE {
+        let found = txn_ctx.view.scan_collection(&GRANT_RECORDS, after, RECORDS_AT_ONCE);
+        for (record_key, sealed) in &found {
+            let record = txn_ctx.sealed_records().decrypt_and_parse(record_key, sealed)?;
+            let record = keep_tenant(record, permit.scope().as_ref());
+            (after, bytes_read, grants) =
+                (Some(record_key.tag), bytes_read + sealed.value.len(), grants + record.grants.len());
+            records.extend(Some(record).filter(|record| !record.grants.is_empty()));
+            if records.len() == limit || bytes_read.max(grants * GRANT_BYTES_MAX) >= LIST_PAGE_BYTES_MAX {
+                return Ok(GrantList { records, next: after });
+            }
+        }
+        if found.len() < RECORDS_AT_ONCE {
+            return Ok(GrantList { records, next: None });
+        }
+    }
+    Ok(GrantList { records, next: after })
+}
+
+/// The grants of one grantee, and then those of the patterns that cover it.
+pub fn list_grants_of_grantee(
+    txn_ctx: &TxnContext<'_>,
+    permit: &Permit<ListGrants>,
+    grantee: &Grantee,
+) -> Result<GrantList, InternalError> {
+    let all = read_grants_with_patterns_above(txn_ctx, grantee)?.into_iter();
+    let visible = all.map(|record| keep_tenant(record, permit.scope().as_ref()));
+    Ok(GrantList { records: visible.filter(|record| !record.grants.is_empty()).collect(), next: None })
+}
+
+fn keep_tenant(mut record: GrantRecord, tenant: Option<&Segment>) -> GrantRecord {
+    record.grants.retain(|grant| tenant.is_none_or(|tenant| grant.tenant == *tenant));
+    record
+}
+
+/// One record for the grantee and for each pattern above it, also if it has no grants.
+pub fn read_grants_with_patterns_above(
+    txn_ctx: &TxnContext<'_>,
+    grantee: &Grantee,
+) -> Result<Vec<GrantRecord>, InternalError> {
+    let read = |grantee| Ok(GrantRecord { grants: read_grants_of(txn_ctx, &grantee)?, grantee });
+    grantee.with_patterns_above().into_iter().map(read).collect()
+}
+
+/// The grants in the grantee's own record, of all tenants.
+pub fn read_grants_of(txn_ctx: &TxnContext<'_>, grantee: &Grantee) -> Result<Vec<KeyGrant>, InternalError> {
+    read_grants(&txn_ctx.sealed_records(), txn_ctx.view, &txn_ctx.keyring.grant_record_key(grantee), grantee)
+}
+
+pub(super) fn has_administer(grants: &[KeyGrant]) -> bool {
+    grants.iter().any(|grant| grant.allows(GrantUse::Administer))
+}
+
+/// The rights of both lists, with one entry for each resource.
+pub(super) fn add_up(grants: &[KeyGrant], more: &[KeyGrant]) -> Vec<KeyGrant> {
+    let mut sum = grants.to_vec();
+    for grant in more {
+        match sum.iter_mut().find(|entry| entry.resource() == grant.resource()) {
+            Some(entry) => entry.uses = entry.uses.union(grant.uses),
+            None => sum.push(grant.clone()),
+        }
+    }
+    sum
+}
+
+pub(super) fn check_each_resource_once(grants: &[KeyGrant]) -> Result<(), InvalidRequest> {
+    if grants.len() > GRANTS_MAX {
+        return Err(InvalidRequest::TooManyInRequest("keys of one key user"));
+    }
+    let mut resources: Vec<_> = grants.iter().map(KeyGrant::resource).collect();
+    resources.sort_unstable();
+    let is_valid = grants.iter().all(|grant| !grant.uses.is_empty()) && resources.is_sorted_by(|a, b| a < b);
+    if is_valid { Ok(()) } else { Err(InvalidRequest::BadRequest("each key once, with at least one right")) }
+}
+
+/// Checks and writes a grantee's record, or deletes it if it is empty. Keeps the names of the resources that it loses.
+pub(super) fn write_grant_record(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    before: &[KeyGrant],
+    record: &GrantRecord,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    txn_ctx.require_feature_level(record.required_feature_level())?;
+    if record.grants.len() > GRANTS_MAX {
+        return Err(
+            InvalidRequest::TooMany("grants to one grantee in all tenants, 256: use a prefix, as orders-*").into()
+        );
+    }
+    check_tenant_administrator(record)?;
+    for lost in before.iter().filter(|old| record.grants.iter().all(|grant| grant.resource() != old.resource())) {
+        // Keys are never deleted, so the record of a key keeps its name.
+        let is_existing_key = matches!(&lost.keys, KeySelector::Key(key) if {
+            let name = KeyName { tenant: lost.tenant.clone(), key: key.clone() };
+            txn_ctx.view.version(&txn_ctx.keyring.key_record_key(&name)) != 0
+        });
+        if !is_existing_key {
+            keep_former_name(txn_ctx, draft, subject::for_grant_scope(lost), drbg);
+        }
+    }
+    let record_key = txn_ctx.keyring.grant_record_key(&record.grantee);
+    match record.grants.is_empty() {
+        true => draft.delete(record_key),
+        false => draft.put_sealed(record_key, &record.to_bytes(), drbg),
+    }
+    Ok(())
+}
+
+/// A tenant's administrators cannot use its keys. A grant that says otherwise would have no effect, so it is refused.
+fn check_tenant_administrator(record: &GrantRecord) -> Result<(), InvalidRequest> {
+    let allowed = UseSet::from_uses(&[GrantUse::Administer, GrantUse::Manage]);
+    for administered in record.grants.iter().filter(|grant| grant.allows(GrantUse::Administer)) {
+        if record.grantee.as_identity().is_none() {
+            return Err(ROLE_FOR_WORKLOAD);
+        }
+        let mut of_tenant = record.grants.iter().filter(|grant| grant.tenant == administered.tenant);
+        if of_tenant.any(|grant| !grant.uses.difference(allowed).is_empty()) {
+            return Err(InvalidRequest::FailedPrecondition(
+                "an administrator of a tenant cannot use its keys or objects as well: give those rights to another identity",
+            ));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

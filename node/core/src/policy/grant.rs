@@ -1,0 +1,329 @@
+//! Grants: rights to the keys and objects of a tenant, and the sealed record that holds those of one grantee.
+
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::error::{InvalidRequest, labeled_enum};
+use crate::feature_level::FeatureLevel;
+use crate::name::{BadName, KeyName, Segment};
+use crate::spiffe::Grantee;
+use std::fmt;
+
+/// Grants of one grantee, at most.
+pub const GRANTS_MAX: usize = 256;
+
+const FORMAT: u16 = 1;
+/// A set of uses in place of two booleans.
+const FORMAT_WITH_USES: u16 = 2;
+/// Any grantee, prefixes, `reencrypt` and `administer`.
+const FORMAT_OF_TEAMS: u16 = 3;
+
+const BAD_RESOURCE: BadName = BadName(
+    "tenants/{tenant}/keys/{key}, where a star may end the key, as in orders-* or * alone; or tenants/{tenant}/objects/*",
+);
+
+labeled_enum! {
+    /// What a grant allows. The number is its bit in a [`UseSet`].
+    GrantUse {
+        Encrypt = 0 "encrypt",
+        Decrypt = 1 "decrypt",
+        Sign = 2 "sign",
+        Verify = 3 "verify",
+        Manage = 4 "manage",
+        CreateObjects = 5 "create",
+        UseObjects = 6 "use",
+        ExportObjects = 7 "export",
+        DestroyObjects = 8 "destroy",
+        /// `ReEncrypt` to the same key and context.
+        Reencrypt = 9 "reencrypt",
+        /// Administers the whole tenant.
+        Administer = 10 "administer",
+    }
+}
+
+impl GrantUse {
+    pub fn is_for_objects(self) -> bool {
+        UseSet::FOR_OBJECTS.contains(self)
+    }
+}
+
+/// Stored in 16 bits, so that further rights need no other format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UseSet(u16);
+
+impl UseSet {
+    const FOR_OBJECTS: UseSet = UseSet(0b1111 << GrantUse::CreateObjects as u8);
+    /// The rights that `SetRole`, `GetRole` and `ListRoles` have no fields for.
+    pub const UNKNOWN_TO_ROLES: UseSet = UseSet(0b11 << GrantUse::Reencrypt as u8);
+
+    pub fn from_uses(uses: &[GrantUse]) -> Self {
+        uses.iter().copied().collect()
+    }
+    /// The sets that format 1 holds.
+    pub fn from_encrypt_decrypt(encrypt: bool, decrypt: bool) -> Self {
+        UseSet(u16::from(encrypt) | u16::from(decrypt) << 1)
+    }
+    pub fn contains(self, usage: GrantUse) -> bool {
+        self.0 & 1 << usage as u8 != 0
+    }
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+    #[must_use]
+    pub fn union(self, other: UseSet) -> Self {
+        UseSet(self.0 | other.0)
+    }
+    #[must_use]
+    pub fn intersection(self, other: UseSet) -> Self {
+        UseSet(self.0 & other.0)
+    }
+    #[must_use]
+    pub fn difference(self, other: UseSet) -> Self {
+        UseSet(self.0 & !other.0)
+    }
+    pub fn iter(self) -> impl Iterator<Item = GrantUse> {
+        GrantUse::ALL.iter().copied().filter(move |usage| self.contains(*usage))
+    }
+    /// The level from which on every member reads it.
+    pub fn required_feature_level(self) -> FeatureLevel {
+        match self.iter().max() {
+            None | Some(GrantUse::Encrypt | GrantUse::Decrypt) => FeatureLevel::FIRST,
+            Some(GrantUse::Sign | GrantUse::Verify) => FeatureLevel::KEY_LIFECYCLE,
+            Some(GrantUse::Reencrypt | GrantUse::Administer) => FeatureLevel::TEAMS,
+            Some(_) => FeatureLevel::OBJECTS,
+        }
+    }
+}
+
+impl FromIterator<GrantUse> for UseSet {
+    fn from_iter<I: IntoIterator<Item = GrantUse>>(uses: I) -> Self {
+        UseSet(uses.into_iter().fold(0, |bits, usage| bits | 1 << usage as u8))
+    }
+}
+
+/// Which keys of a tenant a grant covers, future ones too.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeySelector {
+    All,
+    Key(Segment),
+    /// The keys whose names begin with this text, or equal it.
+    Prefix(Segment),
+}
+
+impl KeySelector {
+    pub fn matches(&self, key: &Segment) -> bool {
+        match self {
+            KeySelector::All => true,
+            KeySelector::Key(name) => name == key,
+            KeySelector::Prefix(prefix) => key.as_str().starts_with(prefix.as_str()),
+        }
+    }
+}
+
+impl fmt::Display for KeySelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            KeySelector::All => f.write_str("*"),
+            KeySelector::Key(name) => name.fmt(f),
+            KeySelector::Prefix(prefix) => write!(f, "{prefix}*"),
+        }
+    }
+}
+
+impl Canonical for KeySelector {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            KeySelector::All => _ = w.u8(0),
+            KeySelector::Key(name) => name.write(w.u8(1)),
+            KeySelector::Prefix(prefix) => prefix.write(w.u8(2)),
+        }
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        match r.u8()? {
+            0 => Ok(KeySelector::All),
+            1 => Segment::read(r).map(KeySelector::Key),
+            2 => Segment::read(r).map(KeySelector::Prefix),
+            _ => Err(Malformed::Unknown),
+        }
+    }
+}
+
+/// Rights to some keys of a tenant, or to all its objects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyGrant {
+    pub tenant: Segment,
+    pub keys: KeySelector,
+    pub uses: UseSet,
+}
+
+impl KeyGrant {
+    /// The inverse of [`for_grant_scope`](crate::audit::subject::for_grant_scope).
+    ///
+    /// # Errors
+    /// `BadName`; `BadRequest` if there is no right, or if a right does not fit the resource.
+    pub fn parse(resource: &str, uses: UseSet) -> Result<KeyGrant, InvalidRequest> {
+        if uses.is_empty() {
+            return Err(InvalidRequest::BadRequest("at least one right for every key"));
+        }
+        let (tenant, keys) = parse_resource(resource).map_err(InvalidRequest::BadName)?;
+        if uses.iter().any(|usage| usage.is_for_objects() != keys.is_none()) {
+            return Err(InvalidRequest::BadRequest(
+                "create, use, export and destroy for tenants/{tenant}/objects/*, and the other rights for keys",
+            ));
+        }
+        let keys = keys.unwrap_or(KeySelector::All);
+        if uses.contains(GrantUse::Administer) && keys != KeySelector::All {
+            return Err(InvalidRequest::BadRequest("administer only for a whole tenant: tenants/{tenant}/keys/*"));
+        }
+        Ok(KeyGrant { tenant, keys, uses })
+    }
+
+    pub fn covers_key(&self, name: &KeyName) -> bool {
+        self.tenant == name.tenant && self.keys.matches(&name.key) && !self.is_for_objects()
+    }
+
+    /// Such a grant has [`KeySelector::All`], and no rights to keys.
+    pub fn is_for_objects(&self) -> bool {
+        !self.uses.intersection(UseSet::FOR_OBJECTS).is_empty()
+    }
+
+    pub fn allows(&self, usage: GrantUse) -> bool {
+        self.uses.contains(usage)
+    }
+
+    /// Identifies the grant among those of a grantee.
+    pub fn resource(&self) -> (&Segment, &KeySelector, bool) {
+        (&self.tenant, &self.keys, self.is_for_objects())
+    }
+
+    /// The same resource with other rights. None if `uses` is empty.
+    pub fn with_uses(&self, uses: UseSet) -> Option<KeyGrant> {
+        (!uses.is_empty()).then(|| KeyGrant { uses, ..self.clone() })
+    }
+
+    fn required_feature_level(&self) -> FeatureLevel {
+        match self.keys {
+            KeySelector::Prefix(_) => FeatureLevel::TEAMS,
+            KeySelector::All | KeySelector::Key(_) => self.uses.required_feature_level(),
+        }
+    }
+}
+
+/// The tenant, and its keys; none for its objects.
+fn parse_resource(resource: &str) -> Result<(Segment, Option<KeySelector>), BadName> {
+    let (tenant, rest) = resource.strip_prefix("tenants/").and_then(|rest| rest.split_once('/')).ok_or(BAD_RESOURCE)?;
+    if rest == "objects/*" {
+        return Ok((tenant.parse()?, None));
+    }
+    let key = rest.strip_prefix("keys/").ok_or(BAD_RESOURCE)?;
+    let keys = match key.split_once('*') {
+        None => KeySelector::Key(key.parse()?),
+        Some(("", "")) => KeySelector::All,
+        Some((prefix, "")) => KeySelector::Prefix(prefix.parse()?),
+        Some(_) => return Err(BAD_RESOURCE),
+    };
+    Ok((tenant.parse()?, Some(keys)))
+}
+
+/// The grants of one grantee, in all tenants: plaintext of a record of the grant table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GrantRecord {
+    pub grantee: Grantee,
+    /// 1 to [`GRANTS_MAX`].
+    pub grants: Vec<KeyGrant>,
+}
+
+impl GrantRecord {
+    /// The level from which on every member reads it.
+    pub fn required_feature_level(&self) -> FeatureLevel {
+        let of_grantee = if self.grantee.as_identity().is_some() { FeatureLevel::FIRST } else { FeatureLevel::TEAMS };
+        self.grants.iter().map(KeyGrant::required_feature_level).fold(of_grantee, FeatureLevel::max)
+    }
+
+    fn lowest_format_that_fits(&self) -> u16 {
+        match self.required_feature_level() {
+            FeatureLevel::FIRST => FORMAT,
+            FeatureLevel::TEAMS => FORMAT_OF_TEAMS,
+            _ => FORMAT_WITH_USES,
+        }
+    }
+}
+
+impl Canonical for GrantRecord {
+    fn write(&self, w: &mut Writer) {
+        let format = self.lowest_format_that_fits();
+        w.u16(format);
+        self.grantee.write(w);
+        w.u32(u32::try_from(self.grants.len()).expect("grants are bounded"));
+        for grant in &self.grants {
+            grant.tenant.write(w);
+            grant.keys.write(w);
+            match format {
+                FORMAT => w.bool(grant.allows(GrantUse::Encrypt)).bool(grant.allows(GrantUse::Decrypt)),
+                _ => w.u16(grant.uses.0),
+            };
+        }
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let (format, grantee, count) = (r.u16()?, Grantee::read(r)?, r.u32()? as usize);
+        if count > GRANTS_MAX {
+            return Err(Malformed::Oversize);
+        }
+        let grant = |_| {
+            let (tenant, keys) = (Segment::read(r)?, KeySelector::read(r)?);
+            let uses =
+                if format == FORMAT { UseSet::from_encrypt_decrypt(r.bool()?, r.bool()?) } else { UseSet(r.u16()?) };
+            if uses == uses.iter().collect() { Ok(KeyGrant { tenant, keys, uses }) } else { Err(Malformed::Unknown) }
+        };
+        let record = GrantRecord { grantee, grants: (0..count).map(grant).collect::<Result<_, _>>()? };
+        if record.lowest_format_that_fits() == format { Ok(record) } else { Err(Malformed::Unknown) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::audit::subject::for_grant_scope;
+
+    fn parse(resource: &str, usage: GrantUse) -> Result<KeyGrant, InvalidRequest> {
+        KeyGrant::parse(&format!("tenants/shop/{resource}"), UseSet::from_uses(&[usage]))
+    }
+
+    #[test]
+    fn prefix_covers_the_keys_that_begin_with_it_in_its_tenant() {
+        let grant = parse("keys/orders-*", GrantUse::Reencrypt).unwrap();
+        assert_eq!(for_grant_scope(&grant), "tenants/shop/keys/orders-*");
+        let covers = |name: &str| grant.covers_key(&format!("tenants/{name}").parse().unwrap());
+        assert!(covers("shop/keys/orders-eu") && covers("shop/keys/orders-"));
+        assert!(!covers("shop/keys/orders") && !covers("shop/keys/old-orders-eu") && !covers("bank/keys/orders-eu"));
+    }
+
+    #[test]
+    fn star_is_refused_unless_it_ends_the_key() {
+        for resource in ["keys/a*b", "keys/*b", "keys/a**", "objects/a*", "*"] {
+            assert_eq!(parse(resource, GrantUse::Encrypt), Err(InvalidRequest::BadName(BAD_RESOURCE)), "{resource}");
+        }
+        assert!(KeyGrant::parse("tenants/*/keys/a", UseSet::from_uses(&[GrantUse::Encrypt])).is_err());
+    }
+
+    #[test]
+    fn administer_needs_all_keys_of_a_tenant() {
+        assert!(!parse("keys/*", GrantUse::Administer).unwrap().is_for_objects());
+        assert!(["keys/a", "keys/a*", "objects/*"].iter().all(|part| parse(part, GrantUse::Administer).is_err()));
+    }
+
+    #[test]
+    fn record_has_format_3_only_if_older_releases_cannot_read_it() {
+        let format = |path: &str, resource: &str, usage| {
+            let grantee = format!("spiffe://d{path}").parse().unwrap();
+            let record = GrantRecord { grantee, grants: vec![parse(resource, usage).unwrap()] };
+            assert_eq!(GrantRecord::from_bytes(&record.to_bytes()).as_ref(), Ok(&record));
+            record.to_bytes()[1]
+        };
+        let own = "/claviger/service/a";
+        assert_eq!(format(own, "keys/a", GrantUse::Encrypt), 1);
+        assert_eq!(format(own, "objects/*", GrantUse::DestroyObjects), 2);
+        assert_eq!(format(own, "keys/a*", GrantUse::Encrypt), 3);
+        assert_eq!(format(own, "keys/a", GrantUse::Reencrypt), 3);
+        assert_eq!(format("/ns/a", "keys/a", GrantUse::Encrypt), 3);
+        assert_eq!(format("/ns/*", "keys/a", GrantUse::Encrypt), 3);
+    }
+}
