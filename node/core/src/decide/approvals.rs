@@ -39,6 +39,8 @@ const DONE_MAX: usize = 256;
 /// Calls that wait at the same time: in total, and of one requester.
 const WAITING_MAX: usize = 256;
 const WAITING_OF_ONE_MAX: usize = 16;
+/// Places that only cluster administrators can take. Through a pattern, one team has any number of requesters.
+const WAITING_RESERVED: usize = 64;
 
 const PENDING_APPROVALS: Collection = Collection { table: Table::PendingApproval, tenant: TenantTag([0; 16]) };
 const TICKETS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([0; 16]) };
@@ -85,7 +87,10 @@ pub fn enforce_approvals_and_confirmation<T>(
     if !listed && !sets_policy && !for_holders {
         // Dealing new shares must not wait for a lost security key. But the shares that it discards may be the last that can open
         // the cluster.
-        if request.operation == Operation::BeginResharing && pending_or_agreed_resharing(txn_ctx)?.is_some() {
+        let discards_shares =
+            request.operation == Operation::BeginResharing && pending_or_agreed_resharing(txn_ctx)?.is_some();
+        // `RemoveGrants` never waits, but with `administer` it also removes that person's security keys.
+        if discards_shares || decision.txn.puts.iter().any(|put| put.key == SecurityKeys::record_key()) {
             check_security_key_confirmation(txn_ctx, request)?;
         }
         return Ok(ApprovalVerdict::Proceed(decision));
@@ -152,8 +157,11 @@ fn policy_covers_call(
     let is_implied = operation == Operation::AddGrants
         && policy.requires_approval(Operation::SetRole)
         && !mutation!(AddGrantsNotImplied);
-    let requester = requester.as_identity().filter(|_| is_implied);
-    requester.map_or(Ok(false), |requester| has_role(txn_ctx.view, requester, RoleKind::Administrator))
+    Ok(is_implied && is_cluster_administrator(txn_ctx, requester)?)
+}
+
+fn is_cluster_administrator(txn_ctx: &TxnContext<'_>, caller: &SpiffeId) -> Result<bool, InternalError> {
+    caller.as_identity().map_or(Ok(false), |identity| has_role(txn_ctx.view, identity, RoleKind::Administrator))
 }
 
 /// True if the transaction loosens the policy, whichever call makes it.
@@ -327,7 +335,8 @@ fn pick_approval_to_evict(
             theirs.extend((entry.pending.requester == *requester).then_some((record_key, entry)));
         }
     }
-    if theirs.len() < WAITING_OF_ONE_MAX && waiting < WAITING_MAX {
+    let reserved = if is_cluster_administrator(txn_ctx, requester)? { 0 } else { WAITING_RESERVED };
+    if theirs.len() < WAITING_OF_ONE_MAX && waiting + reserved < WAITING_MAX {
         return Ok(None);
     }
     let unseen = theirs.iter().filter(|(_, entry)| entry.approvals.is_empty());

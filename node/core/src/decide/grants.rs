@@ -17,7 +17,6 @@ use crate::policy::{
 };
 use crate::record::{Collection, Table, TenantTag};
 use crate::spiffe::Grantee;
-use crate::txn::Precondition;
 
 /// Entries of one grantee that a tenant's administrators may fill, so that room is left for other tenants.
 const GRANTS_OF_TENANT_MAX: usize = GRANTS_MAX / 4;
@@ -65,7 +64,7 @@ pub fn add_grants(
         }
         let count_for_objects = |grants: &[KeyGrant]| grants.iter().filter(|grant| grant.is_for_objects()).count();
         if count_for_objects(&after) > count_for_objects(&before) {
-            check_no_objects_in_other_tenant(txn_ctx, &mut draft, &change.grantee, permit.scope())?;
+            check_team_may_give_objects(txn_ctx, &mut draft, &change.grantee, permit.scope())?;
         }
     }
     write_and_finish(txn_ctx, draft, &permit, (&change.grantee, &before, after), metadata, drbg)
@@ -128,33 +127,27 @@ fn write_and_finish<A: Action<On = Segment>>(
     Ok(draft.finish_into_decision(metadata, &outcome.to_bytes(), outcome, drbg))
 }
 
-/// A KMIP client that names no tenant works in the only one where it has rights to objects. A right in a second tenant would stop it, so
-/// one team must not be able to give it to the clients of another.
-fn check_no_objects_in_other_tenant(
+/// A KMIP client that names no tenant works in the only one where it has rights to objects. So a team must not be able to give such a
+/// right to the clients of another: as their second it would stop them, and as their first it would receive their keys. A pattern could
+/// do that to all future clients at once.
+fn check_team_may_give_objects(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     grantee: &Grantee,
     tenant: &Segment,
 ) -> Result<(), Error> {
-    let mut overlapping = read_grants_with_patterns_above(txn_ctx, grantee)?;
-    for above in grantee.with_patterns_above() {
-        draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&above));
-    }
     if let Grantee::Pattern(_) = grantee {
-        draft.add_precondition(Precondition::Members(GRANT_RECORDS, txn_ctx.view.collection_version(&GRANT_RECORDS)));
-        for (record_key, record) in txn_ctx.view.scan_collection(&GRANT_RECORDS, None, usize::MAX) {
-            let record: GrantRecord = txn_ctx.sealed_records().decrypt_and_parse(&record_key, &record)?;
-            overlapping.extend(Some(record).filter(|record| grantee.includes(&record.grantee)));
-        }
-    }
-    if overlapping
-        .iter()
-        .flat_map(|record| &record.grants)
-        .any(|grant| grant.is_for_objects() && grant.tenant != *tenant)
-    {
-        let reason = "these callers have rights to objects in another tenant, and KMIP clients would no longer find theirs: \
-                      name other callers, or ask an administrator of the cluster";
+        let reason =
+            "only an administrator of the cluster gives a pattern its first right to objects: name each KMIP client";
         return Err(InvalidRequest::FailedPrecondition(reason).into());
+    }
+    for record in read_grants_with_patterns_above(txn_ctx, grantee)? {
+        draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&record.grantee));
+        if record.grants.iter().any(|grant| grant.is_for_objects() && grant.tenant != *tenant) {
+            let reason = "this caller has rights to objects in another tenant, and as a KMIP client would no longer find its own: \
+                          name another caller, or ask an administrator of the cluster";
+            return Err(InvalidRequest::FailedPrecondition(reason).into());
+        }
     }
     Ok(())
 }

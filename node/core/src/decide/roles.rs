@@ -13,8 +13,8 @@ use crate::error::{Error, InternalError, InvalidRequest};
 use crate::member_list::Custodians;
 use crate::name::{Identity, KeyHash};
 use crate::policy::{
-    Action, AllowCertificate, DeleteRole, DeniedRecord, DenyCertificate, GrantRecord, KeyGrant, Operation, Permit,
-    RoleBinding, RoleKind, RoleSet, SetRole, UseSet,
+    Action, AllowCertificate, DeleteRole, DeniedRecord, DenyCertificate, GrantRecord, KeyGrant, Permit, RoleBinding,
+    RoleKind, RoleSet, SetRole, UseSet,
 };
 use crate::record::{Collection, RecordKey, RecordView, Table, TenantTag, Version};
 use crate::sealed_records;
@@ -162,13 +162,10 @@ pub(super) fn write_roles_and_grants<A: Action>(
         remove_security_keys_of_former_admin(txn_ctx.view, draft, identity)?;
     }
     let record_key = RoleBinding::record_key(identity);
-    if roles.is_empty() {
-        draft.delete(record_key);
-    } else if roles != roles_before || A::OPERATION == Operation::SetRole {
-        // `SetRole` answers with its own revision as that of the role, so it always writes.
-        draft.put_clear(record_key, &RoleBinding { identity: identity.clone(), roles });
-    } else {
-        draft.require_unchanged(&record_key);
+    // Written even if it is unchanged: the revision of a role must rise when its last grant is deleted.
+    match roles.is_empty() {
+        true => draft.delete(record_key),
+        false => draft.put_clear(record_key, &RoleBinding { identity: identity.clone(), roles }),
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use crate::approval::ApprovalPolicy;
 use crate::decide::test_cluster::{ADMIN, TestCluster, USER, metadata_with_idempotency_key, test_caller};
 use crate::decide::{
     ApprovalVerdict, AuditableName, CallerRoles, ChangeRequest, RoleDeletion, add_security_key, delete_role,
-    enforce_approvals_and_confirmation, list_auditable_names, read_security_keys, set_role,
+    empty_decision, enforce_approvals_and_confirmation, list_auditable_names, read_security_keys, set_role,
 };
 use crate::error::ConfirmationRefused;
 use crate::feature_level::FeatureLevel;
@@ -13,6 +13,7 @@ use crate::policy::action::*;
 use crate::policy::{Cluster, Operation, RoleSet};
 use crate::record::RecordKey;
 use crate::security_key::{SecurityKeys, samples};
+use crate::txn::Txn;
 
 const TINA: &str = "spiffe://example.org/claviger/operator/tina";
 const BEN: &str = "spiffe://example.org/claviger/operator/ben";
@@ -87,17 +88,22 @@ impl TestCluster {
         self.try_permit_for::<A>(who, on).is_ok()
     }
 
-    /// Runs the checks of approvals and security keys on a grant. True if it must wait.
-    fn grant_waits(&mut self, by: &str) -> Result<bool, Error> {
-        let (decision, mut drbg) = (self.decide_grant(by, POD, "shop/keys/a=decrypt")?, self.fork_drbg());
-        let idempotency_key = metadata_with_idempotency_key(1, "grant").request;
+    /// Runs the checks of approvals and security keys on a transaction, or on an empty one.
+    fn check_call(&mut self, by: &str, operation: Operation, txn: Option<Txn>) -> Result<ApprovalVerdict<()>, Error> {
+        let (mut drbg, idempotency_key) = (self.fork_drbg(), metadata_with_idempotency_key(1, "call").request);
+        let empty = empty_decision(&self.txn_ctx(), &self.admin_permit::<GetCaller>(Cluster), &mut drbg);
         let request = ChangeRequest {
             requester: &by.parse().unwrap(),
-            operation: Operation::AddGrants,
+            operation,
             idempotency_key: idempotency_key.as_ref(),
             confirmation: None,
         };
-        let verdict = enforce_approvals_and_confirmation(&self.txn_ctx(), &request, decision, &mut drbg)?;
+        let decision = txn.map_or(empty, |txn| Decision { txn, outcome: () });
+        enforce_approvals_and_confirmation(&self.txn_ctx(), &request, decision, &mut drbg)
+    }
+
+    fn grant_waits(&mut self, by: &str) -> Result<bool, Error> {
+        let verdict = self.check_call(by, Operation::AddGrants, None)?;
         Ok(matches!(verdict, ApprovalVerdict::NeedsApproval(_, InvalidRequest::Unapproved(2, _))))
     }
 }
@@ -230,15 +236,44 @@ fn tenant_administrator_fills_a_quarter_of_a_grantee() {
 }
 
 #[test]
-fn team_cannot_give_a_second_tenant_of_objects_to_the_clients_of_another() {
-    for (first, second) in [(POD, POD), (POD, PODS), (PODS, POD), (PODS, "spiffe://example.org/ns/*")] {
+fn team_cannot_give_rights_to_objects_to_the_clients_of_another() {
+    for central in [POD, PODS] {
         let mut cluster = TestCluster::with_teams();
-        cluster.grant(TINA, first, "shop/objects/*=create").unwrap();
-        assert!(is_failed_precondition(cluster.grant(BEN, second, "bank/objects/*=create")), "{first} {second}");
-        cluster.grant(BEN, "spiffe://example.org/ns/bank/*", "bank/objects/*=create").unwrap();
-        cluster.grant(TINA, second.replace("ns/*", "ns/shop/db").as_str(), "shop/objects/*=use").unwrap();
-        cluster.grant(ADMIN, second, "bank/objects/*=create").unwrap();
+        assert!(is_failed_precondition(cluster.grant(BEN, PODS, "bank/objects/*=create")));
+        cluster.grant(ADMIN, central, "shop/objects/*=create").unwrap();
+        assert!(is_failed_precondition(cluster.grant(BEN, POD, "bank/objects/*=create")), "{central}");
+        cluster.grant(BEN, "spiffe://example.org/ns/bank/sa/db", "bank/objects/*=create").unwrap();
+        for grantee in [central, POD] {
+            cluster.grant(TINA, grantee, "shop/objects/*=use").unwrap();
+        }
+        cluster.grant(ADMIN, POD, "bank/objects/*=create").unwrap();
     }
+}
+
+#[test]
+fn revision_of_a_role_rises_when_its_last_grant_is_removed() {
+    let mut cluster = TestCluster::with_teams();
+    let kinds = RoleSet::from_kinds(&[RoleKind::Auditor, RoleKind::KeyUser]);
+    let role = CallerRoles { grantee: USER.parse().unwrap(), kinds, grants: vec![parse_grant("shop/keys/a=decrypt")] };
+    let (mut drbg, permit) = (cluster.fork_drbg(), cluster.admin_permit(Cluster));
+    let decision = set_role(&cluster.txn_ctx(), permit, role.clone(), TxnMetadata::default(), &mut drbg).unwrap();
+    let before = cluster.apply(&decision.txn).unwrap();
+    cluster.revoke(TINA, USER, "shop/keys/a=decrypt").unwrap();
+    let (_, after) = crate::decide::read_roles_and_grants(&cluster.txn_ctx(), &role.grantee).unwrap().unwrap();
+    assert!(after > before, "a SetRole that expects the old revision would give the right back");
+}
+
+#[test]
+fn pods_cannot_take_all_places_for_calls_that_wait() {
+    let mut cluster = TestCluster::with_teams();
+    let policy = ApprovalPolicy::new(2, vec![Operation::UpdateKey]).unwrap();
+    cluster.put_clear(RecordKey::singleton(Table::ApprovalPolicy), policy.to_bytes());
+    let mut is_stored = |by: &str| match cluster.check_call(by, Operation::UpdateKey, None) {
+        Ok(ApprovalVerdict::NeedsApproval(txn, _)) => cluster.apply(&txn).is_ok(),
+        _ => false,
+    };
+    assert_eq!((0..300).take_while(|n| is_stored(&format!("{POD}{n}"))).count(), 192);
+    assert!(is_stored(ADMIN));
 }
 
 #[test]
@@ -315,6 +350,11 @@ fn tenant_administrator_needs_a_security_key_and_loses_it_with_the_right() {
         add_security_key(&cluster.txn_ctx(), cluster.admin_permit(Cluster), new, TxnMetadata::default(), &mut drbg);
     cluster.apply(&added.unwrap().txn).unwrap();
     assert_eq!(cluster.grant_waits(TINA), Err(InvalidRequest::Unconfirmed.into()));
+    let (change, permit) = (change_of(TINA, "shop/keys/*=administer"), cluster.admin_permit("shop".parse().unwrap()));
+    let removal = remove_grants(&cluster.txn_ctx(), permit, &change, TxnMetadata::default(), &mut drbg).unwrap();
+    let unconfirmed = cluster.check_call(ADMIN, Operation::RemoveGrants, Some(removal.txn)).err();
+    assert_eq!(unconfirmed, Some(ConfirmationRefused::NoKey.into()));
+    assert!(cluster.check_call(ADMIN, Operation::RemoveGrants, None).is_ok(), "other rights are taken without a key");
     cluster.grant(ADMIN, TINA, "bank/keys/*=administer").unwrap();
     for (tenant, keys_left) in [("shop", 1), ("bank", 0)] {
         cluster.revoke(ADMIN, TINA, &format!("{tenant}/keys/*=administer")).unwrap();
