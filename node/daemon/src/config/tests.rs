@@ -112,6 +112,33 @@ fn config_warns_if_advertised_and_listen_addresses_differ() {
 }
 
 #[test]
+fn trust_domain_of_workloads_may_be_quoted_or_not() {
+    let with =
+        |lines: &str| parse_config(&format!("{GOOD}[tls.workloads]\n{lines}\n[audit]\ncontext = [\"row\"]\n"), &[]);
+    let config = with("\"example.org\" = \"mesh.pem\"").unwrap();
+    assert_eq!(config.tls_workloads["example.org"], Path::new("/etc/mesh.pem"));
+    assert_eq!(with("example.org = \"mesh.pem\"").unwrap(), config);
+    assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
+    for (lines, wanted) in [
+        ("\"spiffe://example.org\" = \"a\"", "wanted a trust domain"),
+        ("\"Example.org\" = \"a\"", "without capitals"),
+        ("\"example.org\" = \"\"", "wanted the path"),
+        ("\"example.org\" = \"a\"\nexample.org = \"b\"", "is set twice"),
+    ] {
+        let message = with(lines).unwrap_err();
+        assert!(message.starts_with("/etc/d.toml:2") && message.contains(wanted), "{message}");
+    }
+}
+
+#[test]
+fn refuses_more_context_names_than_a_record_holds() {
+    for names in ["a,b,c,d,e,f,g,h,i", &"a".repeat(129), "a,,b"] {
+        let message = parse_config(GOOD, &[("CLAVIGERD_AUDIT_CONTEXT", names)]).unwrap_err();
+        assert!(message.contains("audit.context: wanted"), "{message}");
+    }
+}
+
+#[test]
 fn refuses_a_typo_and_suggests_the_right_name() {
     assert_eq!(
         errors_after_replacing("data_dir", "datadir"),

@@ -1,9 +1,10 @@
 //! Verifies the certificates of callers. The authorities in `[tls.clients] ca` may issue any name. Those in `[tls.workloads]` count only
 //! for the workloads of their own trust domain, so that a mesh can never name an administrator, a custodian or a node.
 
-use super::files::{CredentialFileError, file_error, read_authorities};
+use super::files::{CredentialFileError, file_error, read_authorities, read_certificate_chain};
 use crate::config::DaemonConfig;
 use claviger_core::spiffe::WorkloadId;
+use claviger_host::x509::CertificateFields;
 use claviger_server::parse_leaf_certificate;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
@@ -37,19 +38,12 @@ impl CallerVerifier {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
             verifier.map_err(|_| file_error(file, "holds no CA certificate that can be used"))
         };
-        let (clients, peers) = (read_authorities(&config.tls_clients.ca)?, read_authorities(&config.tls_peers.ca)?);
+        let clients = read_authorities(&config.tls_clients.ca)?;
         let (mut workloads, mut subjects) = (BTreeMap::new(), clients.subjects());
         for (domain, file) in &config.tls_workloads {
             let mesh = read_authorities(file)?;
-            for (section, trusted) in [("tls.clients", &clients), ("tls.peers", &peers)] {
-                if have_common_key(&mesh, trusted) {
-                    let message = format!(
-                        "holds an authority that `ca` under [{section}] has too, and that may therefore name more than workloads: \
-                         remove it there, or from [tls.workloads]"
-                    );
-                    return Err(file_error(file, message));
-                }
-            }
+            check_not_trusted_for_more(file, &config.tls_clients.ca, "tls.clients")?;
+            check_not_trusted_for_more(file, &config.tls_peers.ca, "tls.peers")?;
             subjects.extend(mesh.subjects());
             let both = RootCertStore { roots: [&mesh.roots[..], &clients.roots[..]].concat() };
             workloads.insert(domain.clone(), build(Arc::new(both), file)?);
@@ -68,8 +62,24 @@ impl CallerVerifier {
     }
 }
 
-fn have_common_key(one: &RootCertStore, other: &RootCertStore) -> bool {
-    one.roots.iter().any(|a| other.roots.iter().any(|b| a.subject_public_key_info == b.subject_public_key_info))
+/// Refuses a mesh's file if one of its authorities is in `trusted_file` too, or was issued by one there. The mesh could then issue any
+/// name, and its line in the configuration would only seem to limit it.
+fn check_not_trusted_for_more(file: &Path, trusted_file: &Path, section: &str) -> Result<(), CredentialFileError> {
+    let (mesh, trusted) = (read_certificate_chain(file)?, read_certificate_chain(trusted_file)?);
+    let trusted: Vec<_> = trusted.iter().filter_map(|der| CertificateFields::from_der(der)).collect();
+    for authority in mesh.iter().filter_map(|der| CertificateFields::from_der(der)) {
+        // Two unrelated roots may have the same name.
+        let issuer = Some(authority.issuer()).filter(|issuer| *issuer != authority.subject());
+        let is_same = trusted.iter().any(|other| other.public_key_info() == authority.public_key_info());
+        if is_same || trusted.iter().any(|other| Some(other.subject()) == issuer) {
+            let message = format!(
+                "holds an authority that `ca` under [{section}] trusts too, itself or through its issuer, so it could name more than \
+                 workloads: use another authority there, or remove this file from [tls.workloads]"
+            );
+            return Err(file_error(file, message));
+        }
+    }
+    Ok(())
 }
 
 impl ClientCertVerifier for CallerVerifier {

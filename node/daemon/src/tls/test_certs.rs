@@ -35,6 +35,14 @@ impl TestAuthority {
         TestAuthority { pem, issuer: Issuer::new(params, key) }
     }
 
+    /// The certificate of an authority below this one, in PEM.
+    pub(crate) fn issue_intermediate(&self) -> String {
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "intermediate");
+        params.signed_by(&KeyPair::generate().unwrap(), &self.issuer).unwrap().pem()
+    }
+
     pub(crate) fn issue(&self, spec: &CertificateSpec<'_>) -> IssuedCertificate {
         let key = if spec.ed25519 { KeyPair::generate_for(&PKCS_ED25519) } else { KeyPair::generate() }.unwrap();
         self.issue_for_key(spec, key)

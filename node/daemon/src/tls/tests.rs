@@ -204,3 +204,35 @@ fn refuses_missing_malformed_or_world_readable_slot_keys() {
     fs::set_permissions(slot, fs::Permissions::from_mode(0o644)).unwrap();
     assert!(read_static_slot_key(slot).err().unwrap().message.contains("other users"));
 }
+
+#[test]
+fn authority_of_a_mesh_counts_only_for_the_workloads_of_its_domain() {
+    let folder = tempfile::tempdir().unwrap();
+    let [callers, peers, mesh] = std::array::from_fn(|_| TestAuthority::new());
+    let mut config = set_up_node_folder(folder.path(), 1, &callers, &peers);
+    let file = folder.path().join("mesh.pem");
+    config.tls_workloads.insert("acme.example".into(), file.clone());
+    let load_with = |pem: &str| {
+        write_private_file(&file, pem);
+        TlsCredentials::load(&config, MachineClock.now())
+    };
+    let credentials = load_with(&mesh.pem).unwrap();
+    let accepts = |authority: &TestAuthority, uris: &[&str]| {
+        let leaf = authority.issue(&CertificateSpec { uris, ed25519: false, expired: false });
+        credentials.accepts_chain(ListenerKind::Clients, &[leaf.der.into()])
+    };
+    let (pod, root) = ("spiffe://acme.example/ns/shop/sa/api", "spiffe://acme.example/claviger/operator/root");
+    assert!(accepts(&mesh, &[pod]) && accepts(&callers, &[pod]) && accepts(&callers, &[root]));
+    for uris in [&[root][..], &[NODE], &[pod, root], &[], &["spiffe://other.example/ns/shop/sa/api"]] {
+        assert!(!accepts(&mesh, uris), "{uris:?}");
+    }
+    for (pem, section) in [(&callers.pem, "clients"), (&callers.issue_intermediate(), "clients"), (&peers.pem, "peers")]
+    {
+        let message =
+            load_with(&format!("{}{pem}", mesh.pem)).err().expect("the mesh could issue any name").to_string();
+        assert!(
+            message.contains(&format!("mesh.pem: holds an authority that `ca` under [tls.{section}]")),
+            "{message}"
+        );
+    }
+}
