@@ -23,11 +23,11 @@ use hyper::{
     Method, StatusCode,
     header::{CONTENT_TYPE, HeaderValue},
 };
-use rustls::ServerConfig;
+use rustls::{CertificateError, ServerConfig};
 use std::{
     future::{Ready, ready},
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::{Arc, Once},
     task::{Context, Poll},
@@ -82,6 +82,10 @@ pub async fn wait_for_stop(mut stop: StopSignal) {
 /// Returns the reason if a connection must be closed now. `I` describes its other end.
 pub type CloseReasonFn<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
 
+/// Builds, from the leaf certificate in DER and the client's address, the value that handlers find in a request's
+/// extensions. None refuses the connection.
+pub type AdmitFn<I> = dyn Fn(Bytes, IpAddr) -> Option<I> + Send + Sync;
+
 /// Settings of a listener. `I` is what gRPC handlers learn about the certificate of a connection.
 pub struct ListenerConfig<I> {
     pub tls: Arc<LiveTls>,
@@ -91,9 +95,9 @@ pub struct ListenerConfig<I> {
     pub protocol: &'static [u8],
     /// While this service is not healthy, connections are closed before their handshake.
     pub only_while_healthy: Option<Arc<Service>>,
-    /// Builds, from the leaf certificate in DER, the value that handlers find in a request's extensions. None refuses
-    /// the connection.
-    pub admit: Box<dyn Fn(Bytes) -> Option<I> + Send + Sync>,
+    /// The service whose audit log records refused certificates, if any.
+    pub audit_refusals_in: Option<Arc<Service>>,
+    pub admit: Box<AdmitFn<I>>,
     /// Decides whether to close a connection. Not called in its first moments, so that callers learn why their calls
     /// are refused.
     pub close_reason: Box<CloseReasonFn<I>>,
@@ -215,8 +219,8 @@ async fn run_accept_loop<I: Send + 'static>(
             () = &mut stopped => return,
             () = handshakes.reap_finished_task() => {}
             next = listener.accept() => match next {
-                Ok((stream, _)) => {
-                    let work = handshake_and_admit(stream, listener_config.clone(), connection_limit.clone(), warnings.clone(), verified_tx.clone());
+                Ok((stream, from)) => {
+                    let work = handshake_and_admit(stream, from.ip(), listener_config.clone(), connection_limit.clone(), warnings.clone(), verified_tx.clone());
                     handshakes.spawn_evicting_oldest(listener_config.limits.handshakes, work);
                 }
                 Err(e) if is_per_connection_error(&e) => {}
@@ -238,6 +242,7 @@ fn is_per_connection_error(e: &io::Error) -> bool {
 /// Takes a new connection through its handshake. A failed handshake ends the connection, and is counted.
 async fn handshake_and_admit<I>(
     stream: TcpStream,
+    address: IpAddr,
     listener_config: Arc<ListenerConfig<I>>,
     connection_limit: Arc<ConnectionLimit>,
     warnings: Arc<ExpiryWarnings>,
@@ -250,9 +255,10 @@ async fn handshake_and_admit<I>(
         (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.guard_counting_failed_handshake());
     let (tls, port) = (&listener_config.tls, listener_config.port);
     let generation = tls.reload_generation();
-    let Ok(Ok(stream)) = tokio::time::timeout(limit, accept_tls(stream, tls.credentials().server_config(port))).await
-    else {
-        return;
+    let stream = match tokio::time::timeout(limit, accept_tls(stream, tls.credentials().server_config(port))).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return audit_if_certificate_refused(&listener_config, address, &error),
+        Err(_) => return,
     };
     if stream.get_ref().1.alpn_protocol().unwrap_or(NO_ALPN) != listener_config.protocol {
         return;
@@ -272,11 +278,23 @@ async fn handshake_and_admit<I>(
     };
     let chain = ProvenChain::new(stream.get_ref().1, tls.clone(), port, generation);
     if let Some(connection) =
-        VerifiedConnection::new(stream, listener_config, permit, (leaf, chain), cert_info.expires_at)
+        VerifiedConnection::new(stream, listener_config, permit, (leaf, chain, address), cert_info.expires_at)
     {
         handshake.mark_succeeded();
         // The send fails only if gRPC has stopped.
         let _ = verified_tx.send(connection).await;
+    }
+}
+
+/// A client that shows no certificate, such as a port scanner or a load balancer's probe, gets no record.
+fn audit_if_certificate_refused<I>(listener_config: &ListenerConfig<I>, address: IpAddr, error: &io::Error) {
+    let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+    if let (Some(service), Some(rustls::Error::InvalidCertificate(why))) = (&listener_config.audit_refusals_in, cause) {
+        let expired_at = match why {
+            CertificateError::ExpiredContext { not_after, .. } => Some(UnixMs(not_after.as_secs() * 1_000)),
+            _ => None,
+        };
+        service.audit_refused_certificate(address, expired_at);
     }
 }
 
@@ -329,10 +347,10 @@ impl<I> VerifiedConnection<I> {
         stream: TlsStream<TcpStream>,
         listener_config: Arc<ListenerConfig<I>>,
         permit: ConnectionPermit,
-        (leaf, chain): (Bytes, ProvenChain),
+        (leaf, chain, address): (Bytes, ProvenChain, IpAddr),
         expires_at: UnixMs,
     ) -> Option<VerifiedConnection<I>> {
-        let info = (listener_config.admit)(leaf)?;
+        let info = (listener_config.admit)(leaf, address)?;
         let counted = GaugeGuard::new(&listener_config.traffic.connections);
         let since = Instant::now();
         Some(VerifiedConnection {

@@ -215,6 +215,7 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
         strict_audit: config.strict_audit,
         audit_retention: (config.audit_keep_days > 0)
             .then(|| Duration::from_secs(config.audit_keep_days * DAY_SECONDS)),
+        audit_context: config.audit_context.clone(),
         reflection: config.listen.reflection,
         process_id: std::process::id(),
         period_min: NodeConfig::PERIOD_MIN,
@@ -394,7 +395,8 @@ fn caller_listener_config(
         port,
         protocol: listen::NO_ALPN,
         only_while_healthy: None,
-        admit: Box::new(|leaf| Some(ClientConnection::from_certificate(Some(&leaf)))),
+        audit_refusals_in: Some(node.service().clone()),
+        admit: Box::new(|leaf, address| Some(ClientConnection::from_certificate_and_address(&leaf, address))),
         close_reason: Box::new(move |caller| match caller.send_tracker().is_client_stalled() {
             true => Some("the client does not read its answers"),
             false => roles.is_certificate_denied(caller).then_some("the certificate of this connection is denied"),
@@ -420,7 +422,8 @@ fn spawn_peer_listener(
         port: ListenerKind::Peers,
         protocol: peer_framing::PROTOCOL,
         only_while_healthy: None,
-        admit: Box::new(move |leaf| parse_peer_certificate(&leaf, &domain).ok()),
+        audit_refusals_in: None,
+        admit: Box::new(move |leaf, _| parse_peer_certificate(&leaf, &domain).ok()),
         close_reason: Box::new(move |peer: &PeerCertificate| {
             members.is_key_of_retired_member(&peer.key).then_some("the node of this connection has left the cluster")
         }),

@@ -8,19 +8,21 @@ mod crypto;
 pub mod fuzz;
 mod keys;
 mod names;
-mod unimplemented;
+mod router;
 
 #[allow(clippy::all, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("google.cloud.kms.v1");
 }
 
+use claviger_core::audit::OutcomeCode;
+use claviger_core::policy::Operation;
 use claviger_server::service::Service;
 use claviger_server::{ServiceError, Session};
+use router::{IAM, KMS, LOCATIONS, OPERATIONS, Router};
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-use unimplemented::{IAM, KMS, LOCATIONS, OPERATIONS, UnimplementedHints};
 use v1::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
 
 /// The longest request has 64 KiB each of ciphertext and additional data.
@@ -30,44 +32,54 @@ type CallResult<T> = Result<T, ServiceError>;
 
 /// Adds Google's service to the routes of the callers' listener.
 pub fn add_routes(routes: Routes, service: Arc<Service>) -> Routes {
-    let server = KeyManagementServiceServer::new(GoogleApi(service)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let server = KeyManagementServiceServer::new(GoogleApi).max_decoding_message_size(MESSAGE_BYTES_MAX);
     routes
-        .add_service(UnimplementedHints::<KMS>(server.clone()))
-        .add_service(UnimplementedHints::<IAM>(server.clone()))
-        .add_service(UnimplementedHints::<LOCATIONS>(server.clone()))
-        .add_service(UnimplementedHints::<OPERATIONS>(server))
+        .add_service(Router::<KMS>(server.clone(), service.clone()))
+        .add_service(Router::<IAM>(server.clone(), service.clone()))
+        .add_service(Router::<LOCATIONS>(server.clone(), service.clone()))
+        .add_service(Router::<OPERATIONS>(server, service))
 }
 
-struct GoogleApi(Arc<Service>);
+struct GoogleApi;
 
+/// Each line ends with the operation under which a refusal is recorded if the request does not reach the service.
 macro_rules! rpcs {
-    ($($module:ident::$rpc:ident($request:ident) -> $response:ident;)+) => {
+    ($($module:ident::$rpc:ident($request:ident) -> $response:ident, $operation:ident;)+) => {
         #[tonic::async_trait]
         impl KeyManagementService for GoogleApi {$(
             async fn $rpc(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 let (_, mut extensions, req) = request.into_parts();
-                let session = Session { service: self.0.clone(), connection: extensions.remove().unwrap_or_default() };
-                Ok(Response::new($module::$rpc(&session, req).await?))
+                let session: Arc<Session> = extensions.remove().expect("the router adds it to every request");
+                let answer = $module::$rpc(&session, req).await;
+                respond(&session, Operation::$operation, answer).await
             }
         )+}
     };
 }
 
+async fn respond<T>(session: &Session, operation: Operation, answer: CallResult<T>) -> Result<Response<T>, Status> {
+    if let Err(failed) = &answer {
+        let outcome = OutcomeCode::from_result::<()>(&Err(failed.error.clone()));
+        session.audit_refusal_unless_recorded(Some(operation), outcome).await;
+    }
+    Ok(Response::new(answer?))
+}
+
 rpcs! {
-    crypto::encrypt(EncryptRequest) -> EncryptResponse;
-    crypto::decrypt(DecryptRequest) -> DecryptResponse;
-    crypto::generate_random_bytes(GenerateRandomBytesRequest) -> GenerateRandomBytesResponse;
-    keys::create_key_ring(CreateKeyRingRequest) -> KeyRing;
-    keys::get_key_ring(GetRequest) -> KeyRing;
-    keys::create_crypto_key(CreateCryptoKeyRequest) -> CryptoKey;
-    keys::get_crypto_key(GetRequest) -> CryptoKey;
-    keys::list_crypto_keys(ListRequest) -> ListCryptoKeysResponse;
-    keys::update_crypto_key(UpdateCryptoKeyRequest) -> CryptoKey;
-    keys::create_crypto_key_version(CreateCryptoKeyVersionRequest) -> CryptoKeyVersion;
-    keys::get_crypto_key_version(GetRequest) -> CryptoKeyVersion;
-    keys::list_crypto_key_versions(ListRequest) -> ListCryptoKeyVersionsResponse;
-    keys::update_crypto_key_primary_version(UpdateCryptoKeyPrimaryVersionRequest) -> CryptoKey;
-    keys::update_crypto_key_version(UpdateCryptoKeyVersionRequest) -> CryptoKeyVersion;
-    keys::destroy_crypto_key_version(GetRequest) -> CryptoKeyVersion;
-    keys::restore_crypto_key_version(GetRequest) -> CryptoKeyVersion;
+    crypto::encrypt(EncryptRequest) -> EncryptResponse, Encrypt;
+    crypto::decrypt(DecryptRequest) -> DecryptResponse, Decrypt;
+    crypto::generate_random_bytes(GenerateRandomBytesRequest) -> GenerateRandomBytesResponse, GenerateRandomBytes;
+    keys::create_key_ring(CreateKeyRingRequest) -> KeyRing, GetTenant;
+    keys::get_key_ring(GetRequest) -> KeyRing, GetTenant;
+    keys::create_crypto_key(CreateCryptoKeyRequest) -> CryptoKey, CreateKey;
+    keys::get_crypto_key(GetRequest) -> CryptoKey, GetKey;
+    keys::list_crypto_keys(ListRequest) -> ListCryptoKeysResponse, ListKeys;
+    keys::update_crypto_key(UpdateCryptoKeyRequest) -> CryptoKey, UpdateKey;
+    keys::create_crypto_key_version(CreateCryptoKeyVersionRequest) -> CryptoKeyVersion, RotateKey;
+    keys::get_crypto_key_version(GetRequest) -> CryptoKeyVersion, GetKey;
+    keys::list_crypto_key_versions(ListRequest) -> ListCryptoKeyVersionsResponse, GetKey;
+    keys::update_crypto_key_primary_version(UpdateCryptoKeyPrimaryVersionRequest) -> CryptoKey, UpdateKey;
+    keys::update_crypto_key_version(UpdateCryptoKeyVersionRequest) -> CryptoKeyVersion, UpdateKey;
+    keys::destroy_crypto_key_version(GetRequest) -> CryptoKeyVersion, DestroyKeyVersion;
+    keys::restore_crypto_key_version(GetRequest) -> CryptoKeyVersion, RestoreKeyVersion;
 }

@@ -16,5 +16,5 @@ mod tags;
 pub mod ttlv;
 
 pub use failure::KmipFailure;
-pub use message::{encode_refusal, handle_request, request_body_length};
+pub use message::{encode_refusal, handle_request, refuse_unreadable_request, request_body_length};
 pub use tags::Tag;

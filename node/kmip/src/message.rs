@@ -4,6 +4,8 @@ use crate::failure::{KmipFailure, Result, ResultReason};
 use crate::operations::{BatchContext, KmipOperation};
 use crate::tags::Tag;
 use crate::ttlv::{HEAD_BYTES, TtlvItem, parse_head};
+use claviger_core::audit::OutcomeCode;
+use claviger_core::error::InvalidRequestKind;
 use claviger_server::Session;
 use std::collections::BTreeSet;
 
@@ -28,11 +30,27 @@ pub fn encode_refusal(session: &Session, failure: KmipFailure) -> Vec<u8> {
     encode_response(session, 0, vec![response_batch_item(None, Err(failure))])
 }
 
+/// As [`encode_refusal`], and writes an audit record.
+pub async fn refuse_unreadable_request(session: &Session, failure: KmipFailure) -> Vec<u8> {
+    audit_refusal(session, None, &failure).await;
+    encode_refusal(session, failure)
+}
+
+/// Records that a batch item or a whole request is refused, unless the service has done that already.
+async fn audit_refusal(session: &Session, item: Option<&TtlvItem>, failure: &KmipFailure) {
+    let operation = item.and_then(KmipOperation::from_batch_item).and_then(KmipOperation::to_service_operation);
+    let kind = match failure.reason {
+        ResultReason::ItemNotFound => InvalidRequestKind::NotFound,
+        _ => InvalidRequestKind::BadRequest,
+    };
+    session.audit_refusal_unless_recorded(operation, OutcomeCode::Refused(kind)).await;
+}
+
 /// Carries out a request, and returns the response.
 pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
     let message = match TtlvItem::decode(bytes) {
         Ok(message) => message,
-        Err(failure) => return encode_refusal(session, failure),
+        Err(failure) => return refuse_unreadable_request(session, failure).await,
     };
     let minor = parse_protocol_version(&message)
         .map_or(0, |(major, minor)| if major == 1 { minor.min(MINOR_MAX) } else { MINOR_MAX });
@@ -41,13 +59,21 @@ pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
     };
     let request = match session.caller().map_err(KmipFailure::from).and_then(|_| RequestOptions::parse(&message)) {
         Ok(request) => request,
-        Err(failure) => return fail(failure),
+        Err(failure) => {
+            audit_refusal(session, message.find_field(Tag::BatchItem), &failure).await;
+            return fail(failure);
+        }
     };
-    let (mut batch, mut outcomes) =
-        (BatchContext { session, minor, user: request.user, placeholder: None }, Vec::new());
+    let (mut placeholder, mut outcomes) = (None, Vec::new());
     let too_large = || ResultReason::ResponseTooLarge.with_message("the response is too large");
     for item in message.fields_with_tag(Tag::BatchItem) {
+        let session = &session.for_request(None);
+        let mut batch = BatchContext { session, minor, user: request.user, placeholder };
         let result = Box::pin(batch.run_batch_item(item)).await;
+        placeholder = batch.placeholder;
+        if let Err(failure) = &result {
+            audit_refusal(session, Some(item), failure).await;
+        }
         let stops = result.is_err() && !request.continues_after_failure;
         outcomes.push(response_batch_item(Some(item), result));
         if stops {

@@ -9,6 +9,7 @@ use crate::{crypto, locate, managed_object};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::ObjectId;
 use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord};
+use claviger_core::policy::Operation;
 use claviger_server::service::{NewObjectRequest, RequestContext};
 use claviger_server::{Session, call};
 
@@ -33,6 +34,26 @@ impl KmipOperation {
     pub fn from_batch_item(batch_item: &TtlvItem) -> Option<KmipOperation> {
         let number = batch_item.find_field(Tag::Operation)?.as_enumeration().ok()?;
         OPERATIONS.iter().map(|(operation, _)| *operation).find(|operation| *operation as u32 == number)
+    }
+
+    /// The call of the service that carries it out, if there is one.
+    pub fn to_service_operation(self) -> Option<Operation> {
+        Some(match self {
+            Self::Create => Operation::CreateObject,
+            Self::Register => Operation::RegisterObject,
+            Self::Locate => Operation::ListObjects,
+            Self::Get => Operation::ExportObject,
+            Self::GetAttributes | Self::GetAttributeList => Operation::GetObject,
+            Self::AddAttribute | Self::ModifyAttribute | Self::DeleteAttribute => Operation::UpdateObject,
+            Self::Activate => Operation::ActivateObject,
+            Self::Revoke => Operation::RevokeObject,
+            Self::Destroy => Operation::DestroyObject,
+            Self::Encrypt => Operation::EncryptRaw,
+            Self::Decrypt => Operation::DecryptRaw,
+            Self::Mac | Self::MacVerify => Operation::MacRaw,
+            Self::RngRetrieve => Operation::GenerateRandomBytes,
+            Self::Query | Self::DiscoverVersions | Self::Hash => return None,
+        })
     }
 }
 

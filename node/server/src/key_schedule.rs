@@ -9,7 +9,7 @@ use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::key::{DAY_MS, KeyRecord};
 use claviger_core::mutation;
 use claviger_core::object::ObjectPath;
-use claviger_core::policy::{Operation, Unauthenticated};
+use claviger_core::policy::Operation;
 use claviger_core::secret::SecretBytes;
 use claviger_core::time::UnixMs;
 use claviger_core::txn::Txn;
@@ -218,7 +218,7 @@ async fn commit_scheduled_change(
         ScheduledChange::Destruction(key, _) => (Operation::DestroyKeyVersion, key.name.to_string()),
         ScheduledChange::Object(path) => (Operation::DestroyObject, path.to_string()),
     };
-    let ctx = service.begin_request(Err(Unauthenticated::NoCertificate), operation).without_audit_on_drop();
+    let ctx = service.begin_request_for_certificate(None, operation).without_audit_on_drop();
     ctx.set_audit_subject(subject);
     if let ScheduledChange::Destruction(_, number) = due {
         ctx.set_audit_details(vec![subject::for_key_version(Some(number))]);

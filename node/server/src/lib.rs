@@ -6,6 +6,7 @@ mod api;
 mod audit;
 mod authorizer;
 mod background;
+mod call_origin;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;
@@ -24,9 +25,14 @@ mod test_cluster;
 pub mod unsealer;
 
 pub use api::{ClientConnection, REQUEST_STREAMS, RESPONSE_STREAMS, SendGuard, SendKind, SendTracker};
-pub use audit::AuditLogFailed;
+pub use audit::{
+    AuditBatch, AuditCursor, AuditFeed, AuditLogFailed, AuditManager, NamedRecord, ReadAuditRequest, ReadStart,
+};
 pub use authorizer::{LeafCertificate, parse_leaf_certificate};
-pub use key_cache::{DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, ReEncryptOutput, VersionedSignature};
+pub use call_origin::REQUEST_ID_HEADER;
+pub use key_cache::{
+    DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, ReEncryptOutput, SignatureEncoding, VersionedSignature,
+};
 pub use metrics::Metrics;
 pub use node::{LedgerEnv, LedgerTimings, Node, NodeConfig, NodeExit, NodeStartFailed, UnsealMethod};
 pub use session::{ServiceError, Session};

@@ -86,6 +86,8 @@ pub struct NodeConfig {
     pub strict_audit: bool,
     /// The minimum time for which audit records are kept. `None` keeps them for ever.
     pub audit_retention: Option<Duration>,
+    /// Names of the context pairs that audit records hold in clear.
+    pub audit_context: Vec<String>,
     /// True if gRPC reflection is served.
     pub reflection: bool,
     /// The release, for status answers.
@@ -205,6 +207,7 @@ impl Node {
             metrics: Metrics::new(env.clock.now()),
             workers: WorkerPool::new(),
             feature_level_wanted: Arc::default(),
+            reached_teams_level: AtomicBool::new(false),
             has_older_members: AtomicBool::new(false),
             snapshot_exports: Arc::default(),
             streams: CallerLimit::for_streams(),
@@ -242,6 +245,10 @@ impl Node {
 
     pub fn unsealer(&self) -> &Arc<Unsealer> {
         &self.unsealer
+    }
+
+    pub fn audit(&self) -> &Arc<AuditManager> {
+        &self.audit
     }
 
     pub fn membership(&self) -> &Arc<Membership> {

@@ -2,11 +2,14 @@
 //! as for every caller.
 
 use crate::api::ClientConnection;
+use crate::call_origin::CallOrigin;
 use crate::service::{RequestContext, Service};
+use claviger_core::audit::OutcomeCode;
 use claviger_core::error::Error;
 use claviger_core::policy::{Caller, NodeSealState, Operation};
 use claviger_core::time::UnixMs;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Makes one call for a [`Session`], and writes its audit record before it yields the answer.
 ///
@@ -14,31 +17,58 @@ use std::sync::Arc;
 #[macro_export]
 macro_rules! call {
     ($session:expr, $operation:ident, |$service:ident, $ctx:ident| $work:expr) => {{
-        let ($service, begun) = $session.begin_request(::claviger_core::policy::Operation::$operation);
+        let session: &$crate::Session = $session;
+        let ($service, begun) = session.begin_request(::claviger_core::policy::Operation::$operation);
         let answer = async {
             let $ctx = begun.authenticated()?;
             $work
         };
         let answer = answer.await;
-        begun.finish(answer).await
+        session.finish_request(begun, answer).await
     }};
 }
 
-/// The service, and the client of one connection.
-#[derive(Clone)]
+/// The service, and the client of one connection or of one request.
 pub struct Session {
     pub service: Arc<Service>,
     pub connection: ClientConnection,
+    origin: CallOrigin,
+    /// True once a call of this session has failed, which the service has recorded.
+    has_failed_call: AtomicBool,
 }
 
 impl Session {
+    pub fn new(service: Arc<Service>, connection: ClientConnection) -> Session {
+        Session { service, origin: connection.origin_of_request(None), connection, has_failed_call: false.into() }
+    }
+
+    /// A session for one request of this client, with the value of its header `x-request-id`.
+    pub fn for_request(&self, request_id: Option<&[u8]>) -> Session {
+        let (service, connection) = (self.service.clone(), self.connection.clone());
+        Session { service, origin: connection.origin_of_request(request_id), connection, has_failed_call: false.into() }
+    }
+
     /// For [`call!`].
     pub fn begin_request(&self, operation: Operation) -> (&Service, RequestContext) {
-        (&self.service, self.service.begin_request(self.connection.caller(), operation))
+        (&self.service, self.service.begin_request(self.origin.clone(), operation))
+    }
+
+    /// For [`call!`].
+    pub async fn finish_request<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> Result<T, ServiceError> {
+        ctx.finish(answer).await.inspect_err(|_| self.has_failed_call.store(true, Ordering::Relaxed))
+    }
+
+    /// Writes an audit record for a request that the protocol refuses by itself: its caller is unknown, or it cannot be translated.
+    /// Does nothing if a call of this session has failed, as that one has a record.
+    pub async fn audit_refusal_unless_recorded(&self, operation: Option<Operation>, outcome: OutcomeCode) {
+        if !self.has_failed_call.load(Ordering::Relaxed) {
+            // Boxed, so that the futures of all other requests stay small.
+            Box::pin(self.service.audit_refused_request(self.origin.clone(), operation, outcome)).await;
+        }
     }
 
     pub fn caller(&self) -> Result<Caller, ServiceError> {
-        Ok(self.connection.caller()?)
+        Ok(self.service.refuse_workload_below_teams_level(self.origin.clone()).caller?)
     }
 
     pub fn current_seal_state(&self) -> NodeSealState {

@@ -249,6 +249,7 @@ impl TestCluster {
             timings: LedgerTimings::default(),
             strict_audit: false,
             audit_retention: None,
+            audit_context: Vec::new(),
             reflection: false,
             version: "test",
             commit: "unknown",

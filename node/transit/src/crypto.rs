@@ -202,7 +202,7 @@ fn batch_reply(
     }
     let warning = ignored_fields_warning("these fields in batch_input", &succeeded);
     let mut reply =
-        TransitReply { status, ..TransitReply::with_data(json!({ "batch_results": shown })) }.with_warning(warning);
+        TransitReply::with_data(json!({ "batch_results": shown })).with_status(status).with_warning(warning);
     if let Some(error) = worst.filter(|_| status >= 400) {
         reply.json["errors"] = json!([error.to_string()]);
     }

@@ -86,7 +86,7 @@ async fn get_undeleted_key(session: &Session, name: KeyName) -> Result<Option<Ke
 
 /// Clients take a 404 without errors for "absent", and one with errors for a failure.
 fn not_found_reply() -> TransitReply {
-    TransitReply { status: 404, json: json!({ "errors": [] }) }
+    TransitReply::new(404, json!({ "errors": [] }))
 }
 
 pub async fn read_key_metadata(session: &Session, name: KeyName) -> RouteResult {

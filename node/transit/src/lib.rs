@@ -15,6 +15,7 @@ pub use reply::TransitReply;
 
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{KeyName, Segment};
+use claviger_core::policy::Operation;
 use claviger_server::Session;
 use fields::{RequestFields, ignored_fields_warning};
 use reply::RouteResult;
@@ -30,6 +31,7 @@ pub struct TransitRequest<'a> {
     pub body: &'a [u8],
 }
 
+/// `session` must be that of this request alone: see [`Session::for_request`].
 pub async fn handle_request(session: &Session, request: &TransitRequest<'_>) -> TransitReply {
     let answered = async {
         session.caller()?;
@@ -39,7 +41,37 @@ pub async fn handle_request(session: &Session, request: &TransitRequest<'_>) -> 
             .with_warning(ignored_fields_warning("these fields", [&fields]))
             .with_warning(ignored_fields_warning("these parameters of the URL", [&query])))
     };
-    answered.await.unwrap_or_else(|refusal: TransitReply| refusal)
+    match answered.await {
+        Ok(reply) => reply,
+        Err(refusal) => audit_refusal(session, request.method, request.path, refusal).await,
+    }
+}
+
+/// Records that a request is refused, unless the service has done that already. Returns `refusal`.
+pub async fn audit_refusal(session: &Session, method: &str, path: &str, refusal: TransitReply) -> TransitReply {
+    session.audit_refusal_unless_recorded(intended_operation(method, path), refusal.refusal_outcome()).await;
+    refusal
+}
+
+/// The call of the service that a request was meant to cause, if any.
+fn intended_operation(method: &str, path: &str) -> Option<Operation> {
+    let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    Some(match (method, path.strip_prefix(&["v1"])?) {
+        (_, ["sys" | "auth", ..]) => return None,
+        (_, [_, "encrypt", _]) => Operation::Encrypt,
+        (_, [_, "decrypt", _]) => Operation::Decrypt,
+        (_, [_, "rewrap", _]) => Operation::ReEncrypt,
+        (_, [_, "datakey", ..]) => Operation::GenerateDataKey,
+        (_, [_, "export" | "backup", ..]) => Operation::ExportKeyVersion,
+        (_, [_, "restore", ..]) => Operation::ImportKey,
+        (_, [_, "keys"]) => Operation::ListKeys,
+        ("GET" | "HEAD", [_, "keys", _]) => Operation::GetKey,
+        ("POST" | "PUT", [_, "keys", _]) => Operation::CreateKey,
+        ("DELETE", [_, "keys", _]) => Operation::DestroyKeyVersion,
+        (_, [_, "keys", _, "rotate"]) => Operation::RotateKey,
+        (_, [_, "keys", _, "config"]) => Operation::UpdateKey,
+        _ => return None,
+    })
 }
 
 async fn dispatch_by_method_and_path(

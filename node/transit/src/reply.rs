@@ -1,6 +1,7 @@
 //! Answers and errors, in the shape that Vault's clients read.
 
-use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::audit::OutcomeCode;
+use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableReason};
 use claviger_server::ServiceError;
 use serde_json::{Value, json};
 
@@ -9,25 +10,41 @@ pub struct TransitReply {
     pub status: u16,
     /// Null for no body.
     pub(crate) json: Value,
+    /// For the audit log: why the request was refused, if the service has a reason for it.
+    cause: Option<OutcomeCode>,
 }
 
 pub(crate) type RouteResult = Result<TransitReply, TransitReply>;
 
 impl TransitReply {
+    pub(crate) fn new(status: u16, json: Value) -> TransitReply {
+        TransitReply { status, json, cause: None }
+    }
+
     pub(crate) fn with_data(data: Value) -> TransitReply {
         let mut json = json!({
             "request_id": "", "lease_id": "", "renewable": false, "lease_duration": 0, "wrap_info": null, "warnings": null, "auth": null,
         });
         json["data"] = data;
-        TransitReply { status: 200, json }
+        TransitReply::new(200, json)
     }
 
     pub(crate) fn empty() -> TransitReply {
-        TransitReply { status: 204, json: Value::Null }
+        TransitReply::new(204, Value::Null)
     }
 
     pub fn error(status: u16, message: &str) -> TransitReply {
-        TransitReply { status, json: json!({ "errors": [message] }) }
+        TransitReply::new(status, json!({ "errors": [message] }))
+    }
+
+    pub(crate) fn with_status(self, status: u16) -> TransitReply {
+        TransitReply { status, ..self }
+    }
+
+    /// The outcome in the audit record of a request that is refused with this reply.
+    pub(crate) fn refusal_outcome(&self) -> OutcomeCode {
+        let kind = if self.status == 413 { InvalidRequestKind::TooLong } else { InvalidRequestKind::BadRequest };
+        self.cause.unwrap_or(OutcomeCode::Refused(kind))
     }
 
     pub(crate) fn with_warning(mut self, warning: Option<String>) -> TransitReply {
@@ -55,6 +72,7 @@ pub(crate) fn http_status_for_error(error: &Error) -> u16 {
 impl<E: Into<ServiceError>> From<E> for TransitReply {
     fn from(failed: E) -> TransitReply {
         let failed = failed.into();
-        TransitReply::error(http_status_for_error(&failed.error), &failed.message())
+        let reply = TransitReply::error(http_status_for_error(&failed.error), &failed.message());
+        TransitReply { cause: Some(OutcomeCode::from_result::<()>(&Err(failed.error))), ..reply }
     }
 }

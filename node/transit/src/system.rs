@@ -22,7 +22,7 @@ pub fn seal_status(session: &Session) -> TransitReply {
         "type": "claviger", "initialized": seal != NodeSealState::Uninitialized, "sealed": seal != NodeSealState::Open,
         "standby": false, "performance_standby": false, "server_time_utc": session.now().0 / 1_000, "version": VERSION,
     });
-    TransitReply { status: 200, json }
+    TransitReply::new(200, json)
 }
 
 pub fn health(session: &Session) -> TransitReply {
@@ -31,12 +31,12 @@ pub fn health(session: &Session) -> TransitReply {
         false if session.current_seal_state() == NodeSealState::Uninitialized => 501,
         false => 503,
     };
-    TransitReply { status, ..seal_status(session) }
+    seal_status(session).with_status(status)
 }
 
 /// Every open node answers calls itself, so clients need not look for an active one.
 pub fn fixed_no_ha_leader_reply() -> TransitReply {
-    TransitReply { status: 200, json: json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }) }
+    TransitReply::new(200, json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }))
 }
 
 pub async fn list_mounts(session: &Session) -> RouteResult {

@@ -40,7 +40,9 @@ async fn answer_requests(
         };
         let request = match read_request(stream, first).await {
             Ok(request) => request,
-            Err(failure) => return write_response(stream, &claviger_kmip::encode_refusal(session, failure)).await,
+            Err(failure) => {
+                return write_response(stream, &claviger_kmip::refuse_unreadable_request(session, failure).await).await;
+            }
         };
         // A client tries its next server when it loses the connection, but not when it gets an error. A majority is often back
         // within seconds, and Ceph would keep using the closed connection.

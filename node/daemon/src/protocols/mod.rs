@@ -28,7 +28,7 @@ pub async fn accept_and_serve_connections<F: Future<Output = ()> + Send + 'stati
         (listen::spawn_tls_accept_loop(listener, config, stop.clone()), JoinSet::new());
     while let Some(stream) = verified_rx.recv().await {
         while tasks.try_join_next().is_some() {}
-        let session = Session { service: service.clone(), connection: stream.peer_info().clone() };
+        let session = Session::new(service.clone(), stream.peer_info().clone());
         tasks.spawn(serve_connection(stream, session, in_flight.clone(), stop.clone()));
     }
     while tasks.join_next().await.is_some() {}

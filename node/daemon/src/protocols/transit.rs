@@ -4,11 +4,13 @@ use crate::body_limit::{BodyLimit, ByteReservation, SHORT_BYTES};
 use crate::in_flight::InFlightLimit;
 use crate::listen::{StopSignal, VerifiedConnection, wait_for_stop};
 use bytes::Bytes;
-use claviger_server::{ClientConnection, Session};
+use claviger_core::audit::OutcomeCode;
+use claviger_core::error::InvalidRequestKind;
+use claviger_server::{ClientConnection, REQUEST_ID_HEADER, Session};
 use claviger_transit::{BODY_BYTES_MAX, TransitReply};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
@@ -17,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};
 
+const OVERLOADED: u16 = 429;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Also ends idle connections. Longer than the 90 s for which Go's clients keep one, so that they close it first.
 const HEAD_WAIT: Duration = Duration::from_secs(120);
@@ -29,17 +32,20 @@ pub async fn serve_connection(
 ) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_WAIT).max_buf_size(HEAD_BYTES_MAX);
-    {
+    let served = {
         let answer = service_fn(|request| handle_request(request, &session, &in_flight));
         let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(&mut stream), answer));
-        // An error only means that the connection has ended.
         tokio::select! {
-            _ = &mut connection => {}
+            served = &mut connection => served,
             () = wait_for_stop(stop) => {
                 connection.as_mut().graceful_shutdown();
-                let _ = connection.await;
+                connection.await
             }
         }
+    };
+    // Hyper has refused what is not HTTP. Any other error only means that the connection has ended.
+    if served.is_err_and(|error| error.is_parse()) {
+        session.audit_refusal_unless_recorded(None, OutcomeCode::Refused(InvalidRequestKind::BadRequest)).await;
     }
     super::drain_and_close(stream).await;
 }
@@ -54,7 +60,7 @@ impl AsRef<[u8]> for UnsentBody {
 }
 
 fn overloaded_reply() -> TransitReply {
-    TransitReply::error(429, "this node is handling too many requests; try again")
+    TransitReply::error(OVERLOADED, "this node is handling too many requests; try again")
 }
 
 async fn handle_request(
@@ -81,29 +87,45 @@ async fn read_body_and_dispatch(
     session: &Session,
     counted: Arc<ByteReservation>,
 ) -> TransitReply {
-    let (too_long, (head, body)) = (|| TransitReply::error(413, "the body has more than 4 MiB"), request.into_parts());
+    let (head, body) = request.into_parts();
+    let session = session.for_request(head.headers.get(REQUEST_ID_HEADER).map(HeaderValue::as_bytes));
+    let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
+    match check_headers_and_read_body(&head.headers, body, counted.clone()).await {
+        Ok(body) => {
+            let request = claviger_transit::TransitRequest { method, path, query, body: &body };
+            claviger_transit::handle_request(&session, &request).await
+        }
+        // As at the other listeners, a request over a limit has a counter, but no audit record.
+        Err(refusal) if refusal.status == OVERLOADED => refusal,
+        Err(refusal) => claviger_transit::audit_refusal(&session, method, path, refusal).await,
+    }
+}
+
+async fn check_headers_and_read_body(
+    headers: &HeaderMap,
+    body: Incoming,
+    counted: Arc<ByteReservation>,
+) -> Result<Bytes, TransitReply> {
+    let too_long = || TransitReply::error(413, "the body has more than 4 MiB");
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
-        return too_long();
+        return Err(too_long());
     }
     // Without this refusal, the client would pass the answer on, believing that it holds only a token.
-    if head.headers.get("x-vault-wrap-ttl").is_some_and(|time| !time.is_empty() && time != "0") {
-        return TransitReply::error(400, "response wrapping is not supported");
+    if headers.get("x-vault-wrap-ttl").is_some_and(|time| !time.is_empty() && time != "0") {
+        return Err(TransitReply::error(400, "response wrapping is not supported"));
     }
     // Ignoring it would give two namespaces the same keys.
     let is_root = |name: &HeaderValue| matches!(name.to_str().map(|name| name.trim_matches('/')), Ok("" | "root"));
-    if !head.headers.get_all("x-vault-namespace").iter().all(is_root) {
+    if !headers.get_all("x-vault-namespace").iter().all(is_root) {
         let advice = "namespaces are not supported: unset VAULT_NAMESPACE, BAO_NAMESPACE or the header X-Vault-Namespace, \
                       and give each team a mount of its own, as in /v1/TENANT/encrypt/KEY";
-        return TransitReply::error(400, advice);
+        return Err(TransitReply::error(400, advice));
     }
-    let body = Limited::new(BodyLimit::new(tonic::body::Body::new(body), counted.clone()), BODY_BYTES_MAX);
-    let body = match body.collect().await.map_err(|error| error.downcast_ref().map(Status::code)) {
-        Ok(body) => body.to_bytes(),
-        Err(None) => return too_long(),
-        Err(Some(Code::ResourceExhausted)) => return overloaded_reply(),
-        Err(Some(_)) => return TransitReply::error(400, "the body was cut off, or did not arrive in time"),
-    };
-    let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
-    claviger_transit::handle_request(session, &claviger_transit::TransitRequest { method, path, query, body: &body })
-        .await
+    let body = Limited::new(BodyLimit::new(tonic::body::Body::new(body), counted), BODY_BYTES_MAX);
+    match body.collect().await.map_err(|error| error.downcast_ref().map(Status::code)) {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(None) => Err(too_long()),
+        Err(Some(Code::ResourceExhausted)) => Err(overloaded_reply()),
+        Err(Some(_)) => Err(TransitReply::error(400, "the body was cut off, or did not arrive in time")),
+    }
 }

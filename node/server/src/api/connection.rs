@@ -1,15 +1,15 @@
 //! What the listener knows of a connection. Its accept loop adds this to every request.
 
 use super::send_tracker::SendTracker;
-use crate::authorizer;
+use crate::call_origin::CallOrigin;
 use claviger_core::name::Digest;
-use claviger_core::policy::{Caller, Unauthenticated};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The client of a connection, authenticated once. Its rights are checked for every request.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
-    caller: Result<Caller, Unauthenticated>,
+    origin: CallOrigin,
     send_tracker: Arc<SendTracker>,
 }
 
@@ -17,12 +17,17 @@ impl ClientConnection {
     /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake. None if the listener
     /// does not ask for certificates.
     pub fn from_certificate(leaf_der: Option<&[u8]>) -> Self {
-        ClientConnection { caller: authorizer::caller_from_leaf_certificate(leaf_der), send_tracker: Arc::default() }
+        ClientConnection { origin: CallOrigin::new(leaf_der, None), send_tracker: Arc::default() }
+    }
+
+    /// As [`ClientConnection::from_certificate`], with the client's address for the audit log.
+    pub fn from_certificate_and_address(leaf_der: &[u8], address: IpAddr) -> Self {
+        ClientConnection { origin: CallOrigin::new(Some(leaf_der), Some(address)), send_tracker: Arc::default() }
     }
 
     /// SHA-256 of the client's public key. All zeros for clients that are not authenticated.
     pub fn key_hash(&self) -> Digest {
-        self.caller.as_ref().map_or(Digest([0; 32]), |caller| Digest(caller.key_hash().0))
+        self.origin.caller.as_ref().map_or(Digest([0; 32]), |caller| Digest(caller.key_hash().0))
     }
 
     /// Tracks the responses that the client has not read yet.
@@ -30,8 +35,9 @@ impl ClientConnection {
         &self.send_tracker
     }
 
-    pub(crate) fn caller(&self) -> Result<Caller, Unauthenticated> {
-        self.caller.clone()
+    /// The origin of a request on this connection, with the value of its header `x-request-id`.
+    pub(crate) fn origin_of_request(&self, request_id: Option<&[u8]>) -> CallOrigin {
+        self.origin.clone().with_request_id(request_id)
     }
 }
 

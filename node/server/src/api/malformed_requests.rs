@@ -1,7 +1,8 @@
 //! Requests that are too long or cannot be decoded do not reach a handler: tonic refuses them. This module adds a
 //! reason to those refusals, and audits and counts them like all other requests.
 
-use super::{ClientConnection, status};
+use super::{origin_of_request, status};
+use crate::call_origin::CallOrigin;
 use crate::service::Service;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::policy::Operation;
@@ -53,13 +54,9 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> CheckedResponseFuture {
-        let connection = request.extensions().get::<ClientConnection>().cloned().unwrap_or_default();
-        let request_info = RequestInfo {
-            service: self.service.clone(),
-            path: request.uri().clone(),
-            connection,
-            too_long: self.too_long,
-        };
+        let origin = origin_of_request(request.extensions(), request.headers());
+        let request_info =
+            RequestInfo { service: self.service.clone(), path: request.uri().clone(), origin, too_long: self.too_long };
         CheckedResponseFuture { answer: self.server.call(request), request_info: Some(request_info) }
     }
 }
@@ -95,7 +92,7 @@ fn code_if_refused_by_tonic(headers: &HeaderMap) -> Option<Code> {
 struct RequestInfo {
     service: Arc<Service>,
     path: Uri,
-    connection: ClientConnection,
+    origin: CallOrigin,
     too_long: &'static str,
 }
 
@@ -108,7 +105,7 @@ impl RequestInfo {
         let Some(operation) = Operation::from_rpc_path(self.path.path()) else {
             return Ok(status::from_error(error).into_http());
         };
-        let ctx = self.service.begin_request(self.connection.caller(), operation);
+        let ctx = self.service.begin_request(self.origin, operation);
         let refused = ctx.authenticated().and(Err::<Infallible, _>(error));
         let Err(error) = ctx.audit_answer(refused).await.into_inner();
         Ok(status::from_error(error).into_http())

@@ -33,6 +33,7 @@ pub use policy_matrix::{REQUEST_STREAMS, RESPONSE_STREAMS, check_every_rpc_has_r
 pub use send_tracker::{SendGuard, SendKind, SendTracker};
 
 use crate::audit::AuditManager;
+use crate::call_origin::{CallOrigin, REQUEST_ID_HEADER};
 use crate::membership::Membership;
 use crate::service::{RequestContext, Service};
 use crate::unsealer::Unsealer;
@@ -46,6 +47,7 @@ use claviger_proto::v1::{
 };
 use malformed_requests::MalformedRequestLayer;
 use std::sync::Arc;
+use tonic::codegen::http::{Extensions, HeaderMap};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
@@ -76,15 +78,21 @@ impl GrpcApi {
     /// As [`GrpcApi::begin_request`], without a confirmation: a stream cannot be signed.
     fn begin_request_without_confirmation<T>(&self, request: Request<T>, operation: Operation) -> (RequestContext, T) {
         let (metadata, extensions, req) = request.into_parts();
-        let caller = extensions
-            .get::<ClientConnection>()
-            .map_or_else(|| ClientConnection::default().caller(), ClientConnection::caller);
-        (self.service.begin_request(caller, operation).with_timeout(deadline::from_metadata(&metadata)), req)
+        let origin = origin_of_request(&extensions, metadata.as_ref());
+        (self.service.begin_request(origin, operation).with_timeout(deadline::from_metadata(&metadata)), req)
     }
 
     /// Ends the request context, which writes the audit record. The answer is sent only after that.
     async fn audit_and_respond<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
         Ok(Response::new(ctx.finish(answer).await?))
+    }
+}
+
+fn origin_of_request(extensions: &Extensions, headers: &HeaderMap) -> CallOrigin {
+    let request_id = headers.get(REQUEST_ID_HEADER).map(|id| id.as_bytes());
+    match extensions.get::<ClientConnection>() {
+        Some(connection) => connection.origin_of_request(request_id),
+        None => CallOrigin::new(None, None),
     }
 }
 

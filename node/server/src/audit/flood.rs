@@ -1,11 +1,16 @@
 //! Buffers the audit records of callers that exceed their rate limit. The buffer is written once a second, so that
 //! records that differ only in time are merged.
 
+use super::rate_limit::is_subject_to_rate_limit;
 use super::{AuditLog, AuditLogFailed, merge_or_push};
 use claviger_core::audit::AuditRecord;
 use claviger_env::disk::DiskFailed;
 use claviger_env::watch;
 use parking_lot::Mutex;
+
+/// Once a certificate has this many rate-limited records in a batch, further ones lose their address. One host may have any number
+/// of IPv6 addresses.
+const RECORDS_WITH_ADDRESS_MAX: usize = 16;
 
 /// Audit records that were buffered since the last write.
 #[derive(Default)]
@@ -13,8 +18,22 @@ pub(super) struct FloodBuffer(Mutex<Option<FloodBatch>>);
 
 /// Audit records that are written together, and the result of the write.
 struct FloodBatch {
-    records: Vec<AuditRecord>,
+    /// Items that succeeded in a batch with refused ones. Kept apart, so that merging the many refusals need not search them.
+    complete: Vec<AuditRecord>,
+    stripped: Vec<AuditRecord>,
     written: watch::Sender<Option<Result<(), AuditLogFailed>>>,
+}
+
+impl FloodBatch {
+    fn add(&mut self, mut record: AuditRecord) {
+        if !is_subject_to_rate_limit(&record) {
+            return merge_or_push(&mut self.complete, record);
+        }
+        if self.stripped.iter().filter(|other| other.key_hash == record.key_hash).count() >= RECORDS_WITH_ADDRESS_MAX {
+            record.details.address = None;
+        }
+        merge_or_push(&mut self.stripped, record);
+    }
 }
 
 impl AuditLog {
@@ -26,9 +45,12 @@ impl AuditLog {
     ) -> impl Future<Output = Result<(), AuditLogFailed>> + use<> {
         let mut written = {
             let mut flood = self.flood.0.lock();
-            let batch =
-                flood.get_or_insert_with(|| FloodBatch { records: Vec::new(), written: watch::channel(None).0 });
-            records.into_iter().for_each(|record| merge_or_push(&mut batch.records, record));
+            let batch = flood.get_or_insert_with(|| FloodBatch {
+                complete: Vec::new(),
+                stripped: Vec::new(),
+                written: watch::channel(None).0,
+            });
+            records.into_iter().for_each(|record| batch.add(record));
             batch.written.subscribe()
         };
         async move {
@@ -39,7 +61,7 @@ impl AuditLog {
 
     /// Writes the audit records that were buffered since the last call.
     pub fn flush_flood_buffer(&self) {
-        let Some(FloodBatch { records, written }) = self.flood.0.lock().take() else { return };
-        written.replace(Some(self.append_records(records)));
+        let Some(FloodBatch { complete, stripped, written }) = self.flood.0.lock().take() else { return };
+        written.replace(Some(self.append_records(complete.into_iter().chain(stripped))));
     }
 }

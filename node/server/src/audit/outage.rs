@@ -6,8 +6,8 @@ use claviger_core::error::UnavailableKind;
 use claviger_core::name::TxnId;
 use claviger_env::disk::DiskFailed;
 
-/// Once this many audit records are waiting, the records of calls refused as `AuditLogFull` are dropped. All others are
-/// still kept: there are few, as calls are refused.
+/// Once this many audit records are waiting, the records of refused calls are dropped. All others are still kept:
+/// there are few, as calls are refused.
 const UNWRITTEN_MAX: usize = 4_096;
 
 /// A period in which the audit log cannot be written.
@@ -25,7 +25,8 @@ impl Outage {
 
     /// Keeps one more audit record. Those that differ only in time become one with a count.
     pub fn queue_unwritten_record(&mut self, record: AuditRecord) {
-        let refused = record.outcome == OutcomeCode::Unavailable(UnavailableKind::AuditLogFull);
+        let refused =
+            record.outcome == OutcomeCode::Unavailable(UnavailableKind::AuditLogFull) || record.outcome.is_refusal();
         if !refused || self.records.len() < UNWRITTEN_MAX {
             merge_or_push(&mut self.records, record);
         }

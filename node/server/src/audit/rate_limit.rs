@@ -1,9 +1,9 @@
 //! Limits the audit records that a certificate can cause by calls that are refused or need no right: otherwise any
 //! holder of a certificate could fill the disk. Above the limit, similar calls share one record a second, and their
-//! responses wait for that record.
+//! responses wait for that record. All callers that are not authenticated share one limit.
 
 use super::{AuditLog, AuditLogFailed};
-use claviger_core::audit::{AuditRecord, OutcomeCode};
+use claviger_core::audit::{AuditRecord, CallDetails, OutcomeCode};
 use claviger_core::name::KeyHash;
 use claviger_core::policy::{AccessRule, AllowedCallers};
 use parking_lot::Mutex;
@@ -61,10 +61,11 @@ impl AuditLog {
         }
     }
 
-    /// Charges the records to the caller's allowance. If that is used up, returns true and removes keys and revisions
-    /// from the rate-limited records, so that they can be merged.
+    /// Charges the records to the caller's allowance. If that is used up, returns true and removes from the
+    /// rate-limited records all that the caller can vary at will, so that they can be merged. That includes the tenant.
     pub(crate) fn charge_and_strip_if_over_rate_limit(&self, records: &mut [AuditRecord], now: Duration) -> bool {
-        let Some(key_hash) = records.first().map(|record| record.key_hash) else { return false };
+        let Some(first) = records.first() else { return false };
+        let key_hash = first.key_hash.filter(|_| first.caller.is_some());
         let mut limited: Vec<&mut AuditRecord> =
             records.iter_mut().filter(|record| is_subject_to_rate_limit(record)).collect();
         let count = u32::try_from(limited.len()).unwrap_or(u32::MAX);
@@ -73,6 +74,8 @@ impl AuditLog {
         }
         for record in &mut limited {
             (record.resource, record.destination, record.revision) = (None, None, 0);
+            let address = record.details.address.filter(|_| key_hash.is_some());
+            (record.key_hash, record.details) = (key_hash, CallDetails { address, ..CallDetails::default() });
         }
         true
     }
@@ -80,7 +83,7 @@ impl AuditLog {
 
 /// True if the record is of a call that needs no right, or that was refused. A call that has proposed a transaction is
 /// never rate-limited: it may have taken effect.
-fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
+pub(super) fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
     let rule = record.operation.and_then(AccessRule::for_operation);
     record.txn.is_none()
         && (record.outcome != OutcomeCode::Ok || rule.is_some_and(|rule| rule.callers == AllowedCallers::Anyone))

@@ -2,9 +2,10 @@
 //!
 //! Must not contain: names from before the node was last opened. The cache is dropped when the node is sealed.
 
-use claviger_core::audit::ResourceTag;
+use claviger_core::audit::{ResourceTag, subject};
 use claviger_core::keyring::Keyring;
 use claviger_core::name::KeyName;
+use claviger_core::record::TenantTag;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -14,6 +15,9 @@ const CACHED_TAGS_MAX: usize = 16_384;
 
 /// The name that each tag stands for.
 pub(crate) type TagNames = BTreeMap<ResourceTag, String>;
+
+/// The tag of a name, and that of its tenant if it has one.
+type NameTags = (ResourceTag, Option<TenantTag>);
 
 /// The tags that were computed with the keyring since the node was opened.
 #[derive(Default)]
@@ -26,7 +30,7 @@ struct TagTable<N>(RwLock<TagMaps<N>>);
 
 /// Maps in both directions: a reader who follows the audit log looks up the same few names again and again.
 struct TagMaps<N> {
-    tags: BTreeMap<N, ResourceTag>,
+    tags: BTreeMap<N, NameTags>,
     names: BTreeMap<ResourceTag, N>,
 }
 
@@ -37,14 +41,14 @@ impl<N> Default for TagTable<N> {
 }
 
 impl TagCache {
-    /// The tag of a key's name. `keyring` must be the keyring that this cache was created for.
-    pub fn tag_of_key(&self, keyring: &Keyring, name: &KeyName) -> ResourceTag {
-        self.keys.get_or_compute_tag(keyring, name)
+    /// The tags of a key's name. `keyring` must be the keyring that this cache was created for.
+    pub fn tags_of_key(&self, keyring: &Keyring, name: &KeyName) -> NameTags {
+        self.keys.get_or_compute_tags(keyring, name)
     }
 
-    /// The tag of a text of [`claviger_core::audit::subject`].
-    pub fn tag_of_text(&self, keyring: &Keyring, text: &String) -> ResourceTag {
-        self.others.get_or_compute_tag(keyring, text)
+    /// The tags of a text of [`claviger_core::audit::subject`].
+    pub fn tags_of_text(&self, keyring: &Keyring, text: &String) -> NameTags {
+        self.others.get_or_compute_tags(keyring, text)
     }
 
     /// Empties the cache, as sealing and opening the node does.
@@ -63,21 +67,23 @@ impl TagCache {
 }
 
 impl<N: Ord + Clone + Display> TagTable<N> {
-    fn get_or_compute_tag(&self, keyring: &Keyring, name: &N) -> ResourceTag {
-        if let Some(tag) = self.0.read().tags.get(name) {
-            return *tag;
+    fn get_or_compute_tags(&self, keyring: &Keyring, name: &N) -> NameTags {
+        if let Some(tags) = self.0.read().tags.get(name) {
+            return *tags;
         }
-        let (key, tag) = keyring.audit_tag(name.to_string().as_bytes());
+        let text = name.to_string();
+        let (key, tag) = keyring.audit_tag(text.as_bytes());
+        let tenant = subject::tenant_named_in(&text).map(|tenant| keyring.tenant_tag(&tenant));
         let tag = ResourceTag { key, tag };
         let mut maps = self.0.write();
         if maps.tags.len() >= CACHED_TAGS_MAX
-            && let Some((_, first)) = maps.tags.pop_first()
+            && let Some((_, (first, _))) = maps.tags.pop_first()
         {
             maps.names.remove(&first);
         }
-        maps.tags.insert(name.clone(), tag);
+        maps.tags.insert(name.clone(), (tag, tenant));
         maps.names.insert(tag, name.clone());
-        tag
+        (tag, tenant)
     }
 
     fn names_of_tags(&self, tags: &BTreeSet<ResourceTag>) -> TagNames {

@@ -9,7 +9,7 @@ pub use certificate::{LeafCertificate, parse_leaf_certificate};
 use crate::seal::UnsealedKeys;
 use claviger_core::error::Error;
 use claviger_core::name::{Identity, KeyHash, Segment};
-use claviger_core::policy::{Action, Caller, NodeSealState, Permit, Rights, Unauthenticated, authorize};
+use claviger_core::policy::{Action, Caller, NodeSealState, Permit, Rights, authorize};
 use claviger_core::{buggify, mutation};
 use claviger_ledger::LedgerView;
 use parking_lot::RwLock;
@@ -117,13 +117,6 @@ impl Authorizer {
         cache.insert(cache_key, CachedRights { rights: rights.clone(), current_at_revision });
         Ok(rights)
     }
-}
-
-/// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake.
-pub fn caller_from_leaf_certificate(leaf_der: Option<&[u8]>) -> Result<Caller, Unauthenticated> {
-    let leaf = leaf_der.ok_or(Unauthenticated::NoCertificate)?;
-    let leaf = parse_leaf_certificate(leaf).ok_or(Unauthenticated::BadCertificate)?;
-    Caller::from_certificate_uris(&leaf.uris, leaf.key_hash)
 }
 
 impl CachedRights {

@@ -12,7 +12,7 @@ use claviger_core::key::{KeyRecord, KeyVersion, LastUse};
 use claviger_core::material::Material;
 use claviger_core::name::KeyName;
 use claviger_core::policy::{Permit, action::GetKey};
-use claviger_core::record::{RecordKey, RecordView, Table, Version};
+use claviger_core::record::{RecordKey, RecordView, Table, TenantTag, Version};
 use claviger_core::sharded_map::ShardedMap;
 use claviger_core::time::UnixMs;
 use claviger_env::{entropy, runtime};
@@ -98,8 +98,9 @@ impl KeyCache {
         }
     }
 
-    pub fn cached_audit_tag_of_key(&self, name: &KeyName) -> Option<ResourceTag> {
-        self.index.read().by_name.get(name).map(|key| key.tag)
+    /// The tags of a key's name and of its tenant, if the key is cached.
+    pub fn cached_audit_tags_of_key(&self, name: &KeyName) -> Option<(ResourceTag, Option<TenantTag>)> {
+        self.index.read().by_name.get(name).map(|key| (key.tag, Some(key.record_key.tenant)))
     }
 
     pub fn key_name_of_tag(&self, tag: &ResourceTag) -> Option<KeyName> {

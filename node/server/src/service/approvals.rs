@@ -88,6 +88,7 @@ impl Service {
         ctx: &RequestContext,
         idempotency_key: &OptionalIdempotencyKey,
     ) -> Result<(), Error> {
+        ctx.set_audited_change_id(idempotency_key);
         for _ in 0..CHANGE_ATTEMPTS_MAX {
             let read_view = ctx.await_read_view(ReadOptions::default()).await?;
             let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;

@@ -1,6 +1,8 @@
 //! The items of a batch, for its audit records: equal items share a record, and every item is counted in one record.
 
-use claviger_core::audit::OutcomeCode;
+use super::audit_versions::UsedVersions;
+use claviger_core::audit::{AuditedContext, OutcomeCode};
+use claviger_core::ciphertext::EncryptionContext;
 use claviger_core::name::KeyName;
 use claviger_core::policy::Operation;
 
@@ -23,13 +25,28 @@ impl KeyNames {
     }
 }
 
+/// What an audit record says about the keys of a request or of an item.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AuditedKeys {
+    pub context: Option<AuditedContext>,
+    pub names: KeyNames,
+    pub versions: UsedVersions,
+}
+
+impl AuditedKeys {
+    /// `audited_names`: the pairs of the context that are recorded.
+    pub fn new(names: KeyNames, context: &EncryptionContext, audited_names: &[String]) -> Self {
+        AuditedKeys { context: AuditedContext::select(context, audited_names), names, versions: [0, 0] }
+    }
+}
+
 /// The items of one call, with their outcomes so far.
 #[derive(Default)]
 pub(crate) struct AuditItems(Vec<AuditItem>);
 
 struct AuditItem {
     operation: Operation,
-    keys: KeyNames,
+    keys: AuditedKeys,
     outcome: Option<OutcomeCode>,
 }
 
@@ -37,20 +54,22 @@ struct AuditItem {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AuditItemGroup {
     pub operation: Operation,
-    pub keys: KeyNames,
+    pub keys: AuditedKeys,
     pub outcome: OutcomeCode,
     pub count: u64,
 }
 
 impl AuditItems {
     /// Items without an outcome yet.
-    pub fn new(operation: Operation, keys: impl Iterator<Item = KeyNames>) -> Self {
+    pub fn new(operation: Operation, keys: impl Iterator<Item = AuditedKeys>) -> Self {
         AuditItems(keys.map(|keys| AuditItem { operation, keys, outcome: None }).collect())
     }
 
-    /// Notes the outcome of each item, in order.
-    pub fn set_outcomes(&mut self, outcomes: impl Iterator<Item = OutcomeCode>) {
-        self.0.iter_mut().zip(outcomes).for_each(|(item, outcome)| item.outcome = Some(outcome));
+    /// Notes the outcome of each item and the key versions that it used, in order.
+    pub fn set_outcomes(&mut self, outcomes: impl Iterator<Item = (OutcomeCode, UsedVersions)>) {
+        for (item, (outcome, versions)) in self.0.iter_mut().zip(outcomes) {
+            (item.outcome, item.keys.versions) = (Some(outcome), versions);
+        }
     }
 
     /// Groups equal items, in the order in which the first of each group came. An item without an outcome gets that of the whole call.
@@ -79,20 +98,27 @@ mod tests {
         KeyNames::single(&format!("tenants/acme/keys/{name}").parse().unwrap())
     }
 
+    fn items_with_keys<const N: usize>(operation: Operation, keys: [KeyNames; N]) -> AuditItems {
+        AuditItems::new(operation, keys.into_iter().map(|names| AuditedKeys { names, ..AuditedKeys::default() }))
+    }
+
     fn describe_groups(items: &AuditItems, call_outcome: OutcomeCode) -> Vec<String> {
-        let name =
-            |group: &AuditItemGroup| group.keys.resource.as_ref().map_or("none".into(), |name| name.key.to_string());
+        let name = |group: &AuditItemGroup| {
+            group.keys.names.resource.as_ref().map_or("none".into(), |name| name.key.to_string())
+        };
         items.group_equal_items(call_outcome).iter().map(|a| format!("{} {} {}", a.count, name(a), a.outcome)).collect()
     }
 
     #[test]
     fn every_item_is_counted_in_exactly_one_audit_record() {
         let item_keys = [key_names("a"), key_names("b"), key_names("a"), KeyNames::default(), key_names("a")];
-        let mut items = AuditItems::new(Operation::Decrypt, item_keys.into_iter());
+        let mut items = items_with_keys(Operation::Decrypt, item_keys);
         assert_eq!(describe_groups(&items, OutcomeCode::Denied), ["3 a denied", "1 b denied", "1 none denied"]);
         let disabled = OutcomeCode::Refused(InvalidRequestKind::Disabled);
         let bad = OutcomeCode::Refused(InvalidRequestKind::BadName);
-        items.set_outcomes([OutcomeCode::Ok, disabled, disabled, bad, OutcomeCode::Ok].into_iter());
+        items.set_outcomes(
+            [OutcomeCode::Ok, disabled, disabled, bad, OutcomeCode::Ok].into_iter().map(|code| (code, [0, 0])),
+        );
         let late = OutcomeCode::Unavailable(UnavailableKind::Deadline);
         assert_eq!(describe_groups(&items, late), ["2 a ok", "1 b disabled", "1 a disabled", "1 none bad_name"]);
     }
@@ -101,7 +127,7 @@ mod tests {
     fn item_with_another_destination_gets_its_own_audit_record() {
         let [a, b] = ["a", "b"].map(|name| format!("tenants/acme/keys/{name}").parse::<KeyName>().unwrap());
         let item_keys = [KeyNames::pair(&a, &b), KeyNames::pair(&a, &a), KeyNames::single(&a)];
-        let items = AuditItems::new(Operation::ReEncrypt, item_keys.into_iter());
+        let items = items_with_keys(Operation::ReEncrypt, item_keys);
         assert_eq!(describe_groups(&items, OutcomeCode::Ok), ["1 a ok", "2 a ok"], "the same key is named once");
     }
 }

@@ -1,6 +1,7 @@
 //! Many items in one call, with one read view. Each item is authorized, answered and recorded on its own.
 
-use super::audit_items::{AuditItems, KeyNames};
+use super::audit_items::AuditItems;
+use super::audit_versions::VersionedOutput;
 use super::caller_access::CallerAccess;
 use super::crypto::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
 use super::workers::compute_items_on_workers;
@@ -51,9 +52,8 @@ impl<T: KeyOperation> BatchRequest<T> {
         Ok(BatchRequest { items, read })
     }
 
-    fn to_audit_items(&self) -> AuditItems {
-        let keys =
-            |item: &Result<T, Error>| item.as_ref().map_or_else(|_| KeyNames::default(), KeyOperation::key_names);
+    fn to_audit_items(&self, service: &Service) -> AuditItems {
+        let keys = |item: &Result<T, Error>| item.as_ref().map(|item| item.audited_keys(service)).unwrap_or_default();
         AuditItems::new(T::OPERATION, self.items.iter().map(keys))
     }
 }
@@ -93,7 +93,7 @@ impl Service {
         A: Action<On = Cluster>,
         U: KeyOperation,
     {
-        ctx.set_audited_batch_items(req.to_audit_items());
+        ctx.set_audited_batch_items(req.to_audit_items(self));
         let BatchRequest { mut items, read } = req;
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
             let (_admission, mut read_view) = self.admit_long_call_with_read_view(ctx, read).await?;
@@ -125,7 +125,9 @@ impl Service {
             };
             if self.is_still_fresh(read_view.age_limit()) {
                 ctx.bind_answer_to_read_view(&read_view);
-                ctx.set_item_outcomes(answers.iter().map(OutcomeCode::from_result));
+                ctx.set_item_outcomes(answers.iter().map(|answer| {
+                    (OutcomeCode::from_result(answer), answer.as_ref().map_or([0, 0], VersionedOutput::used_versions))
+                }));
                 return Ok(BatchResponse { answers, revision: read_view.revision() });
             }
         }

@@ -71,6 +71,7 @@ impl Service {
         A: Action<On: Clone>,
         T: ReplayableResult,
     {
+        ctx.set_audited_change_id(&idempotency_key);
         self.check_seal_state_permits_operation(A::OPERATION)?;
         let mut clocks_compared = false;
         for _ in 0..CHANGE_ATTEMPTS_MAX {
@@ -190,6 +191,7 @@ impl Service {
         ctx: &RequestContext,
         idempotency_key: &OptionalIdempotencyKey,
     ) -> Result<Option<(T, Version)>, Error> {
+        ctx.set_audited_change_id(idempotency_key);
         let read_view = ctx.await_read_view(ReadOptions::default()).await?;
         let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
         let earlier_result = read_result_stored_for_idempotency_key(&permit, &read_view, idempotency_key)?;

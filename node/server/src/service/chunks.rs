@@ -8,7 +8,7 @@
 //! The call that opens the stream has an audit record. All chunks share a second record, which counts them. It is
 //! written before the last chunk is sent, or when the stream fails.
 
-use super::audit_items::KeyNames;
+use super::audit_items::{AuditedKeys, KeyNames};
 use super::caller_access::CallerAccess;
 use super::caller_limit::Admission;
 use super::crypto::COMPUTE_ATTEMPTS_MAX;
@@ -64,6 +64,7 @@ pub struct DecryptStreamRequest {
 pub trait StreamStart: Send + Sync + 'static {
     type Processor: ChunkProcessor + 'static;
     fn name(&self) -> &KeyName;
+    fn context(&self) -> &EncryptionContext;
     /// The read view must reflect at least this revision.
     fn min_revision(&self) -> u64;
     /// Authorizes the caller and begins.
@@ -75,6 +76,9 @@ impl StreamStart for EncryptStreamRequest {
     type Processor = StreamSealer;
     fn name(&self) -> &KeyName {
         &self.name
+    }
+    fn context(&self) -> &EncryptionContext {
+        &self.context
     }
     fn min_revision(&self) -> u64 {
         self.min_revision
@@ -88,6 +92,9 @@ impl StreamStart for DecryptStreamRequest {
     type Processor = StreamOpener;
     fn name(&self) -> &KeyName {
         &self.name
+    }
+    fn context(&self) -> &EncryptionContext {
+        &self.context
     }
     fn min_revision(&self) -> u64 {
         self.min_revision
@@ -137,7 +144,11 @@ impl Service {
         let first =
             runtime::timeout(self.config.request_wait, pieces.next()).await.map_err(|_| UnavailableReason::Deadline)?;
         let Some(StreamInput::Start(req)) = first.transpose()? else { return Err(NOT_STARTED) };
-        ctx.set_audited_keys(KeyNames::single(req.name()));
+        ctx.set_audited_key_use(AuditedKeys::new(
+            KeyNames::single(req.name()),
+            req.context(),
+            &self.config.audit_context,
+        ));
         self.check_seal_state_permits_operation(ctx.operation())?;
         let caller = ctx.caller()?;
         let admission = self.streams.try_admit(*caller.key_hash())?;
@@ -146,8 +157,9 @@ impl Service {
             let read_view = ctx.await_read_view(read).await?;
             let processor = req.authorize_and_create_processor(&CallerAccess::new(self, caller, &read_view))?;
             if self.is_still_fresh(read_view.age_limit()) {
-                ctx.bind_answer_to_read_view(&read_view);
+                ctx.bind_output_to_read_view(&read_view, [processor.header().header().version, 0]);
                 return Ok(self.new_chunk_stream(
+                    ctx.begin_chunk_stream_request(A::Processor::CHUNK_OPERATION),
                     (caller.clone(), req.name().clone()),
                     processor,
                     &read_view,
@@ -161,14 +173,13 @@ impl Service {
 
     fn new_chunk_stream<C: ChunkProcessor, P>(
         self: &Arc<Self>,
+        ctx: RequestContext,
         (caller, name): (Caller, KeyName),
         processor: C,
         read_view: &ReadView,
         pieces: P,
         admission: Admission,
     ) -> ChunkStream<C, P> {
-        let ctx = self.begin_chunk_stream_request(&caller, C::CHUNK_OPERATION);
-        ctx.set_audited_keys(KeyNames::single(&name));
         let mut stopping = self.stopping.subscribe();
         let stopped = async move { stopping.wait_for(|stops| stops.then_some(())).await };
         ChunkStream {

@@ -1,6 +1,7 @@
 //! Encrypts, decrypts and re-encrypts single messages. Batches and pipelines use the same requests for their items.
 
-use super::audit_items::KeyNames;
+use super::audit_items::{AuditedKeys, KeyNames};
+use super::audit_versions::VersionedOutput;
 use super::caller_access::CallerAccess;
 use super::workers::ReservedWorker;
 use super::{ReadOptions, ReadView, RequestContext, Service};
@@ -54,14 +55,21 @@ pub struct ReEncryptRequest {
 
 /// A use of keys that needs no transaction: rights and the keys' state are checked with one read view.
 pub(crate) trait KeyOperation: Send + Sync + 'static {
-    type Output: Send + 'static;
+    type Output: VersionedOutput + Send + 'static;
     /// The operation that it is authorized and recorded as.
     const OPERATION: Operation;
     fn key_names(&self) -> KeyNames;
     /// Size of the plaintext or ciphertext.
     fn payload_bytes(&self) -> usize;
+    /// Of a re-encryption, the old context.
+    fn context(&self) -> &EncryptionContext;
     /// Size of the contexts.
-    fn context_bytes(&self) -> usize;
+    fn context_bytes(&self) -> usize {
+        self.context().size_bytes()
+    }
+    fn audited_keys(&self, service: &Service) -> AuditedKeys {
+        AuditedKeys::new(self.key_names(), self.context(), &service.config.audit_context)
+    }
     fn read_options(&self) -> ReadOptions;
     /// Authorizes and computes. The caller must check the read view's age before it sends the result.
     fn execute(&self, access: &CallerAccess<'_>) -> Result<Self::Output, Error>;
@@ -76,8 +84,8 @@ impl KeyOperation for EncryptRequest {
     fn payload_bytes(&self) -> usize {
         self.plaintext.size_bytes()
     }
-    fn context_bytes(&self) -> usize {
-        self.context.size_bytes()
+    fn context(&self) -> &EncryptionContext {
+        &self.context
     }
     fn read_options(&self) -> ReadOptions {
         self.read
@@ -97,8 +105,8 @@ impl KeyOperation for DecryptRequest {
     fn payload_bytes(&self) -> usize {
         self.ciphertext.len()
     }
-    fn context_bytes(&self) -> usize {
-        self.context.size_bytes()
+    fn context(&self) -> &EncryptionContext {
+        &self.context
     }
     fn read_options(&self) -> ReadOptions {
         self.read
@@ -124,6 +132,9 @@ impl KeyOperation for ReEncryptRequest {
     fn payload_bytes(&self) -> usize {
         self.ciphertext.len()
     }
+    fn context(&self) -> &EncryptionContext {
+        &self.context
+    }
     fn context_bytes(&self) -> usize {
         self.context.size_bytes() + self.new_context.as_ref().map_or(0, EncryptionContext::size_bytes)
     }
@@ -148,13 +159,13 @@ impl KeyOperation for ReEncryptRequest {
 impl Service {
     /// Also returns the revision that the answer reflects.
     pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(EncryptOutput, u64), Error> {
-        ctx.set_audited_keys(req.key_names());
+        ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// Also returns the revision that the answer reflects.
     pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(DecryptOutput, u64), Error> {
-        ctx.set_audited_keys(req.key_names());
+        ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
@@ -165,13 +176,13 @@ impl Service {
         ctx: &RequestContext,
         req: ReEncryptRequest,
     ) -> Result<(ReEncryptOutput, u64), Error> {
-        ctx.set_audited_keys(req.key_names());
+        ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
     /// Takes a read view, and lets `work` authorize and compute; repeats that if the view became too old meanwhile. The
     /// keys must already be set in `ctx`.
-    pub(super) async fn run_key_operation<T: Send + 'static>(
+    pub(super) async fn run_key_operation<T: VersionedOutput + Send + 'static>(
         &self,
         ctx: &RequestContext,
         read: ReadOptions,
@@ -183,7 +194,7 @@ impl Service {
                 self.run_inline_or_on_worker(ctx, ctx.await_read_view(read).await?, read, work).await?;
             let output = output?;
             if self.is_still_fresh(read_view.age_limit()) {
-                ctx.bind_answer_to_read_view(&read_view);
+                ctx.bind_output_to_read_view(&read_view, output.used_versions());
                 return Ok((output, read_view.revision()));
             }
         }

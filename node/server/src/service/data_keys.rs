@@ -54,8 +54,8 @@ impl KeyOperation for DataKeyRequest {
     fn payload_bytes(&self) -> usize {
         self.length_bytes
     }
-    fn context_bytes(&self) -> usize {
-        self.context.size_bytes()
+    fn context(&self) -> &EncryptionContext {
+        &self.context
     }
     fn read_options(&self) -> ReadOptions {
         self.read
@@ -78,8 +78,8 @@ impl KeyOperation for MessageKeyRequest {
     fn payload_bytes(&self) -> usize {
         self.header.as_ref().map_or(0, Vec::len)
     }
-    fn context_bytes(&self) -> usize {
-        self.context.size_bytes()
+    fn context(&self) -> &EncryptionContext {
+        &self.context
     }
     fn read_options(&self) -> ReadOptions {
         self.read
@@ -105,7 +105,7 @@ impl Service {
         ctx: &RequestContext,
         req: DataKeyRequest,
     ) -> Result<(GeneratedDataKey, u64), Error> {
-        ctx.set_audited_keys(req.key_names());
+        ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
@@ -115,7 +115,7 @@ impl Service {
         ctx: &RequestContext,
         req: MessageKeyRequest,
     ) -> Result<(StreamMessageKey, u64), Error> {
-        ctx.set_audited_keys(req.key_names());
+        ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
     }
 
@@ -125,7 +125,7 @@ impl Service {
         ctx: &RequestContext,
         req: MessageKeyRequest,
     ) -> Result<(StreamMessageKey, u64), Error> {
-        ctx.set_audited_keys(req.key_names());
+        ctx.set_audited_key_use(req.audited_keys(self));
         self.check_seal_state_permits_operation(ctx.operation())?;
         // A new cluster reaches the feature level in a moment. During an upgrade only one call waits for it.
         if !self.has_older_members.load(Ordering::Relaxed)

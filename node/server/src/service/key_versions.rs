@@ -64,6 +64,7 @@ impl Service {
         change: fn(UnixMs) -> VersionChange,
     ) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
+        ctx.set_audited_change_id(&req.idempotency_key);
         drop(self.authorize::<DestroyKeyVersion>(
             ctx.caller()?,
             req.name.clone(),

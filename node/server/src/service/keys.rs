@@ -211,6 +211,7 @@ impl Service {
     }
 
     pub async fn list_keys(&self, ctx: &RequestContext, req: ListKeysParams) -> Result<KeyPage, Error> {
+        ctx.set_audit_subject(subject::for_tenant_keys(&req.tenant));
         // A later page needs a current read view: an older one may lack the key that the page token names.
         let allow_stale_ms = if req.after.is_some() { 0 } else { req.read.allow_stale_ms };
         let (_admission, read_view) =

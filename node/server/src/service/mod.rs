@@ -7,6 +7,7 @@
 mod approvals;
 mod audit_items;
 mod audit_record;
+mod audit_versions;
 mod batch;
 mod caller_access;
 mod caller_limit;
@@ -120,6 +121,8 @@ pub struct Service {
     pub(crate) feature_level_wanted: Arc<tokio::sync::Notify>,
     /// True once a `GenerateFileKey` call has timed out waiting for a higher feature level.
     pub(crate) has_older_members: AtomicBool,
+    /// True once this node has seen the cluster at [`FeatureLevel::TEAMS`].
+    pub(crate) reached_teams_level: AtomicBool,
     /// Open chunk streams.
     pub(crate) streams: CallerLimit,
     /// Lists and batches that are under way.

@@ -12,13 +12,15 @@ pub use self::limits::{PIPELINE_BYTES_MAX, PIPELINE_ITEMS_MAX};
 
 use self::coalescer::ItemCoalescer;
 use self::limits::PipelineUsage;
-use super::audit_items::KeyNames;
+use super::audit_items::AuditedKeys;
+use super::audit_versions::VersionedOutput;
 use super::caller_access::CallerAccess;
 use super::crypto::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
 use super::idle_timeout::{IdleTimeoutStream, IdleTimer};
 use super::request_context::{Audited, PendingResponse};
 use super::workers::compute_items_on_workers;
 use super::{AgeLimit, ReadOptions, ReadView, RequestContext, Service, check_seal_state_allows};
+use crate::call_origin::CallOrigin;
 use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::policy::action::Pipeline as MayPipeline;
@@ -77,6 +79,7 @@ pub type ItemOutcome = Audited<Result<(PipelineOutput, u64), Error>>;
 /// Proof that this caller may open a pipeline.
 pub struct PipelinePermit {
     caller: Caller,
+    origin: CallOrigin,
 }
 
 /// An item that was received and waits to be computed.
@@ -115,6 +118,8 @@ type ComputedBatch = (Vec<ComputedItem>, ItemGroup);
 struct PipelineStream<S> {
     service: Arc<Service>,
     caller: Caller,
+    /// That of the call which opened the stream.
+    origin: CallOrigin,
     /// None once no more input is accepted.
     items: Option<Pin<Box<S>>>,
     /// Groups that arrived while others were under way. One read view serves them all once those are answered.
@@ -140,7 +145,7 @@ impl Service {
     pub async fn authorize_pipeline(&self, ctx: &RequestContext, (): ()) -> Result<PipelinePermit, Error> {
         let read_view = self.await_view_and_authorize_cluster_call::<MayPipeline>(ctx).await?;
         ctx.bind_answer_to_read_view(&read_view);
-        Ok(PipelinePermit { caller: ctx.caller()?.clone() })
+        Ok(PipelinePermit { caller: ctx.caller()?.clone(), origin: ctx.origin().clone() })
     }
 
     /// Answers the items of a stream, in any order, until the caller sends no more, an item cannot be received, the caller loses the right
@@ -162,6 +167,7 @@ impl Service {
         let answers = PipelineStream {
             service: self.clone(),
             caller: pipeline.caller,
+            origin: pipeline.origin,
             items: Some(Box::pin(items)),
             arrived: Vec::new(),
             coalescer: ItemCoalescer::default(),
@@ -291,42 +297,40 @@ fn execute_item(
             return Err(error.clone());
         }
     };
-    ctx.bind_answer_to_read_view(read_view);
+    ctx.bind_output_to_read_view(read_view, output.used_versions());
     Ok((output, read_view.revision()))
 }
 
 struct RequestSummary {
     operation: Operation,
-    keys: KeyNames,
+    keys: AuditedKeys,
     bytes: usize,
     read: ReadOptions,
 }
 
 impl RequestSummary {
-    fn from_request<U: KeyOperation>(req: &Result<U, Error>) -> Self {
+    fn from_request<U: KeyOperation>(req: &Result<U, Error>, service: &Service) -> Self {
         let operation = U::OPERATION;
         match req {
             Ok(req) => RequestSummary {
                 operation,
-                keys: req.key_names(),
+                keys: req.audited_keys(service),
                 bytes: req.payload_bytes() + req.context_bytes(),
-                read: read_options_of(req),
+                read: req.read_options(),
             },
-            Err(_) => RequestSummary { operation, keys: KeyNames::default(), bytes: 0, read: ReadOptions::default() },
+            Err(_) => {
+                RequestSummary { operation, keys: AuditedKeys::default(), bytes: 0, read: ReadOptions::default() }
+            }
         }
     }
 }
 
-fn read_options_of<U: KeyOperation>(req: &U) -> ReadOptions {
-    req.read_options()
-}
-
 impl PipelineRequest {
-    fn summary(&self) -> RequestSummary {
+    fn summary(&self, service: &Service) -> RequestSummary {
         match self {
-            PipelineRequest::Encrypt(req) => RequestSummary::from_request(req),
-            PipelineRequest::Decrypt(req) => RequestSummary::from_request(req),
-            PipelineRequest::ReEncrypt(req) => RequestSummary::from_request(req),
+            PipelineRequest::Encrypt(req) => RequestSummary::from_request(req, service),
+            PipelineRequest::Decrypt(req) => RequestSummary::from_request(req, service),
+            PipelineRequest::ReEncrypt(req) => RequestSummary::from_request(req, service),
         }
     }
 
@@ -421,9 +425,9 @@ where
         attempts: usize,
         arrived_at: Duration,
     ) -> (ReadOptions, QueuedItem) {
-        let RequestSummary { operation, keys, bytes, read } = req.summary();
-        let ctx = Box::new(self.service.begin_stream_item_request(&self.caller, operation, arrived_at));
-        ctx.set_audited_keys(keys);
+        let RequestSummary { operation, keys, bytes, read } = req.summary(&self.service);
+        let ctx = Box::new(self.service.begin_stream_item_request(&self.origin, operation, arrived_at));
+        ctx.set_audited_key_use(keys);
         (read, QueuedItem { id, req, ctx, bytes, attempts })
     }
 

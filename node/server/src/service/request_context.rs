@@ -1,21 +1,25 @@
 //! One request, from its arrival to its audit record. No answer is sent before its record is written.
 
-use super::audit_items::{AuditItemGroup, AuditItems, KeyNames};
-use super::audit_record::AuditRecordFields;
-use super::{AgeLimit, ReadOptions, ReadTimeouts, ReadView, Service};
+mod records;
+
+use super::audit_items::{AuditItems, AuditedKeys, KeyNames};
+use super::audit_versions::UsedVersions;
+use super::{AgeLimit, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service};
 use crate::audit::{AuditLogFailed, ResolvedIntent};
-use crate::authorizer;
+use crate::call_origin::CallOrigin;
 use crate::session::ServiceError;
 use claviger_core::audit::{AuditRecord, OutcomeCode, ResourceTag};
 use claviger_core::decide::{ChangeRequest, IdempotencyKey};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::name::{Digest, KeyName, TxnId};
-use claviger_core::policy::{Caller, Operation, Unauthenticated};
+use claviger_core::name::{Digest, KeyName, RequestId, TxnId};
+use claviger_core::policy::{Caller, Operation};
+use claviger_core::record::TenantTag;
 use claviger_core::security_key::Confirmation;
 use claviger_core::{buggify, mutation};
 use claviger_env::runtime::{self, Instant};
 use parking_lot::Mutex;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -33,7 +37,7 @@ const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 pub struct RequestContext {
     pub(super) service: Arc<Service>,
     operation: Operation,
-    caller: Result<Caller, Unauthenticated>,
+    origin: CallOrigin,
     state: Mutex<RequestState>,
     /// When the request arrived, in boottime. None if the caller decides how long it takes.
     arrived_at: Option<Duration>,
@@ -46,23 +50,33 @@ pub struct RequestContext {
 /// The facts that are collected while the request is served.
 #[derive(Default)]
 struct RequestState {
-    keys: KeyNames,
+    keys: AuditedKeys,
     items: AuditItems,
     /// The subject if it is not a key, and the details that change. Each detail gets an audit record of its own.
     subject: Option<String>,
     details: Vec<String>,
+    /// The `request_id` of a change.
+    change_id: Option<RequestId>,
     /// Chunks of a stream that were sent.
     chunks_sent: u64,
     proposed: Option<(TxnId, Digest)>,
-    /// The key or subject of the proposed transaction. It is kept because a node that is sealed before it writes the
-    /// audit record can no longer compute the tag.
-    proposed_resource: Option<ResourceTag>,
+    /// The key or subject of the proposed transaction, and its tenant. They are kept because a node that is sealed
+    /// before it writes the audit record can no longer compute the tags.
+    proposed_tags: (Option<ResourceTag>, Option<TenantTag>),
     /// Hands the request, if it is dropped, to the task that awaits the outcome of its transaction.
     handover: Option<oneshot::Sender<RequestContext>>,
     revision: u64,
     age_limit: Option<AgeLimit>,
     /// True if the answer was made with the node's keys.
     used_keys: bool,
+}
+
+impl RequestState {
+    fn bind_to_read_view(&mut self, read_view: &ReadView) {
+        self.revision = read_view.revision();
+        self.age_limit = Some(read_view.age_limit());
+        self.used_keys = read_view.opened.is_some();
+    }
 }
 
 /// An answer whose audit record is written.
@@ -106,20 +120,6 @@ impl<T> PendingResponse<T> {
         FinalCheck { now, stale_reason: self.ctx.stale_reason_at(now) }
     }
 
-    fn outcome(&self) -> OutcomeCode {
-        OutcomeCode::from_result(&self.answer)
-    }
-
-    /// True if both have the same audit record.
-    fn has_same_audit_record(&self, other: &Self) -> bool {
-        let same = self.ctx.operation == other.ctx.operation && self.outcome() == other.outcome();
-        same && self.ctx.caller == other.ctx.caller && {
-            let (one, other) = (self.ctx.state.lock(), other.ctx.state.lock());
-            let neither_proposed = one.proposed.is_none() && other.proposed.is_none();
-            neither_proposed && one.revision == other.revision && one.keys == other.keys
-        }
-    }
-
     /// The answer to send, or the error that the final check found.
     pub(crate) fn into_audited(self, final_check: FinalCheck) -> Audited<Result<T, Error>> {
         debug_assert!(self.ctx.audited, "no answer without its audit record");
@@ -144,62 +144,33 @@ impl Service {
         leaf_der: Option<&[u8]>,
         operation: Operation,
     ) -> RequestContext {
-        self.begin_request(authorizer::caller_from_leaf_certificate(leaf_der), operation)
+        self.begin_request(CallOrigin::new(leaf_der, None), operation)
+    }
+
+    /// As [`Service::begin_request_for_certificate`], with the caller's address for the audit log.
+    pub fn begin_request_from_address(
+        self: &Arc<Self>,
+        leaf_der: Option<&[u8]>,
+        address: IpAddr,
+        operation: Operation,
+    ) -> RequestContext {
+        self.begin_request(CallOrigin::new(leaf_der, Some(address)), operation)
     }
 
     /// Begins a request that arrived over a stream, for the caller that opened the stream.
     pub(crate) fn begin_stream_item_request(
         self: &Arc<Self>,
-        caller: &Caller,
+        origin: &CallOrigin,
         operation: Operation,
         arrived_at: Duration,
     ) -> RequestContext {
-        self.begin_request_at(Ok(caller.clone()), operation, arrived_at)
-    }
-
-    /// Begins the request that stands for all chunks of a stream. Its duration depends on the caller, so it is not measured.
-    pub(crate) fn begin_chunk_stream_request(
-        self: &Arc<Self>,
-        caller: &Caller,
-        operation: Operation,
-    ) -> RequestContext {
-        let mut ctx = self.begin_stream_item_request(caller, operation, Duration::ZERO);
-        ctx.arrived_at = None;
-        ctx
+        RequestContext::new(self.clone(), origin.clone(), operation, Some(arrived_at))
     }
 
     /// Begins a request, also of a caller that could not be authenticated.
-    pub(crate) fn begin_request(
-        self: &Arc<Self>,
-        caller: Result<Caller, Unauthenticated>,
-        operation: Operation,
-    ) -> RequestContext {
-        self.begin_request_at(caller, operation, self.boottime())
-    }
-
-    fn begin_request_at(
-        self: &Arc<Self>,
-        caller: Result<Caller, Unauthenticated>,
-        operation: Operation,
-        arrived_at: Duration,
-    ) -> RequestContext {
-        let (service, state) = (self.clone(), Mutex::default());
-        // An older release does not start on an audit log that names a workload.
-        let caller = caller.and_then(|caller| {
-            let is_known =
-                caller.id().as_identity().is_some() || self.ledger.view().feature_level() >= FeatureLevel::TEAMS;
-            if is_known { Ok(caller) } else { Err(Unauthenticated::WorkloadNeedsUpgrade) }
-        });
-        RequestContext {
-            service,
-            operation,
-            caller,
-            state,
-            arrived_at: Some(arrived_at),
-            deadline: None,
-            confirmation: None,
-            audited: false,
-        }
+    pub(crate) fn begin_request(self: &Arc<Self>, origin: CallOrigin, operation: Operation) -> RequestContext {
+        let origin = self.refuse_workload_below_teams_level(origin);
+        RequestContext::new(self.clone(), origin, operation, Some(self.boottime()))
     }
 
     /// Monotonic time that also counts while the machine is suspended.
@@ -209,6 +180,28 @@ impl Service {
 }
 
 impl RequestContext {
+    fn new(service: Arc<Service>, origin: CallOrigin, operation: Operation, arrived_at: Option<Duration>) -> Self {
+        let state = Mutex::default();
+        RequestContext {
+            service,
+            operation,
+            origin,
+            state,
+            arrived_at,
+            deadline: None,
+            confirmation: None,
+            audited: false,
+        }
+    }
+
+    /// Begins the request that stands for all chunks of the stream that this request opens. Its duration depends on the caller, so it
+    /// is not measured.
+    pub(super) fn begin_chunk_stream_request(&self, operation: Operation) -> RequestContext {
+        let ctx = RequestContext::new(self.service.clone(), self.origin.clone(), operation, None);
+        ctx.set_audited_key_use(self.state.lock().keys.clone());
+        ctx
+    }
+
     /// Sets the caller's deadline, if it sent one.
     pub(crate) fn with_timeout(mut self, limit: Option<Duration>) -> Self {
         self.deadline = limit.map(|limit| runtime::now() + limit.saturating_sub(DEADLINE_MARGIN.min(limit / 2)));
@@ -280,13 +273,17 @@ impl RequestContext {
     }
 
     pub fn caller(&self) -> Result<&Caller, Error> {
-        self.caller.as_ref().map_err(|error| Error::Unauthenticated(*error))
+        self.origin.caller.as_ref().map_err(|error| Error::Unauthenticated(*error))
+    }
+
+    pub(super) fn origin(&self) -> &CallOrigin {
+        &self.origin
     }
 
     /// For a call about keys: a message for `NotFound` or `AlreadyExists` that names the keys.
     pub(crate) fn error_message_with_key_name(&self, refused: &InvalidRequest) -> Option<String> {
         let state = self.state.lock();
-        match (refused, &state.keys.resource, &state.keys.destination) {
+        match (refused, &state.keys.names.resource, &state.keys.names.destination) {
             (InvalidRequest::NotFound, Some(key), None) => Some(format!("refused: there is no key {key}")),
             (InvalidRequest::NotFound, Some(key), Some(to)) => {
                 Some(format!("refused: there is no key {key}, or no key {to}"))
@@ -317,7 +314,17 @@ impl RequestContext {
 
     /// Sets the keys that the request is about.
     pub(crate) fn set_audited_keys(&self, keys: KeyNames) {
+        self.state.lock().keys.names = keys;
+    }
+
+    /// Sets the keys that the request uses, with the recorded pairs of its context.
+    pub(super) fn set_audited_key_use(&self, keys: AuditedKeys) {
         self.state.lock().keys = keys;
+    }
+
+    /// Sets the id that is recorded if the caller sent no header `x-request-id`.
+    pub(crate) fn set_audited_change_id(&self, idempotency_key: &OptionalIdempotencyKey) {
+        self.state.lock().change_id = idempotency_key.as_ref().map(|key| key.id);
     }
 
     /// Sets the items of a batch. Each is counted in an audit record, whatever the outcome of the call.
@@ -325,8 +332,8 @@ impl RequestContext {
         self.state.lock().items = items;
     }
 
-    /// Sets the outcome of each item, in order.
-    pub(crate) fn set_item_outcomes(&self, outcomes: impl Iterator<Item = OutcomeCode>) {
+    /// Sets the outcome of each item and the key versions that it used, in order.
+    pub(crate) fn set_item_outcomes(&self, outcomes: impl Iterator<Item = (OutcomeCode, UsedVersions)>) {
         self.state.lock().items.set_outcomes(outcomes);
     }
 
@@ -347,10 +354,14 @@ impl RequestContext {
 
     /// Sets the read view that the answer was computed from. If the view becomes too old, the answer is not sent.
     pub(crate) fn bind_answer_to_read_view(&self, read_view: &ReadView) {
+        self.state.lock().bind_to_read_view(read_view);
+    }
+
+    /// As [`RequestContext::bind_answer_to_read_view`], for an answer that these key versions made.
+    pub(super) fn bind_output_to_read_view(&self, read_view: &ReadView, versions: UsedVersions) {
         let mut state = self.state.lock();
-        state.revision = read_view.revision();
-        state.age_limit = Some(read_view.age_limit());
-        state.used_keys = read_view.opened.is_some();
+        state.bind_to_read_view(read_view);
+        state.keys.versions = versions;
     }
 
     /// Clears the read view, for an answer that discloses nothing: such an answer cannot become too old.
@@ -371,14 +382,6 @@ impl RequestContext {
         if sealed { Some(UnavailableReason::Sealed) } else { stale.then_some(UnavailableReason::Overloaded) }
     }
 
-    /// The audit record that is stored with the transaction, before the outcome is known.
-    pub fn build_intent_audit_record(&self) -> AuditRecord {
-        let state = self.state.lock();
-        let fields = self.audit_fields(&state, OutcomeCode::Pending);
-        // The details are known only later, when the transaction is decided.
-        self.service.build_audit_record(&AuditRecordFields { revision: 0, proposed: None, detail: None, ..fields })
-    }
-
     /// Records that an earlier attempt of the same request succeeded. Any transaction that this attempt proposed was
     /// refused.
     pub(crate) fn mark_as_replay_of_earlier_result(&self, revision: u64) {
@@ -389,7 +392,8 @@ impl RequestContext {
     /// Sets the proposed transaction, and the audit record that is stored with it.
     pub fn set_proposed_txn(&self, txn: TxnId, intent: &AuditRecord) {
         let mut state = self.state.lock();
-        (state.proposed, state.proposed_resource) = (Some((txn, intent.intent_hash())), intent.resource);
+        state.proposed = Some((txn, intent.intent_hash()));
+        state.proposed_tags = (intent.resource, intent.details.tenants[0]);
     }
 
     /// Returns a receiver that gets this request if it is dropped without an audit record. The receiver must then audit
@@ -400,25 +404,11 @@ impl RequestContext {
         abandoned
     }
 
-    /// Writes the audit records of requests that were computed together, in one batch. Requests with equal records share one. If the audit
+    /// Writes the audit records of items of one stream, in one batch. Items with equal records share one. If the audit
     /// log cannot be written, each answer becomes an error.
     pub(crate) async fn audit_batch<T>(service: &Service, pending: &mut [PendingResponse<T>]) {
-        let mut records: Vec<AuditRecord> = Vec::new();
-        let mut first_of: Vec<usize> = Vec::new();
-        for n in 0..pending.len() {
-            pending[n].ctx.audited = true;
-            let (ctx, outcome) = (&pending[n].ctx, pending[n].outcome());
-            match first_of.iter().position(|first| pending[*first].has_same_audit_record(&pending[n])) {
-                Some(index) => records[index].count += 1,
-                None => {
-                    first_of.push(n);
-                    records.push(ctx.build_main_audit_record(&ctx.state.lock(), outcome));
-                }
-            }
-        }
-        for (record, first) in records.iter().zip(&first_of) {
-            service.metrics.count_responses(pending[*first].ctx.operation, record.outcome, record.count);
-        }
+        pending.iter_mut().for_each(|pending| pending.ctx.audited = true);
+        let mut records = records::build_merged_records(service, pending);
         let written = match service.audit_log.charge_and_strip_if_over_rate_limit(&mut records, service.boottime()) {
             true => service.audit_log.buffer_until_next_flood_flush(records).await,
             false => service.audit_log.append_records(records),
@@ -465,7 +455,7 @@ impl RequestContext {
     pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, ServiceError> {
         let message = match &answer {
             Err(Error::Denied) => {
-                let keys = self.state.lock().keys.clone();
+                let keys = self.state.lock().keys.names.clone();
                 self.caller().ok().map(|caller| self.service.denial_message(caller, self.operation, &keys))
             }
             Err(Error::InvalidRequest(refused)) => self.error_message_with_key_name(refused),
@@ -510,69 +500,6 @@ impl RequestContext {
         }
         Ok(())
     }
-
-    /// All audit records of the request, which are also counted in the metrics. Those of its items come before its own: if one cannot be
-    /// written, there is no answer.
-    ///
-    /// A chunk stream that ended well has one record, which counts its chunks. One that failed has a record for the chunks that were sent,
-    /// and one for the failure.
-    fn build_audit_records(&self, outcome: OutcomeCode) -> Vec<AuditRecord> {
-        let state = self.state.lock();
-        let broke_off = outcome != OutcomeCode::Ok && state.chunks_sent > 0;
-        let own = if broke_off { 1 } else { state.chunks_sent.max(1) };
-        let mut records = self.build_item_records(&state, outcome);
-        if broke_off {
-            let sent_chunks =
-                AuditRecordFields { outcome: OutcomeCode::Ok, proposed: None, ..self.audit_fields(&state, outcome) };
-            records.push(AuditRecord { count: state.chunks_sent, ..self.service.build_audit_record(&sent_chunks) });
-        }
-        records.push(AuditRecord { count: own, ..self.build_main_audit_record(&state, outcome) });
-        for record in &records {
-            self.service.metrics.count_responses(
-                record.operation.unwrap_or(self.operation),
-                record.outcome,
-                record.count,
-            );
-        }
-        records.splice(0..0, self.build_detail_records(&state, outcome));
-        records
-    }
-
-    /// One record for each detail except the last, which is in the request's own record.
-    fn build_detail_records(&self, state: &RequestState, outcome: OutcomeCode) -> Vec<AuditRecord> {
-        let fields =
-            |detail| AuditRecordFields { detail: Some(detail), proposed: None, ..self.audit_fields(state, outcome) };
-        let others = state.details.split_last().map_or(&[][..], |(_, others)| others);
-        others.iter().map(|detail| self.service.build_audit_record(&fields(detail))).collect()
-    }
-
-    fn audit_fields<'a>(&'a self, state: &'a RequestState, outcome: OutcomeCode) -> AuditRecordFields<'a> {
-        AuditRecordFields {
-            operation: self.operation,
-            caller: self.caller.as_ref().ok(),
-            keys: &state.keys,
-            subject: state.subject.as_ref(),
-            detail: state.details.last(),
-            outcome,
-            revision: state.revision,
-            proposed: state.proposed,
-        }
-    }
-
-    fn build_main_audit_record(&self, state: &RequestState, outcome: OutcomeCode) -> AuditRecord {
-        let record = self.service.build_audit_record(&self.audit_fields(state, outcome));
-        AuditRecord { resource: record.resource.or(state.proposed_resource), ..record }
-    }
-
-    fn build_item_records(&self, state: &RequestState, call_outcome: OutcomeCode) -> Vec<AuditRecord> {
-        let to_record = |group: AuditItemGroup| {
-            let (operation, outcome) = (group.operation, group.outcome);
-            let fields =
-                AuditRecordFields { operation, keys: &group.keys, proposed: None, ..self.audit_fields(state, outcome) };
-            AuditRecord { count: group.count, ..self.service.build_audit_record(&fields) }
-        };
-        state.items.group_equal_items(call_outcome).into_iter().map(to_record).collect()
-    }
 }
 
 impl Drop for RequestContext {
@@ -581,20 +508,11 @@ impl Drop for RequestContext {
             return;
         }
         if let Some(handover) = self.state.get_mut().handover.take() {
-            let (service, caller, state) =
-                (self.service.clone(), self.caller.clone(), Mutex::new(std::mem::take(self.state.get_mut())));
-            let (operation, arrived_at) = (self.operation, self.arrived_at);
+            let mut moved =
+                RequestContext::new(self.service.clone(), self.origin.clone(), self.operation, self.arrived_at);
+            *moved.state.get_mut() = std::mem::take(self.state.get_mut());
             // If the task is gone, the moved request is dropped here, and recorded as below.
-            drop(handover.send(RequestContext {
-                service,
-                operation,
-                caller,
-                state,
-                arrived_at,
-                deadline: None,
-                confirmation: None,
-                audited: false,
-            }));
+            drop(handover.send(moved));
         } else {
             let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());
             self.service.audit_log.write_for_abandoned_request(

@@ -1,13 +1,18 @@
-//! Answers the calls that are not served with `UNIMPLEMENTED`, and with what to use instead.
+//! Passes each request to the generated server, with its session. Records the requests that this server refuses by itself, and
+//! names an alternative to a call that is not served.
 
 use crate::GoogleApi;
 use crate::v1::key_management_service_server::{KeyManagementServiceServer, SERVICE_NAME};
+use claviger_core::audit::OutcomeCode;
+use claviger_core::error::InvalidRequestKind;
+use claviger_server::{REQUEST_ID_HEADER, Session, service};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
+use tonic::{Code, Status};
 
 /// The gRPC services that Google's client for Cloud KMS calls.
 const SERVICES: [&str; 4] =
@@ -19,13 +24,13 @@ pub const OPERATIONS: usize = 3;
 
 /// Routes `SERVICES[N]` to the generated server, whose answer to an unknown call has no message.
 #[derive(Clone)]
-pub(crate) struct UnimplementedHints<const N: usize>(pub KeyManagementServiceServer<GoogleApi>);
+pub(crate) struct Router<const N: usize>(pub KeyManagementServiceServer<GoogleApi>, pub Arc<service::Service>);
 
-impl<const N: usize> NamedService for UnimplementedHints<N> {
+impl<const N: usize> NamedService for Router<N> {
     const NAME: &'static str = SERVICES[N];
 }
 
-impl<const N: usize> Service<http::Request<Body>> for UnimplementedHints<N> {
+impl<const N: usize> Service<http::Request<Body>> for Router<N> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Infallible>;
@@ -34,13 +39,23 @@ impl<const N: usize> Service<http::Request<Body>> for UnimplementedHints<N> {
         Service::<http::Request<Body>>::poll_ready(&mut self.0, cx)
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        let session = Session::new(self.1.clone(), request.extensions_mut().remove().unwrap_or_default());
+        let session = Arc::new(session.for_request(request.headers().get(REQUEST_ID_HEADER).map(|id| id.as_bytes())));
+        request.extensions_mut().insert(session.clone());
         let (uri, answer) = (request.uri().clone(), self.0.call(request));
         Box::pin(async move {
             let response = answer.await?;
-            let status = Status::from_header_map(response.headers());
-            if !status.is_some_and(|status| status.code() == tonic::Code::Unimplemented && status.message().is_empty())
-            {
+            // The refusals of handlers have details, and are recorded already.
+            let status = Status::from_header_map(response.headers()).filter(|status| status.details().is_empty());
+            let Some(status) = status else { return Ok(response) };
+            let kind = match status.code() {
+                Code::OutOfRange => InvalidRequestKind::TooLong,
+                Code::Internal | Code::Unimplemented => InvalidRequestKind::BadRequest,
+                _ => return Ok(response),
+            };
+            session.audit_refusal_unless_recorded(None, OutcomeCode::Refused(kind)).await;
+            if status.code() != Code::Unimplemented || !status.message().is_empty() {
                 return Ok(response);
             }
             let instead = alternative_for_method(uri.path().rsplit('/').next().unwrap_or_default());

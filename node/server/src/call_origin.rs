@@ -1,0 +1,45 @@
+//! Who sent a request, and from where. Kept apart from [`Caller`], which the cache of rights compares.
+
+use crate::authorizer::parse_leaf_certificate;
+use claviger_core::audit::AuditedRequestId;
+use claviger_core::name::KeyHash;
+use claviger_core::policy::{Caller, Unauthenticated};
+use claviger_core::time::UnixMs;
+use std::net::IpAddr;
+
+/// The header in which a caller names its request for the audit log.
+pub const REQUEST_ID_HEADER: &str = "x-request-id";
+
+#[derive(Clone, Debug)]
+pub(crate) struct CallOrigin {
+    pub caller: Result<Caller, Unauthenticated>,
+    /// Also set if the certificate's name is refused.
+    pub key_hash: Option<KeyHash>,
+    pub certificate_end: Option<UnixMs>,
+    pub address: Option<IpAddr>,
+    pub request_id: Option<AuditedRequestId>,
+}
+
+impl CallOrigin {
+    /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake.
+    pub fn new(leaf_der: Option<&[u8]>, address: Option<IpAddr>) -> Self {
+        let leaf = leaf_der.and_then(parse_leaf_certificate);
+        CallOrigin {
+            caller: match (&leaf, leaf_der) {
+                (Some(leaf), _) => Caller::from_certificate_uris(&leaf.uris, leaf.key_hash),
+                (None, Some(_)) => Err(Unauthenticated::BadCertificate),
+                (None, None) => Err(Unauthenticated::NoCertificate),
+            },
+            key_hash: leaf.as_ref().map(|leaf| leaf.key_hash),
+            certificate_end: leaf.map(|leaf| leaf.expires_at),
+            // A listener on `[::]` sees an IPv4 client as `::ffff:a.b.c.d`.
+            address: address.map(|address| address.to_canonical()),
+            request_id: None,
+        }
+    }
+
+    /// `header`: the value of [`REQUEST_ID_HEADER`]. An invalid one is left out, because proxies also set this header.
+    pub fn with_request_id(self, header: Option<&[u8]>) -> Self {
+        CallOrigin { request_id: header.and_then(AuditedRequestId::new), ..self }
+    }
+}
