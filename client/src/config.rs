@@ -108,12 +108,12 @@ impl TryFrom<Vec<Endpoint>> for Endpoints {
 /// The three files of mutual TLS, all PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// Certificates of the authority that issues the certificates of nodes and callers.
+    /// Certificates of the authority that issues the nodes' certificates. A workload's own authority is usually another one.
     pub ca: PathBuf,
     /// The caller's certificate, followed by its intermediates.
     pub cert: PathBuf,
-    /// The private key of that certificate (PKCS #8). Refused if other users can read it. Its group may read it if root
-    /// owns the file, or if it is a systemd credential.
+    /// The private key of that certificate (PKCS #8, PKCS #1 or SEC 1); it may be in the same file. Refused if other users can read
+    /// it. Its group may read it if root owns the file, or if it is a systemd credential.
     pub key: PathBuf,
 }
 

@@ -57,7 +57,7 @@ mod stream;
 mod tls;
 mod tls_alert;
 
-pub use audit::AuditTail;
+pub use audit::{AuditFeed, AuditTail};
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, Each};
 pub use call::Client;
 pub use channel::ConnectFailed;

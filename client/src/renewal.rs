@@ -15,7 +15,9 @@ pub(crate) struct ReloadingCredentials {
 impl ReloadingCredentials {
     /// Reads the files for the first time. All of them must be valid.
     pub(crate) fn load(files: &Files, domain: Option<&str>) -> Result<Self, ConfigError> {
-        let newest = Mutex::new(Arc::new(load_credentials(files, domain)?));
+        // The kubelet may replace all files between the reading of the certificate and that of its key.
+        let first = load_credentials(files, domain).or_else(|_| load_credentials(files, domain))?;
+        let newest = Mutex::new(Arc::new(first));
         Ok(ReloadingCredentials { files: files.clone(), domain: domain.map(str::to_owned), newest })
     }
 

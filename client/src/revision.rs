@@ -58,6 +58,7 @@ impl_revision!(
 );
 impl_revision!(ImportKeyResponse, ExportKeyVersionResponse, UpdateTenantResponse);
 impl_revision!(SetRoleResponse, GetRoleResponse, ListRolesResponse, DeleteRoleResponse);
+impl_revision!(AddGrantsResponse, RemoveGrantsResponse, ListGrantsResponse, GetCallerResponse);
 impl_revision!(CreateJoinTicketResponse, SetMemberRoleResponse, RetireMemberResponse, RotateRootResponse);
 impl_revision!(
     BeginResharingResponse,

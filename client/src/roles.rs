@@ -1,13 +1,16 @@
-//! Roles, and denied certificates: `claviger.v1.Roles`.
+//! Roles, grants, and denied certificates: `claviger.v1.Roles`.
 
 use crate::call::{Client, RetryPolicy};
 use crate::error::Error;
+use crate::stream::none_if_unimplemented;
 use bytes::Bytes;
 use claviger_proto::v1::{self, roles_client::RolesClient};
+use tonic::Code;
 
 /// Identities are URIs. Certificates are named by the SHA-256 of their SubjectPublicKeyInfo.
 impl Client {
-    /// Sets the roles and keys of an identity, and replaces its earlier ones.
+    /// Sets the roles and keys of an identity, and replaces its earlier ones. It keeps the rights `reencrypt` and `administer`, which
+    /// [`v1::Role`] does not hold.
     pub async fn set_role(&self, role: v1::Role) -> Result<v1::SetRoleResponse, Error> {
         self.send_set_role(role, None).await
     }
@@ -78,6 +81,44 @@ impl Client {
             RolesClient::new(channel).delete_role(request).await
         })
         .await
+    }
+
+    /// Adds rights in one tenant to an identity, a workload or a pattern, and leaves its other rights as they are. For
+    /// administrators of the cluster or of that tenant. Needs feature level 7.
+    pub async fn add_grants(&self, mut request: v1::AddGrantsRequest) -> Result<v1::AddGrantsResponse, Error> {
+        request.request_id = self.request_id_or_new(request.request_id);
+        let send = |channel, request| async move { RolesClient::new(channel).add_grants(request).await };
+        self.call_confirming_if_asked("Roles/AddGrants", request, send).await
+    }
+
+    /// Takes rights in one tenant. It skips those that the grantee does not have under exactly this resource, and a prefix or a
+    /// pattern may still give a right. Needs feature level 7.
+    pub async fn remove_grants(&self, mut request: v1::RemoveGrantsRequest) -> Result<v1::RemoveGrantsResponse, Error> {
+        request.request_id = self.request_id_or_new(request.request_id);
+        let send = |channel, request| async move { RolesClient::new(channel).remove_grants(request).await };
+        self.call_confirming_if_asked("Roles/RemoveGrants", request, send).await
+    }
+
+    /// One page of the grants in one tenant or in all; or those of one grantee and of the patterns that cover it. Needs feature
+    /// level 7.
+    pub async fn list_grants(&self, request: v1::ListGrantsRequest) -> Result<v1::ListGrantsResponse, Error> {
+        let send = |channel, request| async move { RolesClient::new(channel).list_grants(request).await };
+        self.call_with_failover(RetryPolicy::Always, request, send).await
+    }
+
+    /// The caller's own roles and rights, with the patterns that give them. Needs no role. Fails with [`Error::Refused`] only
+    /// below feature level 7.
+    pub async fn caller(&self) -> Result<v1::GetCallerResponse, Error> {
+        // One node of an older release shows that the level is lower. Asking on could end at a sealed node, and hide that.
+        let send = |channel, request| async move {
+            none_if_unimplemented(RolesClient::new(channel).get_caller(request).await)
+        };
+        let answer = self.call_with_failover(RetryPolicy::Always, v1::GetCallerRequest {}, send).await?;
+        answer.ok_or_else(|| Error::Refused {
+            code: Code::Unimplemented,
+            reason: String::new(),
+            message: "the node that was asked does not know this call: upgrade it".into(),
+        })
     }
 
     /// Denies a certificate, and renewed ones with the same key.

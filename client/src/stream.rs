@@ -352,7 +352,7 @@ async fn read_up_to(from: &mut (impl AsyncRead + Unpin), bytes_max: usize) -> io
 }
 
 /// None from a node whose release does not know the call.
-fn none_if_unimplemented<T>(answer: Result<Response<T>, Status>) -> Result<Response<Option<T>>, Status> {
+pub(crate) fn none_if_unimplemented<T>(answer: Result<Response<T>, Status>) -> Result<Response<Option<T>>, Status> {
     match answer {
         Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
         answer => answer.map(|answer| answer.map(Some)),

@@ -3,4 +3,5 @@
 mod batches_and_pipelines;
 mod calls;
 mod hedging;
+mod pods;
 mod streams;

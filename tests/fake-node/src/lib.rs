@@ -1,7 +1,10 @@
 //! claviger-fake-node: real TCP, TLS and gRPC, with the answers that a test wants. For tests of the client and the command line.
 
+pub mod pod;
+mod roles;
+
 use claviger_client::{Client, Config, Files};
-use claviger_proto::v1::{self, cluster_server, crypto_server, keys_server, seal_server};
+use claviger_proto::v1::{self, cluster_server, crypto_server, keys_server, roles_server, seal_server};
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use std::fs;
@@ -191,6 +194,7 @@ async fn serve(listener: TcpListener, acceptor: tokio_rustls::TlsAcceptor, fake:
     let server = Server::builder()
         .add_service(crypto_server::CryptoServer::new(fake.clone()))
         .add_service(keys_server::KeysServer::new(fake.clone()))
+        .add_service(roles_server::RolesServer::new(fake.clone()))
         .add_service(seal_server::SealServer::new(fake.clone()))
         .add_service(cluster_server::ClusterServer::new(fake))
         .serve_with_incoming(tokio_stream::wrappers::ReceiverStream::new(receiver));
