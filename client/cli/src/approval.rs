@@ -55,7 +55,8 @@ Examples:
 const POLICY_EXAMPLES: &str = "\
 Without options it shows the policy. Options replace the whole policy. An administrator alone can add calls and \
 raise the number of approvals. To remove calls or lower the number needs approvals itself. These calls can wait: \
-{can_wait}. SetRole and DeleteRole only together. Calls that stop something (sealing, denying, disabling) never \
+{can_wait}. SetRole and DeleteRole only together; with them a cluster administrator's AddGrants waits too, but a tenant \
+administrator's only if it is listed. Calls that stop something (sealing, denying, disabling, RemoveGrants) never \
 wait. New shares and recoveries always need the custodians' signatures. When you add CreateJoinTicket, join tickets \
 that were written before are revoked.
 
@@ -213,12 +214,12 @@ impl ParsedApprovalRequest {
         })
     }
 
-    /// The first field that is set, such as `node: 4`. It distinguishes calls of the same kind in the list.
+    /// The first field that is set, such as `node: 4`, or a grantee. It distinguishes calls of the same kind in the list.
     fn first_field_summary(&self) -> String {
         let all = format_request_body(self.pending.operation, &self.pending.body).unwrap_or_default();
         all.lines()
             .map(str::trim)
-            .find(|line| !line.ends_with(':'))
+            .find(|line| !line.ends_with(':') && !line.starts_with("tenant:"))
             .unwrap_or_default()
             .chars()
             .take(SUMMARY_CHARS_MAX)
@@ -378,6 +379,10 @@ fn consequences_note(operation: Operation) -> &'static str {
     match operation {
         Operation::ImportKey => {
             "\n(The requester may know this key, and so read or forge what it protects. wrapped_key is only a fingerprint.)"
+        }
+        Operation::AddGrants => {
+            "\n(A `*` stands for all workloads or keys whose names begin so, future ones too. With RIGHT_ADMINISTER the grantee can \
+             give any program the use of the tenant's keys.)"
         }
         Operation::ExportKeyVersion => {
             "\n(The holder of the private key to public_key gets this version for ever: disabling or destroying it here does not take it back.)"

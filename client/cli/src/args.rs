@@ -75,6 +75,12 @@ pub struct GlobalArgs {
     /// The file that ssh-keygen wrote for your security key [default: ~/.ssh/claviger].
     #[arg(long, global = true, env = "CLAVIGER_SECURITY_KEY", hide_env_values = true, value_name = "FILE")]
     pub security_key: Option<PathBuf>,
+    /// The tenant of short key names, and of commands that work on one tenant [default: default].
+    #[arg(long, global = true, env = "CLAVIGER_TENANT", hide_env_values = true, value_name = "TENANT")]
+    pub tenant: Option<String>,
+    /// True if `tenant` is from the command line, and not from the variable.
+    #[arg(skip)]
+    pub is_tenant_typed: bool,
     /// How long one call may take, in milliseconds [default: 10000].
     #[arg(long, global = true, env = "CLAVIGER_DEADLINE_MS", hide_env_values = true, value_name = "MS")]
     pub deadline_ms: Option<u64>,
@@ -155,7 +161,7 @@ pub enum Verb {
     /// Decrypt with a snapshot and custodians' shares when no cluster is left.
     #[command(subcommand, arg_required_else_help = true, after_help = snapshot_decrypt::EXAMPLES)]
     Snapshot(snapshot_decrypt::SnapshotDecryptVerb),
-    /// Show your identity and your roles.
+    /// Show your identity, your roles and your rights.
     #[command(after_help = whoami::EXAMPLES)]
     Whoami,
     /// Print the version of this program.
@@ -170,6 +176,18 @@ impl Verb {
     /// True if the verb supports `--output csv`.
     pub fn supports_csv(&self) -> bool {
         matches!(self, Verb::Audit(audit::AuditVerb::Search(_)))
+    }
+
+    /// True if the verb refuses `--tenant`, which would seem to limit it.
+    pub fn covers_whole_cluster(&self) -> bool {
+        match self {
+            Verb::Operator(_) | Verb::Approval(_) | Verb::Report(_) => true,
+            Verb::SecurityKey(verb) => !matches!(verb, security_key::SecurityKeyVerb::Test),
+            Verb::Role(verb) => {
+                matches!(verb, role::RoleVerb::Deny(_) | role::RoleVerb::Allow(_) | role::RoleVerb::Denied)
+            }
+            _ => false,
+        }
     }
 }
 
@@ -270,6 +288,7 @@ mod tests {
             "TENANT",
             "TENANT=RIGHTS",
             "ALGORITHM",
+            "FIELD",
         ];
         visit_commands(&Cli::command(), "", &mut |command, path| {
             for argument in command.get_arguments().filter(|a| a.get_action().takes_values()) {

@@ -16,6 +16,7 @@ use crate::x509::{self, CertificateFacts, PEM_BYTES_MAX};
 use clap::{Args, Subcommand, ValueEnum};
 use claviger_core::crypto::key_encoding;
 use claviger_core::name::{Identity, IdentityKind, Segment};
+use claviger_core::spiffe::SpiffeId;
 use claviger_host::expiry;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -47,8 +48,8 @@ Examples:
 
 const ISSUE_EXAMPLES: &str = "\
 Writes PREFIX.crt and PREFIX.key (mode 0600), and prints the key hash, which `claviger role deny` takes. The URI in \
-the certificate names its owner: spiffe://DOMAIN/claviger/KIND/NAME. The NAME of a node is its number. To \
-renew a certificate, use `claviger cert renew`.
+the certificate names its owner: spiffe://DOMAIN/claviger/KIND/NAME. The NAME of a node is its number. \
+--uri also takes any other SPIFFE ID, to try a workload's rights without a mesh. To renew a certificate, use `claviger cert renew`.
 
 Examples:
   claviger cert issue --ca pki/callers --out pki/me --domain example.org --kind operator --name me
@@ -58,6 +59,7 @@ Examples:
       --domain example.org --kind node --name 1
   claviger cert issue --ca pki/callers --out pki/app \\
       --uri spiffe://example.org/claviger/service/app --days 30
+  claviger cert issue --ca pki/mesh --out pki/api --uri spiffe://example.org/ns/shop/sa/api
   claviger cert sign --ca pki/callers --out pki/vcenter --csr vcenter.csr \\
       --uri spiffe://example.org/claviger/service/vcenter";
 
@@ -228,15 +230,15 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
     let identity = identity_from_args(args)?;
     let replaced = x509::read_certificates(&certificate_file).ok().map(|mut all| all.swap_remove(0));
     // A node's key is its identity in the cluster: the node cannot start with another one.
-    let is_same_node =
-        identity.kind == IdentityKind::Node && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
+    let is_same_node = kind_of(&identity) == Some(IdentityKind::Node)
+        && replaced.as_ref().is_none_or(|old| old.uris == [identity.to_string()]);
     let keeps_key = is_same_node && new.len() == 2 && key_file.exists() && !args.new_key;
     let (issuer, authority) = load_certificate_authority(&args.ca)?;
     let leaf = leaf_params(
         &identity,
         &args.dns,
         &args.ip,
-        compute_not_after_s(args.days, default_lifetime_s(identity.kind), &authority)?,
+        compute_not_after_s(args.days, default_lifetime_s(&identity), &authority)?,
     )?;
     let (certificate, made_key) = match &args.csr {
         Some(file) => (leaf.signed_by(&signing_request::read_verified_public_key(file)?, &issuer), None),
@@ -302,32 +304,46 @@ fn back_up_key_and_certificate(certificate_file: &Path, key_file: &Path) -> Resu
     Ok(())
 }
 
-fn identity_from_args(args: &IssueArgs) -> Result<Identity, Failure> {
+fn identity_from_args(args: &IssueArgs) -> Result<SpiffeId, Failure> {
     let bad = |what: &str, bad| Failure::new(format!("{what}: {bad}"));
     let identity = match (&args.uri, &args.domain, &args.kind, &args.name) {
         (Some(uri), ..) => uri.parse().map_err(|b| bad("--uri", b))?,
-        (None, Some(domain), Some(kind), Some(name)) => Identity {
+        (None, Some(domain), Some(kind), Some(name)) => SpiffeId::Claviger(Identity {
             domain: domain.parse::<Segment>().map_err(|b| bad("--domain", b))?,
             kind: kind.parse::<IdentityKind>().map_err(|b| bad("--kind", b))?,
             name: name.parse::<Segment>().map_err(|b| bad("--name", b))?,
-        },
+        }),
         (None, ..) => return Err(Failure::new("name the certificate's owner: --uri, or --domain, --kind and --name")),
     };
-    let numbered =
-        identity.name.as_str().parse::<u64>().is_ok_and(|n| n > 0 && n.to_string() == identity.name.as_str());
-    match identity.kind {
-        IdentityKind::Node if !numbered => Err(Failure::new("a node's name is its number: 1, 2, 3 and so on")),
-        IdentityKind::Node | IdentityKind::Operator | IdentityKind::Custodian | IdentityKind::Service => Ok(identity),
+    crate::role::warn_if_claviger_is_mistyped(&identity.to_string());
+    let is_number = |name: &str| name.parse::<u64>().is_ok_and(|n| n > 0 && n.to_string() == name);
+    match &identity {
+        SpiffeId::Claviger(Identity { kind: IdentityKind::Node, name, .. }) if !is_number(name.as_str()) => {
+            Err(Failure::new("a node's name is its number: 1, 2, 3 and so on"))
+        }
+        SpiffeId::Claviger(_) | SpiffeId::Workload(_) => Ok(identity),
+    }
+}
+
+/// None for a workload.
+fn kind_of(owner: &SpiffeId) -> Option<IdentityKind> {
+    match owner {
+        SpiffeId::Claviger(identity) => Some(identity.kind),
+        SpiffeId::Workload(_) => None,
     }
 }
 
 fn leaf_params(
-    identity: &Identity,
+    identity: &SpiffeId,
     dns_names: &[String],
     addresses: &[IpAddr],
     until_s: u64,
 ) -> Result<CertificateParams, Failure> {
-    let mut params = base_params(&format!("{} {}", identity.kind.as_str(), identity.name), until_s);
+    let common_name = match identity {
+        SpiffeId::Claviger(Identity { kind, name, .. }) => format!("{} {name}", kind.as_str()),
+        SpiffeId::Workload(_) => "workload".to_owned(),
+    };
+    let mut params = base_params(&common_name, until_s);
     let text = |t: &str| t.try_into().map_err(|_| Failure::new("a DNS name is plain ASCII"));
     params.subject_alt_names = vec![SanType::URI(text(&identity.to_string())?)];
     for dns in dns_names {
@@ -336,7 +352,7 @@ fn leaf_params(
     params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    if identity.kind == IdentityKind::Node {
+    if kind_of(identity) == Some(IdentityKind::Node) {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth); // a node is both server and client
     }
     params.use_authority_key_identifier_extension = true;
@@ -357,8 +373,8 @@ fn base_params(name: &str, until_s: u64) -> CertificateParams {
     params
 }
 
-fn default_lifetime_s(kind: IdentityKind) -> u64 {
-    DAY_S * if kind == IdentityKind::Custodian { CUSTODIAN_DAYS } else { ISSUE_DAYS }
+fn default_lifetime_s(owner: &SpiffeId) -> u64 {
+    DAY_S * if kind_of(owner) == Some(IdentityKind::Custodian) { CUSTODIAN_DAYS } else { ISSUE_DAYS }
 }
 
 /// The end of validity, in seconds since 1970: after `days`, or else after `default_s`; never after that of the
@@ -458,10 +474,11 @@ pub fn warn_if_expiring(file: &Path) {
     let (Ok(chain), now) = (x509::read_certificates(file), clock::now().0) else { return };
     let (from, until) = (chain[0].not_before, chain[0].not_after);
     if now < until.0 && expiry::is_renewal_due(from.0, until.0, now) {
-        let file = file.display();
-        WARNED.call_once(|| {
-            output::warn(&format!("your certificate {file} expires at {until}; have it renewed: `claviger cert renew`"))
-        });
+        let next = match chain[0].uris.first().map(|uri| uri.parse()) {
+            Some(Ok(SpiffeId::Workload(_))) => "its issuer should have renewed it by now",
+            _ => "have it renewed: `claviger cert renew`",
+        };
+        WARNED.call_once(|| output::warn(&format!("your certificate {} expires at {until}; {next}", file.display())));
     }
 }
 

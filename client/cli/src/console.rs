@@ -145,7 +145,7 @@ impl ConsoleServer<'_> {
             "ceremonies" => ("Ceremonies", ceremonies::render_page(client).await),
             "keys" => ("Keys", keys::render_list_page(client, settings, query).await),
             "key" => ("Key", keys::render_key_page(client, query).await),
-            "access" => ("Access", access::render_page(client).await),
+            "access" => ("Access", access::render_page(client, settings).await),
             "audit" => ("Audit log", audit::render_page(client, settings, query).await),
             "report" => ("Report", report_page(client, query).await),
             "live" => {

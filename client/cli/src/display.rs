@@ -1,13 +1,11 @@
-//! Formats values of the API as text, JSON and CSV.
+//! Formats values of the API as text and JSON.
 
 use crate::clock;
 use crate::period;
-use crate::role::allowed_uses;
 use claviger_client::v1;
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::error::InvalidRequestKind;
 use claviger_core::name::{Digest, KeyHash};
-use claviger_core::policy::GrantUse;
 use claviger_core::time::UnixMs;
 use serde_json::{Value, json};
 use std::fmt::Display;
@@ -123,14 +121,6 @@ pub const ROLES: [(v1::RoleKind, &str); 5] = [
     (v1::RoleKind::KeyUser, "key_user"),
 ];
 
-pub fn has_role(role: &v1::Role, kind: v1::RoleKind) -> bool {
-    role.kinds.contains(&kind.into())
-}
-
-fn role_kind_label(kind: i32) -> &'static str {
-    ROLES.into_iter().find(|(k, _)| *k as i32 == kind).map_or("unknown", |(_, word)| word)
-}
-
 pub fn key_json(key: &v1::Key) -> Value {
     let maybe = |stamp: Option<prost_types::Timestamp>| stamp.map(|stamp| format_timestamp(Some(&stamp)));
     let version = |v: &v1::KeyVersion| {
@@ -177,41 +167,8 @@ pub fn key_row(key: &v1::Key) -> Vec<String> {
 /// Column names of [`key_row`].
 pub const KEY_COLUMNS: [&str; 6] = ["key", "state", "version", "changed", "algorithm", "labels"];
 
-pub fn role_json(role: &v1::Role) -> Value {
-    let grant = |g: &v1::KeyGrant| {
-        json!({
-            "key": g.key, "encrypt": g.encrypt, "decrypt": g.decrypt, "sign": g.sign, "verify": g.verify, "manage": g.manage,
-            "create_objects": g.create_objects, "use_objects": g.use_objects, "export_objects": g.export_objects,
-            "destroy_objects": g.destroy_objects,
-        })
-    };
-    json!({
-        "identity": role.identity, "kinds": role.kinds.iter().map(|k| role_kind_label(*k)).collect::<Vec<_>>(),
-        "keys": role.keys.iter().map(grant).collect::<Vec<_>>(), "revision": role.revision,
-    })
-}
-
-pub fn role_row(role: &v1::Role) -> Vec<String> {
-    let kinds: Vec<&str> = role.kinds.iter().map(|k| role_kind_label(*k)).collect();
-    let uses = |g: &v1::KeyGrant| allowed_uses(g).map(GrantUse::as_str).collect::<Vec<_>>().join(",");
-    let keys: Vec<String> = role.keys.iter().map(|g| format!("{}={}", g.key, uses(g))).collect();
-    vec![role.identity.clone(), kinds.join(" "), keys.join(" ")]
-}
-
-/// Column names of [`role_row`].
-pub const ROLE_COLUMNS: [&str; 3] = ["identity", "roles", "keys"];
-
 pub fn format_key_hash(bytes: &[u8]) -> String {
     <[u8; 32]>::try_from(bytes).map_or_else(|_| hex::encode(bytes), |array| KeyHash(array).to_string())
-}
-
-pub fn audit_record_json(record: &v1::AuditPage) -> Value {
-    json!({
-        "number": record.number, "time": format_timestamp(record.time.as_ref()), "caller": record.caller, "operation": record.operation,
-        "outcome": record.outcome, "resource": record.resource, "revision": record.revision, "count": record.count,
-        "destination": record.destination, "node": record.node, "key_hash": record.key_hash,
-        "resource_name": record.resource_name, "destination_name": record.destination_name,
-    })
 }
 
 /// What an audit record is about, and what it changes or leads to: names, or the first digits of hashes.
@@ -221,49 +178,6 @@ pub fn audit_record_subjects(record: &v1::AuditPage) -> [String; 2] {
         false => name.clone(),
     };
     [name_or_hash(&record.resource_name, &record.resource), name_or_hash(&record.destination_name, &record.destination)]
-}
-
-pub fn audit_record_line(record: &v1::AuditPage) -> String {
-    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    // Nodes of earlier releases do not send their number.
-    let node = if record.node == 0 { String::new() } else { format!("  node {}", record.node) };
-    let [subject, detail] = audit_record_subjects(record);
-    let detail = if detail.is_empty() { detail } else { format!("  {detail}") };
-    let times = if record.count > 1 { format!("  x{}", record.count) } else { String::new() };
-    let (when, number, outcome) = (format_timestamp(record.time.as_ref()), record.number, &record.outcome);
-    let [operation, caller, subject] = [&record.operation, &record.caller, &subject].map(|text| or_dash(text));
-    format!("{when}{node}  {number}  {operation}  {outcome}  {caller}  {subject}{detail}{times}")
-}
-
-/// Column names of [`audit_record_csv`].
-pub const CSV_HEADER: &str = "time,node,number,operation,outcome,caller,subject,detail,count,certificate";
-
-pub fn audit_record_csv(record: &v1::AuditPage) -> String {
-    let [subject, detail] = audit_record_subjects(record);
-    let numbers = [record.node, record.number, record.count].map(|number| number.to_string());
-    let [node, number, count] = &numbers;
-    let when = format_timestamp(record.time.as_ref());
-    let cells = [
-        &when,
-        node,
-        number,
-        &record.operation,
-        &record.outcome,
-        &record.caller,
-        &subject,
-        &detail,
-        count,
-        &record.key_hash,
-    ];
-    cells.map(|text| csv_cell(text)).join(",")
-}
-
-/// A CSV cell. Text that begins like a formula gets a `'` in front: else a spreadsheet computes it.
-fn csv_cell(text: &str) -> String {
-    let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
-    let text = if formula { format!("'{text}") } else { text.to_owned() };
-    let quoted = text.contains([',', '"', '\n', '\r']);
-    if quoted { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
 }
 
 /// True if `typed` is this digest. Case and blanks do not matter: people type it as it is read out to them.
@@ -363,15 +277,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn csv_cells_escape_formulas_and_quotes() {
-        let cells = ["=1+1", "+a", "-a", "@a", "a=b", "a,\"b\"", "-a,b", ""].map(csv_cell);
-        assert_eq!(cells, ["'=1+1", "'+a", "'-a", "'@a", "a=b", "\"a,\"\"b\"\"\"", "\"'-a,b\"", ""]);
-        let record = v1::AuditPage { node: 2, number: 7, operation: "=cmd()".into(), count: 1, ..Default::default() };
-        assert_eq!(audit_record_csv(&record), ",2,7,'=cmd(),,,,,1,");
-        assert_eq!(audit_record_csv(&record).matches(',').count(), CSV_HEADER.matches(',').count());
-    }
-
-    #[test]
     fn shell_quote_yields_exactly_one_shell_word() {
         assert_eq!(shell_quote("spiffe://a.example/claviger/service/b-1"), "spiffe://a.example/claviger/service/b-1");
         for word in ["", "a b", "$(echo x)", "`echo x`", "a';echo x;'", "*", "<b>\"x\"", "~"] {
@@ -379,25 +284,6 @@ mod tests {
             let printed = std::process::Command::new("sh").args(["-c", &line]).output().unwrap().stdout;
             assert_eq!(String::from_utf8(printed).unwrap(), format!("1|{word}"));
         }
-    }
-
-    #[test]
-    fn audit_record_line_shows_names_or_else_hashes() {
-        let record = v1::AuditPage {
-            node: 2,
-            number: 7,
-            operation: "SetRole".into(),
-            outcome: "ok".into(),
-            caller: "root".into(),
-            resource: "ab".repeat(32),
-            destination: "cd".repeat(32),
-            destination_name: "gave auditor".into(),
-            count: 3,
-            ..Default::default()
-        };
-        assert_eq!(audit_record_line(&record), "  node 2  7  SetRole  ok  root  #abababababababab  gave auditor  x3");
-        let old = v1::AuditPage { node: 0, resource: String::new(), destination_name: String::new(), ..record };
-        assert_eq!(audit_record_line(&old), "  7  SetRole  ok  root  -  #cdcdcdcdcdcdcdcd  x3");
     }
 
     #[test]
@@ -411,6 +297,6 @@ mod tests {
             ["over", "less than a minute left", "59 minutes left", "24 hours left"]
         );
         assert_eq!(group_digits_in_fours("6f1c2a0b9d"), "6f1c 2a0b 9d");
-        assert_eq!((seal_state_label(3), seal_state_label(77), role_kind_label(5)), ("open", "unknown", "key_user"));
+        assert_eq!((seal_state_label(3), seal_state_label(77)), ("open", "unknown"));
     }
 }

@@ -187,7 +187,7 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
             "name your key with --security-key FILE; if it is lost, see `claviger security-key replace --help`"
         }
         "bad_confirmation" if message.contains("none is registered") => {
-            "`claviger security-key add FILE.pub` registers one; while keys are required, another administrator must do that, with --for URI"
+            "`claviger security-key add FILE.pub` registers one; while keys are required, another administrator of the cluster must do that, with --for URI"
         }
         "bad_confirmation" if message.contains("not registered") => {
             "sign with a registered key, such as your spare: --security-key FILE; if all are lost, see `claviger security-key replace --help`"

@@ -2,13 +2,12 @@
 
 use crate::args::Verb;
 use crate::custody::{custodian, key_slots};
-use crate::{approval, key, object, operator, role, security_key};
+use crate::{approval, key, object, operator, security_key};
 use claviger_core::policy::Operation;
 
 /// None if the command needs no other right than its first call.
 pub fn for_verb(verb: &Verb) -> Option<Operation> {
     Some(match verb {
-        Verb::Role(role::RoleVerb::Grant(_) | role::RoleVerb::Revoke(_) | role::RoleVerb::Set(_)) => Operation::SetRole,
         Verb::Key(key::KeyVerb::Import(_)) => Operation::ImportKey,
         Verb::Key(key::KeyVerb::Destroy(_)) => Operation::DestroyKeyVersion,
         Verb::Sign(_) => Operation::Sign,

@@ -26,10 +26,10 @@ use claviger_core::algorithm::{Algorithm, Family};
 use claviger_core::key::{VERSIONS_MANY, VERSIONS_MAX};
 use prost_types::Duration;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const EXAMPLES: &str = "\
-A short name means a key of the default tenant: `invoices` is tenants/default/keys/invoices.
+A short name means a key of the tenant in --tenant or CLAVIGER_TENANT. Without those, `invoices` is tenants/default/keys/invoices.
 
 Examples:
   claviger key create invoices
@@ -72,7 +72,7 @@ pub enum KeyVerb {
     Get(KeyNameArgs),
     /// List the keys of a tenant that you may see.
     #[command(after_help = LIST_EXAMPLES)]
-    List(KeyListArgs),
+    List,
     /// Change labels, rotation, protection, or the lowest version that still decrypts.
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(KeyUpdateArgs),
@@ -139,14 +139,6 @@ pub struct KeyCreateArgs {
     exportable: bool,
 }
 
-/// Which keys.
-#[derive(Args)]
-pub struct KeyListArgs {
-    /// The tenant [default: that of the configuration file, else `default`].
-    #[arg(long, value_name = "TENANT")]
-    tenant: Option<String>,
-}
-
 /// What to change.
 #[derive(Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args(["labels", "no_labels", "min_decrypt_version", "rotate_every", "protected"])))]
@@ -196,6 +188,22 @@ pub async fn is_key_missing(client: &Client, name: &str) -> bool {
     matches!(client.get_key(name).await, Err(Error::Refused { reason, .. }) if reason == "not_found")
 }
 
+/// Warns of those `names` that are no keys of the tenant. It looks into the list first, because `GetKey` leaves a refusal in the
+/// audit log for a missing key.
+pub async fn warn_about_missing_keys(client: &Client, tenant: &str, names: BTreeSet<&str>) {
+    if names.is_empty() {
+        return;
+    }
+    let request =
+        v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: PAGE_SIZE, ..Default::default() };
+    let Ok(page) = client.list_keys(request).await else { return };
+    for name in names.into_iter().filter(|name| page.keys.iter().all(|key| key.name != *name)) {
+        if page.next_page_token.is_empty() || is_key_missing(client, name).await {
+            warn(&format!("there is no key {name} yet"));
+        }
+    }
+}
+
 pub async fn fetch_algorithm(client: &Client, name: &str) -> Result<Algorithm, Failure> {
     let number = client.get_key(name).await?.key.unwrap_or_default().algorithm;
     Algorithm::from_number(number)
@@ -209,7 +217,7 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
             let answer = settings.new_client()?.get_key(&full_key_name(&args, settings)?).await?;
             versions::detailed_key_report(answer.key, answer.revision)
         }
-        KeyVerb::List(args) => list(args, settings).await,
+        KeyVerb::List => list(settings).await,
         KeyVerb::Update(args) => update(args, settings).await,
         KeyVerb::Rotate(args) => rotation::rotate(&args, settings).await,
         KeyVerb::Prepare(args) => rotation::prepare_next_signing_version(&args, settings).await,
@@ -313,11 +321,8 @@ pub async fn list_all_keys(client: &Client, tenant: &str) -> Result<(Vec<v1::Key
     }
 }
 
-async fn list(args: KeyListArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let tenant = match args.tenant {
-        Some(text) => text.parse().map_err(|bad| Failure::new(format!("--tenant: {bad}")))?,
-        None => settings.default_tenant()?,
-    };
+async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let tenant = settings.default_tenant()?;
     let (keys, revision) = list_all_keys(&settings.new_client()?, tenant.as_str()).await?;
     if keys.is_empty() && tenant.as_str() != "default" {
         warn(&format!("the tenant {tenant} has no keys that you may see; `claviger tenant list` shows the tenants"));

@@ -47,6 +47,7 @@ mod x509;
 
 use args::{Cli, GlobalArgs, Verb};
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, ValueEnum};
 use claviger_host::variables;
 use failure::Failure;
@@ -55,11 +56,17 @@ use settings::CliSettings;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match variables::ignore_empty(Cli::command()).try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches))
-    {
+    match parse_command_line() {
         Ok(cli) => run_command_and_print_result(cli),
-        Err(usage) => print_usage_error(&without_env_in_usage(usage)),
+        Err(usage) => print_usage_error(&role::add_quote_hint(without_env_in_usage(usage))),
     }
+}
+
+fn parse_command_line() -> Result<Cli, clap::Error> {
+    let matches = variables::ignore_empty(Cli::command()).try_get_matches()?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    cli.global.is_tenant_typed = matches.value_source("tenant") == Some(ValueSource::CommandLine);
+    Ok(cli)
 }
 
 /// Parses again without environment variables: clap's usage shows options that are set there as if they were required.
@@ -108,6 +115,10 @@ fn run_command_and_print_result(cli: Cli) -> ExitCode {
     if settings.output == OutputFormat::Csv && !cli.verb.supports_csv() {
         let failure = Failure::new("only `claviger audit search` writes CSV");
         return failure.with_next_step("use --output json or --output table").print(settings.output);
+    }
+    if settings.tenant_option().is_some() && cli.verb.covers_whole_cluster() {
+        let failure = Failure::new("this command is about the whole cluster, and cannot be limited to a tenant");
+        return failure.with_reason("usage").with_next_step("leave out --tenant").print(settings.output);
     }
     let (out, purpose) = (Printer::new(settings.output), intended_operation::for_verb(&cli.verb));
     let result = dispatch(cli.verb, &settings, &out).and_then(|report| out.print(&report).map(|()| report.exit));

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-Objects are the raw keys and secrets of KMIP clients. Administrators and auditors can list them, and administrators restore them. The other commands need \
+Objects are the raw keys and secrets of KMIP clients. Auditors can list them, and administrators of the cluster or of the tenant also restore them. The other commands need \
 rights to the objects of the tenant: see `claviger role grant --help`.
 
 Examples:
@@ -55,18 +55,9 @@ pub enum ObjectVerb {
 
 #[derive(Args)]
 pub struct ObjectListArgs {
-    #[command(flatten)]
-    tenant: ObjectTenantArgs,
     /// List the destroyed objects that can still be restored.
     #[arg(long)]
     destroyed: bool,
-}
-
-#[derive(Args)]
-pub struct ObjectTenantArgs {
-    /// The tenant [default: that of the configuration file, else `default`].
-    #[arg(long, value_name = "TENANT")]
-    tenant: Option<String>,
 }
 
 #[derive(Args)]
@@ -74,8 +65,6 @@ pub struct ObjectNameArgs {
     /// A name of the object, or its id.
     #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
-    #[command(flatten)]
-    tenant: ObjectTenantArgs,
 }
 
 #[derive(Args)]
@@ -99,16 +88,14 @@ pub struct ConfirmedObjectArgs {
     yes: bool,
 }
 
-impl ObjectTenantArgs {
-    fn full_tenant_name(&self, settings: &CliSettings) -> Result<String, Failure> {
-        crate::tenant::full_tenant_name(self.tenant.as_deref(), settings)
-    }
+fn full_tenant_name(settings: &CliSettings) -> Result<String, Failure> {
+    Ok(format!("tenants/{}", settings.default_tenant()?))
 }
 
 impl ObjectNameArgs {
     /// An id is never taken for a name: a client could give one object the id of another as its name.
     async fn resolve_path(&self, client: &Client, settings: &CliSettings) -> Result<String, Failure> {
-        let (parent, named) = (self.tenant.full_tenant_name(settings)?, self.name.clone());
+        let (parent, named) = (full_tenant_name(settings)?, self.name.clone());
         if named.parse::<claviger_core::object::ObjectPath>().is_ok() {
             return Ok(named);
         }
@@ -143,9 +130,9 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
     let client = settings.new_client()?;
     let object = match verb {
         ObjectVerb::List(args) if args.destroyed => {
-            return destroyed_objects_report(&client, args.tenant.full_tenant_name(settings)?).await;
+            return destroyed_objects_report(&client, full_tenant_name(settings)?).await;
         }
-        ObjectVerb::List(args) => return list(&client, args.tenant.full_tenant_name(settings)?).await,
+        ObjectVerb::List(_) => return list(&client, full_tenant_name(settings)?).await,
         ObjectVerb::Restore(args) => restore(&client, &args, settings).await?,
         ObjectVerb::Get(args) => {
             client.get_object(v1::GetObjectRequest { name: args.resolve_path(&client, settings).await? }).await?.object
@@ -163,7 +150,7 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
             });
             client
                 .create_object(v1::CreateObjectRequest {
-                    parent: args.tenant.full_tenant_name(settings)?,
+                    parent: full_tenant_name(settings)?,
                     object,
                     ..Default::default()
                 })
@@ -260,7 +247,7 @@ async fn restore(
             .resolve_path(client, settings)
             .await
             .map(|path| (path.split("/objects/").next().unwrap_or_default().to_owned(), Some(path)))?,
-        false => (args.tenant.full_tenant_name(settings)?, None),
+        false => (full_tenant_name(settings)?, None),
     };
     let mut found = fetch_restorable_objects(client, &parent).await?;
     found.retain(|(object, _)| {

@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 pub const EXAMPLES: &str = "\
 The cluster decrypts the ciphertext and encrypts it again; the plaintext never leaves the cluster. Use it after a \
 rotation, so that old versions of a key are no longer needed, or to change the key or the context of a ciphertext. \
-The old ciphertext stays valid.
+The old ciphertext stays valid. With the same key and context the right `reencrypt` is enough; otherwise you need `decrypt` to the \
+old key, and `encrypt` to the new one.
 
 Ciphertexts of more than 64 KiB are refused: decrypt them and encrypt them again.
 

@@ -1,46 +1,90 @@
 //! `claviger role`: the rights of callers, and the certificates that are refused.
 
+mod change;
+mod parse;
+mod plan;
+mod read;
 mod rights;
 
-use crate::display::{
-    ROLE_COLUMNS, ROLES, format_key_hash, format_timestamp, format_timestamp_seconds, role_json, role_row, shell_quote,
-};
+pub use parse::warn_if_claviger_is_mistyped;
+pub use read::{OwnRights, RightsWithPatterns, fetch_role_or_empty, list_grantees};
+pub use rights::{GranteeRights, format_uses, resource_covers, tenants_of};
+
+use crate::display::{format_key_hash, format_timestamp, format_timestamp_seconds, shell_quote};
 use crate::failure::Failure;
 use crate::files::file_error;
-use crate::output::{CommandReport, format_table};
+use crate::output::{CommandReport, format_table, warn};
 use crate::settings::CliSettings;
 use crate::x509;
+use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
-use claviger_core::name::{Identity, KeyHash};
-use claviger_core::policy::GrantUse;
+use claviger_core::name::KeyHash;
+use claviger_core::spiffe::{Grantee, SpiffeId};
+use parse::{QUOTE_HINT, object_rights_to_grant_text, parse_grantee, parse_key_grant, parse_rights, parse_role};
+use rights::RightSet;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
 Examples:
   claviger role grant spiffe://example.org/claviger/service/app invoices=encrypt,decrypt
+  claviger role grant 'spiffe://example.org/ns/shop/*' 'orders-*=decrypt' --tenant shop
   claviger role revoke spiffe://example.org/claviger/service/app invoices=encrypt
   claviger role list
   claviger role deny --file pki/app.crt";
 
+const GRANT_EXAMPLES: &str = "\
+Adds rights, and keeps those that are there. A RIGHT is KEY=USES, or a role: administrator, operator, custodian or auditor. KEY is \
+a name, a prefix such as 'orders-*', or '*' for all keys of the tenant; quote every `*`. USES are any of encrypt, decrypt, sign, \
+verify, reencrypt and manage. `reencrypt` moves a ciphertext to the newest version of its key, and cannot read it. `manage` lets a \
+program create, change, rotate and disable the keys, and schedule their destruction. '*=administer' makes an administrator of \
+the tenant.
+
+Examples:
+  claviger role grant spiffe://example.org/claviger/service/app invoices=decrypt
+  claviger role grant 'spiffe://example.org/ns/shop/*' 'orders-*=encrypt,decrypt' --tenant shop
+  claviger role grant spiffe://example.org/claviger/operator/tina '*=administer' --tenant shop
+  claviger role grant spiffe://example.org/claviger/service/mysql --objects orders=create,export
+  claviger role grant spiffe://example.org/claviger/operator/olga operator auditor";
+const REVOKE_EXAMPLES: &str = "\
+Removes these rights, and keeps all others. Write each RIGHT as it was granted. It warns if a prefix, '*' or a pattern still gives it.
+
+Examples:
+  claviger role revoke spiffe://example.org/claviger/service/app invoices=encrypt
+  claviger role revoke spiffe://example.org/claviger/operator/olga auditor";
 const SET_EXAMPLES: &str = "\
-Replaces all rights of the identity, and shows the rights that it loses. To add or remove single rights, use \
-`claviger role grant` and `claviger role revoke`. --grant lets the identity use a key; KEY may be `*` for all keys \
-of the tenant. An administrator cannot use keys.
+Replaces all rights of the identity, and shows the rights that it loses. With --tenant, and for a tenant administrator, it replaces \
+only the rights in that tenant. To add or remove single rights, use `claviger role grant` and `claviger role revoke`. An \
+administrator cannot use keys.
 
 Examples:
   claviger role set spiffe://example.org/claviger/operator/olga --kind operator --kind auditor
   claviger role set spiffe://example.org/claviger/service/app \\
       --grant invoices=encrypt,decrypt --grant archive=decrypt
   claviger role set spiffe://example.org/claviger/service/batch \\
-      --grant tenants/acme/keys/*=encrypt";
-const GET_EXAMPLES: &str = "Examples:\n  claviger role get spiffe://example.org/claviger/service/app";
-const LIST_EXAMPLES: &str = "Examples:\n  claviger role list\n  claviger role list --output json";
-const DELETE_EXAMPLES: &str = "Examples:\n  claviger role delete spiffe://example.org/claviger/service/app";
+      --grant 'tenants/acme/keys/*=encrypt'";
+const GET_EXAMPLES: &str = "\
+For a workload it also shows the patterns that cover it.
+
+Examples:
+  claviger role get spiffe://example.org/claviger/service/app
+  claviger role get spiffe://example.org/ns/shop/sa/api";
+const LIST_EXAMPLES: &str = "\
+With --tenant, and for a tenant administrator, it shows only the rights in that tenant.
+
+Examples:
+  claviger role list
+  claviger role list --tenant shop --output json";
+const DELETE_EXAMPLES: &str = "\
+With --tenant, and for a tenant administrator, it removes only the rights in that tenant.
+
+Examples:
+  claviger role delete spiffe://example.org/claviger/service/app";
 const DENY_EXAMPLES: &str = "\
 Name a certificate by the SHA-256 of its public key, which `claviger cert show` prints. A renewed certificate with \
-the same key is refused, too.
+the same key is refused, too. A pod soon gets a new key, which is not refused: revoke its rights instead.
 
 Examples:
   claviger role deny --file pki/app.crt
@@ -56,18 +100,15 @@ The cluster knows only a certificate's key hash, not its holder. `claviger cert 
 Examples:
   claviger role denied";
 
-/// Roles per page of a list.
-const PAGE_SIZE: u32 = 256;
-
 /// What to do with roles.
 #[derive(Subcommand)]
 pub enum RoleVerb {
-    /// Add rights to an identity.
-    #[command(after_help = rights::GRANT_EXAMPLES)]
-    Grant(rights::GrantArgs),
-    /// Remove single rights from an identity.
-    #[command(after_help = rights::REVOKE_EXAMPLES)]
-    Revoke(rights::RevokeArgs),
+    /// Add rights to an identity, a workload or a pattern.
+    #[command(after_help = GRANT_EXAMPLES)]
+    Grant(GrantArgs),
+    /// Remove single rights.
+    #[command(after_help = REVOKE_EXAMPLES)]
+    Revoke(RevokeArgs),
     /// Replace all roles and rights of an identity.
     #[command(after_help = SET_EXAMPLES)]
     Set(RoleSetArgs),
@@ -94,21 +135,43 @@ pub enum RoleVerb {
 /// One identity.
 #[derive(Args)]
 pub struct IdentityArgs {
-    /// The identity.
+    /// A SPIFFE ID, or a pattern such as 'spiffe://example.org/ns/shop/*'.
     #[arg(value_name = "URI")]
     identity: String,
 }
 
 /// Rights to give.
 #[derive(Args)]
+pub struct GrantArgs {
+    #[command(flatten)]
+    grantee: IdentityArgs,
+    /// KEY=USES, as in `invoices=encrypt,decrypt`, or a role.
+    #[arg(value_name = "RIGHT", required_unless_present = "objects")]
+    rights: Vec<String>,
+    /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
+    #[arg(long, value_name = "TENANT=RIGHTS", value_parser = object_rights_to_grant_text)]
+    objects: Vec<String>,
+}
+
+/// Rights to take.
+#[derive(Args)]
+pub struct RevokeArgs {
+    #[command(flatten)]
+    these: GrantArgs,
+    /// Remove the custodian's role even from a person who holds a share.
+    #[arg(long)]
+    drop_custodian: bool,
+}
+
+/// The rights that replace all others.
+#[derive(Args)]
 pub struct RoleSetArgs {
-    /// The identity.
-    #[arg(value_name = "URI")]
-    identity: String,
+    #[command(flatten)]
+    grantee: IdentityArgs,
     /// A role: administrator, operator, custodian or auditor; may be repeated.
     #[arg(long = "kind", value_name = "KIND", required_unless_present_any = ["grants", "objects"])]
     kinds: Vec<String>,
-    /// A key and what may be done with it: encrypt, decrypt, sign, verify, manage; may be repeated, 256 at most.
+    /// Keys and what may be done with them, as for `role grant`; may be repeated, 256 at most.
     #[arg(long = "grant", value_name = "KEY=USES")]
     grants: Vec<String>,
     /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
@@ -131,36 +194,65 @@ pub struct KeyHashArgs {
     file: Option<PathBuf>,
 }
 
+impl GrantArgs {
+    fn parse(&self, settings: &CliSettings) -> Result<(Grantee, RightSet), Failure> {
+        let words = [&self.rights[..], &self.objects].concat();
+        let (grantee, rights) = (parse_grantee(&self.grantee.identity)?, parse_rights(&words, settings)?);
+        match (rights.iter().find(|right| right.tenant().is_none()), settings.tenant_option()) {
+            (Some(role), Some(tenant)) => {
+                Err(Failure::new(format!("the role {role} holds for the whole cluster, not for the tenant {tenant}"))
+                    .with_next_step(
+                        "leave out --tenant; or, for an administrator of this tenant, write '*=administer'",
+                    ))
+            }
+            _ => Ok((grantee, rights)),
+        }
+    }
+}
+
+impl RoleSetArgs {
+    fn parse(&self, settings: &CliSettings) -> Result<(Grantee, RightSet), Failure> {
+        let mut rights = self.kinds.iter().map(|word| parse_role(word)).collect::<Result<RightSet, _>>()?;
+        for text in self.grants.iter().chain(&self.objects) {
+            rights.extend(parse_key_grant(text, settings)?);
+        }
+        Ok((parse_grantee(&self.grantee.identity)?, rights))
+    }
+}
+
 pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
         RoleVerb::Set(args) => {
-            let role = role_from_args(&args, settings)?;
-            rights::replace_rights(&settings.new_client()?, role, args.drop_custodian).await
+            let (grantee, rights) = args.parse(settings)?;
+            change::replace_rights(&grantee, &rights, args.drop_custodian, settings).await
         }
-        RoleVerb::Grant(args) => rights::grant_rights(&args, settings).await,
-        RoleVerb::Revoke(args) => rights::revoke_rights(&args, settings).await,
-        RoleVerb::Get(args) => {
-            let answer = settings.new_client()?.get_role(&parse_identity(&args.identity)?).await?;
-            role_report(answer.role, answer.revision)
+        RoleVerb::Grant(args) => {
+            let (grantee, rights) = args.parse(settings)?;
+            change::grant_rights(&grantee, &rights, settings).await
         }
+        RoleVerb::Revoke(args) => {
+            let (grantee, rights) = args.these.parse(settings)?;
+            change::revoke_rights(&grantee, &rights, args.drop_custodian, settings).await
+        }
+        RoleVerb::Get(args) => get(&parse_grantee(&args.identity)?, settings).await,
         RoleVerb::List => list(settings).await,
-        RoleVerb::Delete(args) => {
-            let answer = settings.new_client()?.delete_role(&parse_identity(&args.identity)?).await?;
-            Ok(CommandReport::new(
-                json!({ "revision": answer.revision }),
-                format!("{} has no rights now", args.identity),
-            ))
-        }
+        RoleVerb::Delete(args) => change::delete_rights(&parse_grantee(&args.identity)?, settings).await,
         RoleVerb::Deny(args) => {
-            let hash = key_hash_from_args(&args, "deny")?;
+            let (hash, uris) = read_key_hash_and_uris(&args, "deny")?;
             let answer = settings.new_client()?.deny_certificate(hash.0).await?;
+            if let Some(Ok(SpiffeId::Workload(workload))) = uris.first().map(|uri| uri.parse()) {
+                warn(&format!(
+                    "a workload soon gets a certificate with a new key, and that one is not denied. To stop it, revoke the rights \
+                     that `claviger role get {workload}` shows"
+                ));
+            }
             Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
                 format!("certificates with the key {hash} are refused"),
             ))
         }
         RoleVerb::Allow(args) => {
-            let hash = key_hash_from_args(&args, "allow")?;
+            let (hash, _) = read_key_hash_and_uris(&args, "allow")?;
             let answer = settings.new_client()?.allow_certificate(hash.0).await?;
             Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
@@ -171,104 +263,20 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
     }
 }
 
-pub fn parse_identity(text: &str) -> Result<String, Failure> {
-    let parsed: Identity = text.parse().map_err(|bad| Failure::new(format!("the identity: {bad}")))?;
-    Ok(parsed.to_string())
-}
-
-fn role_from_args(args: &RoleSetArgs, settings: &CliSettings) -> Result<v1::Role, Failure> {
-    let mut kinds = args.kinds.iter().map(|word| parse_role_kind(word)).collect::<Result<Vec<i32>, _>>()?;
-    let keys = args
-        .grants
-        .iter()
-        .chain(&args.objects)
-        .map(|text| parse_key_grant(text, settings))
-        .collect::<Result<Vec<_>, _>>()?;
-    if !keys.is_empty() {
-        kinds.push(v1::RoleKind::KeyUser.into());
+/// For a usage error of `claviger role` about the name of a file, which is what a shell makes of `*`.
+pub fn add_quote_hint(mut usage: clap::Error) -> clap::Error {
+    let is_file =
+        matches!(usage.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if Path::new(word).exists());
+    if is_file && std::env::args_os().any(|word| word == "role") {
+        usage.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![QUOTE_HINT.into()]));
     }
-    kinds.sort_unstable();
-    kinds.dedup();
-    Ok(v1::Role { identity: parse_identity(&args.identity)?, kinds, keys, revision: 0 })
+    usage
 }
 
-fn parse_role_kind(word: &str) -> Result<i32, Failure> {
-    let found = ROLES.iter().find(|(kind, known)| *known == word && *kind != v1::RoleKind::KeyUser);
-    let unknown = || {
-        Failure::new("--kind is administrator, operator, custodian or auditor")
-            .with_next_step("a key user is made with --grant")
-    };
-    found.map(|(kind, _)| (*kind).into()).ok_or_else(unknown)
-}
-
-/// Writes `acme=create,export` as roles show it: `tenants/acme/objects/*=create,export`.
-fn object_rights_to_grant_text(text: &str) -> Result<String, &'static str> {
-    let is_known = |word| GrantUse::from_label(word).is_some_and(GrantUse::is_for_objects);
-    let parts = text.split_once('=').filter(|(_, rights)| rights.split(',').all(is_known));
-    let (tenant, rights) = parts.ok_or("write TENANT=create,use,export,destroy with any of the four")?;
-    Ok(format!("tenants/{}/objects/*={rights}", tenant.strip_prefix("tenants/").unwrap_or(tenant)))
-}
-
-/// Reads `KEY=encrypt,decrypt`.
-fn parse_key_grant(text: &str, settings: &CliSettings) -> Result<v1::KeyGrant, Failure> {
-    let bad = || {
-        Failure::new(format!("{text:?} gives no right to a key"))
-            .with_next_step("write KEY=encrypt, KEY=decrypt or KEY=encrypt,decrypt; for signatures KEY=sign,verify")
-    };
-    let (key, uses) = text.rsplit_once('=').ok_or_else(bad)?;
-    let mut grant = v1::KeyGrant { key: resolve_key_pattern(key, settings)?, ..Default::default() };
-    for word in uses.split(',') {
-        let right = grant_flag_for_use_mut(&mut grant, GrantUse::from_label(word).ok_or_else(bad)?);
-        if std::mem::replace(right, true) {
-            return Err(bad());
-        }
-    }
-    if allowed_uses(&grant).any(GrantUse::is_for_objects) && !key.ends_with("/objects/*") {
-        return Err(bad().with_next_step("for the objects of KMIP clients, write --objects TENANT=RIGHTS"));
-    }
-    Ok(grant)
-}
-
-fn grant_flag_for_use_mut(grant: &mut v1::KeyGrant, usage: GrantUse) -> &mut bool {
-    match usage {
-        GrantUse::Encrypt => &mut grant.encrypt,
-        GrantUse::Decrypt => &mut grant.decrypt,
-        GrantUse::Sign => &mut grant.sign,
-        GrantUse::Verify => &mut grant.verify,
-        GrantUse::Manage => &mut grant.manage,
-        GrantUse::CreateObjects => &mut grant.create_objects,
-        GrantUse::UseObjects => &mut grant.use_objects,
-        GrantUse::ExportObjects => &mut grant.export_objects,
-        GrantUse::DestroyObjects => &mut grant.destroy_objects,
-        GrantUse::Reencrypt | GrantUse::Administer => Box::leak(Box::new(false)),
-    }
-}
-
-pub fn allowed_uses(grant: &v1::KeyGrant) -> impl Iterator<Item = GrantUse> {
-    let mut grant = grant.clone();
-    GrantUse::ALL.iter().copied().filter(move |usage| *grant_flag_for_use_mut(&mut grant, *usage))
-}
-
-/// A key's full name, or for `*` all keys of the tenant.
-fn resolve_key_pattern(key: &str, settings: &CliSettings) -> Result<String, Failure> {
-    if key == "*" {
-        return Ok(format!("tenants/{}/keys/*", settings.default_tenant()?));
-    }
-    if key.ends_with("/objects/*") {
-        return Ok(key.to_owned());
-    }
-    match key.strip_suffix("/keys/*") {
-        Some(tenant) => Ok(format!(
-            "{}/keys/*",
-            settings.to_full_key_name(&format!("{tenant}/keys/x"))?.to_string().trim_end_matches("/keys/x")
-        )),
-        None => Ok(settings.to_full_key_name(key)?.to_string()),
-    }
-}
-
-fn key_hash_from_args(args: &KeyHashArgs, verb: &str) -> Result<KeyHash, Failure> {
+/// The URIs are known only for a file.
+fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Vec<String>), Failure> {
     match (&args.key_hash, &args.file) {
-        (Some(text), _) => text.parse().map_err(|_| {
+        (Some(text), _) => text.parse().map(|hash| (hash, Vec::new())).map_err(|_| {
             // Echo the argument only if it names a file: it may be a secret that was pasted.
             let file = if Path::new(text).is_file() { shell_quote(text) } else { "CERTIFICATE".into() };
             Failure::new("a key hash has 64 lowercase hexadecimal digits")
@@ -280,40 +288,57 @@ fn key_hash_from_args(args: &KeyHashArgs, verb: &str) -> Result<KeyHash, Failure
                 file_error(file, "holds only an authority's certificate")
                     .with_next_step("name the caller's own certificate")
             };
-            Ok(caller.ok_or_else(authority)?.key_hash)
+            caller.map(|facts| (facts.key_hash, facts.uris)).ok_or_else(authority)
         }
         (None, None) => Err(Failure::new("give a key hash, or --file CERTIFICATE")),
     }
 }
 
-fn role_report(role: Option<v1::Role>, revision: u64) -> Result<CommandReport, Failure> {
-    let role = role.ok_or_else(|| Failure::new("the answer holds no role"))?;
-    Ok(CommandReport::new(
-        json!({ "role": role_json(&role), "revision": revision }),
-        format_table(&ROLE_COLUMNS, &[role_row(&role)]),
-    ))
+/// ` in the tenant shop`, with the blank in front; empty for the whole cluster.
+fn describe_tenants(tenants: Option<&BTreeSet<String>>) -> String {
+    let Some(tenants) = tenants else { return String::new() };
+    let plural = if tenants.len() == 1 { "" } else { "s" };
+    format!(" in the tenant{plural} {}", Vec::from_iter(tenants.iter().cloned()).join(", "))
 }
 
-/// All roles, and the revision of the last page.
-pub async fn list_all_roles(client: &Client) -> Result<(Vec<v1::Role>, u64), Failure> {
-    let mut request = v1::ListRolesRequest { page_size: PAGE_SIZE, page_token: Default::default() };
-    let mut roles = Vec::new();
-    loop {
-        let page = client.list_roles(request.clone()).await?;
-        roles.extend(page.roles);
-        if page.next_page_token.is_empty() {
-            return Ok((roles, page.revision));
-        }
-        request.page_token = page.next_page_token;
+fn no_rights_error(grantee: &Grantee, place: &str) -> Failure {
+    Failure::new(format!("{grantee} has no rights{place}"))
+        .with_reason("not_found")
+        .with_next_step("`claviger role list` shows the identities that have some")
+}
+
+/// Below feature level 7 the nodes cannot apply `--tenant`.
+fn keep_tenant_of_option(grantee: &mut GranteeRights, settings: &CliSettings) {
+    if let Some(tenant) = settings.tenant_option() {
+        grantee.rights.retain(|right| right.tenant() == Some(tenant.as_str()));
     }
 }
 
+async fn get(grantee: &Grantee, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let client = settings.new_client()?;
+    let caller = OwnRights::fetch(&client).await?;
+    change::check_feature_level(&caller, grantee, &RightSet::new())?;
+    let tenants = caller.tenants_to_read(settings)?;
+    let mut found = RightsWithPatterns::fetch(&client, &caller, tenants.as_ref(), grantee).await?;
+    keep_tenant_of_option(&mut found.own, settings);
+    let rows: Vec<_> = found.iter().filter(|one| !one.rights.is_empty()).map(GranteeRights::to_row).collect();
+    if rows.is_empty() {
+        return Err(no_rights_error(grantee, &describe_tenants(tenants.as_ref())));
+    }
+    let patterns: Vec<_> = found.patterns.iter().map(GranteeRights::to_json).collect();
+    let json = json!({ "role": found.own.to_json(), "patterns": patterns, "revision": client.revision() });
+    Ok(CommandReport::new(json, format_table(&GranteeRights::COLUMNS, &rows)))
+}
+
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (roles, revision) = list_all_roles(&settings.new_client()?).await?;
-    let mut rows: Vec<Vec<String>> = roles.iter().map(role_row).collect();
-    rows.sort_unstable();
-    let json = json!({ "roles": roles.iter().map(role_json).collect::<Vec<_>>(), "revision": revision });
-    Ok(CommandReport::new(json, format_table(&ROLE_COLUMNS, &rows)))
+    let client = settings.new_client()?;
+    let caller = OwnRights::fetch(&client).await?;
+    let (mut all, revision) = list_grantees(&client, &caller, caller.tenants_to_read(settings)?.as_ref()).await?;
+    all.iter_mut().for_each(|grantee| keep_tenant_of_option(grantee, settings));
+    all.retain(|grantee| !grantee.rights.is_empty());
+    let rows: Vec<_> = all.iter().map(GranteeRights::to_row).collect();
+    let json = json!({ "roles": all.iter().map(GranteeRights::to_json).collect::<Vec<_>>(), "revision": revision });
+    Ok(CommandReport::new(json, format_table(&GranteeRights::COLUMNS, &rows)))
 }
 
 /// The denied certificates, oldest first, and the revision.
@@ -341,34 +366,4 @@ async fn list_denied(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let rows: Vec<Vec<String>> = all.iter().map(|one| denied_certificate_row(one).to_vec()).collect();
     let json = json!({ "key_hashes": hashes, "certificates": certificates, "revision": revision });
     Ok(CommandReport::new(json, format_table(&["refused key", "since", "denied by"], &rows)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::args::GlobalArgs;
-
-    #[test]
-    fn key_grant_is_parsed_strictly() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("c"), "").unwrap();
-        let global = GlobalArgs { config: Some(folder.path().join("c")), ..GlobalArgs::default() };
-        let settings = CliSettings::load(&global).unwrap();
-        let read = |text: &str| parse_key_grant(text, &settings).map(|g| (g.key, g.encrypt, g.decrypt));
-        assert_eq!(read("k=encrypt,decrypt").unwrap(), ("tenants/default/keys/k".into(), true, true));
-        assert_eq!(read("*=decrypt").unwrap(), ("tenants/default/keys/*".into(), false, true));
-        assert_eq!(read("tenants/a/keys/*=encrypt").unwrap(), ("tenants/a/keys/*".into(), true, false));
-        for bad in [
-            "k",
-            "k=",
-            "k=read",
-            "k=encrypt,encrypt",
-            "=encrypt",
-            "K=encrypt",
-            "tenants/A/keys/*=encrypt",
-            "a/*=encrypt",
-        ] {
-            assert!(read(bad).is_err(), "{bad}");
-        }
-    }
 }

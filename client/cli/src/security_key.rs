@@ -2,16 +2,17 @@
 
 pub mod sign;
 
-use crate::display::{format_timestamp, has_role};
+use crate::display::format_timestamp;
 use crate::failure::Failure;
 use crate::files::{self, file_error};
 use crate::output::{CommandReport, format_table, warn};
-use crate::role;
+use crate::role::{self, GranteeRights, OwnRights};
 use crate::settings::CliSettings;
 use crate::text_encoding;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Error, v1};
 use claviger_core::error::ConfirmationRefused;
+use claviger_core::name::Identity;
 use claviger_core::security_key::SshPublicKey;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,8 @@ Examples:
   claviger security-key require";
 const LIST_EXAMPLES: &str = "Examples:\n  claviger security-key list";
 const ADD_EXAMPLES: &str = "\
-Add a spare, too. While keys are required, an administrator who has one adds the first key of another.
+Add a spare, too. While keys are required, an administrator who has one adds the first key of another. The keys of a \
+tenant administrator are always added and removed by an administrator of the cluster.
 
 Examples:
   claviger security-key add ~/.ssh/claviger.pub
@@ -36,12 +38,14 @@ Examples:
   claviger security-key remove SHA256:8Fq0kUeZm7rT2vXwB1nC5dH9jL3pS6yA4gKoIuEtMbc";
 const REPLACE_EXAMPLES: &str = "\
 For an administrator who has lost all security keys. As many custodians as open the cluster must approve the call; \
-then give the same command again. With a spare key, use `add` and `remove` instead.
+then give the same command again. With a spare key, use `add` and `remove` instead. A tenant administrator asks an administrator \
+of the cluster to do that.
 
 Examples:
   claviger security-key replace ~/.ssh/claviger.pub";
 const TEST_EXAMPLES: &str = "\
-Signs a test message, and checks that the cluster would accept this key from you. It changes nothing.
+Signs a test message, and checks that the cluster would accept this key from you. It changes nothing. For a tenant \
+administrator it checks only the key itself.
 
 Examples:
   claviger security-key test
@@ -102,7 +106,9 @@ pub struct NewSecurityKeyArgs {
 
 impl NewSecurityKeyArgs {
     fn read_holder_and_key(&self, client: &Client) -> Result<(String, SshPublicKey), Failure> {
-        Ok((role::parse_identity(self.holder.as_deref().unwrap_or(client.identity()))?, read_public_key(&self.file)?))
+        let holder = self.holder.as_deref().unwrap_or(client.identity());
+        holder.parse::<Identity>().map_err(|bad| Failure::new(format!("the identity: {bad}")))?;
+        Ok((holder.into(), read_public_key(&self.file)?))
     }
 }
 
@@ -117,7 +123,14 @@ pub async fn run(verb: SecurityKeyVerb, settings: &CliSettings) -> Result<Comman
         SecurityKeyVerb::List => list(&client).await,
         SecurityKeyVerb::Add(args) => {
             let (holder, key) = args.read_holder_and_key(&client)?;
-            let revision = client.add_security_key(&holder, &key.to_string()).await?.revision;
+            let ask =
+                format!("an administrator of the cluster runs `claviger security-key add FILE.pub --for {holder}`");
+            let revision = match client.add_security_key(&holder, &key.to_string()).await {
+                Err(Error::Denied { message }) if message.contains("may not call") => {
+                    return Err(Failure::from(Error::Denied { message }).with_next_step(ask));
+                }
+                answer => answer?.revision,
+            };
             let report = registered(&holder, &key, revision, "a security key");
             // A public key does not say whether its device asks for the PIN.
             Ok(CommandReport {
@@ -177,17 +190,16 @@ fn split_authorized_keys_options(line: &str) -> (&str, &str) {
     words.map(|at| line.split_at(at)).find(|(before, rest)| is_type(rest) && !is_quoted(before)).unwrap_or((line, ""))
 }
 
-/// The administrators who have no security key.
-pub fn administrators_without_key<'a>(roles: &'a [v1::Role], keys: &[v1::SecurityKey]) -> Vec<&'a str> {
-    let administrators = roles.iter().filter(|role| has_role(role, v1::RoleKind::Administrator));
-    administrators
-        .map(|role| role.identity.as_str())
-        .filter(|who| keys.iter().all(|key| key.identity != *who))
-        .collect()
+/// The administrators, of the cluster or of a tenant, who have no security key.
+pub fn administrators_without_key<'a>(roles: &'a [GranteeRights], keys: &[v1::SecurityKey]) -> Vec<&'a str> {
+    let administrators =
+        roles.iter().filter(|role| role.has_role(v1::RoleKind::Administrator) || role.is_tenant_administrator());
+    administrators.map(|role| role.grantee.as_str()).filter(|who| keys.iter().all(|key| key.identity != *who)).collect()
 }
 
 async fn list(client: &Client) -> Result<CommandReport, Failure> {
-    let (answer, (roles, _)) = (client.security_keys().await?, role::list_all_roles(client).await?);
+    let answer = client.security_keys().await?;
+    let (roles, _) = role::list_grantees(client, &OwnRights::fetch(client).await?, None).await?;
     let (since, without) = (
         answer.required_time.map(|since| format_timestamp(Some(&since))),
         administrators_without_key(&roles, &answer.keys),
@@ -230,9 +242,17 @@ async fn remove(client: &Client, fingerprint: &str) -> Result<CommandReport, Fai
 async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<CommandReport, Failure> {
     // No confirmation begins like this.
     const MESSAGE: &str = "claviger/v1/security-key-test\n";
-    let registered = client.security_keys().await?.keys;
+    // A tenant administrator may not list the registered keys.
+    let unlisted = match settings.security_key_path() {
+        Some(path) if OwnRights::fetch(client).await?.reads_only_own_tenants() => {
+            Some(read_public_key(Path::new(&format!("{}.pub", path.display())))?)
+        }
+        _ => None,
+    };
+    let registered = if unlisted.is_some() { Vec::new() } else { client.security_keys().await?.keys };
     let own = registered.iter().filter(|key| key.identity == client.identity());
-    let own: Vec<SshPublicKey> = own.filter_map(|key| key.public_key.parse().ok()).collect();
+    let fingerprint = unlisted.as_ref().map(SshPublicKey::fingerprint);
+    let own: Vec<SshPublicKey> = own.filter_map(|key| key.public_key.parse().ok()).chain(unlisted).collect();
     let signature = sign::sign_with_ssh_keygen(settings.security_key_path(), MESSAGE).map_err(Failure::new)?;
     SshPublicKey::verify_signed_by_any_with_touch_and_pin(own.iter(), MESSAGE.as_bytes(), &signature).map_err(
         |error| match error {
@@ -245,10 +265,13 @@ async fn test_security_key(client: &Client, settings: &CliSettings) -> Result<Co
             _ => Failure::new(error.message()),
         },
     )?;
-    Ok(CommandReport::new(
-        json!({ "works": true }),
-        "good: this key is registered for you, and signs with PIN and touch",
-    ))
+    let text = match &fingerprint {
+        Some(fingerprint) => format!(
+            "good: this key signs with PIN and touch. An administrator of the cluster can see whether {fingerprint} is registered for you"
+        ),
+        None => "good: this key is registered for you, and signs with PIN and touch".to_owned(),
+    };
+    Ok(CommandReport::new(json!({ "works": true, "registered": fingerprint.is_none().then_some(true) }), text))
 }
 
 async fn set_required(client: &Client, required: bool) -> Result<CommandReport, Failure> {

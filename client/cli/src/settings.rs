@@ -32,7 +32,9 @@ pub struct CliSettings {
     security_key: Option<PathBuf>,
     domain: Option<String>,
     deadline_ms: Option<u64>,
+    /// From the option, the variable or the file. It is checked when it is used.
     tenant: Option<String>,
+    tenant_option: Option<Segment>,
     /// The default key of `encrypt` and `decrypt`.
     pub key: Option<String>,
 }
@@ -68,6 +70,7 @@ impl CliSettings {
         if deadline_ms.is_some_and(|ms| ms == 0 || ms > DEADLINE_MS_MAX) {
             return Err(Failure::new("a deadline is 1 to 600000 milliseconds"));
         }
+        let typed_tenant = global.tenant.as_deref().filter(|_| global.is_tenant_typed);
         Ok(CliSettings {
             output: global.output.or(stored.output).unwrap_or_default(),
             addr: global.addr.clone().or(stored.addr),
@@ -79,7 +82,8 @@ impl CliSettings {
                 .or_else(|| home::resolve_against_home_or_base(Path::new(""), "~/.ssh/claviger")),
             domain: stored.domain,
             deadline_ms,
-            tenant: stored.tenant,
+            tenant: global.tenant.clone().or(stored.tenant),
+            tenant_option: typed_tenant.map(|text| parse_tenant("--tenant", text)).transpose()?,
             key: stored.key,
         })
     }
@@ -132,10 +136,20 @@ impl CliSettings {
         Ok(Client::new(&config)?.with_security_key(move |call| sign::show_and_sign_call(security_key.as_deref(), call)))
     }
 
+    /// The tenant that `--tenant` names on the command line.
+    pub fn tenant_option(&self) -> Option<&Segment> {
+        self.tenant_option.as_ref()
+    }
+
+    /// The tenant of the option, the variable or the configuration file.
+    pub fn configured_tenant(&self) -> Result<Option<Segment>, Failure> {
+        let source = "the tenant in CLAVIGER_TENANT or in the configuration file";
+        self.tenant.as_deref().map(|text| parse_tenant(source, text)).transpose()
+    }
+
     /// The tenant of short key names.
     pub fn default_tenant(&self) -> Result<Segment, Failure> {
-        let text = self.tenant.as_deref().unwrap_or("default");
-        text.parse().map_err(|bad| Failure::new(format!("tenant: {bad}")))
+        self.configured_tenant()?.map_or_else(|| parse_tenant("the tenant", "default"), Ok)
     }
 
     /// The full name of the given key, or of the one in the configuration file.
@@ -158,6 +172,11 @@ impl CliSettings {
         }
         Ok(KeyName { tenant: self.default_tenant()?, key: given.parse().map_err(bad)? })
     }
+}
+
+/// Reads `acme` or `tenants/acme`. `source` names the place of the text in the error.
+pub fn parse_tenant(source: &str, text: &str) -> Result<Segment, Failure> {
+    text.strip_prefix("tenants/").unwrap_or(text).parse().map_err(|bad| Failure::new(format!("{source}: {bad}")))
 }
 
 fn require_path(path: &Option<PathBuf>, option: &str, variable: &str, key: &str) -> Result<PathBuf, Failure> {

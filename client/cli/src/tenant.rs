@@ -3,11 +3,13 @@
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table};
 use crate::period;
-use crate::settings::CliSettings;
+use crate::role::{self, OwnRights};
+use crate::settings::{CliSettings, parse_tenant};
 use clap::{ArgGroup, Args, Subcommand};
 use claviger_client::{Client, v1};
 use prost_types::Duration;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 pub const EXAMPLES: &str = "\
 A tenant need not be created. Settings that you leave out stay as they are, and 0 removes one.
@@ -20,7 +22,7 @@ Examples:
 /// What to do with a tenant.
 #[derive(Subcommand)]
 pub enum TenantVerb {
-    /// List the tenants that have keys.
+    /// List the tenants that have keys or that grants name; for a tenant administrator, their own.
     #[command(after_help = EXAMPLES)]
     List,
     /// Show the policy of a tenant.
@@ -34,9 +36,9 @@ pub enum TenantVerb {
 /// One tenant.
 #[derive(Args)]
 pub struct TenantNameArgs {
-    /// The tenant [default: that of the configuration file, else `default`].
+    /// The tenant [default: as --tenant].
     #[arg(value_name = "TENANT")]
-    tenant: Option<String>,
+    name: Option<String>,
 }
 
 /// What to change.
@@ -59,12 +61,30 @@ pub struct TenantSetArgs {
     objects: Option<u32>,
 }
 
-/// `tenants/{tenant}`, for the given tenant or else that of the settings.
-pub fn full_tenant_name(given: Option<&str>, settings: &CliSettings) -> Result<String, Failure> {
-    Ok(match given {
-        Some(name) => format!("tenants/{}", name.strip_prefix("tenants/").unwrap_or(name)),
-        None => format!("tenants/{}", settings.default_tenant()?),
-    })
+impl TenantNameArgs {
+    /// `tenants/{tenant}`, for the given tenant or else that of the settings.
+    fn full_name(&self, settings: &CliSettings) -> Result<String, Failure> {
+        let given = self.name.as_deref().map(|name| parse_tenant("the tenant", name)).transpose()?;
+        let tenant = given.map_or_else(|| settings.default_tenant(), Ok)?;
+        match settings.tenant_option() {
+            Some(other) if *other != tenant => {
+                Err(Failure::new(format!("two tenants are named: {tenant} and {other}")))
+            }
+            _ => Ok(format!("tenants/{tenant}")),
+        }
+    }
+}
+
+/// The short names of the tenants that have keys or that grants name, or of those that the caller administers.
+async fn list_visible_tenants(client: &Client) -> Result<BTreeSet<String>, Failure> {
+    let caller = OwnRights::fetch(client).await?;
+    if caller.reads_only_own_tenants() {
+        return Ok(caller.administered_tenants());
+    }
+    let mut names = BTreeSet::from_iter(list_all_tenants(client).await?);
+    let (grantees, _) = role::list_grantees(client, &caller, None).await?;
+    names.extend(grantees.iter().flat_map(|grantee| role::tenants_of(&grantee.rights)));
+    Ok(names)
 }
 
 /// The short names of all tenants that have keys, sorted.
@@ -85,17 +105,14 @@ pub async fn run(verb: TenantVerb, settings: &CliSettings) -> Result<CommandRepo
     let client = settings.new_client()?;
     let (tenant, revision) = match verb {
         TenantVerb::List => {
-            let names = list_all_tenants(&client).await?;
+            let names = Vec::from_iter(list_visible_tenants(&client).await?);
             let full: Vec<String> = names.iter().map(|name| format!("tenants/{name}")).collect();
             return Ok(CommandReport::new(json!({ "names": full }), names.join("\n")));
         }
-        TenantVerb::Get(args) => client
-            .get_tenant(&full_tenant_name(args.tenant.as_deref(), settings)?)
-            .await
-            .map(|got| (got.tenant, got.revision))?,
-        TenantVerb::Set(args) => {
-            update_policy(&client, full_tenant_name(args.named.tenant.as_deref(), settings)?, &args).await?
+        TenantVerb::Get(args) => {
+            client.get_tenant(&args.full_name(settings)?).await.map(|got| (got.tenant, got.revision))?
         }
+        TenantVerb::Set(args) => update_policy(&client, args.named.full_name(settings)?, &args).await?,
     };
     let v1::Tenant { name, rotation_period, destroy_scheduled_duration: wait, keys_max, keys, objects_max, objects } =
         tenant.unwrap_or_default();

@@ -3,6 +3,7 @@
 //! Warnings are best effort: if a call that is needed for one fails, no warning is printed.
 
 use crate::output::warn;
+use crate::role::OwnRights;
 use crate::tenant;
 use claviger_client::{Client, v1};
 
@@ -12,7 +13,10 @@ const EDITS_MAX: usize = 2;
 /// For the full name of a tenant, key or grant that was just used. Warns if the tenant has neither keys nor objects.
 pub async fn warn_if_tenant_is_empty(client: &Client, name: &str) {
     let Some(tenant) = non_default_tenant(name) else { return };
-    if has_at_most_keys(client, tenant, 0).await && !has_objects(client, tenant).await {
+    if has_at_most_keys(client, tenant, 0).await
+        && may_name_any_tenant(client).await
+        && !has_objects(client, tenant).await
+    {
         warn(&format!(
             "the tenant {tenant} has no keys or objects yet{}",
             suggest_similar_tenant(client, tenant).await
@@ -23,7 +27,7 @@ pub async fn warn_if_tenant_is_empty(client: &Client, name: &str) {
 /// For the full name of a key that was just created.
 pub async fn warn_if_first_key_of_tenant(client: &Client, name: &str) {
     let Some(tenant) = non_default_tenant(name) else { return };
-    if has_at_most_keys(client, tenant, 1).await {
+    if has_at_most_keys(client, tenant, 1).await && may_name_any_tenant(client).await {
         warn(&format!(
             "this is the first key of a new tenant, {tenant}{}",
             suggest_similar_tenant(client, tenant).await
@@ -36,8 +40,11 @@ fn non_default_tenant(name: &str) -> Option<&str> {
     name.split('/').nth(1).filter(|tenant| *tenant != "default")
 }
 
-/// Does not use `ListTenants`: a program that manages keys may not call it, and would leave a denial in the audit log
-/// for each key.
+/// Other callers are denied a mistyped tenant, and may not list the tenants.
+async fn may_name_any_tenant(client: &Client) -> bool {
+    OwnRights::fetch(client).await.is_ok_and(|caller| caller.may_read_cluster())
+}
+
 async fn has_at_most_keys(client: &Client, tenant: &str, keys: u32) -> bool {
     let request =
         v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: keys + 1, ..Default::default() };

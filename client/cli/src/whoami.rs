@@ -1,17 +1,17 @@
 //! `claviger whoami`: the identity in the caller's certificate, and its rights in the cluster.
 
 use crate::cert;
-use crate::display::{role_json, role_row};
 use crate::failure::Failure;
 use crate::output::CommandReport;
+use crate::role::{GranteeRights, OwnRights, RightsWithPatterns, fetch_role_or_empty};
 use crate::settings::CliSettings;
 use crate::x509;
-use claviger_client::Error;
-use serde_json::Value;
+use claviger_client::{Client, Error};
+use serde_json::{Value, json};
 
 pub const EXAMPLES: &str = "\
 Shows your certificate, from --tls-cert, CLAVIGER_CERT or the configuration file, and asks the cluster for your \
-roles, which only administrators and auditors may see. Without an address it asks no node.
+roles and rights, with the pattern that gives each. Without an address it asks no node.
 
 Examples:
   claviger whoami
@@ -26,7 +26,7 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
         format!("certificate  {}\n{}", file.display(), cert::certificate_text(&facts)),
     );
     json["certificate_file"] = file.display().to_string().into();
-    json["role"] = Value::Null;
+    (json["role"], json["patterns"]) = (Value::Null, Value::Null);
     if !settings.has_addresses() {
         return Ok(CommandReport::new(json, text + "roles        not asked for: no node is named"));
     }
@@ -37,16 +37,41 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
         failure.print(settings.output);
         return Ok(CommandReport { exit: failure.exit, ..CommandReport::new(json, text) });
     }
-    text += &match client.get_role(client.identity()).await {
-        Ok(answer) => {
-            let role = answer.role.unwrap_or_default();
-            json["role"] = role_json(&role);
-            format!("roles        {}", role_row(&role)[1..].join(" ").trim())
+    text += &match fetch_own_rights(&client).await {
+        Ok(found) => {
+            json["role"] = json!((!found.own.rights.is_empty()).then(|| found.own.to_json()));
+            json["patterns"] = found.patterns.iter().map(GranteeRights::to_json).collect();
+            describe_rights(&found)
         }
         Err(Error::Denied { .. }) => {
-            "roles        the cluster accepts this certificate, but you may not see roles".to_owned()
+            "roles        the cluster accepts this certificate, but below feature level 7 you may not see roles"
+                .to_owned()
         }
         Err(error) => format!("roles        {error}"),
     };
     Ok(CommandReport::new(json, text))
+}
+
+async fn fetch_own_rights(client: &Client) -> Result<RightsWithPatterns, Error> {
+    let caller = OwnRights::fetch(client).await?;
+    let mut found = caller.with_patterns().unwrap_or_default();
+    // Only `GetRole` gives the role's revision, and below feature level 7 the role itself.
+    if caller.may_read_cluster() {
+        let role = fetch_role_or_empty(client, client.identity()).await?;
+        found.own = GranteeRights { rights: &role.rights | &found.own.rights, ..role };
+    }
+    Ok(found)
+}
+
+fn describe_rights(found: &RightsWithPatterns) -> String {
+    let mut rights = found.own.grant_texts();
+    for pattern in &found.patterns {
+        rights.extend(pattern.grant_texts().iter().map(|grant| format!("{grant}  through {}", pattern.grantee)));
+    }
+    let or_none = |text: String| if text.is_empty() { "none".to_owned() } else { text };
+    format!(
+        "roles        {}\nrights       {}",
+        or_none(found.own.roles_text()),
+        or_none(rights.join("\n             "))
+    )
 }

@@ -18,8 +18,10 @@ fn spellings(arg: &Arg) -> Vec<String> {
 }
 
 fn arguments(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
-    // Global options are listed once, at the top.
-    let own = command.get_arguments().filter(|arg| !arg.is_global_set() || !path.contains(' '));
+    // Global options are listed at the top, and for the verbs that had them before they became global.
+    let had =
+        |arg: &Arg| spellings(arg).iter().any(|spelling| RELEASED.contains(&format!("option {path} {spelling}\n")));
+    let own = command.get_arguments().filter(|arg| !arg.is_global_set() || !path.contains(' ') || had(arg));
     // By action, not by name: some verbs have a `--version` of their own, for the version of a key.
     for arg in own.filter(|arg| !matches!(arg.get_action(), ArgAction::Help | ArgAction::Version)) {
         for spelling in spellings(arg) {

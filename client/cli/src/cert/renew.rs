@@ -9,7 +9,7 @@ use crate::files::{self, file_error};
 use crate::output::{self, CommandReport};
 use crate::x509::{self, CertificateFacts, PEM_BYTES_MAX};
 use clap::Args;
-use claviger_core::name::Identity;
+use claviger_core::spiffe::SpiffeId;
 use rcgen::{DistinguishedName, DnType, SubjectPublicKeyInfo};
 use std::net::IpAddr;
 use std::ops::Range;
@@ -64,6 +64,9 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     }
     let Some(signer_ends) = signer_ends else {
         let next = match args.old_ca {
+            _ if matches!(owner_identity(file, &facts), Ok(SpiffeId::Workload(_))) => {
+                "check --ca; a certificate from SPIRE, Istio or cert-manager is renewed by that issuer"
+            }
             None => "check --ca: callers and peers have different authorities; to change the authority, add --old-ca",
             Some(_) => {
                 "check --old-ca; if that authority's certificate is gone, use `claviger cert issue --key KEY_FILE`"
@@ -80,7 +83,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
         (facts.not_after.0.saturating_sub(facts.not_before.0) / 1_000).saturating_sub(SKEW_S).max(SKEW_S);
     // If the expiry of its authority shortened the old certificate, the new one must not inherit that short lifetime.
     if old.validity().not_after.timestamp() == signer_ends {
-        lifetime_s = lifetime_s.max(default_lifetime_s(owner.kind));
+        lifetime_s = lifetime_s.max(default_lifetime_s(&owner));
     }
     let until_s = compute_not_after_s(args.days, lifetime_s, &signer)?;
     let addresses: Vec<IpAddr> = facts.hosts.iter().filter_map(|host| host.parse().ok()).collect();
@@ -132,7 +135,7 @@ fn signer_expiry_if_signed(authority: &Path, certificate: &X509Certificate<'_>) 
     }))
 }
 
-fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<Identity, Failure> {
+fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<SpiffeId, Failure> {
     let [uri] = &facts.uris[..] else { return Err(file_error(file, "must name its owner in exactly one URI")) };
     uri.parse().map_err(|bad| file_error(file, format!("its URI: {bad}")))
 }

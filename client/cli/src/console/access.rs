@@ -2,23 +2,39 @@
 
 use super::layout::{command_list, link, row_with_command, section_or_error, table_or_empty_note};
 use crate::approval::{ApprovalRequestList, policy_text};
-use crate::display::{format_key_hash, format_timestamp_seconds, join_short_names, role_row, shell_quote};
+use crate::display::{format_key_hash, format_timestamp_seconds, join_short_names, shell_quote};
 use crate::failure::Failure;
-use crate::role;
+use crate::role::{self, GranteeRights, OwnRights};
 use crate::security_key::administrators_without_key;
+use crate::settings::CliSettings;
 use claviger_client::{Client, v1};
+use claviger_core::name::Segment;
 use maud::{Markup, html};
 
-pub async fn render_page(client: &Client) -> Markup {
-    let (all, roles) = match role::list_all_roles(client).await {
+pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
+    let caller = match OwnRights::fetch(client).await {
+        Ok(caller) => caller,
+        Err(error) => return section_or_error(None, Err(error.into())),
+    };
+    let listed = async { role::list_grantees(client, &caller, caller.tenants_to_read(settings)?.as_ref()).await };
+    let (all, roles) = match listed.await {
         Ok((all, _)) => (all, None),
         Err(failure) => (Vec::new(), Some(failure)),
     };
+    // A custodian may see the calls that wait, whatever else they are.
+    let is_custodian = caller.with_patterns().is_some_and(|found| found.own.has_role(v1::RoleKind::Custodian));
+    let is_central = !caller.reads_only_own_tenants();
+    let tenant =
+        if is_central { settings.tenant_option().cloned() } else { settings.configured_tenant().ok().flatten() };
     html! {
-        (section_or_error(Some("Calls that wait for custodians"), approvals_section(client).await))
-        (section_or_error(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all)), Err)))
-        (section_or_error(Some("Security keys"), security_keys_section(client, &all).await))
-        (section_or_error(Some("Denied certificates"), denied_certificates_section(client).await))
+        @if is_central || is_custodian {
+            (section_or_error(Some("Calls that wait for custodians"), approvals_section(client).await))
+        }
+        (section_or_error(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all, tenant)), Err)))
+        @if is_central {
+            (section_or_error(Some("Security keys"), security_keys_section(client, &all).await))
+            (section_or_error(Some("Denied certificates"), denied_certificates_section(client).await))
+        }
     }
 }
 
@@ -51,22 +67,30 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
     })
 }
 
-fn role_table(roles: &[v1::Role]) -> Markup {
-    let mut roles: Vec<&v1::Role> = roles.iter().collect();
-    roles.sort_by_key(|role| &role.identity);
-    let rows = roles.into_iter().map(|role| {
-        let texts = role_row(role).into_iter().skip(1).map(|words| words.replace(' ', "\n"));
-        let mut row = row_with_command(texts, format!("claviger role delete {}", shell_quote(&role.identity)));
-        row.insert(0, link("audit", &[("caller", &role.identity), ("since", "7d")], &role.identity));
+fn role_table(roles: &[GranteeRights], tenant: Option<Segment>) -> Markup {
+    // The command must not take more than the page shows.
+    let limit = tenant.map(|tenant| format!(" --tenant {tenant}")).unwrap_or_default();
+    let rows = roles.iter().map(|role| {
+        let texts = role.to_row().into_iter().skip(1).map(|words| words.replace(' ', "\n"));
+        let mut row = row_with_command(texts, format!("claviger role delete {}{limit}", shell_quote(&role.grantee)));
+        let calls = link("audit", &[("caller", &role.grantee), ("since", "7d")], &role.grantee);
+        row.insert(
+            0,
+            if role.is_pattern() {
+                html! { (role.grantee) }
+            } else {
+                calls
+            },
+        );
         row
     });
     html! {
-        (table_or_empty_note("Identities; each links to its calls", &["identity", "roles", "keys", "to take all away"], rows, ""))
+        (table_or_empty_note("Patterns, and identities with links to their calls", &["identity", "roles", "keys", "to take all away"], rows, ""))
         (command_list(&[("Give a right", "claviger role grant URI KEY=encrypt,decrypt".into())]))
     }
 }
 
-async fn security_keys_section(client: &Client, roles: &[v1::Role]) -> Result<Markup, Failure> {
+async fn security_keys_section(client: &Client, roles: &[GranteeRights]) -> Result<Markup, Failure> {
     let answer = client.security_keys().await?;
     let keys = answer.keys.iter().map(|key| {
         let texts = [key.identity.clone(), key.fingerprint.clone(), format_timestamp_seconds(key.add_time.as_ref())];

@@ -9,20 +9,24 @@ use crate::display::{
 };
 use crate::failure::Failure;
 use crate::html::definition_list;
+use crate::role::{self, OwnRights, format_uses, resource_covers};
 use crate::settings::CliSettings;
-use crate::{key, period, role, tenant};
+use crate::{key, period, tenant};
 use claviger_client::{Client, v1};
-use claviger_core::policy::GrantUse;
 use maud::{Markup, html};
 
 /// Keys and tenants on a page, at most.
 const ROWS_MAX: usize = 500;
 
 pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Query) -> Markup {
-    // Only administrators and auditors may list tenants. Others type the name.
-    let tenants = tenant::list_all_tenants(client).await.unwrap_or_default();
+    // Only administrators and auditors may list all tenants. Others type the name.
+    let tenants = match OwnRights::fetch(client).await {
+        Ok(caller) if !caller.may_read_cluster() => Vec::from_iter(caller.administered_tenants()),
+        _ => tenant::list_all_tenants(client).await.unwrap_or_default(),
+    };
     let usual = settings.default_tenant().map(|tenant| tenant.to_string()).unwrap_or_default();
-    let usual = if tenants.contains(&usual) { &usual } else { tenants.first().unwrap_or(&usual) };
+    let is_chosen = settings.tenant_option().is_some() || tenants.contains(&usual);
+    let usual = if is_chosen { &usual } else { tenants.first().unwrap_or(&usual) };
     let (tenant, part) =
         (query.non_empty_value("tenant").unwrap_or(usual), query.non_empty_value("part").unwrap_or_default());
     html! {
@@ -117,21 +121,22 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
 }
 
 async fn key_users_section(client: &Client, name: &str) -> Result<Markup, Failure> {
-    let covers = |grant: &&v1::KeyGrant| {
-        grant.key == name || grant.key.strip_suffix('*').is_some_and(|tenant| name.starts_with(tenant))
-    };
+    let tenants = name.split('/').nth(1).map(|tenant| [tenant.to_owned()].into());
     let mut rows = Vec::new();
-    for role in role::list_all_roles(client).await?.0 {
-        for grant in role.keys.iter().filter(covers) {
-            let uses = role::allowed_uses(grant).map(GrantUse::as_str).collect::<Vec<_>>().join(",");
+    for role in role::list_grantees(client, &OwnRights::fetch(client).await?, tenants.as_ref()).await?.0 {
+        for (resource, uses) in role.grants().into_iter().filter(|(resource, _)| resource_covers(resource, name)) {
+            let uses = format_uses(&uses);
             let revoke = format!(
                 "claviger role revoke {} {}",
-                shell_quote(&role.identity),
-                shell_quote(&format!("{}={uses}", grant.key))
+                shell_quote(&role.grantee),
+                shell_quote(&format!("{resource}={uses}"))
             );
-            let reach =
-                if grant.key == name { "this key" } else { "all keys of the tenant: the command takes them all away" };
-            rows.push(row_with_command([role.identity.clone(), uses, reach.to_owned()], revoke));
+            let reach = match resource.rsplit('/').next().and_then(|last| last.strip_suffix('*')) {
+                None => "this key".to_owned(),
+                Some("") => "all keys of the tenant: the command takes them all away".to_owned(),
+                Some(prefix) => format!("all keys that begin with {prefix}: the command takes them all away"),
+            };
+            rows.push(row_with_command([role.grantee.clone(), uses, reach], revoke));
         }
     }
     Ok(html! {

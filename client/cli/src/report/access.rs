@@ -4,10 +4,10 @@ use super::activity::SECURITY_KEY_CHANGES;
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::display::{
-    ROLES, audit_record_subjects, format_timestamp_seconds, has_role, join_short_names, pluralize,
-    pluralize_with_is_or_are, role_row, shell_quote, to_unix_ms,
+    ROLES, audit_record_subjects, format_timestamp_seconds, join_short_names, pluralize, pluralize_with_is_or_are,
+    shell_quote, to_unix_ms,
 };
-use crate::role::allowed_uses;
+use crate::role::GranteeRights;
 use crate::security_key::administrators_without_key;
 use claviger_client::v1;
 use claviger_core::policy::GrantUse;
@@ -23,34 +23,49 @@ pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
 }
 
 fn roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let holders = |(kind, word): &(v1::RoleKind, &str)| {
-        pluralize(facts.roles.iter().filter(|role| has_role(role, *kind)).count(), &word.replace('_', " "))
+    let count = |is_counted: &dyn Fn(&GranteeRights) -> bool, noun: &str| {
+        pluralize(facts.roles.iter().filter(|role| is_counted(role)).count(), noun)
     };
-    let each: Vec<String> = ROLES.iter().map(holders).collect();
+    let mut each: Vec<String> =
+        ROLES.iter().map(|(kind, word)| count(&|role| role.has_role(*kind), &word.replace('_', " "))).collect();
+    each.insert(1, count(&GranteeRights::is_tenant_administrator, "tenant administrator"));
+    let finding = format!(
+        "The roles have {}. The key users include {} and {}. No administrator of the cluster can use a key; a tenant \
+         administrator can give that right to any program.",
+        join_short_names(&each),
+        count(&GranteeRights::is_workload, "workload"),
+        count(&GranteeRights::is_pattern, "pattern")
+    );
     let controls = ["7.2.1 7.2.2 7.2.5", "A.5.15 A.5.18 A.8.2", "CC6.1 CC6.2 CC6.3", "164.308(a)(4) 164.312(a)(1)", ""];
     EvidenceLine::new("roles", "Every right comes from a role", controls)
-        .with_status_and_finding(
-            true,
-            format!("The roles have {}. No administrator can use a key.", join_short_names(&each)),
-        )
+        .with_status_and_finding(true, finding)
         .with_command("claviger role list")
-        .with_details_table(&["identity", "roles", "keys"], facts.roles.iter().map(role_row))
+        .with_details_table(&GranteeRights::COLUMNS, facts.roles.iter().map(GranteeRights::to_row))
 }
 
 fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let mut rows = Vec::new();
+    let (mut rows, mut prefixes) = (Vec::new(), 0);
     for role in &facts.roles {
-        for grant in role.keys.iter().filter(|grant| grant.key.ends_with("/keys/*")) {
-            let uses: Vec<&str> = allowed_uses(grant).map(GrantUse::as_str).collect();
-            rows.push(vec![role.identity.clone(), grant.key.clone(), uses.join(", ")]);
+        for (resource, uses) in role.grants() {
+            // `administer` is always for a whole tenant, and uses no key.
+            let uses: Vec<&str> =
+                uses.into_iter().filter(|usage| *usage != GrantUse::Administer).map(GrantUse::as_str).collect();
+            if resource.ends_with("/keys/*") && !uses.is_empty() {
+                rows.push(vec![role.grantee.clone(), resource.to_owned(), uses.join(", ")]);
+            }
+            prefixes += usize::from(resource.ends_with('*') && !resource.ends_with("/*"));
         }
     }
-    let finding = match rows.len() {
+    let mut finding = match rows.len() {
         0 => "No right covers all keys of a tenant.".to_owned(),
         count => {
             format!("There {} to all keys of a tenant, future ones too.", pluralize_with_is_or_are(count, "grant"))
         }
     };
+    if prefixes > 0 {
+        finding +=
+            &format!(" There {} to keys by a prefix of their names.", pluralize_with_is_or_are(prefixes, "grant"));
+    }
     EvidenceLine::new("named_keys", "Programs may use only keys that are named", ["7.2.5", "A.8.3", "CC6.3", "", ""])
         .with_status_and_finding(rows.is_empty(), finding)
         .with_command("claviger role list")
@@ -59,11 +74,10 @@ fn wildcard_grants_evidence(facts: &ClusterFacts) -> EvidenceLine {
 
 fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
     // Custodians may have nothing to do for a year: the line about shares covers them.
-    let is_custodian = |role: &v1::Role| role.kinds == [i32::from(v1::RoleKind::Custodian)];
+    let is_custodian = |role: &GranteeRights| role.has_role(v1::RoleKind::Custodian) && role.rights.len() == 1;
     let is_young = facts.transcripts.signed_genesis.genesis.initialized_at >= facts.start_of_log_coverage();
-    let is_idle =
-        |role: &&v1::Role| !is_young && !is_custodian(role) && !facts.activity.active.contains(&role.identity);
-    let idle: Vec<&v1::Role> = facts.roles.iter().filter(is_idle).collect();
+    let is_idle = |role: &&GranteeRights| !is_young && !is_custodian(role) && !facts.activity.is_active(&role.grantee);
+    let idle: Vec<&GranteeRights> = facts.roles.iter().filter(is_idle).collect();
     let finding = match idle.len() {
         0 => {
             "Every identity has made a call in the period, or got its rights in it. Custodians are left out.".to_owned()
@@ -73,7 +87,8 @@ fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
             pluralize_with_is_or_are(count, "role")
         ),
     };
-    let caller = idle.first().map_or(String::new(), |role| format!("--caller {} ", shell_quote(&role.identity)));
+    let example = idle.iter().find(|role| !role.is_pattern());
+    let caller = example.map_or(String::new(), |role| format!("--caller {} ", shell_quote(&role.grantee)));
     let line = EvidenceLine::new(
         "unused_roles",
         "No role is unused",
@@ -81,7 +96,7 @@ fn unused_roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
     )
     .with_status_and_finding(idle.is_empty(), finding)
     .with_command(facts.audit_search_command_text(&format!("{caller}--output csv")))
-    .with_details_table(&["identity", "roles", "keys"], idle.into_iter().map(role_row));
+    .with_details_table(&GranteeRights::COLUMNS, idle.into_iter().map(GranteeRights::to_row));
     facts.add_log_coverage_to_line(line)
 }
 

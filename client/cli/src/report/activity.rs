@@ -2,6 +2,7 @@
 
 use crate::audit::search::RIGHTS_OPERATIONS;
 use crate::display::{is_refusal_outcome, to_unix_ms};
+use crate::role::resource_covers;
 use claviger_client::v1;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
@@ -15,10 +16,14 @@ pub const SECURITY_KEY_CHANGES: [Operation; 4] = [
     Operation::SetSecurityKeyPolicy,
 ];
 
+const GRANT_CHANGES: [Operation; 2] = [Operation::AddGrants, Operation::RemoveGrants];
+
 #[derive(Default)]
 pub struct AuditActivity {
-    /// Identities that made a call which succeeded, or whose rights were set.
-    pub active: BTreeSet<String>,
+    /// Identities that made a call which succeeded.
+    pub callers: BTreeSet<String>,
+    /// Identities and patterns whose rights were changed.
+    pub changed_grantees: BTreeSet<String>,
     /// The changes of rights that succeeded. A call that changes several has a record for each.
     pub rights: Vec<v1::AuditPage>,
     /// By caller and outcome: how many calls, and when the last one was.
@@ -27,6 +32,13 @@ pub struct AuditActivity {
 }
 
 impl AuditActivity {
+    /// True if the grantee's rights were changed, or if it made a call. For a pattern, any workload below it counts.
+    pub fn is_active(&self, grantee: &str) -> bool {
+        // Sorted, the workloads below a pattern directly follow its text without the `*`.
+        let next_caller = self.callers.range(grantee.trim_end_matches('*').to_owned()..).next();
+        self.changed_grantees.contains(grantee) || next_caller.is_some_and(|caller| resource_covers(grantee, caller))
+    }
+
     pub fn add_record(&mut self, record: &v1::AuditPage) {
         if is_refusal_outcome(&record.outcome) {
             let (count, last) = self.refusals.entry((record.caller.clone(), record.outcome.clone())).or_default();
@@ -35,16 +47,32 @@ impl AuditActivity {
         if record.outcome != "ok" {
             return;
         }
-        if !self.active.contains(&record.caller) {
-            self.active.insert(record.caller.clone());
+        if !self.callers.contains(&record.caller) {
+            self.callers.insert(record.caller.clone());
         }
-        if RIGHTS_OPERATIONS.iter().chain(&SECURITY_KEY_CHANGES).any(|operation| operation.as_str() == record.operation)
-        {
-            self.active.insert(record.resource_name.clone());
+        let mut changes = RIGHTS_OPERATIONS.iter().chain(&SECURITY_KEY_CHANGES).chain(&GRANT_CHANGES);
+        if changes.any(|operation| operation.as_str() == record.operation) {
+            self.changed_grantees.insert(record.resource_name.clone());
             self.rights.push(record.clone());
         }
         if record.operation == Operation::SaveSnapshot.as_str() {
             self.last_snapshot = Some(record.clone());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pattern_is_active_if_a_workload_below_it_has_called() {
+        let mut activity = AuditActivity::default();
+        for caller in ["spiffe://d/ns/hr-old/sa/api", "spiffe://d/ns/shop/sa/api"] {
+            activity.add_record(&v1::AuditPage { caller: caller.into(), outcome: "ok".into(), ..Default::default() });
+        }
+        let is_active = |path: &str| activity.is_active(&format!("spiffe://d/ns/{path}"));
+        assert!(is_active("shop/*") && is_active("shop/sa/api"));
+        assert!(!is_active("hr/*") && !is_active("shop/sa/ap"));
     }
 }

@@ -9,7 +9,8 @@ use crate::audit::unusual::{UsageHistory, history_start};
 use crate::custody::transcripts;
 use crate::display::{to_timestamp, to_unix_ms};
 use crate::failure::Failure;
-use crate::{key, role, tenant};
+use crate::role::{self, GranteeRights, OwnRights};
+use crate::{key, tenant};
 use claviger_client::{Client, v1};
 use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::time::UnixMs;
@@ -21,7 +22,7 @@ pub struct ClusterFacts {
     pub seal: v1::GetSealStatusResponse,
     /// The members, without retired ones.
     pub members: Vec<v1::NodeStatus>,
-    pub roles: Vec<v1::Role>,
+    pub roles: Vec<GranteeRights>,
     pub security_keys: v1::ListSecurityKeysResponse,
     pub approvals: ApprovalRequestList,
     pub slots: Vec<v1::Slot>,
@@ -41,8 +42,7 @@ pub struct ClusterFacts {
 impl ClusterFacts {
     pub async fn gather(client: &Client, since: UnixMs, now: UnixMs) -> Result<ClusterFacts, Failure> {
         // First, so that a caller without the role is refused at once.
-        let (mut roles, _) = role::list_all_roles(client).await?;
-        roles.sort_by(|a, b| a.identity.cmp(&b.identity));
+        let (roles, _) = role::list_grantees(client, &OwnRights::fetch(client).await?, None).await?;
         let seal = client.seal_status().await?;
         let mut members = client.newest_cluster_status().await?.nodes;
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);

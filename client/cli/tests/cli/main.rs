@@ -5,5 +5,6 @@ mod commands;
 mod errors;
 mod home;
 mod openpgp;
+mod roles;
 mod snapshot_decrypt;
 mod unusual;
