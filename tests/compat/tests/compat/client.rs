@@ -1,14 +1,14 @@
-//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 and 0.2.0
+//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 to 0.3.0
 //! exported, as programs do. Nothing here is run: the compiler is the test.
 
 #![allow(dead_code, reason = "it is compiled, not run")]
 
 use bytes::Bytes;
 use claviger_client::{
-    AuditTail, BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CIPHERTEXT_EXTRA_BYTES, Client, Config, ConfigError, ConnectFailed,
-    Each, Endpoint, Endpoints, Error, Files, NodeIdentity, PLAINTEXT_BYTES_MAX, Pipeline, PipelineAnswer,
-    PipelineAnswers, PipelineAsks, PipelineDone, Refusal, STREAM_HEADER_BYTES, SnapshotPieces, StreamDone, StreamError,
-    Tried, Unconfirmed, Why, jws_signature, v1,
+    AuditFeed, AuditTail, BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CIPHERTEXT_EXTRA_BYTES, Client, Config, ConfigError,
+    ConnectFailed, Each, Endpoint, Endpoints, Error, Files, NodeIdentity, PLAINTEXT_BYTES_MAX, Pipeline,
+    PipelineAnswer, PipelineAnswers, PipelineAsks, PipelineDone, Refusal, STREAM_HEADER_BYTES, SnapshotPieces,
+    StreamDone, StreamError, Tried, Unconfirmed, Why, jws_signature, v1,
 };
 use std::io;
 use std::path::PathBuf;
@@ -268,4 +268,25 @@ async fn switch_regions_and_recover(client: &Client) -> Result<(), Error> {
     let _: v1::BeginRecoveryResponse = client.begin_restore_rehearsal().await?;
     let _: v1::ConsentToResharingResponse = client.finish_resharing_without(vec![0; 16], vec![String::new()]).await?;
     Ok(())
+}
+
+async fn use_calls_of_feature_level_7(client: &Client) -> Result<(), Error> {
+    let _: v1::AddGrantsResponse = client.add_grants(v1::AddGrantsRequest::default()).await?;
+    let _: v1::RemoveGrantsResponse = client.remove_grants(v1::RemoveGrantsRequest::default()).await?;
+    let _: v1::ListGrantsResponse = client.list_grants(v1::ListGrantsRequest::default()).await?;
+    let _: v1::GetCallerResponse = client.caller().await?;
+    let mut feed: AuditFeed = client.read_audit(v1::ReadAuditRequest::default()).await?;
+    let _: Option<v1::ReadAuditResponse> = feed.next().await?;
+    let _: v1::PrepareKeyVersionResponse = client.prepare_key_version("k").await?;
+    let _: v1::GetPublicKeySetResponse = client.get_public_key_set("k").await?;
+    let _: v1::SignResponse = client.sign_version(v1::SignVersionRequest::default()).await?;
+    let _: v1::RestoreObjectResponse = client.restore_object(v1::RestoreObjectRequest::default()).await?;
+    let _: v1::ListRestorableObjectsResponse =
+        client.list_restorable_objects(v1::ListRestorableObjectsRequest::default()).await?;
+    let _: v1::SetObjectQuotaResponse = client.set_object_quota(v1::SetObjectQuotaRequest::default()).await?;
+    Ok(())
+}
+
+async fn ask_every_node(client: &Client) -> Vec<(Endpoint, Result<bool, Error>)> {
+    client.ask_each(Duration::from_secs(1), |node: Client| async move { node.is_serving().await }).await
 }

@@ -19,6 +19,7 @@ macro_rules! with_all_fields {
 with_all_fields! {
     AbandonInitializeRequest {}
     ActivateObjectRequest { name, request_id }
+    AddGrantsRequest { tenant, grantee, grants, request_id }
     AddSecurityKeyRequest { identity, public_key, request_id }
     AddSlotRequest { request_id, node }
     AllowCertificateRequest { key_hash, request_id }
@@ -61,19 +62,23 @@ with_all_fields! {
     ExportKeyVersionRequest { name, version, public_key, request_id }
     ExportObjectRequest { name }
     GenerateDataKeyRequest { name, context, length_bytes, without_plaintext, read }
+    GenerateFileKeyRequest { name, context, read }
     GenerateMessageKeyRequest { name, context, read }
     GenerateRandomBytesRequest { length_bytes }
     GetAuditHeadRequest {}
+    GetCallerRequest {}
     GetCeremonyRequest { id }
     GetClusterStatusRequest {}
     GetKeyRequest { name, read }
     GetObjectRequest { name }
     GetPublicKeyRequest { name, version, read }
+    GetPublicKeySetRequest { name, read }
     GetRecoveryRequest {}
     GetResharingRequest {}
     GetRoleRequest { identity }
     GetSealStatusRequest {}
     GetTenantRequest { name, read }
+    Grant { resource, rights }
     ImportKeyRequest { name, algorithm, labels, wrapping_key, wrapped_key, version_id, request_id }
     InitializeRequest { threshold, custodians, administrators, shares_may_be_unproven, few_spares, approvals }
     KeyGrant {
@@ -82,8 +87,10 @@ with_all_fields! {
     Labels { labels }
     ListApprovalsRequest { page_token }
     ListDeniedCertificatesRequest {}
+    ListGrantsRequest { tenant, grantee, page_size, page_token }
     ListKeysRequest { parent, page_size, page_token, read }
     ListObjectsRequest { parent, page_size, page_token, named }
+    ListRestorableObjectsRequest { parent, page_token }
     ListRolesRequest { page_size, page_token }
     ListSecurityKeysRequest {}
     ListSharesRequest {}
@@ -96,15 +103,19 @@ with_all_fields! {
     OfferShareRequest { ceremony, index, sealed_share, proof, presence, stays }
     OpenMessageKeyRequest { name, context, header, read }
     PipelineRequest { id, ask }
+    PrepareKeyVersionRequest { name, request_id }
     ProveShareRequest { time_ms, proof }
     ReEncryptRequest { name, ciphertext, context, destination, new_context, read, source_version }
+    ReadAuditRequest { filter, tenant, follow, cursor, last }
     ReadOptions { min_revision, allow_stale_ms }
     RegisterObjectRequest { parent, object, material, request_id }
+    RemoveGrantsRequest { tenant, grantee, grants, request_id }
     RemoveSecurityKeyRequest { identity, fingerprint, request_id }
     RemoveSlotRequest { slot, request_id, node }
     ReplaceSecurityKeysRequest { identity, public_key, request_id }
     RequireSlotsRequest { required, request_id }
     RestoreKeyVersionRequest { name, version, request_id, all_versions }
+    RestoreObjectRequest { name, request_id }
     RestoreSnapshotRequest { data }
     RetireMemberRequest { node, request_id }
     RevokeObjectRequest { name, compromised, request_id }
@@ -117,10 +128,12 @@ with_all_fields! {
     SealNodeRequest {}
     SetApprovalPolicyRequest { policy, request_id }
     SetMemberRoleRequest { node, role, in_place_of, request_id, nodes, in_place_of_nodes }
+    SetObjectQuotaRequest { parent, objects_max, request_id }
     SetRoleRequest { role, request_id, expected_revision }
     SetSecurityKeyPolicyRequest { required, request_id }
     ShareSignature { index, signature, own_signature }
     SignRequest { name, data, digest, read }
+    SignVersionRequest { name, data, digest, version, format, read }
     TailAuditRequest { last, follow, search }
     TransferLeaderRequest {}
     UpdateKeyRequest {
