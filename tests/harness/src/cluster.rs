@@ -7,7 +7,7 @@ use crate::folder::Folder;
 use crate::node::{ListenAddresses, NodeProcess, NodeSettings};
 use crate::pki::{CertificateAuthority, TestCredentials, identity_uri, path};
 use crate::process::LOOK_EVERY;
-use crate::tool::Tool;
+use crate::tool::{Tool, binary};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_proto::v1::{
     GetClusterStatusRequest, GetClusterStatusResponse, GetSealStatusRequest, KeyGrant, NodeStatus, Role, RoleKind,
@@ -50,8 +50,13 @@ pub struct ProcessCluster {
 impl ProcessCluster {
     /// Creates certificates, custodians' keys and configurations for `count` nodes. Starts nothing.
     pub fn prepare_without_starting(count: u64, purpose: &str) -> Result<ProcessCluster> {
+        ProcessCluster::prepare_with_cli(count, purpose, binary("claviger")?)
+    }
+
+    /// The same, for people and custodians who use this build of `claviger`.
+    pub fn prepare_with_cli(count: u64, purpose: &str, program: PathBuf) -> Result<ProcessCluster> {
         let folder = Folder::new(purpose)?;
-        let tool = Tool::at_home(folder.path());
+        let tool = Tool::at_home(folder.path()).with_program(program);
         let callers = CertificateAuthority::create(&tool, folder.join("ca-callers"))?;
         let peers = CertificateAuthority::create(&tool, folder.join("ca-peers"))?;
         let tool = tool.with("CLAVIGER_CA", callers.cert_path());
@@ -90,11 +95,16 @@ impl ProcessCluster {
         for node in &mut cluster.nodes {
             node.environment.extend(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
         }
-        cluster.start_nodes().await?;
-        cluster.initialize()?;
-        cluster.open_with_shares().await?;
-        cluster.grant_default_roles().await?;
+        cluster.start_open_and_grant_roles().await?;
         Ok(cluster)
+    }
+
+    /// Starts, initializes and opens a prepared cluster, and grants the roles.
+    pub async fn start_open_and_grant_roles(&mut self) -> Result<()> {
+        self.start_nodes().await?;
+        self.initialize()?;
+        self.open_with_shares().await?;
+        self.grant_default_roles().await
     }
 
     /// Starts every node's process and waits until each answers.
@@ -295,8 +305,13 @@ impl ProcessCluster {
 
     /// Waits until the cluster has the feature level of this release.
     pub async fn wait_for_newest_feature_level(&self) -> Result<()> {
+        self.wait_for_feature_level(FeatureLevel::SUPPORTED.0).await
+    }
+
+    /// Waits until the cluster has at least this feature level.
+    pub async fn wait_for_feature_level(&self, level: u32) -> Result<()> {
         let started = Instant::now();
-        while self.status().await?.feature_level < FeatureLevel::SUPPORTED.0 {
+        while self.status().await?.feature_level < level {
             (started.elapsed() < SETTLED_WITHIN).then_some(()).context("the feature level did not rise")?;
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -156,11 +156,12 @@ pub async fn connect_tls(
 ) -> Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca).context(ca.display())?).context("authority")?;
-    let cert = CertificateDer::from_pem_file(&who.cert).context("certificate")?;
+    let chain: Result<_, _> = CertificateDer::pem_file_iter(&who.cert).context("certificate")?.collect();
+    let chain = chain.context("certificate")?;
     let key = PrivateKeyDer::from_pem_file(&who.key).context("key")?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().context("TLS")?;
-    let mut config = config.with_root_certificates(roots).with_client_auth_cert(vec![cert], key).context("key")?;
+    let mut config = config.with_root_certificates(roots).with_client_auth_cert(chain, key).context("key")?;
     config.alpn_protocols = vec![protocol.to_vec()];
     let stream = TcpStream::connect(node).await?;
     Ok(TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress((*node.ip()).into()), stream).await?)

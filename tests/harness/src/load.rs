@@ -1,6 +1,6 @@
 //! Clients that keep calling during faults. Each records its attempts in a journal.
 
-use crate::attempts::{CallAttempt, Journal, now_us};
+use crate::attempts::{CallAttempt, Journal, now_us, read_journal};
 use crate::cluster::{ProcessCluster, SETTLED_WITHIN};
 use crate::error::{ErrorContext, HarnessError, Result};
 use crate::pki::TestCredentials;
@@ -69,6 +69,15 @@ impl LoadWorker {
         self.task.await.context("client task")??;
         Ok(self.journal)
     }
+}
+
+/// Waits until the worker makes progress, and stops it. Returns its successful calls, or an error if any call failed.
+pub async fn stop_worker_expecting_no_failure(worker: LoadWorker) -> Result<Vec<CallAttempt>> {
+    worker.wait_for_more_successes(3).await?;
+    let attempts = read_journal(&worker.stop_and_get_journal_path().await?)?;
+    let failed: Vec<_> = attempts.iter().filter(|attempt| !attempt.ok).collect();
+    failed.is_empty().then_some(()).context(format!("of {} calls, these failed: {failed:?}", attempts.len()))?;
+    Ok(attempts)
 }
 
 /// Spawns a worker that encrypts with one key in a loop.

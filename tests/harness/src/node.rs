@@ -92,6 +92,7 @@ pub struct NodeProcess {
     /// Longest time from its start to its first answer.
     pub ready_within: Duration,
     /// The binary to run: `clavigerd`, unless a test needs another build, such as one with a planted bug.
+    /// An absolute path names a build outside our own folder.
     pub program: String,
     /// The join ticket to start it with.
     pub ticket: Option<PathBuf>,

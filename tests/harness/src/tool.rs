@@ -35,6 +35,7 @@ impl Ran {
 pub struct Tool {
     variables: Vec<(String, String)>,
     folder: Option<PathBuf>,
+    program: Option<PathBuf>,
 }
 
 impl Tool {
@@ -48,6 +49,12 @@ impl Tool {
     /// With one more environment variable.
     pub fn with(mut self, name: &str, value: impl AsRef<OsStr>) -> Tool {
         self.variables.push((name.into(), value.as_ref().to_string_lossy().into_owned()));
+        self
+    }
+
+    /// Runs this build of `claviger`, such as that of an earlier release.
+    pub fn with_program(mut self, program: PathBuf) -> Tool {
+        self.program = Some(program);
         self
     }
 
@@ -119,7 +126,7 @@ impl Tool {
 
     /// Starts it, with pipes to its standard input, output and error.
     pub fn spawn_piped<A: AsRef<OsStr>>(&self, arguments: &[A]) -> Result<Child> {
-        let mut command = Command::new(binary("claviger")?);
+        let mut command = Command::new(self.program.clone().map_or_else(|| binary("claviger"), Ok)?);
         self.apply_env_to(command.args(arguments));
         self.folder.iter().for_each(|folder| _ = command.current_dir(folder));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -1,7 +1,7 @@
 //! Measures small messages against empty calls to the same server.
 
 use super::meter::{BenchSample, measure_stream};
-use super::{BenchCase, BenchTarget};
+use super::{BenchCase, BenchPlan, BenchResults, BenchTarget, measure_alternately};
 use bytes::Bytes;
 use claviger_harness::baseline::{self, BaselinePayload};
 use claviger_harness::cluster::ProcessCluster;
@@ -29,6 +29,8 @@ const BATCHES: usize = 4;
 const IN_FLIGHT: [usize; 4] = [1, 16, 64, 256];
 /// Items in flight on one stream.
 const STREAM_IN_FLIGHT: [usize; 2] = [64, 256];
+/// Calls or items in flight where two targets are compared.
+const COMPARED_IN_FLIGHT: usize = 64;
 
 /// Makes the key.
 pub async fn create_bench_key(cluster: &ProcessCluster) -> Result<()> {
@@ -47,13 +49,31 @@ pub async fn build_cases(cluster: &ProcessCluster, duration: Duration) -> Result
             cases.push(encrypt_case(&target, &format!("encrypt 32 B, {place}, {in_flight}"), SMALL_BYTES, in_flight));
         }
         if node == leader {
-            cases.extend(
-                STREAM_IN_FLIGHT.iter().flat_map(|n| [empty_stream_case(&target, *n), pipeline_case(&target, *n)]),
-            );
+            for in_flight in STREAM_IN_FLIGHT {
+                cases.push(empty_stream_case(&target, in_flight));
+                cases.push(pipeline_case(&target, &format!("pipeline 32 B, leader, {in_flight}"), in_flight));
+            }
             cases.push(batch_encrypt_case(&target));
         }
     }
     Ok(cases)
+}
+
+/// Measures unary encryptions and a stream of them at two named targets, in turns. Returns the first target's processor
+/// time divided by the second's: for a call, and for an item. `None` where the plan has left out a case.
+pub async fn compare_encryption_cost(
+    plan: &BenchPlan,
+    targets: [(&str, &BenchTarget); 2],
+    results: &mut BenchResults,
+) -> Result<[Option<f64>; 2]> {
+    let name = |kind: &str, side: &str| format!("{kind} 32 B, {side}, {COMPARED_IN_FLIGHT}");
+    let calls = targets.map(|(side, at)| encrypt_case(at, &name("encrypt", side), SMALL_BYTES, COMPARED_IN_FLIGHT));
+    let streams = targets.map(|(side, at)| pipeline_case(at, &name("pipeline", side), COMPARED_IN_FLIGHT));
+    measure_alternately(plan, calls.into_iter().chain(streams).collect(), results).await?;
+    Ok(["encrypt", "pipeline"].map(|kind| {
+        let [first, second] = targets.map(|(side, _)| results.find_sample(&name(kind, side)));
+        Some(first?.target_cpu_us / second?.target_cpu_us)
+    }))
 }
 
 fn encrypt_request(bytes: usize) -> EncryptRequest {
@@ -131,9 +151,9 @@ async fn measure_empty_stream(target: BenchTarget, in_flight: usize) -> Result<B
     measure_stream(&target.servers, in_flight, target.duration, send, next).await
 }
 
-fn pipeline_case(target: &BenchTarget, in_flight: usize) -> BenchCase {
+fn pipeline_case(target: &BenchTarget, name: &str, in_flight: usize) -> BenchCase {
     let target = target.clone();
-    BenchCase::new(format!("pipeline 32 B, leader, {in_flight}"), move || measure_pipeline(target.clone(), in_flight))
+    BenchCase::new(name, move || measure_pipeline(target.clone(), in_flight))
 }
 
 async fn measure_pipeline(target: BenchTarget, in_flight: usize) -> Result<BenchSample> {

@@ -3,6 +3,7 @@
 //! CPU time.
 
 pub mod algorithms;
+pub mod builds;
 pub mod bulk;
 pub mod calls;
 pub mod etcd;
@@ -15,6 +16,7 @@ pub mod regions;
 pub mod restore;
 pub mod table;
 pub mod target;
+pub mod teams;
 pub mod writes;
 
 use clap::ValueEnum;
@@ -51,6 +53,10 @@ pub enum BenchPart {
     Growth,
     /// A second region, and a restore.
     Regions,
+    /// Fifty tenants: lists of keys and grants, and an encryption through a pattern.
+    Teams,
+    /// An encryption, against that of another build of the node.
+    Builds,
 }
 
 /// What to measure, and for how long.
@@ -73,6 +79,10 @@ pub struct BenchPlan {
     /// Threads of each server process, ours and etcd's, because three nodes and their callers share one machine. 0 uses
     /// their defaults.
     pub threads: usize,
+    /// The node that the parts `teams` and `builds` measure: a name beside this program, or an absolute path.
+    pub clavigerd: String,
+    /// The node that the part `builds` compares it with.
+    pub other_clavigerd: Option<String>,
 }
 
 /// One named measurement.
@@ -117,8 +127,18 @@ pub async fn measure_alternately(
 /// Runs all parts of the plan.
 pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let has = |part| plan.parts.contains(&part);
-    if plan.parts.iter().any(|part| !matches!(part, BenchPart::Protocols | BenchPart::Growth | BenchPart::Regions)) {
-        let mut cluster = start_baseline_cluster(plan.threads).await?;
+    let with_baseline = [
+        BenchPart::Calls,
+        BenchPart::Bulk,
+        BenchPart::Algorithms,
+        BenchPart::File,
+        BenchPart::Writes,
+        BenchPart::Failover,
+    ];
+    if with_baseline.into_iter().any(has) {
+        // These nodes serve the baseline beside their own services.
+        let mut cluster = prepare_cluster(3, "claviger-baseline", plan.threads)?;
+        cluster.start_open_and_grant_roles().await?;
         calls::create_bench_key(&cluster).await?;
         if has(BenchPart::Calls) {
             print_line(format_args!("bench: calls, against empty calls"));
@@ -152,25 +172,25 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         regions::measure_remote_nodes(plan, results).await?;
         restore::measure_restore(plan, results).await?;
     }
+    if has(BenchPart::Teams) {
+        print_line(format_args!("bench: fifty tenants"));
+        teams::measure_many_tenants(plan, results).await?;
+    }
+    if has(BenchPart::Builds) {
+        print_line(format_args!("bench: an encryption, against another build"));
+        builds::measure_against_other_build(plan, results).await?;
+    }
     Ok(())
 }
 
-/// Starts three open nodes that serve the baseline beside their own services.
-async fn start_baseline_cluster(threads: usize) -> Result<ProcessCluster> {
-    let mut cluster = ProcessCluster::prepare_without_starting(3, "bench")?;
+/// Prepares `count` nodes that run `program` with so many threads.
+fn prepare_cluster(count: u64, program: &str, threads: usize) -> Result<ProcessCluster> {
+    let mut cluster = ProcessCluster::prepare_without_starting(count, "bench")?;
     for node in &mut cluster.nodes {
-        node.program = "claviger-baseline".into();
+        node.program = program.into();
         node.environment.push(("CLAVIGERD_LIMITS_THREADS".into(), threads.to_string()));
     }
-    start_open_and_grant_roles(&mut cluster).await?;
     Ok(cluster)
-}
-
-async fn start_open_and_grant_roles(cluster: &mut ProcessCluster) -> Result<()> {
-    cluster.start_nodes().await?;
-    cluster.initialize()?;
-    cluster.open_with_shares().await?;
-    cluster.grant_default_roles().await
 }
 
 async fn measure_against_etcd(

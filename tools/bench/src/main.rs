@@ -28,7 +28,7 @@ struct BenchArgs {
     /// Leaders that are killed on either side.
     #[arg(long, default_value_t = 10)]
     kills: usize,
-    /// Numbers of keys that are looked at, in rising order.
+    /// Numbers of keys that are looked at, in rising order. `teams` takes the last one.
     #[arg(long, value_delimiter = ',', default_value = "100,10000,100000")]
     keys: Vec<u64>,
     /// Cases whose names hold this: to look at one with a profiler.
@@ -37,16 +37,27 @@ struct BenchArgs {
     /// Threads of every server process, ours and etcd's; 0 leaves it to them.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Parts of it alone. Without this, all but `regions`.
+    /// Parts of it alone. Without this, all but `regions`, `teams` and `builds`.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<BenchPart>,
+    /// The node that `teams` and `builds` measure [default: the one beside this program].
+    #[arg(long, value_name = "FILE", value_parser = resolve_program)]
+    clavigerd: Option<String>,
+    /// The other build of the node, for `builds`.
+    #[arg(long, value_name = "FILE", value_parser = resolve_program, required_if_eq("only", "builds"))]
+    against: Option<String>,
+}
+
+fn resolve_program(file: &str) -> std::io::Result<String> {
+    Ok(std::fs::canonicalize(file)?.display().to_string())
 }
 
 impl BenchArgs {
     fn to_plan(&self) -> BenchPlan {
         let mut parts = self.only.clone();
         if parts.is_empty() {
-            parts.extend(BenchPart::value_variants().iter().filter(|part| **part != BenchPart::Regions));
+            let on_request = [BenchPart::Regions, BenchPart::Teams, BenchPart::Builds];
+            parts.extend(BenchPart::value_variants().iter().filter(|part| !on_request.contains(part)));
         }
         BenchPlan {
             rounds: self.rounds,
@@ -57,6 +68,8 @@ impl BenchArgs {
             parts,
             case_filter: self.named.clone(),
             threads: self.threads,
+            clavigerd: self.clavigerd.clone().unwrap_or_else(|| "clavigerd".into()),
+            other_clavigerd: self.against.clone(),
         }
     }
 }

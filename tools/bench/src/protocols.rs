@@ -37,7 +37,7 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
         node.environment.extend(settings.map(|(name, value)| (format!("CLAVIGERD_{name}"), value)));
         addresses.push((kmip, transit));
     }
-    super::start_open_and_grant_roles(&mut cluster).await?;
+    cluster.start_open_and_grant_roles().await?;
     calls::create_bench_key(&cluster).await?;
     cluster.cli_as(&cluster.administrator).must(&[
         "role",

@@ -1,11 +1,10 @@
 //! Runs `deploy/rolling-restart.sh` against real nodes under load. The test acts as their supervisor and their
 //! custodians.
 
-use claviger_harness::attempts;
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, ensure_key};
 use claviger_harness::folder::Folder;
-use claviger_harness::load::{self, LoadWorker};
+use claviger_harness::load;
 use claviger_harness::tool::binary;
 use claviger_proto::v1::NodeStatus;
 use std::collections::BTreeSet;
@@ -84,14 +83,6 @@ async fn restart_node_as_supervisor(cluster: &mut ProcessCluster, id: u64) {
     std::fs::write(cluster.folder.join(format!("node-{id}.restarted")), "").unwrap();
 }
 
-/// Asserts that the worker still makes progress, and that none of its calls failed.
-async fn stop_worker_and_assert_no_failure(worker: LoadWorker) {
-    worker.wait_for_more_successes(3).await.unwrap();
-    let attempts = attempts::read_journal(&worker.stop_and_get_journal_path().await.unwrap()).unwrap();
-    let failed: Vec<_> = attempts.iter().filter(|attempt| !attempt.ok).collect();
-    assert!(failed.is_empty(), "of {} calls: {failed:?}", attempts.len());
-}
-
 /// Adds a node and removes it again, so that the cluster lists a retired member.
 async fn add_and_remove_node(cluster: &mut ProcessCluster) {
     cluster.join_new_node(4).await.unwrap();
@@ -131,8 +122,8 @@ fn a_cluster_is_restarted_node_by_node_and_no_call_fails() {
         }
         assert!(script.child.wait().unwrap().success(), "{last}");
         assert_eq!(last, "rolling-restart: done: the cluster is whole, and nodes 1 2 3 were restarted");
-        stop_worker_and_assert_no_failure(encrypting).await;
-        stop_worker_and_assert_no_failure(creating).await;
+        load::stop_worker_expecting_no_failure(encrypting).await.unwrap();
+        load::stop_worker_expecting_no_failure(creating).await.unwrap();
         assert!(cluster.nodes.iter().filter_map(|node| node.pid()).all(|pid| !before.contains(&pid)));
         check_all_open_nodes_decrypt(&cluster).await.unwrap();
     });
