@@ -121,6 +121,23 @@ test-root: setup ## Keys are in a node's memory while it is open, and gone when 
 	$(PROGRAMS)
 	$(CARGO) test $(WORKSPACE) $(PROFILE) --test e2e memory:: -- --nocapture
 
+# The last release, 0.2.0. Its programs are built in our target folder, to share the dependencies, and copied before ours replace them.
+OLD_COMMIT := f41b96f
+OLD_BUILD := $(abspath $(TARGET))/release-$(OLD_COMMIT)
+
+$(OLD_BUILD)/clavigerd: | setup
+	mkdir -p $(@D)/source
+	set -o pipefail; git archive $(OLD_COMMIT) | tar -x -C $(@D)/source
+	cd $(@D)/source && CARGO_TARGET_DIR=$(abspath $(TARGET)) $(abspath $(CARGO)) build --locked --workspace \
+		--bin claviger --bin clavigerd --example encrypt $(PROFILE)
+	cp $(TARGET)/ci/{claviger,clavigerd} $(@D)
+
+.PHONY: test-upgrade
+test-upgrade: setup $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## A rolling upgrade from the last release under load; builds it from git (OLD=folder takes its built programs)
+	$(PROGRAMS)
+	CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))" \
+		$(NEXTEST) $(WORKSPACE) --cargo-profile ci --test e2e --run-ignored only upgrade::
+
 .PHONY: files
 files: setup ## Many gigabytes through pipes and real nodes, in constant memory (GIB=16)
 	$(PROGRAMS)
@@ -216,9 +233,9 @@ powercut: setup ## The power goes under three real nodes, again and again (root;
 BENCH_PROGRAMS = cargo build --workspace --release $(foreach program,clavigerd claviger claviger-baseline claviger-kms-plugin bench,--bin $(program))
 
 .PHONY: bench
-bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth)
+bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth; not in the whole run: ONLY=teams, or ONLY=builds AGAINST=another clavigerd)
 	$(BENCH_PROGRAMS)
-	PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGET)/bench.json $(if $(ONLY),--only $(ONLY))
+	PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGET)/bench.json $(if $(ONLY),--only $(ONLY)) $(if $(AGAINST),--against "$(AGAINST)")
 
 .PHONY: bench-scale
 bench-scale: setup ## A node with 100,000 and with a million keys, against one with 100: cost, memory, time to open

@@ -1,6 +1,7 @@
 //! The tests with real processes, in one program: each module is a suite. `tests/README.md` says how to run one.
 
 mod audit;
+mod audit_origin;
 mod audit_search;
 mod audit_unusual;
 mod certificates;
@@ -24,11 +25,15 @@ mod refuses_rollback;
 mod refuses_shares;
 mod regions;
 mod report;
+mod roles;
 mod rolling_restart;
 mod runbooks;
 mod seals;
 mod security_keys;
 mod snapshots;
 mod status;
+mod teams;
 mod tour;
+mod upgrade;
 mod version;
+mod workloads;

@@ -99,7 +99,7 @@ fn refuses_certificates_without_an_identity() {
         let none = issue_certificate_with_uris(cluster, &[], false, "none");
         assert_eq!(try_encrypt(cluster, Some(&none)).await, unauthenticated_outcome());
         let odd =
-            issue_certificate_with_uris(cluster, &["spiffe://example.org/elsewhere/service/billing"], false, "odd");
+            issue_certificate_with_uris(cluster, &["spiffe://example.org/claviger/other/billing"], false, "odd");
         assert_eq!(try_encrypt(cluster, Some(&odd)).await, unauthenticated_outcome());
     });
 }

@@ -11,7 +11,7 @@ use std::process::Command;
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
 /// Runs all commands of a page in one shell that stops at the first failure. Returns the shell's trace.
-fn run_commands_of_doc_page(page: &Path) -> String {
+pub fn run_commands_of_doc_page(page: &Path) -> String {
     let programs = binary("claviger").unwrap();
     let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut tour = Command::new("bash");
