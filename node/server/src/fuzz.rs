@@ -9,8 +9,12 @@ use prost::Message;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// The targets of this crate.
-pub const TARGETS: &[Target] =
-    &[("requests", fuzz_unary_requests), ("items", fuzz_batches_and_streams), ("seal-frames", fuzz_peer_seal_messages)];
+pub const TARGETS: &[Target] = &[
+    ("requests", fuzz_unary_requests),
+    ("items", fuzz_batches_and_streams),
+    ("seal-frames", fuzz_peer_seal_messages),
+    ("audit-cursor", crate::audit::fuzz_cursor),
+];
 
 const KEY: &str = "tenants/acme/keys/backup";
 const IDENTITY: &str = "spiffe://acme.example/claviger/service/app";
@@ -77,6 +81,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         decrypt_frame(v1::decrypt_stream_request::Part::Start(start_opening)).encode_to_vec(),
         decrypt_frame(v1::decrypt_stream_request::Part::Ciphertext(vec![6; 40].into())).encode_to_vec(),
         joins.encode_to_vec(),
+        crate::audit::cursor_seed(),
         hello.encode_to_vec(),
     ]
 }
@@ -110,7 +115,7 @@ mod tests {
     #[test]
     fn every_seed_decodes() {
         let seeds = seeds();
-        let (peers, callers) = seeds.split_last().unwrap();
+        let [callers @ .., _cursor, peers] = &seeds[..] else { panic!("too few seeds") };
         assert!(callers.iter().all(|seed| crate::api::fuzz::parses_as_a_seeded_request_kind(seed)));
         assert!(peer::RootRequest::decode(&peers[..]).unwrap().step.is_some());
     }

@@ -1,7 +1,7 @@
 //! The audit log of the node that is asked: `claviger.v1.Audit`.
 
 use super::{GrpcApi, GrpcResult, convert, status, stream};
-use crate::audit::AuditTailState;
+use crate::audit::{AuditFeed, AuditTailState};
 use claviger_core::policy::Operation;
 use claviger_proto::v1::{self, audit_server::Audit};
 use futures_util::StreamExt;
@@ -10,10 +10,12 @@ use std::pin::Pin;
 use tonic::{Request, Status, async_trait};
 
 type AuditRecordStream = Pin<Box<dyn futures_util::Stream<Item = Result<v1::TailAuditResponse, Status>> + Send>>;
+type AuditBatchStream = Pin<Box<dyn futures_util::Stream<Item = Result<v1::ReadAuditResponse, Status>> + Send>>;
 
 #[async_trait]
 impl Audit for GrpcApi {
     type TailAuditStream = AuditRecordStream;
+    type ReadAuditStream = AuditBatchStream;
 
     async fn tail_audit(&self, request: Request<v1::TailAuditRequest>) -> GrpcResult<AuditRecordStream> {
         let (ctx, req) = self.begin_request(request, Operation::TailAudit);
@@ -29,10 +31,14 @@ impl Audit for GrpcApi {
         self.audit_and_respond(ctx, answer.map(to_stream)).await
     }
 
-    type ReadAuditStream = futures_util::stream::Empty<Result<v1::ReadAuditResponse, Status>>;
-
-    async fn read_audit(&self, _: Request<v1::ReadAuditRequest>) -> GrpcResult<Self::ReadAuditStream> {
-        Err(Status::unimplemented("ReadAudit"))
+    async fn read_audit(&self, request: Request<v1::ReadAuditRequest>) -> GrpcResult<AuditBatchStream> {
+        let (ctx, req) = self.begin_request(request, Operation::ReadAudit);
+        let answer = async { self.audit.read_audit(ctx.authenticated()?, convert::parse_read_audit(req)?).await }.await;
+        let to_stream = |feed: AuditFeed| -> AuditBatchStream {
+            let batches = stream::audit_batches(feed);
+            Box::pin(batches.map(|batch| batch.map(convert::read_audit_response).map_err(status::from_error)))
+        };
+        self.audit_and_respond(ctx, answer.map(to_stream)).await
     }
 
     async fn get_audit_head(&self, request: Request<v1::GetAuditHeadRequest>) -> GrpcResult<v1::GetAuditHeadResponse> {

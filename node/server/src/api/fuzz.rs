@@ -70,6 +70,9 @@ pub(crate) fn fuzz_unary_requests(bytes: &[u8]) {
             TailRequest::Search(_) => assert!(given.search.is_some()),
         }
     }
+    if let Some((given, req)) = decode_and_convert::<v1::ReadAuditRequest, _>(bytes, convert::parse_read_audit) {
+        assert_eq!(matches!(req.start, crate::ReadStart::After(_)), !given.cursor.is_empty(), "a cursor was ignored");
+    }
     fuzz_remaining_requests_for_panics(bytes);
 }
 

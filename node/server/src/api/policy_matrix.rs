@@ -19,8 +19,9 @@ pub const REQUEST_STREAMS: [&str; 6] = [
 ];
 
 /// Paths of the RPCs with a streamed answer: its reader may pause. The first exists only on the node of the benchmark.
-pub const RESPONSE_STREAMS: [&str; 8] = [
+pub const RESPONSE_STREAMS: [&str; 9] = [
     "/claviger.bench.Ceiling/Pass",
+    "/claviger.v1.Audit/ReadAudit",
     "/claviger.v1.Audit/TailAudit",
     "/claviger.v1.Cluster/SaveSnapshot",
     "/claviger.v1.Crypto/DecryptStream",

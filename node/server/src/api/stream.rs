@@ -1,7 +1,7 @@
 //! Streams: the only part of the API with loops.
 
 use super::{convert, status};
-use crate::audit::{AuditManager, AuditTailState, NamedRecord};
+use crate::audit::{AuditBatch, AuditFeed, AuditManager, AuditTailState, NamedRecord};
 use crate::service::{DecryptStreamRequest, EncryptStreamRequest, PipelineItem, SnapshotFile, StreamInput};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::secret::SecretBytes;
@@ -38,6 +38,11 @@ pub(super) fn stream_audit_tail_records(
             }
         }
     })
+}
+
+/// The batches of a feed. A failure ends it.
+pub(super) fn audit_batches(feed: AuditFeed) -> impl Stream<Item = Result<AuditBatch, Error>> {
+    stream::try_unfold(feed, |mut feed| async move { Ok(feed.next_batch().await?.map(|batch| (batch, feed))) })
 }
 
 /// The pieces of a snapshot. A failure ends it.

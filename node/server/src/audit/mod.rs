@@ -2,11 +2,13 @@
 //!
 //! Must not contain: the meaning of audit records (core).
 
+mod cursor;
 mod flood;
 mod group_commit;
 mod manager;
 mod outage;
 mod rate_limit;
+mod read;
 mod reopen;
 mod retention;
 mod search;
@@ -14,10 +16,11 @@ mod tags;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use manager::{
-    AuditManager, AuditTailState, NamedRecord, ResolvedIntent, SearchProgress, SearchRequest, TailRequest,
-    audit_subject_texts_of_key,
-};
+pub use cursor::AuditCursor;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use cursor::fuzz::{cursor_seed, fuzz_cursor};
+pub use manager::{AuditBatch, AuditFeed, AuditManager, NamedRecord, ReadAuditRequest, ReadStart};
+pub(crate) use manager::{AuditTailState, ResolvedIntent, SearchProgress, SearchRequest, TailRequest};
 pub use search::{FoundRecords, SearchCursor};
 pub(crate) use tags::{TagCache, TagNames};
 
@@ -29,11 +32,13 @@ use claviger_core::time::UnixMs;
 use claviger_env::disk::{AppendFile, Disk, DiskFailed};
 use claviger_env::{runtime, watch};
 use claviger_ledger::LedgerEnv;
+use cursor::FileOffset;
 use flood::FloodBuffer;
 use futures_util::future::join_all;
 use group_commit::GroupCommit;
 use outage::Outage;
 use parking_lot::Mutex;
+use read::LogEnd;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -75,6 +80,10 @@ pub struct AuditLog {
     disk: Arc<dyn Disk>,
     state: Mutex<WriterState>,
     newest: watch::Sender<u64>,
+    /// How far the log is durable. None before the first sync: a process that was killed may have left unsynced records.
+    synced: watch::Sender<Option<LogEnd>>,
+    /// Held while old files are removed, or opened: opening creates a file that does not exist.
+    old_files_lock: Mutex<()>,
     /// Changes when the result of [`AuditLog::is_unwritable`] does.
     writability_changed: watch::Sender<()>,
     group_commit: GroupCommit,
@@ -121,6 +130,8 @@ impl AuditLog {
             disk,
             newest: watch::channel(state.writer.position().next - 1).0,
             state: Mutex::new(state),
+            synced: watch::channel(None).0,
+            old_files_lock: Mutex::default(),
             writability_changed: watch::channel(()).0,
             group_commit: GroupCommit::default(),
             flood: FloodBuffer::default(),
@@ -223,10 +234,10 @@ impl AuditLog {
 
     /// Completes when every audit record written so far is durable, in all files.
     pub async fn sync(&self) -> Result<(), AuditLogFailed> {
-        let (full, current) = {
+        let (full, current, end) = {
             let mut state = self.state.lock();
             state.dirty = false;
-            (state.unsynced_full_files.clone(), state.file.clone())
+            (state.unsynced_full_files.clone(), state.file.clone(), state.written_end())
         };
         let synced = join_all(full.iter().chain([&current]).map(|file| file.sync())).await;
         let synced = synced.into_iter().collect::<Result<(), DiskFailed>>();
@@ -234,7 +245,12 @@ impl AuditLog {
         match &synced {
             // Removes only the files that were full before the sync: others may have been written to since. Compares
             // the files themselves, not their places in the list: another sync may have shortened it.
-            Ok(()) => state.unsynced_full_files.retain(|file| !full.iter().any(|known| Arc::ptr_eq(known, file))),
+            Ok(()) => {
+                state.unsynced_full_files.retain(|file| !full.iter().any(|known| Arc::ptr_eq(known, file)));
+                if state.sync_failure.is_none() && self.synced.borrow().is_none_or(|old| old.offset < end.offset) {
+                    self.synced.replace(Some(end));
+                }
+            }
             Err(why) if state.sync_failure.is_none() => {
                 tracing::error!(%why, "the audit log cannot be written: calls are refused until this node is restarted");
                 state.sync_failure = Some(why.clone());
@@ -373,7 +389,7 @@ impl WriterState {
         WriterState {
             writer: AuditLogWriter::resume(log_end.position),
             file: log_end.file,
-            unsynced_full_files: Vec::new(),
+            unsynced_full_files: log_end.earlier_files,
             file_number: log_end.file_number,
             bytes: log_end.bytes,
             dirty: false,
@@ -384,6 +400,10 @@ impl WriterState {
             recent: log_end.recent,
             intents: log_end.intents,
         }
+    }
+
+    fn written_end(&self) -> LogEnd {
+        LogEnd { offset: FileOffset { file: self.file_number, byte: self.bytes }, position: *self.writer.position() }
     }
 
     /// Appends audit records and returns the number of the last. If the append fails, they wait for
@@ -459,7 +479,10 @@ fn file_name(file_number: u64) -> String {
 
 /// Adds an audit record to a batch. Records that differ only in time are merged into one with a count.
 fn merge_or_push(records: &mut Vec<AuditRecord>, record: AuditRecord) {
-    match records.iter_mut().rev().find(|other| other.can_merge_with(&record)) {
+    // Ids and contexts make most records unique, and a search of the whole batch quadratic.
+    let is_likely_unique = record.details.request_id.is_some() || record.details.context.is_some();
+    let searched = if is_likely_unique { 8 } else { records.len() };
+    match records.iter_mut().rev().take(searched).find(|other| other.can_merge_with(&record)) {
         Some(other) => other.count += record.count,
         None => records.push(record),
     }

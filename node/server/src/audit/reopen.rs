@@ -26,6 +26,8 @@ const LONG_FILE_BYTES: u64 = 1 << 20;
 /// The end of the audit log, where writing continues.
 pub struct AuditLogEnd {
     pub file: Arc<dyn AppendFile>,
+    /// The files before it that a killed process may not have synced.
+    pub earlier_files: Vec<Arc<dyn AppendFile>>,
     pub file_number: u64,
     pub bytes: u64,
     pub position: AuditLogPosition,
@@ -161,6 +163,7 @@ fn truncate_torn_tail_and_build_log_end(
     let file_number = parse_file_number(&name).expect("only such names were taken");
     Ok(Some(AuditLogEnd {
         file,
+        earlier_files: files.into_iter().map(|earlier| earlier.file).collect(),
         file_number,
         bytes: summary.whole_bytes,
         position,

@@ -4,10 +4,11 @@ use super::{AuditLog, AuditLogFailed, reopen};
 use claviger_core::audit::{AuditLogReader, AuditRecord};
 use claviger_core::crypto::SigningKey;
 use claviger_core::time::UnixMs;
-use claviger_env::disk::Disk;
+use claviger_env::disk::{AppendFile, Disk};
+use std::sync::Arc;
 
 /// Bytes read to find the first audit record of a file. Only a start frame and at most one head come before it.
-const BEGINNING_BYTES: usize = 4 << 10;
+pub(super) const BEGINNING_BYTES: usize = 4 << 10;
 
 /// Files that can be removed, oldest first.
 pub struct OldFiles {
@@ -42,8 +43,19 @@ impl AuditLog {
 
     /// Removes files, oldest first, so that a failure leaves no gap between the others.
     pub fn remove_old_files(&self, old: &OldFiles) -> Result<(), AuditLogFailed> {
+        let _no_reader_opens = self.old_files_lock.lock();
         old.names.iter().try_for_each(|name| self.disk.remove_file(name))?;
         Ok(())
+    }
+
+    /// None if the file was removed.
+    pub(super) fn open_existing_file(&self, number: u64) -> Result<Option<Arc<dyn AppendFile>>, AuditLogFailed> {
+        if let Some(state) = Some(self.state.lock()).filter(|state| state.file_number == number) {
+            return Ok(Some(state.file.clone()));
+        }
+        let _no_removal = self.old_files_lock.lock();
+        let exists = reopen::list_audit_file_numbers(&*self.disk)?.contains(&number);
+        Ok(exists.then(|| self.disk.open_file(&super::file_name(number))).transpose()?)
     }
 
     /// Begins a new file if the newest has audit records from `time` or before: only whole files can be removed.

@@ -11,10 +11,10 @@ use claviger_env::disk::Disk;
 use claviger_env::runtime;
 
 /// A page of results ends after this many records, or a few more: it includes all matches of the last piece read.
-const RECORDS_FOUND_MAX: usize = 1_000;
+pub(super) const RECORDS_FOUND_MAX: usize = 1_000;
 /// Most bytes read for one page of results.
-const BYTES_READ_MAX: usize = 16 << 20;
-const PIECE_BYTES: usize = 64 << 10;
+pub(super) const BYTES_READ_MAX: usize = 16 << 20;
+pub(super) const PIECE_BYTES: usize = 64 << 10;
 /// Records are ordered by when they were written, not by their timestamps: a node's clock may have been set back. A
 /// search tolerates a step back of this many milliseconds at most.
 const CLOCK_SET_BACK_MS_MAX: u64 = 86_400_000;
@@ -79,7 +79,6 @@ impl AuditLog {
                 SearchCursor { file: first_file_with_records_since(disk, filter.since, key)?, position_in_file: None }
             }
         };
-        let ends = filter.until.map(|until| until.plus_ms(CLOCK_SET_BACK_MS_MAX));
         let (mut found, mut bytes_left) = (FoundRecords::default(), BYTES_READ_MAX);
         let mut previous_reader = None;
         for number in files {
@@ -88,7 +87,10 @@ impl AuditLog {
                 continue;
             }
             let position_in_file = cursor.position_in_file.take().filter(|_| number == cursor.file);
-            let file = disk.open_file(&file_name(number))?;
+            let Some(file) = self.open_existing_file(number)? else {
+                previous_reader = None;
+                continue;
+            };
             let mut reader = match (position_in_file, previous_reader.take()) {
                 (Some(position_in_file), _) => AuditLogReader::resume(key.public_key(), position_in_file),
                 // Fails if this file does not follow the one before.
@@ -110,7 +112,7 @@ impl AuditLog {
                 let (mut is_past_end, FoundRecords { records, records_scanned, .. }) = (false, &mut found);
                 let mut on_record = |record: AuditRecord| {
                     *records_scanned += 1;
-                    is_past_end |= ends.is_some_and(|ends| record.time >= ends);
+                    is_past_end |= is_past_end_of_search(filter, &record);
                     if filter.matches(&record) {
                         records.push(record);
                     }
@@ -131,8 +133,13 @@ impl AuditLog {
     }
 }
 
+/// True if no record after this one can match.
+pub(super) fn is_past_end_of_search(filter: &RecordFilter, record: &AuditRecord) -> bool {
+    filter.until.is_some_and(|until| record.time >= until.plus_ms(CLOCK_SET_BACK_MS_MAX))
+}
+
 /// The first file that may have records from `since` on.
-fn first_file_with_records_since(
+pub(super) fn first_file_with_records_since(
     disk: &dyn Disk,
     since: Option<UnixMs>,
     key: &SigningKey,

@@ -224,6 +224,7 @@ async fn a_search_reads_all_files_and_fails_where_a_record_is_missing() {
     shared_disk.open_file("audit-0000000002").unwrap().truncate(disk.file_length(2) as u64 - 1).unwrap();
     let broken = audit_log.search(&RecordFilter::default(), None, &test_signing_key()).await;
     assert!(matches!(broken, Err(AuditLogFailed::Broken(_))), "a record is missing");
+    audit_log.sync().await.unwrap();
     shared_disk.remove_file("audit-0000000002").unwrap();
     let broken = audit_log.search(&RecordFilter::default(), None, &test_signing_key()).await;
     assert!(matches!(broken, Err(AuditLogFailed::Broken(_))), "a file is missing");
@@ -243,14 +244,16 @@ fn audit_log_continues_in_its_last_file_if_no_new_file_can_be_created() {
     assert_eq!((read_all_records(&disk).len(), disk.file_contents_by_name().len()), (2, 2));
 }
 
-#[test]
-fn retention_keeps_files_with_recent_records_or_the_ledger_head() {
+#[tokio::test]
+async fn retention_keeps_files_with_recent_records_or_the_ledger_head() {
     let disk = Arc::new(LogDisk::three_files_with_heads_after(&[6]).0);
     let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
     let last = |time: u64, head: u64| {
         audit_log.find_files_past_retention(UnixMs(time), head, &test_signing_key()).unwrap().map(|old| old.last_record)
     };
     assert_eq!([last(0, 6), last(1, 2), last(1, 3), last(1, 4), last(1, 6)], [None, None, Some(2), Some(2), Some(4)]);
+    // The files that were read at the start stay open until they are synced.
+    audit_log.sync().await.unwrap();
     audit_log
         .remove_old_files(&audit_log.find_files_past_retention(UnixMs(1), 6, &test_signing_key()).unwrap().unwrap())
         .unwrap();

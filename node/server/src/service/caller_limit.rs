@@ -23,6 +23,10 @@ const STATUS_CALLS_PER_CALLER_MAX: usize = 32;
 /// Audit log searches of one caller whose answers are not sent yet. Each keeps a thousand records in memory.
 const SEARCHES_PER_CALLER_MAX: usize = 16;
 
+/// Most readers that follow a node's audit log with `ReadAudit`, and most of one caller. Each reads every new record.
+const FOLLOWERS_MAX: usize = 256;
+const FOLLOWERS_PER_CALLER_MAX: usize = 16;
+
 /// Limits the concurrent calls of one kind. Callers are told apart by the keys of their certificates.
 pub(crate) struct CallerLimit {
     node_wide: Arc<Semaphore>,
@@ -55,6 +59,10 @@ impl CallerLimit {
 
     pub(crate) fn for_searches() -> Self {
         CallerLimit::new(Semaphore::MAX_PERMITS, SEARCHES_PER_CALLER_MAX)
+    }
+
+    pub(crate) fn for_followers() -> Self {
+        CallerLimit::new(FOLLOWERS_MAX, FOLLOWERS_PER_CALLER_MAX)
     }
 
     pub(super) fn new(node_max: usize, per_caller_max: usize) -> Self {

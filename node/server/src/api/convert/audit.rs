@@ -1,14 +1,52 @@
 //! Audit records, and searches for them.
 
 use super::{ConvertResult, bad_request, parse_name, timestamp_to_proto};
-use crate::audit::{NamedRecord, SearchProgress, SearchRequest, TailRequest, audit_subject_texts_of_key};
-use claviger_core::audit::{AuditLogPosition, RecordFilter, ResourceTag};
+use crate::audit::{AuditBatch, NamedRecord, ReadAuditRequest, ReadStart, SearchProgress, SearchRequest, TailRequest};
+use claviger_core::audit::{AuditLogPosition, RecordFilter, ResourceTag, subject};
 use claviger_core::codec::Canonical;
-use claviger_core::name::{Digest, Identity};
+use claviger_core::name::Digest;
 use claviger_core::object::ObjectPath;
 use claviger_core::policy::Operation;
+use claviger_core::spiffe::Grantee;
 use claviger_core::time::UnixMs;
 use claviger_proto::v1;
+
+/// A search for the first operation also finds the second. The server adds it, because the command line must not send
+/// the second to a node of 0.2.0.
+const ALSO_FOUND: [(Operation, Operation); 3] = [
+    (Operation::Sign, Operation::SignVersion),
+    (Operation::SetRole, Operation::AddGrants),
+    (Operation::SetRole, Operation::RemoveGrants),
+];
+
+pub(in crate::api) fn parse_read_audit(req: v1::ReadAuditRequest) -> ConvertResult<ReadAuditRequest> {
+    let SearchRequest { filter, subjects, cursor: None } = parse_audit_search(req.filter.unwrap_or_default())? else {
+        return Err(bad_request("a cursor instead of a page token"));
+    };
+    let start = match (&req.cursor[..], req.last) {
+        ([], None) => ReadStart::Oldest,
+        ([], Some(last @ 0..=1_000)) => ReadStart::Last(last as usize),
+        ([], Some(_)) => return Err(bad_request("at most the last 1,000 records")),
+        (_, Some(_)) => return Err(bad_request("either a cursor or the last records")),
+        (cursor, None) => {
+            ReadStart::After(Canonical::from_bytes(cursor).map_err(|_| bad_request("an undamaged cursor"))?)
+        }
+    };
+    let tenant = (!req.tenant.is_empty()).then(|| parse_name("tenant", &req.tenant)).transpose()?;
+    Ok(ReadAuditRequest { filter, subjects, tenant, start, follow: req.follow })
+}
+
+pub(in crate::api) fn read_audit_response(batch: AuditBatch) -> v1::ReadAuditResponse {
+    v1::ReadAuditResponse {
+        node: batch.node.0,
+        gap: batch.gap.map(|gap| v1::AuditGap { first: *gap.start(), last: *gap.end() }),
+        records: batch.records.into_iter().map(record_to_proto).collect(),
+        cursor: batch.cursor.to_bytes().into(),
+        scanned: batch.scanned,
+        at_end: batch.at_end,
+        members: batch.members.iter().map(|node| node.0).collect(),
+    }
+}
 
 pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest) -> ConvertResult<TailRequest> {
     match (req.search, req.last) {
@@ -23,24 +61,24 @@ fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
     let subjects = match (req.key.as_str(), req.role.as_str()) {
         ("", "") => Vec::new(),
         (object, "") if object.parse::<ObjectPath>().is_ok() => vec![object.to_owned()],
-        (key, "") => audit_subject_texts_of_key(&parse_name("search.key", key)?),
-        ("", role) => vec![parse_name::<Identity>("search.role", role)?.to_string()],
+        (key, "") => subject::all_texts_about_key(&parse_name("search.key", key)?),
+        ("", role) => {
+            parse_name::<Grantee>("search.role", role)?.with_patterns_above().iter().map(ToString::to_string).collect()
+        }
         (_, _) => return Err(bad_request("a key or an identity: not both")),
     };
     let operation = |name: &String| {
         let known = Operation::ALL.iter().find(|operation| operation.as_str() == name);
         known.copied().ok_or(bad_request("operations that this release knows, as Encrypt"))
     };
-    // A search for Sign also finds SignVersion. The server adds it, because the command line must not send SignVersion
-    // to a node of 0.2.0.
-    let sign_version =
-        req.operations.iter().any(|name| name == Operation::Sign.as_str()).then_some(Ok(Operation::SignVersion));
+    let is_wanted = |operation: Operation| req.operations.iter().any(|name| name == operation.as_str());
+    let also_found = ALSO_FOUND.iter().filter(|(named, _)| is_wanted(*named)).map(|(_, also)| Ok(*also));
     let filter = RecordFilter {
         since: req.since.as_ref().map(parse_timestamp).transpose()?,
         until: req.until.as_ref().map(parse_timestamp).transpose()?,
         tags: None,
         caller: if req.caller.is_empty() { None } else { Some(parse_name("search.caller", &req.caller)?) },
-        operations: req.operations.iter().map(operation).chain(sign_version).collect::<ConvertResult<_>>()?,
+        operations: req.operations.iter().map(operation).chain(also_found).collect::<ConvertResult<_>>()?,
         refused: req.refused,
     };
     let cursor = match req.page_token.is_empty() {
@@ -58,11 +96,15 @@ fn parse_timestamp(time: &prost_types::Timestamp) -> ConvertResult<UnixMs> {
     ms.map(UnixMs).ok_or(bad_request("times after 1970"))
 }
 
-pub(in crate::api) fn audit_record_response(
-    NamedRecord { record, resource, destination }: NamedRecord,
-) -> v1::TailAuditResponse {
+pub(in crate::api) fn audit_record_response(record: NamedRecord) -> v1::TailAuditResponse {
+    v1::TailAuditResponse { page: Some(record_to_proto(record)), searched: None }
+}
+
+fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedRecord) -> v1::AuditPage {
+    let details = &record.details;
+    let context = details.context.iter().flat_map(|context| context.pairs());
     let tag = |tag: Option<ResourceTag>| tag.map(|r| Digest(r.tag).to_string()).unwrap_or_default();
-    let proto_record = v1::AuditPage {
+    v1::AuditPage {
         number: record.number,
         time: Some(timestamp_to_proto(record.time)),
         caller: record.caller.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -76,9 +118,14 @@ pub(in crate::api) fn audit_record_response(
         key_hash: record.key_hash.as_ref().map(ToString::to_string).unwrap_or_default(),
         resource_name: resource.unwrap_or_default(),
         destination_name: destination.unwrap_or_default(),
-        ..Default::default()
-    };
-    v1::TailAuditResponse { page: Some(proto_record), searched: None }
+        address: details.address.map(|address| address.to_string()).unwrap_or_default(),
+        certificate_expire_time: details.certificate_end.map(timestamp_to_proto),
+        key_version: details.key_versions[0],
+        destination_key_version: details.key_versions[1],
+        request_id: details.request_id.as_ref().map_or("", |id| id.as_str()).into(),
+        context: context.map(|(name, value)| v1::ContextPair { name: name.clone(), value: value.clone() }).collect(),
+        tenant: tenant.map(|tenant| tenant.to_string()).unwrap_or_default(),
+    }
 }
 
 pub(in crate::api) fn audit_search_progress_response(progress: SearchProgress) -> v1::TailAuditResponse {

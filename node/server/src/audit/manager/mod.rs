@@ -1,14 +1,17 @@
 //! Everything about the audit log that needs the cluster: signed heads, retention, and its readers.
 
 mod background;
+mod feed;
 mod heads;
+mod names;
 mod retention;
 mod search;
 mod tail;
 
+pub use feed::{AuditBatch, AuditFeed, ReadAuditRequest, ReadStart};
 pub(crate) use heads::{ResolvedIntent, ResolvedIntents};
-pub(crate) use search::audit_subject_texts_of_key;
-pub use search::{NamedRecord, SearchProgress, SearchRequest, TailRequest};
+pub use names::NamedRecord;
+pub use search::{SearchProgress, SearchRequest, TailRequest};
 pub use tail::AuditTailState;
 
 use crate::service::{CallerLimit, Service};
@@ -19,10 +22,16 @@ pub struct AuditManager {
     pub(crate) service: Arc<Service>,
     /// Limits each caller's searches. A search counts until its response is sent.
     searches: CallerLimit,
+    /// Limits the readers that follow the log with `ReadAudit`.
+    followers: CallerLimit,
 }
 
 impl AuditManager {
     pub(crate) fn new(service: Arc<Service>) -> Arc<Self> {
-        Arc::new(AuditManager { service, searches: CallerLimit::for_searches() })
+        Arc::new(AuditManager {
+            service,
+            searches: CallerLimit::for_searches(),
+            followers: CallerLimit::for_followers(),
+        })
     }
 }

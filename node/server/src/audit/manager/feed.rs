@@ -1,0 +1,290 @@
+//! Serves `ReadAudit`: the records of this node's audit log from a cursor on, all or those of one tenant.
+
+use super::AuditManager;
+use super::names::{KnownNames, NamedRecord};
+use crate::audit::RECENT_RECORDS_MAX;
+use crate::audit::cursor::{AuditCursor, FrameEnd};
+use crate::audit::read::{LogEnd, LogPart, ReadFailed};
+use crate::audit::search::is_past_end_of_search;
+use crate::service::{Admission, ReadOptions, RequestContext};
+use claviger_core::audit::{AuditRecord, RecordFilter, subject};
+use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use claviger_core::member_list::MemberRole;
+use claviger_core::name::{NodeId, Segment};
+use claviger_core::policy::action::ReadAudit;
+use claviger_core::policy::{Caller, Operation};
+use claviger_core::record::TenantTag;
+use claviger_env::runtime::{self, Instant};
+use futures_util::future::select;
+use std::ops::RangeInclusive;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A follower without new records gets an empty batch this often, and is authorized again for it.
+const EMPTY_BATCH_EVERY: Duration = Duration::from_secs(10);
+/// Shortest time between two searches for names by a follower that has caught up. Each may read the whole state.
+const NAME_LOOKUP_EVERY: Duration = Duration::from_secs(60);
+/// [`ReadStart::Last`] looks for matches among at least this many of the newest records.
+const LAST_RECORDS_SCANNED: u64 = 100_000;
+
+/// Which records a reader wants.
+#[derive(Default)]
+pub struct ReadAuditRequest {
+    /// The conditions that each record must match. Its tags are computed from `subjects`.
+    pub filter: RecordFilter,
+    /// Each record must be about one of these texts, if there are any.
+    pub subjects: Vec<String>,
+    /// None for the whole log.
+    pub tenant: Option<Segment>,
+    pub start: ReadStart,
+    /// Whether to wait for new records at the end of the log.
+    pub follow: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub enum ReadStart {
+    #[default]
+    Oldest,
+    After(AuditCursor),
+    /// The newest matching records: this many, and 1,000 at most.
+    Last(usize),
+}
+
+/// Consecutive records of the audit log, as far as they match.
+pub struct AuditBatch {
+    pub node: NodeId,
+    /// The numbers of the records that were removed between the previous cursor and `records`.
+    pub gap: Option<RangeInclusive<u64>>,
+    pub records: Vec<NamedRecord>,
+    pub cursor: AuditCursor,
+    /// How many records were read, matching or not.
+    pub scanned: u64,
+    /// True if the log had no more records that could match.
+    pub at_end: bool,
+    /// The nodes of the cluster, without retired ones.
+    pub members: Vec<NodeId>,
+}
+
+/// One reader of the audit log. Only its first request leaves an audit record.
+pub struct AuditFeed {
+    audit: Arc<AuditManager>,
+    reader: Caller,
+    req: ReadAuditRequest,
+    after: FrameEnd,
+    /// Where reading stops. A follower moves it on.
+    end: LogEnd,
+    /// The newest audit key that the tags of the filter were computed with.
+    filter_audit_key: Option<u32>,
+    names: KnownNames,
+    names_looked_up_at: Option<Instant>,
+    has_caught_up: bool,
+    _admission: Admission,
+}
+
+impl AuditManager {
+    /// Authorizes a reader, and finds its first record.
+    ///
+    /// # Errors
+    /// `BadRequest` for a cursor that is not of this log; `Overloaded` if the caller has too many followers.
+    pub async fn read_audit(self: &Arc<Self>, ctx: &RequestContext, req: ReadAuditRequest) -> Result<AuditFeed, Error> {
+        let (service, reader) = (&self.service, ctx.caller()?.clone());
+        if let Some(tenant) = &req.tenant {
+            ctx.set_audit_subject(subject::for_tenant_keys(tenant));
+        }
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        drop(service.authorize::<ReadAudit>(&reader, req.tenant.clone(), &read_view)?);
+        ctx.set_answer_revision(read_view.revision());
+        drop(read_view);
+        if req.subjects.iter().any(|text| names_other_tenant(text, req.tenant.as_ref())) {
+            return Err(Error::Denied);
+        }
+        let admission = match req.follow {
+            true => self.followers.try_admit(*reader.key_hash())?,
+            false => self.await_callers_search_admission(ctx).await?,
+        };
+        let end = service.audit_log.sync_for_reading().await.map_err(|_| UnavailableReason::AuditLogFull)?;
+        Ok(AuditFeed {
+            after: self.find_start(&req, end)?,
+            audit: self.clone(),
+            reader,
+            req,
+            end,
+            filter_audit_key: None,
+            names: KnownNames::default(),
+            names_looked_up_at: None,
+            has_caught_up: false,
+            _admission: admission,
+        })
+    }
+
+    fn find_start(&self, req: &ReadAuditRequest, end: LogEnd) -> Result<FrameEnd, Error> {
+        let (log, key) = (&self.service.audit_log, &self.service.config.identity);
+        Ok(match req.start {
+            ReadStart::Oldest => log.find_start_by_time(req.filter.since, end, key)?,
+            ReadStart::Last(0) => log.find_start_by_count(0, end, key)?,
+            ReadStart::Last(_) => log.find_start_by_count(LAST_RECORDS_SCANNED, end, key)?,
+            ReadStart::After(cursor) => {
+                let after = cursor.verify(self.service.ledger.lineage(), &key.public_key());
+                let after =
+                    after.ok_or(InvalidRequest::BadRequest("an undamaged cursor of this node and this cluster"))?;
+                log.locate(after, end, key)?;
+                after
+            }
+        })
+    }
+}
+
+impl AuditFeed {
+    /// The next records. None at the end of the log, unless the reader follows it. After an error or a cancelled call,
+    /// the feed must be dropped.
+    pub async fn next_batch(&mut self) -> Result<Option<AuditBatch>, Error> {
+        if self.has_caught_up && !self.req.follow {
+            return Ok(None);
+        }
+        let (send_at, mut scanned, mut records) = (runtime::now() + EMPTY_BATCH_EVERY, 0, Vec::new());
+        let (gap, at_end) = loop {
+            if self.has_caught_up {
+                self.await_new_records(send_at).await?;
+            }
+            let first = self.after.position.next;
+            let (part, at_end) = self.read_part().await?;
+            scanned += part.after.position.next - part.gap.as_ref().map_or(first, |gap| gap.end() + 1);
+            records.extend(part.records);
+            if let (ReadStart::Last(last), false) = (self.req.start, self.has_caught_up) {
+                records.drain(..records.len().saturating_sub(last.min(RECENT_RECORDS_MAX)));
+                if at_end {
+                    break (None, true);
+                }
+            } else if !self.has_caught_up || !records.is_empty() || part.gap.is_some() || runtime::now() >= send_at {
+                break (part.gap, at_end);
+            }
+        };
+        let records = self.attach_names(records).await?;
+        self.has_caught_up |= at_end;
+        // Last, because reading may have taken long.
+        self.authorize_again().await?;
+        let service = &self.audit.service;
+        let members = service.ledger.member_list().map_or_else(Vec::new, |list| list.members);
+        let members = members.iter().filter(|member| member.role != MemberRole::Retired).map(|member| member.node);
+        Ok(Some(AuditBatch {
+            node: service.config.node,
+            gap,
+            records,
+            cursor: AuditCursor::sign(self.after, service.ledger.lineage(), &service.config.identity),
+            scanned,
+            at_end,
+            members: members.collect(),
+        }))
+    }
+
+    /// Waits until more is synced than was read, or until `deadline`.
+    async fn await_new_records(&mut self, deadline: Instant) -> Result<(), Error> {
+        let service = &self.audit.service;
+        let (mut synced, mut stopping) = (service.audit_log.synced.subscribe(), service.stopping.subscribe());
+        let read = self.after.offset;
+        let has_more = pin!(synced.wait_for(|end| end.filter(|end| end.offset > read)));
+        let stops = pin!(stopping.wait_for(|stops| stops.then_some(())));
+        drop(runtime::timeout_at(deadline, select(has_more, stops)).await);
+        if *service.stopping.borrow() {
+            return Err(UnavailableReason::Stopping.into());
+        }
+        self.end = service.audit_log.readable_end().unwrap_or(self.end);
+        Ok(())
+    }
+
+    /// Reads on, and says whether that was the last part for now.
+    async fn read_part(&mut self) -> Result<(LogPart, bool), Error> {
+        let service = &self.audit.service;
+        let _turn = service.long_calls.await_admission(*self.reader.key_hash()).await?;
+        let (tenant, audit_key) = {
+            let opened = service.seal.unsealed_keys()?;
+            let tenant = self.req.tenant.as_ref().map(|tenant| opened.keyring.tenant_tag(tenant));
+            (tenant, opened.keyring.audit_key_numbers().max())
+        };
+        // A new root key comes with a new audit key, and so with new tags.
+        if !self.req.subjects.is_empty() && self.filter_audit_key != audit_key {
+            self.req.filter.tags = Some(self.audit.tags_of_texts(&self.req.subjects)?);
+            self.filter_audit_key = audit_key;
+        }
+        let (filter, mut is_past_end) = (&self.req.filter, false);
+        let select = |record: AuditRecord| {
+            is_past_end |= is_past_end_of_search(filter, &record);
+            let visible = match tenant {
+                Some(tenant) => restrict_to_tenant(record, tenant)?,
+                None => record,
+            };
+            filter.matches(&visible).then_some(visible)
+        };
+        let part = service.audit_log.read_part(self.after, self.end, &service.config.identity, select).await?;
+        self.after = part.after;
+        Ok((part, self.after.offset == self.end.offset || (is_past_end && !self.req.follow)))
+    }
+
+    async fn attach_names(&mut self, records: Vec<AuditRecord>) -> Result<Vec<NamedRecord>, Error> {
+        let records: Vec<Arc<AuditRecord>> = records.into_iter().map(Arc::new).collect();
+        // The node has cached the names in new records, but not those in a backlog.
+        let is_recent = |at: Instant| runtime::now().since(at) < NAME_LOOKUP_EVERY;
+        let may_look_up = !self.has_caught_up || !self.names_looked_up_at.is_some_and(is_recent);
+        let unknown = self.names.add_cached_and_find_unknown(&self.audit.service, &records)?;
+        if may_look_up && !unknown.is_empty() {
+            let _turn = self.audit.service.long_calls.await_admission(*self.reader.key_hash()).await?;
+            self.names.look_up(&self.audit.service, unknown).await?;
+            self.names_looked_up_at = Some(runtime::now());
+        }
+        let mut named = self.names.attach_to(records);
+        if let Some(tenant) = &self.req.tenant {
+            named.iter_mut().for_each(|record| record.tenant = Some(tenant.clone()));
+        }
+        Ok(named)
+    }
+
+    async fn authorize_again(&self) -> Result<(), Error> {
+        let service = &self.audit.service;
+        service.check_seal_state_permits_operation(Operation::ReadAudit)?;
+        let limit = service.await_freshness(ReadOptions::default(), service.default_read_timeouts()).await?;
+        drop(service.authorize::<ReadAudit>(
+            &self.reader,
+            self.req.tenant.clone(),
+            &service.current_read_view(limit),
+        )?);
+        if service.is_still_fresh(limit) { Ok(()) } else { Err(UnavailableReason::Overloaded.into()) }
+    }
+}
+
+fn names_other_tenant(text: &str, tenant: Option<&Segment>) -> bool {
+    tenant.is_some_and(|tenant| subject::tenant_named_in(text).is_some_and(|named| named != *tenant))
+}
+
+/// The record as this tenant may see it; None if it is not the tenant's. Of a call between two tenants, each sees only
+/// its own key.
+fn restrict_to_tenant(mut record: AuditRecord, tenant: TenantTag) -> Option<AuditRecord> {
+    let details = &mut record.details;
+    if !details.tenants.contains(&Some(tenant)) {
+        return None;
+    }
+    let [source_is_foreign, destination_is_foreign] = details.tenants.map(|tag| tag.is_some_and(|tag| tag != tenant));
+    if source_is_foreign {
+        (record.resource, details.key_versions[0], details.context) = Default::default();
+    }
+    if destination_is_foreign {
+        (record.destination, details.key_versions[1]) = Default::default();
+    }
+    details.tenants = [Some(tenant), None];
+    Some(record)
+}
+
+impl From<ReadFailed> for Error {
+    fn from(failure: ReadFailed) -> Error {
+        match failure {
+            ReadFailed::NotInLog => InvalidRequest::BadRequest(
+                "a cursor that this node's audit log contains: its disk was replaced or rolled back after it gave this one",
+            )
+            .into(),
+            ReadFailed::Log(why) => {
+                tracing::error!(%why, "the audit log cannot be read");
+                InternalError("the audit log cannot be read back").into()
+            }
+        }
+    }
+}

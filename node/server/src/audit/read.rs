@@ -1,0 +1,274 @@
+//! Reads the synced records of the audit log, from the end of a frame on. A power cut may take the other records, and
+//! their numbers are then used again.
+
+use super::cursor::{FileOffset, FrameEnd};
+use super::retention::BEGINNING_BYTES;
+use super::search::{BYTES_READ_MAX, PIECE_BYTES, RECORDS_FOUND_MAX, first_file_with_records_since};
+use super::{AuditLog, AuditLogFailed, reopen};
+use claviger_core::audit::{AuditLogPosition, AuditLogReader, AuditLogWriter, AuditRecord};
+use claviger_core::crypto::SigningKey;
+use claviger_core::mutation;
+use claviger_core::name::Digest;
+use claviger_core::time::UnixMs;
+use claviger_env::disk::{AppendFile, DiskFailed};
+use claviger_env::runtime;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+const FRAME_HASH_BYTES: usize = 32;
+
+/// How far the audit log is written, or synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogEnd {
+    pub offset: FileOffset,
+    pub position: AuditLogPosition,
+}
+
+#[derive(Debug)]
+pub(super) enum ReadFailed {
+    /// The files do not have the frame that the reader names: the log was replaced, or rolled back.
+    NotInLog,
+    Log(AuditLogFailed),
+}
+
+impl<E: Into<AuditLogFailed>> From<E> for ReadFailed {
+    fn from(error: E) -> Self {
+        ReadFailed::Log(error.into())
+    }
+}
+
+/// The result of reading a bounded part of one file.
+#[derive(Debug)]
+pub(super) struct LogPart {
+    /// The numbers of the removed records before `records`.
+    pub gap: Option<RangeInclusive<u64>>,
+    pub records: Vec<AuditRecord>,
+    pub after: FrameEnd,
+}
+
+impl AuditLog {
+    /// Syncs the records that are written so far, and returns how far the log may then be read.
+    pub(super) async fn sync_for_reading(&self) -> Result<LogEnd, AuditLogFailed> {
+        let written = self.state.lock().written_end();
+        if let Some(end) = self.readable_end().filter(|end| end.offset >= written.offset) {
+            return Ok(end);
+        }
+        self.sync().await?;
+        match &self.state.lock().sync_failure {
+            Some(failure) => Err(failure.clone().into()),
+            None => Ok(written),
+        }
+    }
+
+    /// None before the first sync since the node started.
+    pub(super) fn readable_end(&self) -> Option<LogEnd> {
+        if mutation!(UnsyncedRecordsSent) {
+            return Some(self.state.lock().written_end());
+        }
+        *self.synced.borrow()
+    }
+
+    /// The beginning of the oldest file that may have records from `since` on.
+    pub(super) fn find_start_by_time(
+        &self,
+        since: Option<UnixMs>,
+        end: LogEnd,
+        key: &SigningKey,
+    ) -> Result<FrameEnd, ReadFailed> {
+        let first = first_file_with_records_since(&*self.disk, since, key)?;
+        self.find_first_file_from(first.min(end.offset.file), key)
+    }
+
+    /// A place with at least `count` records between it and `end`, or else the beginning of the log.
+    pub(super) fn find_start_by_count(
+        &self,
+        count: u64,
+        end: LogEnd,
+        key: &SigningKey,
+    ) -> Result<FrameEnd, ReadFailed> {
+        if count == 0 {
+            let file = self.open_existing_file(end.offset.file)?.ok_or(ReadFailed::NotInLog)?;
+            return frame_end_in(&*file, end.offset, end.position);
+        }
+        let files = reopen::list_audit_file_numbers(&*self.disk)?;
+        for number in files.into_iter().rev().filter(|number| *number <= end.offset.file) {
+            let start = self.find_first_file_from(number, key)?;
+            if start.position.next.saturating_add(count) <= end.position.next {
+                return Ok(start);
+            }
+        }
+        self.find_first_file_from(0, key)
+    }
+
+    /// The file in which the log continues after `after`, and the place in it. That is a later file if the one of
+    /// `after` is read to its end, or was removed.
+    pub(super) fn locate(
+        &self,
+        mut after: FrameEnd,
+        end: LogEnd,
+        key: &SigningKey,
+    ) -> Result<(Arc<dyn AppendFile>, FrameEnd), ReadFailed> {
+        while after.offset <= end.offset {
+            if let Some(file) = self.open_existing_file(after.offset.file)? {
+                if frame_end_in(&*file, after.offset, after.position)? != after {
+                    break;
+                }
+                if after.offset.file == end.offset.file || after.offset.byte < file.len()? {
+                    return Ok((file, after));
+                }
+            }
+            let (next, old) = (self.find_first_file_from(after.offset.file + 1, key)?, after.position);
+            if next.position.next <= old.next && (next.position.next, next.position.hash) != (old.next, old.hash) {
+                break;
+            }
+            after = next;
+        }
+        Err(ReadFailed::NotInLog)
+    }
+
+    /// Reads on from `after`, up to `end` at most. Returns the records that `select` returns.
+    pub(super) async fn read_part(
+        &self,
+        after: FrameEnd,
+        end: LogEnd,
+        key: &SigningKey,
+        mut select: impl FnMut(AuditRecord) -> Option<AuditRecord>,
+    ) -> Result<LogPart, ReadFailed> {
+        let (file, start) = self.locate(after, end, key)?;
+        let gap = (start.position.next > after.position.next).then(|| after.position.next..=start.position.next - 1);
+        let file_end = if start.offset.file == end.offset.file { end.offset.byte } else { file.len()? };
+        let limit = file_end.min(start.offset.byte + BYTES_READ_MAX as u64);
+        let mut reader = AuditLogReader::resume(key.public_key(), (start.position, start.offset.byte));
+        let (mut records, mut byte) = (Vec::new(), start.offset.byte);
+        while byte < limit && records.len() < RECORDS_FOUND_MAX {
+            let piece = file.read_at(byte, PIECE_BYTES.min((limit - byte) as usize))?;
+            if piece.is_empty() {
+                return Err(DiskFailed { operation: "reading a file", cause: "it ends too early".into() }.into());
+            }
+            byte += piece.len() as u64;
+            reader.feed(&piece, &mut |record| records.extend(select(record))).map_err(AuditLogFailed::Broken)?;
+            runtime::yield_now().await;
+        }
+        let (position, whole_bytes) = reader.resume_point().ok_or(ReadFailed::NotInLog)?;
+        if byte == file_end {
+            // Fails if the file ends inside a frame.
+            reader.begin_next_file().map_err(AuditLogFailed::Broken)?;
+        }
+        let after = frame_end_in(&*file, FileOffset { byte: whole_bytes, ..start.offset }, position)?;
+        Ok(LogPart { gap, records, after })
+    }
+
+    /// The end of the start frame of the file with this number, or of the next one that exists.
+    fn find_first_file_from(&self, first: u64, key: &SigningKey) -> Result<FrameEnd, ReadFailed> {
+        for number in reopen::list_audit_file_numbers(&*self.disk)?.into_iter().filter(|number| *number >= first) {
+            let Some(file) = self.open_existing_file(number)? else { continue };
+            let mut reader = AuditLogReader::new(key.public_key(), None);
+            reader.feed(&file.read_at(0, BEGINNING_BYTES)?, &mut |_| {}).map_err(AuditLogFailed::Broken)?;
+            let Some(position) = reader.finish().start_position else { continue };
+            let mut start_frame = Vec::new();
+            AuditLogWriter::begin_file(position, &mut start_frame);
+            return frame_end_in(&*file, FileOffset { file: number, byte: start_frame.len() as u64 }, position);
+        }
+        Err(ReadFailed::NotInLog)
+    }
+}
+
+fn frame_end_in(file: &dyn AppendFile, offset: FileOffset, position: AuditLogPosition) -> Result<FrameEnd, ReadFailed> {
+    let hash = file.read_at(offset.byte.saturating_sub(FRAME_HASH_BYTES as u64), FRAME_HASH_BYTES)?;
+    Ok(FrameEnd { offset, position, frame_hash: Digest(hash.try_into().map_err(|_| ReadFailed::NotInLog)?) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::test_signing_key;
+    use super::*;
+    use claviger_core::audit::OutcomeCode;
+    use claviger_core::name::NodeId;
+    use claviger_env::disk::Disk;
+    use claviger_env::memory_disk::MemoryDisk;
+
+    fn open_log(disk: MemoryDisk) -> (AuditLog, Arc<MemoryDisk>) {
+        let disk = Arc::new(disk);
+        (AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap(), disk)
+    }
+
+    fn append(log: &AuditLog, count: usize, time: u64) {
+        log.append_records(vec![AuditRecord::new(NodeId(1), UnixMs(time), OutcomeCode::Ok); count]).unwrap();
+    }
+
+    fn rotate(log: &AuditLog) {
+        log.rotate_file_if_older_than(UnixMs(u64::MAX), &test_signing_key()).unwrap();
+    }
+
+    /// The gaps and the records up to `end`, and where they end.
+    async fn read_to(log: &AuditLog, mut after: FrameEnd, end: LogEnd) -> Result<(String, FrameEnd), ReadFailed> {
+        let mut found = Vec::new();
+        loop {
+            let part = log.read_part(after, end, &test_signing_key(), Some).await?;
+            found.extend(part.gap.map(|gap| format!("{gap:?}")));
+            found.extend(part.records.iter().map(|record| record.number.to_string()));
+            after = part.after;
+            if after.offset == end.offset {
+                return Ok((found.join(" "), after));
+            }
+        }
+    }
+
+    async fn read_all(log: &AuditLog, after: Option<FrameEnd>) -> Result<(String, FrameEnd), ReadFailed> {
+        let end = log.sync_for_reading().await?;
+        read_to(log, after.map_or_else(|| log.find_start_by_time(None, end, &test_signing_key()), Ok)?, end).await
+    }
+
+    #[tokio::test]
+    async fn reads_across_heads_and_files_but_only_what_is_synced() {
+        let (log, _) = open_log(MemoryDisk::default());
+        append(&log, 2, 1);
+        log.append_signed_head_if_new_records(&test_signing_key(), UnixMs(1)).unwrap();
+        let (found, after) = read_all(&log, None).await.unwrap();
+        assert_eq!(found, "1 2");
+        append(&log, 1, 1);
+        rotate(&log);
+        append(&log, 1, 1);
+        assert_eq!(read_to(&log, after, log.readable_end().unwrap()).await.unwrap().0, "");
+        log.sync().await.unwrap();
+        assert_eq!(read_to(&log, after, log.readable_end().unwrap()).await.unwrap().0, "3 4");
+    }
+
+    #[tokio::test]
+    async fn reports_a_gap_only_if_unread_records_were_removed() {
+        let (log, disk) = open_log(MemoryDisk::default());
+        let mut saved = Vec::new();
+        for _ in 0..3 {
+            append(&log, 2, 1);
+            saved.push(read_all(&log, None).await.unwrap().1);
+            rotate(&log);
+        }
+        log.sync().await.unwrap();
+        disk.list_files().unwrap()[..2].iter().for_each(|name| disk.remove_file(name).unwrap());
+        assert_eq!(read_all(&log, Some(saved[0])).await.unwrap().0, "3..=4 5 6");
+        assert_eq!(read_all(&log, Some(saved[1])).await.unwrap().0, "5 6");
+        assert_eq!(read_all(&log, None).await.unwrap().0, "5 6");
+        assert_eq!(disk.list_files().unwrap().len(), 2, "reading creates no file");
+    }
+
+    #[tokio::test]
+    async fn refuses_a_position_beyond_or_beside_the_log() {
+        let (log, disk) = open_log(MemoryDisk::default());
+        append(&log, 2, 1);
+        let old_disk = disk.file_contents_by_name();
+        append(&log, 2, 1);
+        let after = Some(read_all(&log, None).await.unwrap().1);
+        let (restarted, _) = open_log(MemoryDisk::from_files(disk.file_contents_by_name()));
+        assert_eq!(restarted.readable_end(), None, "a killed node may have left records that are not synced");
+        assert_eq!(read_all(&restarted, after).await.unwrap().0, "");
+
+        let (rolled_back, _) = open_log(MemoryDisk::from_files(old_disk));
+        for grow in [|_: &AuditLog| (), rotate, |log: &AuditLog| append(log, 9, 2)] {
+            grow(&rolled_back);
+            assert!(matches!(read_all(&rolled_back, after).await, Err(ReadFailed::NotInLog)));
+        }
+        let (replaced, _) = open_log(MemoryDisk::default());
+        append(&replaced, 9, 2);
+        assert!(matches!(read_all(&replaced, after).await, Err(ReadFailed::NotInLog)));
+    }
+}
