@@ -15,6 +15,23 @@ impl HasRevision for AuditTail {
     }
 }
 
+/// A stream of audit records in batches, each with a cursor. Dropping it ends the call.
+pub struct AuditFeed(Streaming<v1::ReadAuditResponse>);
+
+impl HasRevision for AuditFeed {
+    fn revision(&self) -> u64 {
+        0
+    }
+}
+
+impl AuditFeed {
+    /// The next batch, which may have no records. `None` at the end of the log, unless the call follows it. After an
+    /// error, call [`Client::read_audit`] again at the same node, with the last cursor.
+    pub async fn next(&mut self) -> Result<Option<v1::ReadAuditResponse>, Error> {
+        self.0.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())
+    }
+}
+
 /// The contents of one answer to a search.
 #[derive(Default)]
 struct AuditSearchResult {
@@ -75,6 +92,18 @@ impl Client {
         };
         let result = self.call_with_failover(RetryPolicy::Always, request, send).await?;
         Ok((result.records, result.searched))
+    }
+
+    /// The records from a cursor on, or those of one tenant. A cursor is valid only at the node that gave it. Needs
+    /// feature level 7.
+    ///
+    /// The deadline applies only to opening the stream, which can then stay open for any time.
+    pub async fn read_audit(&self, request: v1::ReadAuditRequest) -> Result<AuditFeed, Error> {
+        let send = |channel: Channel, request: tonic::Request<v1::ReadAuditRequest>| async move {
+            let without_deadline = request.into_inner();
+            Ok(AuditClient::new(channel).read_audit(without_deadline).await?.map(AuditFeed))
+        };
+        self.call_with_failover(RetryPolicy::Sequential, request, send).await
     }
 
     /// Number of records in the log, and the hash at its head.

@@ -14,12 +14,12 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
-Every node keeps its own audit log. `search` asks all nodes.
+Every node keeps its own audit log. `search` and `tail --follow` ask all nodes.
 
 Examples:
   claviger audit search --key invoices --operation decrypt --since 7d
   claviger audit unusual
-  claviger audit tail --addr 10.0.0.1:7001 --follow
+  claviger audit tail --follow
   claviger audit verify --cert pki/node1.crt /var/lib/claviger/files/audit-*";
 
 const VERIFY_EXAMPLES: &str = "\
@@ -48,7 +48,7 @@ pub enum AuditVerb {
     /// Search the logs of all nodes.
     #[command(after_help = search::EXAMPLES)]
     Search(search::SearchArgs),
-    /// Show the last records of one node's log.
+    /// Show the last records of one node's log, follow all nodes, or feed a log collector.
     #[command(after_help = tail::EXAMPLES)]
     Tail(tail::TailArgs),
     /// Find unusual use: far more decryptions or refusals than ever, or a key used for the first time.
@@ -85,8 +85,8 @@ pub struct VerifyArgs {
 
 pub async fn run(verb: AuditVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
-        AuditVerb::Search(args) => search::run(&args, settings, out).await,
-        AuditVerb::Tail(args) => tail::run(&args, settings, out).await,
+        AuditVerb::Search(args) => search::run(&args, settings, out).await.map_err(scope::suggest_tenant_if_denied),
+        AuditVerb::Tail(args) => tail::run(&args, settings, out).await.map_err(scope::suggest_tenant_if_denied),
         AuditVerb::Unusual(args) => unusual::run(&args, settings, out).await,
         AuditVerb::Verify(args) => verify_log_files(&args),
     }
@@ -261,7 +261,12 @@ fn summary_text(summary: &AuditLogSummary, coverage: &SignedCoverage) -> String 
     text
 }
 
+mod counts;
+mod feed;
+mod follow;
 pub mod logs;
+pub mod record_format;
+pub mod scope;
 pub mod search;
 mod tail;
 #[cfg(test)]

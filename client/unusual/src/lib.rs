@@ -141,7 +141,7 @@ impl Usage {
                 for (day, most) in counts
                     .days_with_history_peak(from)
                     .into_iter()
-                    .filter(|(day, _)| !self.is_use_excused_by_new_key_or_right(usage, key, *day))
+                    .filter(|(day, _)| !self.is_use_excused_by_new_key_or_right((caller, usage), key, *day))
                 {
                     if most.is_none() {
                         note(Rule::FirstUse, Some(key), counts.first_hour_above(0, day, from), 0);
@@ -156,12 +156,14 @@ impl Usage {
         all
     }
 
-    /// True if the key or the caller's rights are new, and the caller did not use the key before. A change of rights does not excuse
-    /// the keys that a caller has used for long.
-    fn is_use_excused_by_new_key_or_right(&self, caller: &CallerUsage, key: &str, day: Day) -> bool {
+    /// True if the key is new, or the rights of the caller or of a pattern above it, and the caller did not use the key before. A
+    /// change of rights does not excuse the keys that a caller has used for long.
+    fn is_use_excused_by_new_key_or_right(&self, (name, caller): (&str, &CallerUsage), key: &str, day: Day) -> bool {
         let week = day.saturating_sub(LEARNING_DAYS)..=day;
-        let changed = caller.rights_changed.range(week.clone()).next().is_some()
-            || self.keys_created.get(key).is_some_and(|created| week.contains(created));
+        let patterns = name.match_indices('/').filter_map(|(at, _)| self.callers.get(&format!("{}/*", &name[..at])));
+        let changed =
+            patterns.chain([caller]).any(|grantee| grantee.rights_changed.range(week.clone()).next().is_some())
+                || self.keys_created.get(key).is_some_and(|created| week.contains(created));
         changed && caller.keys[key].0.range(day.saturating_sub(HISTORY_DAYS) * 24..week.start() * 24).next().is_none()
     }
 

@@ -75,3 +75,11 @@ fn nothing_is_found_in_the_first_week_of_a_log() {
     usage.record_event(100 + 7 * 24, use_event("l", 1));
     assert_eq!(usage.find_unusual_use(&ROUND, 0).iter().map(|one| one.key.as_deref()).collect::<Vec<_>>(), [Some("l")]);
 }
+
+#[test]
+fn a_new_right_of_a_pattern_excuses_the_workloads_below_it() {
+    let first_use = UsageEvent::Used { caller: "spiffe://d/ns/shop/sa/api", key: "k", decryptions: 1 };
+    let after =
+        |identity| findings_today(&[(TODAY - 1, UsageEvent::RightsChanged { identity }), (TODAY, first_use)]).len();
+    assert_eq!(["spiffe://d/ns/shop/*", "spiffe://d/ns/*", "spiffe://d/ns/sh/*"].map(after), [0, 0, 1]);
+}

@@ -1,8 +1,10 @@
 //! Reads the audit logs of all nodes as one, in the order of time.
 
+use super::scope::read_audit_failure;
 use crate::display::join_short_names;
 use crate::failure::Failure;
-use claviger_client::{Client, Endpoint, Error, v1};
+use claviger_client::{AuditFeed, Client, Endpoint, Error, v1};
+use claviger_core::name::Segment;
 use futures_util::future::join_all;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use std::time::Duration;
 pub struct MergedLogs {
     client: Client,
     search: v1::AuditSearch,
+    tenant: Option<Segment>,
     logs: Vec<NodeLog>,
     /// The nodes that have answered.
     pub nodes: BTreeSet<u64>,
@@ -39,17 +42,26 @@ impl SearchGaps {
 impl MergedLogs {
     /// Fails only if no node answers.
     pub async fn search(client: &Client, search: v1::AuditSearch) -> Result<MergedLogs, Failure> {
+        MergedLogs::search_in_tenant(client, search, None).await
+    }
+
+    /// As [`MergedLogs::search`]; with a tenant, only among its records.
+    pub async fn search_in_tenant(
+        client: &Client,
+        search: v1::AuditSearch,
+        tenant: Option<Segment>,
+    ) -> Result<MergedLogs, Failure> {
         let mut logs: Vec<NodeLog> =
             client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node)).collect();
         // A long search may take its whole deadline. Only nodes that accept no connection are given up early.
         let first = client.ask_each(Duration::MAX, |node| {
-            let search = search.clone();
-            async move { node.search_audit(search).await }
+            let (search, tenant) = (search.clone(), tenant.clone());
+            async move { fetch_page(&node, search, tenant.as_ref(), None).await }
         });
         for (log, (_, found)) in logs.iter_mut().zip(first.await) {
             log.store_response(found);
         }
-        join_all(logs.iter_mut().map(|log| log.fill_buffer(&search))).await;
+        join_all(logs.iter_mut().map(|log| log.fill_buffer(&search, tenant.as_ref()))).await;
         if logs.iter().all(|log| log.failure.is_some()) {
             let failure = logs.into_iter().find_map(|log| log.failure);
             return Err(failure.unwrap_or_else(|| Failure::new("no node was asked")));
@@ -57,13 +69,13 @@ impl MergedLogs {
         // Two addresses may lead to one node.
         let mut nodes = BTreeSet::new();
         logs.retain(|log| log.failure.is_some() || nodes.insert(log.node));
-        Ok(MergedLogs { client: client.clone(), search, logs, nodes })
+        Ok(MergedLogs { client: client.clone(), search, tenant, logs, nodes })
     }
 
     /// The oldest record that was not returned yet.
     pub async fn next_record(&mut self) -> Option<v1::AuditPage> {
         let waiting = self.logs.iter_mut().filter(|log| log.records.is_empty() && !log.ended);
-        join_all(waiting.map(|log| log.fill_buffer(&self.search))).await;
+        join_all(waiting.map(|log| log.fill_buffer(&self.search, self.tenant.as_ref()))).await;
         let first_record_time = |log: &NodeLog| log.records.front()?.time.map(|time| (time.seconds, time.nanos));
         let first =
             self.logs.iter_mut().filter(|log| !log.records.is_empty()).min_by_key(|log| first_record_time(log))?;
@@ -86,8 +98,16 @@ impl MergedLogs {
             self.logs.iter().filter_map(|log| Some((log, log.failure.as_ref()?))).collect();
         let is_complete = |node: &u64| self.nodes.contains(node) && failed.iter().all(|(log, _)| log.node != *node);
         let mut missing = Vec::new();
-        let members = match self.client.newest_cluster_status().await {
-            Ok(status) => status.nodes,
+        // A tenant's administrator may not ask for the status.
+        let members = match self.tenant {
+            None => self.client.newest_cluster_status().await.map(|status| status.nodes),
+            Some(_) => {
+                let nodes: BTreeSet<u64> = self.logs.iter().flat_map(|log| log.members.iter().copied()).collect();
+                Ok(nodes.into_iter().map(|node| v1::NodeStatus { node, ..Default::default() }).collect())
+            }
+        };
+        let members = match members {
+            Ok(members) => members,
             Err(error) => {
                 missing.push(format!("it is not known which other nodes there are: {error}"));
                 Vec::new()
@@ -128,27 +148,78 @@ struct NodeLog {
     records: VecDeque<v1::AuditPage>,
     scanned_count: u64,
     page_token: bytes::Bytes,
+    feed: Option<AuditFeed>,
+    members: Vec<u64>,
     ended: bool,
     failure: Option<Failure>,
 }
 
+/// One answer of a node.
+struct Page {
+    records: Vec<v1::AuditPage>,
+    /// None if the node's release cannot search.
+    searched: Option<v1::AuditSearched>,
+    /// For a tenant: the stream with the next pages, and the members of the cluster.
+    feed: Option<AuditFeed>,
+    members: Vec<u64>,
+}
+
+/// Asks for the whole log with `TailAudit`, which every release knows, and for a tenant's records with `ReadAudit`.
+async fn fetch_page(
+    node: &Client,
+    mut search: v1::AuditSearch,
+    tenant: Option<&Segment>,
+    mut feed: Option<AuditFeed>,
+) -> Result<Page, Error> {
+    let Some(tenant) = tenant else {
+        let (records, searched) = node.search_audit(search).await?;
+        return Ok(Page { records, searched, feed: None, members: Vec::new() });
+    };
+    // The node may have closed a stream that was not read while other nodes had older records.
+    let mut batch = match &mut feed {
+        Some(feed) => feed.next().await.ok().flatten(),
+        None => None,
+    };
+    if batch.is_none() {
+        let (cursor, tenant) = (std::mem::take(&mut search.page_token), tenant.to_string());
+        let request = v1::ReadAuditRequest { filter: Some(search), tenant, cursor, ..Default::default() };
+        batch = feed.insert(node.read_audit(request).await?).next().await?;
+    }
+    let batch = batch.ok_or_else(|| Error::Broken { message: "its answer has no end".into() })?;
+    let next_page_token = if batch.at_end { bytes::Bytes::new() } else { batch.cursor };
+    let searched = Some(v1::AuditSearched { node: batch.node, pages: batch.scanned, next_page_token });
+    Ok(Page { records: batch.records, searched, feed, members: batch.members })
+}
+
 impl NodeLog {
     fn new(endpoint: Endpoint, client: Client) -> NodeLog {
-        let (records, page_token) = (VecDeque::new(), bytes::Bytes::new());
-        NodeLog { endpoint, client, node: 0, records, scanned_count: 0, page_token, ended: false, failure: None }
+        let (records, page_token, feed, members, failure) = Default::default();
+        NodeLog {
+            endpoint,
+            client,
+            node: 0,
+            records,
+            scanned_count: 0,
+            page_token,
+            feed,
+            members,
+            ended: false,
+            failure,
+        }
     }
 
     /// Fetches records until there is one to show, or the log ends.
-    async fn fill_buffer(&mut self, search: &v1::AuditSearch) {
+    async fn fill_buffer(&mut self, search: &v1::AuditSearch, tenant: Option<&Segment>) {
         while self.records.is_empty() && !self.ended {
             let request = v1::AuditSearch { page_token: self.page_token.clone(), ..search.clone() };
-            let found = self.client.search_audit(request).await;
+            let found = fetch_page(&self.client, request, tenant, self.feed.take()).await;
             self.store_response(found);
         }
     }
 
-    fn store_response(&mut self, found: Result<(Vec<v1::AuditPage>, Option<v1::AuditSearched>), Error>) {
-        let found = found.map_err(Failure::from).and_then(|(records, searched)| {
+    fn store_response(&mut self, found: Result<Page, Error>) {
+        let found = found.map_err(read_audit_failure).and_then(|Page { records, searched, feed, members }| {
+            (self.feed, self.members) = (feed, members);
             let searched = searched.ok_or_else(search_unsupported_error)?;
             if self.node == 0 || self.node == searched.node {
                 Ok((records, searched))

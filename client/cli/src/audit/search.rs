@@ -1,16 +1,20 @@
 //! `claviger audit search`: searches the logs of all nodes, and shows the records in the order of time.
 
+use super::counts::{CallCounts, CountBy};
 use super::logs::{MergedLogs, format_nodes};
+use super::record_format::{CSV_HEADER, audit_record_csv, audit_record_json, audit_record_line};
+use super::scope::tenant_to_read;
 use crate::clock;
-use crate::display::{audit_record_csv, audit_record_json, audit_record_line, format_timestamp, pluralize};
+use crate::display::{format_timestamp, pluralize};
 use crate::failure::Failure;
 use crate::key::is_key_missing;
 use crate::output::{CommandReport, OutputFormat, Printer, warn, write_stdout_ignoring_broken_pipe};
 use crate::settings::CliSettings;
+use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::Args;
 use claviger_client::v1;
-use claviger_core::name::Identity;
 use claviger_core::policy::Operation;
+use claviger_core::spiffe::{Grantee, SpiffeId};
 use claviger_core::time::UnixMs;
 use prost_types::Timestamp;
 use std::collections::BTreeSet;
@@ -23,13 +27,17 @@ TIME is a date (2026-12-01), a date with a time (2026-12-01T08:00:00Z), or how l
 OPERATION is the name of a call, such as Encrypt or RotateKey; `decrypt` and `encrypt` stand for all calls that \
 decrypt or encrypt.
 
+With --tenant it searches only that tenant's records. A tenant's administrator may also set CLAVIGER_TENANT.
+
 Examples:
   claviger audit search --key invoices --operation decrypt --since 7d
   claviger audit search --rights --since 2026-01-01
   claviger audit search --refused
+  claviger audit search --operation decrypt --by caller
   claviger audit search --caller spiffe://example.org/claviger/service/app --output csv";
 
-/// Calls that change rights.
+/// Calls that change rights. A node adds `AddGrants` and `RemoveGrants` to a search for `SetRole`: earlier
+/// releases refuse names that they do not know.
 pub const RIGHTS_OPERATIONS: [Operation; 5] = [
     Operation::Initialize,
     Operation::SetRole,
@@ -44,7 +52,7 @@ pub struct SearchArgs {
     /// Records about this key, and about rights to use it; or about a KMIP object, as tenants/TENANT/objects/ID.
     #[arg(long, value_name = "NAME")]
     pub key: Option<String>,
-    /// Records about the roles and rights of this identity.
+    /// Records about the roles and rights of this identity or pattern, and of the patterns above it.
     #[arg(long, value_name = "URI", conflicts_with = "key")]
     pub role: Option<String>,
     /// Calls of this identity.
@@ -65,34 +73,47 @@ pub struct SearchArgs {
     /// Records before this time [default: now].
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
+    /// Instead of the records, show how many calls each caller, key or address had.
+    #[arg(long, value_enum, value_name = "FIELD")]
+    pub by: Option<CountBy>,
 }
 
 pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let search = build_search(args, settings, clock::now())?;
     let client = settings.new_client()?;
-    let mut logs = MergedLogs::search(&client, search.clone()).await?;
-    if settings.output == OutputFormat::Csv {
-        write_stdout_ignoring_broken_pipe(format!("{}\r\n", crate::display::CSV_HEADER).as_bytes())?;
+    let tenant = tenant_to_read(&client, settings).await?;
+    let in_tenant = tenant.as_ref().map(|tenant| format!(", only the tenant {tenant}")).unwrap_or_default();
+    let mut logs = MergedLogs::search_in_tenant(&client, search.clone(), tenant.clone()).await?;
+    let mut counts = args.by.map(CallCounts::new);
+    if settings.output == OutputFormat::Csv && counts.is_none() {
+        write_stdout_ignoring_broken_pipe(format!("{CSV_HEADER}\r\n").as_bytes())?;
     }
     let mut found = 0_u64;
     while let Some(record) = logs.next_record().await {
-        match settings.output {
-            OutputFormat::Csv => {
+        match (&mut counts, settings.output) {
+            (Some(counts), _) => counts.add_record(&record),
+            (None, OutputFormat::Csv) => {
                 write_stdout_ignoring_broken_pipe(format!("{}\r\n", audit_record_csv(&record)).as_bytes())?
             }
-            OutputFormat::Table | OutputFormat::Json => {
+            (None, OutputFormat::Table | OutputFormat::Json) => {
                 out.print(&CommandReport::new(audit_record_json(&record), audit_record_line(&record)))?
             }
         }
         found += 1;
     }
+    if let Some(counts) = counts {
+        write_stdout_ignoring_broken_pipe(counts.format(settings.output).as_bytes())?;
+    }
     warn(&format!(
-        "found {found} of {}; searched {}",
+        "found {found} of {}; searched {}{in_tenant}",
         pluralize(logs.scanned_count(), "record"),
         describe_search(&search, &logs.nodes)
     ));
     if found == 0 && !search.key.is_empty() && is_key_missing(&client, &search.key).await {
         warn(&format!("there is no key {} now", search.key));
+    }
+    if let (0, Some(tenant)) = (found, tenant) {
+        warn_if_tenant_is_empty(&client, &format!("tenants/{tenant}")).await;
     }
     let gaps = logs.find_gaps().await;
     gaps.retired.iter().for_each(|sentence| warn(sentence));
@@ -100,13 +121,10 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Re
 }
 
 pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> Result<v1::AuditSearch, Failure> {
-    let identity = |uri: &Option<String>, option: &str| match uri {
-        Some(uri) => {
-            let parsed = uri.parse::<Identity>().map(|identity| identity.to_string());
-            parsed.map_err(|bad| Failure::new(format!("{option}: {bad}")))
-        }
-        None => Ok(String::new()),
-    };
+    let role = args.role.as_deref().map(str::parse::<Grantee>).transpose();
+    let role = role.map_err(|bad| Failure::new(format!("--role: {bad}")))?;
+    let caller = args.caller.as_deref().map(str::parse::<SpiffeId>).transpose();
+    let caller = caller.map_err(|bad| Failure::new(format!("--caller: {bad}")))?;
     let mut operations = Vec::new();
     for word in &args.operations {
         operations.extend(operations_for_word(word)?);
@@ -129,8 +147,8 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
             }
             object => object.clone().unwrap_or_default(),
         },
-        role: identity(&args.role, "--role")?,
-        caller: identity(&args.caller, "--caller")?,
+        role: role.map(|role| role.to_string()).unwrap_or_default(),
+        caller: caller.map(|caller| caller.to_string()).unwrap_or_default(),
         operations: operations.iter().map(|call| call.as_str().into()).collect(),
         refused: args.refused,
         page_token: Default::default(),
@@ -199,6 +217,9 @@ fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>) -> String {
     }
     if !search.operations.is_empty() {
         text += &format!(", {}", search.operations.join(" or "));
+    }
+    if search.operations.iter().any(|name| name == Operation::SetRole.as_str()) {
+        text += " or AddGrants or RemoveGrants";
     }
     if search.refused { text + ", refused" } else { text }
 }

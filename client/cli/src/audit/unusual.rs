@@ -59,6 +59,10 @@ pub struct UnusualArgs {
 }
 
 pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+    if settings.tenant_option().is_some() {
+        return Err(Failure::new("`audit unusual` takes no --tenant: it is for auditors, and reads the whole log")
+            .with_next_step("`claviger audit search --tenant NAME --by caller` counts the calls in one tenant"));
+    }
     let now = clock::now();
     let since = args.since.as_ref().map(|since| parse_time(since, "--since", now)).transpose()?;
     let yesterday = UnixMs(now.0.saturating_sub(DAY_MS));

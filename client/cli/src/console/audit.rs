@@ -2,6 +2,8 @@
 
 use super::layout::{Query, link, section_or_error, table_or_empty_note, text_cells, text_input};
 use crate::audit::logs::MergedLogs;
+use crate::audit::record_format::call_details;
+use crate::audit::scope::tenant_to_read;
 use crate::audit::search::{SearchArgs, build_search};
 use crate::clock;
 use crate::display::{audit_record_subjects, format_timestamp, pluralize, shell_quote};
@@ -51,8 +53,9 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         until: owned("until"),
         ..SearchArgs::default()
     };
-    let (mut logs, mut found) =
-        (MergedLogs::search(client, build_search(&args, settings, clock::now())?).await?, Vec::<v1::AuditPage>::new());
+    let (search, tenant) = (build_search(&args, settings, clock::now())?, tenant_to_read(client, settings).await?);
+    let mut logs = MergedLogs::search_in_tenant(client, search, tenant.clone()).await?;
+    let mut found = Vec::<v1::AuditPage>::new();
     let next = loop {
         match logs.next_record().await {
             Some(record) if found.len() < PAGE_ROWS || found.last().is_some_and(|last| last.time == record.time) => {
@@ -68,6 +71,7 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
     let options: String = filters
         .clone()
         .chain([("since", &*args.since)])
+        .chain(tenant.as_ref().map(|tenant| ("tenant", tenant.as_str())))
         .map(|(name, value)| format!(" --{name} {}", shell_quote(value)))
         .collect();
     let row = |record: &v1::AuditPage| {
@@ -80,13 +84,15 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
             record.outcome.clone(),
             record.caller.clone(),
             about,
+            call_details(record).join("\n"),
             record.count.to_string(),
             place,
         ])
     };
-    let head = ["time", "call", "outcome", "caller", "about", "calls", "node / record"];
+    let head = ["time", "call", "outcome", "caller", "about", "details", "calls", "node / record"];
     Ok(html! {
         @if let Err(failure) = gaps.check_complete() { p.alert { "Note that " (failure.message) } }
+        @if let Some(tenant) = &tenant { p { "Only records of the tenant " (tenant.as_str()) "." } }
         @if let Some(sentence) = gaps.retired { p { "Note that " (sentence) "." } }
         (table_or_empty_note(&format!("{}, oldest first", pluralize(found.len(), "record")), &head, found.iter().map(row), "No record matches."))
         @if let Some(next) = &next {

@@ -3,8 +3,10 @@
 use super::UsageHistory;
 use crate::failure::Failure;
 use crate::files::file_error;
+use crate::output::warn;
 use claviger_client::v1;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, stdin};
 use std::path::Path;
@@ -26,6 +28,8 @@ struct ExportedRecord {
     resource: String,
     resource_name: String,
     count: u64,
+    #[serde(default)]
+    key_hash: String,
 }
 
 pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), Failure> {
@@ -41,7 +45,13 @@ pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), 
             break;
         }
         let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
-        if !text.is_empty() {
+        // The history notices by itself if the record of a skipped line, or those of a feed's `gap` line, are missing.
+        if line.ends_with(b"\n") && is_cut_off(text) {
+            warn(&format!(
+                "{}:{number}: skipped a record that is cut off, as a feed leaves it in a crash",
+                path.display()
+            ));
+        } else if !text.is_empty() && !text.starts_with(br#"{"gap":"#) {
             let wrong =
                 |error| Failure::new(format!("{}:{number}: {error}", path.display())).with_next_step(EXPORT_HINT);
             history.add_record(&parse_record(text).map_err(wrong)?);
@@ -51,6 +61,10 @@ pub fn read_into_history(path: &Path, history: &mut UsageHistory) -> Result<(), 
     if records == 0 { Err(file_error(path, "holds no records").with_next_step(EXPORT_HINT)) } else { Ok(()) }
 }
 
+fn is_cut_off(line: &[u8]) -> bool {
+    line.starts_with(b"{\"") && serde_json::from_slice::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
+}
+
 fn parse_record(line: &[u8]) -> Result<v1::AuditPage, String> {
     if line.contains(&0) {
         return Err("is compressed, or is UTF-16: unpack it, or save it as UTF-8".into());
@@ -58,7 +72,7 @@ fn parse_record(line: &[u8]) -> Result<v1::AuditPage, String> {
     if !line.starts_with(b"{") {
         return Err("is not an audit record in JSON".into());
     }
-    let ExportedRecord { node, number, time, caller, operation, outcome, resource, resource_name, count } =
+    let ExportedRecord { node, number, time, caller, operation, outcome, resource, resource_name, count, key_hash } =
         serde_json::from_slice(line).map_err(|error| match error.is_eof() {
             true => "the record is cut off, is spread over several lines, or is longer than 64 KiB".to_owned(),
             false => format!("is not an audit record: {}", error.to_string().replace(" line 1", "")),
@@ -74,6 +88,7 @@ fn parse_record(line: &[u8]) -> Result<v1::AuditPage, String> {
         resource,
         resource_name,
         count,
+        key_hash,
         ..Default::default()
     })
 }

@@ -59,12 +59,14 @@ impl UsageHistory {
             (to_hour(to_unix_ms(record.time.as_ref())), &record.caller, &audit_record_subjects(record));
         let is = |operations: &[Operation]| operations.iter().any(|operation| operation.as_str() == record.operation);
         let event = match record.outcome.as_str() {
+            // A refused handshake: any stranger who reaches the port can cause these.
+            _ if record.operation.is_empty() && record.key_hash.is_empty() => UsageEvent::Other,
             outcome if is_refusal_outcome(outcome) => UsageEvent::Refused { caller, calls: record.count },
             "ok" if subject.is_empty() => UsageEvent::Other,
             "ok" if is(&DECRYPTS) => UsageEvent::Used { caller, key: subject, decryptions: record.count },
             "ok" if is(&USES) => UsageEvent::Used { caller, key: subject, decryptions: 0 },
             "ok" if is(&CREATES) => UsageEvent::KeyCreated { key: subject },
-            "ok" if is(&[Operation::SetRole]) => UsageEvent::RightsChanged { identity: subject },
+            "ok" if is(&[Operation::SetRole, Operation::AddGrants]) => UsageEvent::RightsChanged { identity: subject },
             _ => UsageEvent::Other,
         };
         self.usage.record_event(hour, event);

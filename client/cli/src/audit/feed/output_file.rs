@@ -1,0 +1,62 @@
+//! The file of `--out`. It is opened for each write, so it can be rotated at any time, without a signal.
+
+use crate::failure::Failure;
+use crate::files::file_error;
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+
+/// Appends whole lines durably, and creates the file if there is none.
+pub fn append_lines(path: &Path, lines: &str) -> Result<(), Failure> {
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return Err(file_error(path, "is not a regular file")
+            .with_next_step("name a file, and let the collector read that: a pipe loses lines in a crash"));
+    }
+    append_and_sync(path, lines).map_err(|error| match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => file_error(path, error).with_next_step(
+            "make room, and start this command again: it goes on after the last record that was stored",
+        ),
+        _ => file_error(path, error),
+    })
+}
+
+fn append_and_sync(path: &Path, lines: &str) -> io::Result<()> {
+    // The group may read it: a collector usually runs as another user.
+    let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o640).open(path)?;
+    let (length, mut last_byte) = (file.metadata()?.len(), [b'\n']);
+    match length.checked_sub(1) {
+        Some(last) => _ = file.read_at(&mut last_byte, last)?,
+        None => File::open(path.canonicalize()?.with_file_name("."))?.sync_all()?,
+    }
+    // A line that a crash has cut off is ended, not removed: a collector may have read a part of it, and would then
+    // join that part with the middle of another record.
+    if last_byte != [b'\n'] {
+        file.write_all(b"\n")?;
+    }
+    file.write_all(lines.as_bytes())?;
+    file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn lines_stay_whole_across_crashes_and_rotations() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, rotated) = (folder.path().join("out"), folder.path().join("out.1"));
+        let append_and_read = |lines| {
+            append_lines(&path, lines).unwrap();
+            fs::read_to_string(&path).unwrap()
+        };
+        fs::write(&path, "one\ntw").unwrap();
+        assert_eq!(append_and_read("two\n"), "one\ntw\ntwo\n");
+        fs::rename(&path, &rotated).unwrap();
+        assert_eq!(append_and_read("three\n"), "three\n");
+        File::create(&path).unwrap();
+        assert_eq!(append_and_read("four\n"), "four\n");
+        assert!(append_lines(folder.path(), "").unwrap_err().message.ends_with("is not a regular file"));
+    }
+}

@@ -1,0 +1,269 @@
+//! Reads the audit logs of all nodes in `--addr` as they grow. After an interruption, it goes on where it was.
+
+use super::logs::format_nodes;
+use super::scope::read_audit_failure;
+use crate::failure::Failure;
+use crate::output::warn;
+use bytes::Bytes;
+use claviger_client::{Client, Endpoint, Error, Why, v1};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// The pause before the next attempt to reach a node doubles between these bounds. A node records each attempt.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
+/// Most batches that wait to be shown or stored.
+const QUEUED_BATCHES_MAX: usize = 32;
+/// Most old records that `TailAudit` sends before it follows the log.
+const LAST_MAX: u32 = 1_000;
+
+/// The call that each node gets.
+#[derive(Clone)]
+pub enum LogCall {
+    /// `TailAudit`, which works with every release and without a quorum, but may skip records.
+    Tail { last: u32 },
+    /// `ReadAudit`. A node's cursor, once there is one, takes the place of `last`.
+    Read(Box<v1::ReadAuditRequest>),
+}
+
+pub enum FollowEvent {
+    /// Records of a node in the cluster with this lineage.
+    Batch { lineage: Bytes, batch: v1::ReadAuditResponse },
+    /// The node has refused the cursor that it was given.
+    CursorRefused { node: u64, failure: Failure },
+    /// Trying again would not help.
+    Failed(Failure),
+}
+
+/// The readers of all nodes. It warns of interruptions, and of members that it does not read.
+pub struct LogFollower {
+    reports: mpsc::Receiver<(usize, Report)>,
+    addresses: Vec<AddressState>,
+    members: BTreeSet<u64>,
+    /// The members of the last warning.
+    missing_members: Vec<u64>,
+    /// Whether it is an error if no node answers at first.
+    needs_first_answer: bool,
+}
+
+struct AddressState {
+    endpoint: Endpoint,
+    /// The node whose records came last.
+    node: Option<u64>,
+    interruption: Option<Failure>,
+}
+
+enum Report {
+    Event(FollowEvent),
+    Interrupted(Failure),
+}
+
+/// How far the log of each node was read. None while a reader has taken it: two addresses may lead to one node.
+type Positions = Arc<Mutex<BTreeMap<u64, Option<Position>>>>;
+
+#[derive(Default)]
+struct Position {
+    cursor: Bytes,
+    /// For `TailAudit`: the number of the last record.
+    number: Option<u64>,
+}
+
+impl LogFollower {
+    pub fn start(client: &Client, call: &LogCall, cursors: BTreeMap<u64, Bytes>, needs_first_answer: bool) -> Self {
+        let positions = cursors.into_iter().map(|(node, cursor)| (node, Some(Position { cursor, number: None })));
+        let positions = Arc::new(Mutex::new(positions.collect()));
+        let ((sender, reports), mut addresses) = (mpsc::channel(QUEUED_BATCHES_MAX), Vec::new());
+        for (index, (endpoint, client)) in client.each().into_iter().enumerate() {
+            let (call, positions, reports) = (call.clone(), Arc::clone(&positions), sender.clone());
+            tokio::spawn(AddressReader { index, client, call, positions, reports, attempts: 0, has_read: false }.run());
+            addresses.push(AddressState { endpoint, node: None, interruption: None });
+        }
+        LogFollower { reports, addresses, members: BTreeSet::new(), missing_members: Vec::new(), needs_first_answer }
+    }
+
+    /// Everything that has arrived. None once all readers have ended.
+    pub async fn next_events(&mut self) -> Option<Vec<FollowEvent>> {
+        let (mut reports, mut events) = (Vec::new(), Vec::new());
+        if self.reports.recv_many(&mut reports, QUEUED_BATCHES_MAX).await == 0 {
+            return None;
+        }
+        for (index, report) in reports {
+            let address = &mut self.addresses[index];
+            match report {
+                Report::Interrupted(failure) => {
+                    if address.interruption.as_ref().is_none_or(|known| known.reason != failure.reason) {
+                        // Other nodes may answer.
+                        let message = failure.message.trim_start_matches(&format!("{}: ", Why::Unreachable));
+                        warn(&format!("{}: {message}", address.endpoint));
+                    }
+                    address.interruption = Some(failure);
+                }
+                Report::Event(event) => {
+                    if let FollowEvent::Batch { batch, .. } = &event {
+                        if address.interruption.take().is_some() {
+                            warn(&format!("{}: node {} answers again", address.endpoint, batch.node));
+                        }
+                        (address.node, self.needs_first_answer) = (Some(batch.node), false);
+                        if !batch.members.is_empty() {
+                            self.members = batch.members.iter().copied().collect();
+                        }
+                    }
+                    events.push(event);
+                }
+            }
+        }
+        if self.needs_first_answer && self.addresses.iter().all(|address| address.interruption.is_some()) {
+            // A sealed node has its own exit status.
+            let failures = self.addresses.iter_mut().filter_map(|address| address.interruption.take());
+            events.extend(failures.max_by_key(|failure| failure.exit).map(FollowEvent::Failed));
+        }
+        self.warn_of_missing_members();
+        Some(events)
+    }
+
+    /// The members whose logs were not read, or not to the end.
+    pub fn unread_members(&self) -> Vec<u64> {
+        let is_read = |node| self.addresses.iter().any(|one| one.node == Some(node) && one.interruption.is_none());
+        self.members.iter().copied().filter(|node| !is_read(*node)).collect()
+    }
+
+    fn warn_of_missing_members(&mut self) {
+        if self.addresses.iter().any(|address| address.node.is_none() && address.interruption.is_none()) {
+            return;
+        }
+        let has_answered = |node| self.addresses.iter().any(|address| address.node == Some(node));
+        let missing: Vec<u64> = self.members.iter().copied().filter(|node| !has_answered(*node)).collect();
+        if missing.iter().any(|node| !self.missing_members.contains(node)) {
+            let nodes = format_nodes(missing.iter());
+            warn(&format!("records of {nodes} are missing: every member must be in --addr, and answer there"));
+        }
+        self.missing_members = missing;
+    }
+}
+
+/// Reads the log of the node at one address.
+struct AddressReader {
+    index: usize,
+    client: Client,
+    call: LogCall,
+    positions: Positions,
+    reports: mpsc::Sender<(usize, Report)>,
+    /// Failed attempts since the last answer.
+    attempts: u32,
+    has_read: bool,
+}
+
+impl AddressReader {
+    async fn run(mut self) {
+        let follows = !matches!(&self.call, LogCall::Read(request) if !request.follow);
+        loop {
+            let report = match self.identify_node_and_read().await {
+                Ok(()) if !follows => return,
+                Ok(()) => Report::Interrupted(Failure::new("the node has ended the stream")),
+                Err(report) => report,
+            };
+            let goes_on = follows && matches!(report, Report::Interrupted(_));
+            self.report(report).await;
+            if !goes_on {
+                return;
+            }
+            tokio::time::sleep(RETRY_DELAY_MAX.min(RETRY_DELAY_MIN * (1 << self.attempts.min(8)))).await;
+            self.attempts += 1;
+        }
+    }
+
+    async fn identify_node_and_read(&mut self) -> Result<(), Report> {
+        let status = self.client.seal_status().await.map_err(|error| self.classify(error.into()))?;
+        let Some(mut position) = self.replace_position(status.node, None) else {
+            return Err(Report::Interrupted(Failure::new(format!("node {} is read at another address", status.node))));
+        };
+        let result = match self.call.clone() {
+            LogCall::Tail { last } => self.tail_log(&status, last, &mut position).await,
+            LogCall::Read(request) => self.read_log(&status, *request, &mut position).await,
+        };
+        let has_cursor = !position.cursor.is_empty();
+        self.replace_position(status.node, Some(position));
+        result.map_err(|error| match error {
+            Error::Refused { ref message, .. } if has_cursor && message.contains("cursor") => {
+                Report::Event(FollowEvent::CursorRefused { node: status.node, failure: error.into() })
+            }
+            error => self.classify(read_audit_failure(error)),
+        })
+    }
+
+    async fn read_log(
+        &mut self,
+        status: &v1::GetSealStatusResponse,
+        mut request: v1::ReadAuditRequest,
+        position: &mut Position,
+    ) -> Result<(), Error> {
+        if !position.cursor.is_empty() {
+            (request.cursor, request.last) = (position.cursor.clone(), None);
+        }
+        let mut feed = self.client.read_audit(request).await?;
+        while let Some(batch) = feed.next().await? {
+            // Behind a load balancer, another node may answer than a moment ago.
+            if batch.node != status.node {
+                let message = "another node answers at this address now; give the nodes' own addresses".into();
+                return Err(Error::Unavailable { why: Why::Other, message, tried: Vec::new() });
+            }
+            position.cursor = batch.cursor.clone();
+            self.report_batch(status, batch).await;
+        }
+        Ok(())
+    }
+
+    async fn tail_log(
+        &mut self,
+        status: &v1::GetSealStatusResponse,
+        last: u32,
+        position: &mut Position,
+    ) -> Result<(), Error> {
+        let node = status.node;
+        let members = self.client.cluster_status().await.map(|status| status.nodes).unwrap_or_default();
+        let members = members.iter().filter(|member| member.wanted() != v1::MemberRole::Retired);
+        let members = members.map(|member| member.node).collect();
+        // With `--last 0`, one old record is asked for and not shown: its number says where to go on after an interruption.
+        let mut tail = self.client.tail_audit(position.number.map_or(last.max(1), |_| LAST_MAX), true).await?;
+        self.report_batch(status, v1::ReadAuditResponse { node, members, ..Default::default() }).await;
+        while let Some(record) = tail.next().await? {
+            let (is_new, is_after_gap) = match position.number {
+                Some(shown) => (record.number > shown, record.number > shown + 1),
+                None => (last > 0, false),
+            };
+            let gap = position.number.filter(|_| is_after_gap);
+            let gap = gap.map(|shown| v1::AuditGap { first: shown + 1, last: record.number - 1 });
+            position.number = position.number.max(Some(record.number));
+            if is_new {
+                let batch = v1::ReadAuditResponse { node, gap, records: vec![record], ..Default::default() };
+                self.report_batch(status, batch).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// One node's trouble must not stop the records of the others. A certificate that has worked may be renewed late.
+    fn classify(&self, failure: Failure) -> Report {
+        let may_be_renewed = self.has_read && failure.message.contains("your certificate");
+        match failure.is_transient || &*failure.reason == "broken" || may_be_renewed {
+            true => Report::Interrupted(failure),
+            false => Report::Event(FollowEvent::Failed(failure)),
+        }
+    }
+
+    fn replace_position(&self, node: u64, new: Option<Position>) -> Option<Position> {
+        let mut positions = self.positions.lock().unwrap_or_else(PoisonError::into_inner);
+        positions.insert(node, new).unwrap_or_else(|| Some(Position::default()))
+    }
+
+    async fn report_batch(&mut self, status: &v1::GetSealStatusResponse, batch: v1::ReadAuditResponse) {
+        (self.attempts, self.has_read) = (0, true);
+        self.report(Report::Event(FollowEvent::Batch { lineage: status.lineage.clone(), batch })).await;
+    }
+
+    async fn report(&self, report: Report) {
+        let _ = self.reports.send((self.index, report)).await; // fails only while the program ends
+    }
+}

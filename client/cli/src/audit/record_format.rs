@@ -1,0 +1,152 @@
+//! Formats an audit record as text, JSON and CSV. Contexts and request ids are callers' text, and are escaped.
+
+use crate::display::{audit_record_subjects, format_timestamp};
+use claviger_client::v1;
+use serde_json::{Map, Value, json};
+
+/// Column names of [`audit_record_csv`].
+pub const CSV_HEADER: &str = "time,node,number,operation,outcome,caller,subject,detail,count,certificate,\
+    address,certificate_expire_time,tenant,key_version,destination_key_version,request_id,context";
+
+pub fn audit_record_json(record: &v1::AuditPage) -> Value {
+    let context: Map<String, Value> =
+        record.context.iter().map(|pair| (pair.name.clone(), json!(pair.value))).collect();
+    json!({
+        "number": record.number, "time": format_timestamp(record.time.as_ref()), "caller": record.caller, "operation": record.operation,
+        "outcome": record.outcome, "resource": record.resource, "revision": record.revision, "count": record.count,
+        "destination": record.destination, "node": record.node, "key_hash": record.key_hash,
+        "resource_name": record.resource_name, "destination_name": record.destination_name,
+        "address": record.address, "tenant": record.tenant, "request_id": record.request_id, "context": context,
+        "certificate_expire_time": record.certificate_expire_time.map(|time| format_timestamp(Some(&time))),
+        "key_version": record.key_version, "destination_key_version": record.destination_key_version,
+    })
+}
+
+pub fn audit_record_line(record: &v1::AuditPage) -> String {
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+    // Nodes of earlier releases do not send their number.
+    let node = if record.node == 0 { String::new() } else { format!("  node {}", record.node) };
+    let [subject, detail] = audit_record_subjects(record);
+    let detail = if detail.is_empty() { detail } else { format!("  {detail}") };
+    let times = if record.count > 1 { format!("  x{}", record.count) } else { String::new() };
+    let (when, number, outcome) = (format_timestamp(record.time.as_ref()), record.number, &record.outcome);
+    let [operation, caller, subject] = [&record.operation, &record.caller, &subject].map(|text| or_dash(text));
+    let details: String = call_details(record).iter().map(|detail| format!("  {detail}")).collect();
+    format!("{when}{node}  {number}  {operation}  {outcome}  {caller}  {subject}{detail}{times}{details}")
+}
+
+/// What the record has of address, key versions, request id and context, each with a label.
+pub fn call_details(record: &v1::AuditPage) -> Vec<String> {
+    let details = [
+        ("from", record.address.clone()),
+        ("version", format_version(record.key_version)),
+        ("to version", format_version(record.destination_key_version)),
+        ("request", quote_unless_plain(&record.request_id)),
+        ("context", format_context(record)),
+    ];
+    details.iter().filter(|(_, value)| !value.is_empty()).map(|(label, value)| format!("{label} {value}")).collect()
+}
+
+pub fn audit_record_csv(record: &v1::AuditPage) -> String {
+    let [subject, detail] = audit_record_subjects(record);
+    csv_row(&[
+        format_timestamp(record.time.as_ref()),
+        record.node.to_string(),
+        record.number.to_string(),
+        record.operation.clone(),
+        record.outcome.clone(),
+        record.caller.clone(),
+        subject,
+        detail,
+        record.count.to_string(),
+        record.key_hash.clone(),
+        record.address.clone(),
+        format_timestamp(record.certificate_expire_time.as_ref()),
+        record.tenant.clone(),
+        format_version(record.key_version),
+        format_version(record.destination_key_version),
+        quote_unless_plain(&record.request_id),
+        format_context(record),
+    ])
+}
+
+pub fn csv_row(cells: &[String]) -> String {
+    cells.iter().map(|text| csv_cell(text)).collect::<Vec<_>>().join(",")
+}
+
+/// A CSV cell. Text that begins like a formula gets a `'` in front: else a spreadsheet computes it.
+fn csv_cell(text: &str) -> String {
+    let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
+    let text = if formula { format!("'{text}") } else { text.to_owned() };
+    let quoted = text.contains([',', '"', '\n', '\r']);
+    if quoted { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+}
+
+fn format_version(version: u32) -> String {
+    if version == 0 { String::new() } else { version.to_string() }
+}
+
+fn format_context(record: &v1::AuditPage) -> String {
+    let pair =
+        |pair: &v1::ContextPair| format!("{}={}", quote_unless_plain(&pair.name), quote_unless_plain(&pair.value));
+    record.context.iter().map(pair).collect::<Vec<_>>().join(" ")
+}
+
+/// A caller's text must not steer the terminal, or pass for another field. Spreadsheets in some languages split a row
+/// at each `;`, also inside quotes, so that is escaped too.
+fn quote_unless_plain(text: &str) -> String {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:@+".contains(c));
+    if is_plain { text.to_owned() } else { format!("{text:?}").replace(';', "\\u{3b}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn csv_cells_escape_formulas_and_quotes() {
+        let cells = ["=1+1", "+a", "-a", "@a", "a=b", "a,\"b\"", "-a,b", ""].map(csv_cell);
+        assert_eq!(cells, ["'=1+1", "'+a", "'-a", "'@a", "a=b", "\"a,\"\"b\"\"\"", "\"'-a,b\"", ""]);
+        let record = v1::AuditPage { node: 2, number: 7, operation: "=cmd()".into(), count: 1, ..Default::default() };
+        assert_eq!(audit_record_csv(&record), ",2,7,'=cmd(),,,,,1,,,,,,,,");
+        assert_eq!(audit_record_csv(&record).matches(',').count(), CSV_HEADER.matches(',').count());
+    }
+
+    #[test]
+    fn audit_record_line_shows_names_or_else_hashes() {
+        let record = v1::AuditPage {
+            node: 2,
+            number: 7,
+            operation: "SetRole".into(),
+            outcome: "ok".into(),
+            caller: "root".into(),
+            resource: "ab".repeat(32),
+            destination: "cd".repeat(32),
+            destination_name: "gave auditor".into(),
+            count: 3,
+            ..Default::default()
+        };
+        assert_eq!(audit_record_line(&record), "  node 2  7  SetRole  ok  root  #abababababababab  gave auditor  x3");
+        let old = v1::AuditPage { node: 0, resource: String::new(), destination_name: String::new(), ..record };
+        assert_eq!(audit_record_line(&old), "  7  SetRole  ok  root  -  #cdcdcdcdcdcdcdcd  x3");
+    }
+
+    #[test]
+    fn contexts_and_request_ids_stay_text() {
+        let pair = |name: &str, value: &str| v1::ContextPair { name: name.into(), value: value.into() };
+        let hostile = "=1;=2\r\n\u{1b}[2J\u{9b}\u{202e}";
+        let record = v1::AuditPage {
+            address: "10.0.0.7".into(),
+            key_version: 3,
+            request_id: "-2+3".into(),
+            context: vec![pair("row", hostile), pair("table", "orders")],
+            ..Default::default()
+        };
+        let escaped = r"=1\u{3b}=2\r\n\u{1b}[2J\u{9b}\u{202e}";
+        let (line, csv) = (audit_record_line(&record), audit_record_csv(&record));
+        let details = format!("  from 10.0.0.7  version 3  request -2+3  context row=\"{escaped}\" table=orders");
+        assert!(line.ends_with(&details), "{line}");
+        assert!(csv.ends_with(&format!(",10.0.0.7,,,3,,'-2+3,\"row=\"\"{escaped}\"\" table=orders\"")), "{csv}");
+        assert_eq!(audit_record_json(&record)["context"], json!({ "row": hostile, "table": "orders" }));
+    }
+}
