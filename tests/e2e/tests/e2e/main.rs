@@ -1,6 +1,7 @@
 //! The tests with real processes, in one program: each module is a suite. `tests/README.md` says how to run one.
 
 mod audit;
+mod audit_feed;
 mod audit_origin;
 mod audit_search;
 mod audit_unusual;
