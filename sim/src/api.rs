@@ -75,6 +75,32 @@ impl ApiCall<'_> {
         self.run_batch_on_node(node, handler, |_| Vec::new()).await
     }
 
+    /// Like [`ApiCall::run_on_node`], for a use of a key. The audit record must have the answer's `key_version`.
+    pub async fn run_key_use_on_node<T, F>(
+        &self,
+        node: NodeId,
+        handler: F,
+        key_version: impl Fn(&T) -> u32,
+    ) -> CallResult<T>
+    where
+        T: Send + 'static,
+        F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
+    {
+        let before = self.cluster.running_process(node).filter(SimProcess::supports_teams);
+        let before = before.map(|process| (process.incarnation, process.node.next_audit_record_number()));
+        let result = self.run_on_node(node, handler).await;
+        if let (Some((incarnation, first_record)), Some(Ok(answer))) = (before, &result.answer)
+            && let Some(process) = self.cluster.running_process(node).filter(|now| now.incarnation == incarnation)
+        {
+            self.cluster.audit.check_record_has_key_version(
+                &build_audited_response(self.cluster, &process, self.principal, self.operation, OutcomeCode::Ok),
+                key_version(answer),
+                &process.node.audit_records_from(first_record),
+            );
+        }
+        result
+    }
+
     /// Like [`ApiCall::run_on_node`], for a batch. `batch_item_outcomes_as_text` lists the outcomes that the audit log must contain.
     pub async fn run_batch_on_node<T, F>(
         &self,
@@ -181,7 +207,11 @@ where
     F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>>,
 {
     let first_record = process.node.next_audit_record_number();
-    let ctx = process.node.service().begin_request_for_certificate(Some(&principal.der), operation);
+    let (service, certificate) = (process.node.service(), Some(&*principal.der));
+    let ctx = match principal.address {
+        Some(address) => service.begin_request_from_address(certificate, address, operation),
+        None => service.begin_request_for_certificate(certificate, operation),
+    };
     let answer = match ctx.authenticated() {
         Ok(ctx) => handler(process.clone(), ctx).await,
         Err(error) => Err(error),
@@ -275,6 +305,14 @@ fn build_audited_response<'a>(
     operation: Operation,
     outcome: OutcomeCode,
 ) -> AuditedResponse<'a> {
-    let (caller, strict, at) = (&principal.identity, cluster.plan.strict_audit, cluster.trace.elapsed());
-    AuditedResponse { node: process.id, incarnation: process.incarnation, caller, operation, outcome, strict, at }
+    AuditedResponse {
+        node: process.id,
+        incarnation: process.incarnation,
+        caller: &principal.id,
+        address: principal.address,
+        operation,
+        outcome,
+        strict: cluster.plan.strict_audit,
+        at: cluster.trace.elapsed(),
+    }
 }

@@ -4,13 +4,17 @@
 
 use crate::api::ApiCall;
 use crate::invariants::Invariant;
+use crate::invariants::tenants::GrantedRight;
 use crate::prng::Prng;
 use crate::simulation::Simulation;
+use crate::teams::{TENANTS, change_grants, parse_tenant, tenant_administrator};
 use claviger_core::approval::{ApprovalPolicy, ApprovalRecord, PendingApproval};
 use claviger_core::crypto::sign;
 use claviger_core::decide::{ApproveRequestRequest, IdempotencyKey};
+use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{KeyHash, NodeId, RequestId};
-use claviger_core::policy::Operation;
+use claviger_core::policy::{GrantUse, Operation};
+use claviger_server::service::ChangeGrantsRequest;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,18 +49,63 @@ pub async fn run_approval_workload(sim: Arc<Simulation>) {
 async fn require_approvals_to_allow_certificate(sim: &Arc<Simulation>, prng: &Prng) -> bool {
     while !sim.is_load_over() {
         tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..20_000))).await;
-        let policy = ApprovalPolicy::new(APPROVALS_REQUIRED, vec![Operation::AllowCertificate])
-            .expect("the operation supports approvals");
-        let call = ApiCall::as_root(sim, Operation::SetApprovalPolicy, prng);
-        let call = call.run_on_node(random_node(sim, prng), |process, ctx| {
-            Box::pin(async move { process.node.service().set_approval_policy(ctx, (policy, None)).await })
-        });
-        if let Some(Ok(_)) = call.await.answer {
+        if try_set_policy(sim, prng, random_node(sim, prng), APPROVALS_REQUIRED, vec![Operation::AllowCertificate])
+            .await
+        {
             sim.trace.log_and_keep_for_report(0, "approval policy set");
             return true;
         }
     }
     false
+}
+
+/// In a run with teams, makes `SetRole` require approvals. `AddGrants` must then wait if a cluster administrator calls
+/// it, however often, but not if a tenant administrator does. Call this after the load, whose changes of roles would
+/// wait too.
+pub async fn check_add_grants_waits_like_set_role(sim: &Arc<Simulation>) -> Option<()> {
+    let (prng, nodes) = (sim.new_prng_for_purpose("approvals of grants"), sim.cluster.nodes_that_support_teams());
+    if !sim.plan.teams || nodes.is_empty() {
+        return None;
+    }
+    let mut is_policy_set = false;
+    // Two custodians cannot give two approvals, and a policy that already requires two cannot be loosened.
+    for approvals in [APPROVALS_REQUIRED, 1].repeat(4) {
+        let operations = vec![Operation::AllowCertificate, Operation::SetRole, Operation::DeleteRole];
+        is_policy_set = is_policy_set || try_set_policy(sim, &prng, *prng.pick(&nodes)?, approvals, operations).await;
+    }
+    let (tenant, administrator) = (TENANTS[0], tenant_administrator(sim, TENANTS[0]));
+    is_policy_set.then_some(())?;
+    for (principal, must_wait) in [(&sim.root, true), (&administrator, false)].repeat(3) {
+        let request = ChangeGrantsRequest {
+            tenant: parse_tenant(tenant),
+            change: GrantedRight::new(&"spiffe://sim/ns/late/*", tenant, "*", GrantUse::Decrypt).to_change(),
+            idempotency_key: Some(IdempotencyKey::new(RequestId(prng.bytes()), b"a late grant")),
+        };
+        let call = ApiCall { principal, ..ApiCall::as_root(sim, Operation::AddGrants, &prng) };
+        let call = call.run_on_node(*prng.pick(&nodes)?, |process, ctx| Box::pin(change_grants(process, ctx, request)));
+        let Some(answer) = call.await.answer else { continue };
+        let waits = matches!(answer, Err(Error::InvalidRequest(InvalidRequest::Unapproved(..))));
+        sim.violations.report_unless(Invariant::Approvals, if must_wait { answer.is_err() } else { !waits }, || {
+            format!("SetRole needs approvals, and AddGrants of {} is answered with {answer:?}", principal.id)
+        });
+    }
+    Some(())
+}
+
+/// Returns true if the policy was acknowledged.
+async fn try_set_policy(
+    sim: &Simulation,
+    prng: &Prng,
+    node: NodeId,
+    approvals: u8,
+    operations: Vec<Operation>,
+) -> bool {
+    let policy = ApprovalPolicy::new(approvals, operations).expect("the operations support approvals");
+    let call = ApiCall::as_root(sim, Operation::SetApprovalPolicy, prng);
+    let call = call.run_on_node(node, |process, ctx| {
+        Box::pin(async move { process.node.service().set_approval_policy(ctx, (policy, None)).await })
+    });
+    matches!(call.await.answer, Some(Ok(_)))
 }
 
 fn random_node(sim: &Simulation, prng: &Prng) -> NodeId {

@@ -53,13 +53,13 @@ fn build_init_request(sim: &Simulation) -> InitRequest {
     let mut grants: Vec<GrantRecord> = sim
         .clients
         .iter()
-        .map(|principal| GrantRecord { grantee: principal.identity.clone().into(), grants: vec![grant.clone()] })
+        .map(|principal| GrantRecord { grantee: principal.identity().clone().into(), grants: vec![grant.clone()] })
         .collect();
     grants.sort_by(|a, b| a.grantee.cmp(&b.grantee));
     InitRequest {
         threshold: sim.plan.threshold,
         custodians: sim.custodians.iter().map(|c| c.keys.clone()).collect(),
-        administrators: vec![sim.root.identity.clone()],
+        administrators: vec![sim.root.identity().clone()],
         grants,
         allow_unproven_shares: true,
         approvals: None,
@@ -333,7 +333,7 @@ impl CeremonyCustodian<'_> {
     }
 
     fn build_offer_share_request(&self, share: &Share, key: &CeremonyKey, index: u8) -> OfferShareRequest {
-        let bearer = &self.sim.custodians[self.holder].principal.identity;
+        let bearer = self.sim.custodians[self.holder].principal.identity();
         let mut drbg = Drbg::from_seed(Fresh::from_entropy(self.prng.bytes()));
         let sealed_share = seal_share_to_ceremony_key(key, bearer, share, &mut drbg).expect("an X-Wing key");
         let proof = share.sign_challenge(&key.possession_challenge(index, bearer));

@@ -67,6 +67,14 @@ pub struct SimProcess {
     pub clock: Arc<SkewedClock>,
 }
 
+impl SimProcess {
+    /// True if the node has applied the feature level of teams. Below it, audit records name older operations, and
+    /// have no addresses or key versions.
+    pub fn supports_teams(&self) -> bool {
+        self.node.ledger().view().feature_level() >= FeatureLevel::TEAMS
+    }
+}
+
 /// All machines of a run, and their network.
 pub struct SimCluster {
     /// The plan that the seed gave.
@@ -235,6 +243,11 @@ impl SimCluster {
     /// All running processes, except those on wiped or rolled-back disks.
     pub fn running_processes(&self) -> Vec<SimProcess> {
         self.machines.lock().values().filter(|d| d.has_original_disk()).filter_map(|d| d.process.clone()).collect()
+    }
+
+    /// The running nodes that support teams.
+    pub fn nodes_that_support_teams(&self) -> Vec<NodeId> {
+        self.running_processes().iter().filter(|process| process.supports_teams()).map(|process| process.id).collect()
     }
 
     /// For each node: how often it was started, and whether it runs, on any disk.
@@ -478,6 +491,7 @@ impl SimCluster {
             timings: self.plan.timings,
             strict_audit: self.plan.strict_audit,
             audit_retention: None,
+            audit_context: Vec::new(),
             reflection: false,
             version: "simulated",
             commit: "",

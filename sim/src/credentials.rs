@@ -11,7 +11,9 @@ use claviger_core::drbg::Fresh;
 use claviger_core::member_list::CustodianKeys;
 use claviger_core::name::{Digest, Identity, NodeId};
 use claviger_core::secret::Secret;
+use claviger_core::spiffe::SpiffeId;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, SanType};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The trust domain.
@@ -20,8 +22,10 @@ const DOMAIN: &str = "sim";
 /// A caller with a certificate.
 #[derive(Clone)]
 pub struct SimPrincipal {
-    /// The identity in the certificate.
-    pub identity: Identity,
+    /// The URI in the certificate.
+    pub id: SpiffeId,
+    /// The address that its calls come from, which their audit records must have.
+    pub address: Option<IpAddr>,
     /// The certificate, in DER.
     pub der: Arc<[u8]>,
 }
@@ -29,9 +33,25 @@ pub struct SimPrincipal {
 impl SimPrincipal {
     /// `kind` is the identity's kind: `operator`, `custodian` or `service`.
     pub fn new(seed: u64, kind: &str, name: &str) -> SimPrincipal {
-        let uri = format!("spiffe://{DOMAIN}/claviger/{kind}/{name}");
-        let der = self_signed_certificate(&derive_seed(seed, &uri), &uri);
-        SimPrincipal { identity: uri.parse().expect("a good identity"), der }
+        SimPrincipal::from_uri(seed, &format!("spiffe://{DOMAIN}/claviger/{kind}/{name}"))
+    }
+
+    /// A caller with any SPIFFE ID, such as a workload.
+    pub fn from_uri(seed: u64, uri: &str) -> SimPrincipal {
+        let der = self_signed_certificate(&derive_seed(seed, uri), uri);
+        SimPrincipal { id: uri.parse().expect("a SPIFFE ID"), address: None, der }
+    }
+
+    /// Gives the caller an address of its own. It may then call only nodes that support teams, because others do not
+    /// record addresses.
+    pub fn with_address(self) -> SimPrincipal {
+        let [a, b, c, ..] = derive_seed(0, &self.id.to_string());
+        SimPrincipal { address: Some([10, a, b, c].into()), ..self }
+    }
+
+    /// The identity of a caller that is not a workload.
+    pub fn identity(&self) -> &Identity {
+        self.id.as_identity().expect("not a workload")
     }
 }
 
@@ -67,7 +87,7 @@ pub struct CustodianCredentials {
 impl CustodianCredentials {
     /// Signs a consent to `digest` with a share.
     pub fn sign_consent(&self, digest: &Digest, share: &Share) -> Consent {
-        Consent::sign(digest, share, &self.principal.identity, |message| sign(&self.signing, message))
+        Consent::sign(digest, share, self.principal.identity(), |message| sign(&self.signing, message))
     }
 }
 
@@ -78,7 +98,7 @@ pub fn custodian_credentials(seed: u64, number: u8) -> CustodianCredentials {
     let text = bech32::encode("age-secret-key-", secret.to_base32(), Variant::Bech32).expect("a good prefix");
     let age: x25519::Identity = text.to_uppercase().parse().expect("the text form of an age identity");
     let signing = signing_key_from_seed(derive_seed(seed, &format!("custodian {number}")));
-    let keys = CustodianKeys::with_signed_duties(principal.identity.clone(), age.to_public().to_string(), &signing);
+    let keys = CustodianKeys::with_signed_duties(principal.identity().clone(), age.to_public().to_string(), &signing);
     CustodianCredentials { principal, keys, age, signing }
 }
 
@@ -100,7 +120,7 @@ mod tests {
         let principal = SimPrincipal::new(7, "service", "app1");
         assert_eq!(principal.der, SimPrincipal::new(7, "service", "app1").der);
         let leaf = claviger_server::parse_leaf_certificate(&principal.der).expect("a certificate");
-        assert_eq!(leaf.uris, [principal.identity.to_string()]);
+        assert_eq!(leaf.uris, [principal.identity().to_string()]);
         let (key, der) = node_key_and_certificate(7, NodeId(2));
         assert_eq!(claviger_server::parse_leaf_certificate(&der).and_then(|l| l.ed25519), Some(key.public_key()));
         assert_eq!(custodian_credentials(7, 1).keys, custodian_credentials(7, 1).keys);

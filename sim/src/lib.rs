@@ -4,6 +4,7 @@
 pub mod api;
 mod approvals;
 pub mod attacker;
+mod audit_feed;
 pub mod ceremonies;
 pub mod cli;
 pub mod clients;
@@ -38,4 +39,5 @@ pub mod shrink;
 pub mod simulation;
 mod snapshot_restore;
 pub mod swarm;
+mod teams;
 pub mod trace;

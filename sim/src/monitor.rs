@@ -166,7 +166,7 @@ fn watch_new_key_material_for_leaks(sim: &Simulation, view: &LedgerView) {
 }
 
 /// Checks a node's audit log.
-fn check_durable_audit_records(sim: &Simulation, process: &SimProcess) {
+pub fn check_durable_audit_records(sim: &Simulation, process: &SimProcess) {
     let (disk, key) = (sim.cluster.disk(process.id), sim.cluster.public_key(process.id));
     let (failed, at) = (process.node.is_audit_log_unwritable(), sim.trace.elapsed());
     sim.invariants.audit.check_synced_part_of_log(&AuditLogProbe {

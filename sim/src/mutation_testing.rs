@@ -18,23 +18,21 @@ const MEDIAN_SEEDS_MAX: u64 = 50;
 pub fn expected_invariant(mutant: Mutant) -> Invariant {
     match mutant {
         Mutant::CheckpointNotCompared | Mutant::TruncationKeepsApplied => Invariant::StateAgreement,
-        Mutant::PatternNotWatched | Mutant::GrantTenantNotChecked | Mutant::AddGrantsNotImplied => {
-            Invariant::Revocation
-        }
-        Mutant::SnapshotNotSynced | Mutant::UnsyncedRecordsSent | Mutant::NewVersionSigns => Invariant::Durability,
+        Mutant::SnapshotNotSynced => Invariant::Durability,
         Mutant::VoteNotPersisted | Mutant::HandshakeSkipped => Invariant::RaftSafety,
         // A node exits if it finds less log than it acknowledged, or records that no key decrypts.
         Mutant::AckBeforeSync | Mutant::MarkNotRead | Mutant::TermForgottenEarly => Invariant::NoNodeFailure,
         Mutant::OpenedUnproven => Invariant::SnapshotTrust,
         Mutant::ReadWithoutBarrier | Mutant::ReliesNotCompared => Invariant::Linearizable,
         Mutant::DecideWithoutCancel | Mutant::RequestForgotten => Invariant::AtMostOnce,
-        Mutant::VersionReused => Invariant::UniqueVersions,
-        Mutant::RightsSeenOnce | Mutant::AnswerGrownOld => Invariant::Revocation,
+        Mutant::VersionReused | Mutant::NewVersionSigns => Invariant::UniqueVersions,
+        Mutant::RightsSeenOnce | Mutant::AnswerGrownOld | Mutant::PatternNotWatched => Invariant::Revocation,
+        Mutant::GrantTenantNotChecked => Invariant::Tenants,
         Mutant::RevisionNotAwaited | Mutant::TimeGoesBack => Invariant::MonotonicTime,
         Mutant::SealedStillAnswers | Mutant::SealAllForgotten => Invariant::Sealed,
         Mutant::LowDegree | Mutant::MandateOfTooFew => Invariant::Threshold,
-        Mutant::ApprovalsNotCounted => Invariant::Approvals,
-        Mutant::PageAfterAnswer | Mutant::HangUpNotFollowed => Invariant::Audit,
+        Mutant::ApprovalsNotCounted | Mutant::AddGrantsNotImplied => Invariant::Approvals,
+        Mutant::PageAfterAnswer | Mutant::HangUpNotFollowed | Mutant::UnsyncedRecordsSent => Invariant::Audit,
         Mutant::FewRequestsExpire => Invariant::BoundedState,
         Mutant::RetiredStillHeard | Mutant::OthersNotLookedFor => Invariant::MemberList,
         Mutant::SignatureNotVerified | Mutant::SupersededStillSigns => Invariant::NoForgery,
@@ -57,6 +55,12 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         Mutant::SnapshotNotSynced => has(&[FaultKind::SnapshotCrashes]),
         Mutant::DestroyedByOneClock => has(&[FaultKind::ClockJump]),
         Mutant::LeapIgnored => has(&[FaultKind::BadTimeSource]),
+        // A cluster that upgrades may never reach the feature level of teams.
+        Mutant::PatternNotWatched
+        | Mutant::GrantTenantNotChecked
+        | Mutant::AddGrantsNotImplied
+        | Mutant::UnsyncedRecordsSent
+        | Mutant::NewVersionSigns => plan.teams && !plan.upgrade,
         _ => true,
     }
 }

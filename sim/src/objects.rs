@@ -98,7 +98,7 @@ impl ObjectWorkload {
                 uses: UseSet::from_uses(&[GrantUse::CreateObjects, GrantUse::ExportObjects, GrantUse::DestroyObjects]),
             };
             let role = CallerRoles {
-                grantee: self.principal.identity.clone().into(),
+                grantee: self.principal.identity().clone().into(),
                 kinds: RoleSet::from_kinds(&[RoleKind::KeyUser]),
                 grants: vec![grant],
             };

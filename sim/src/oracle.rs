@@ -13,8 +13,8 @@ use claviger_core::key::{KeyRecord, KeyVersion};
 use claviger_core::keyring::{Keyring, SlotPublic};
 use claviger_core::material::{BUCKETS, Origin, UsageMask, bucket_index};
 use claviger_core::member_list::Custodians;
-use claviger_core::name::{Digest, KeyName, Lineage, NodeId};
-use claviger_core::record::{Record, RecordKey, RecordView, Table, Version};
+use claviger_core::name::{Digest, KeyName, Lineage, NodeId, Segment};
+use claviger_core::record::{Record, RecordKey, RecordView, Table, TenantTag, Version};
 use claviger_core::sealed_records::SealedRecords;
 use claviger_core::secret::{Secret32, SecretBytes};
 use claviger_core::txn::{SignedBatch, TxnBatch};
@@ -179,6 +179,11 @@ impl Oracle {
     /// True if the state holds the audit record that travelled in this transaction, which was then accepted.
     pub fn has_audit_record_of_txn(&self, view: &LedgerView, txn: claviger_core::name::TxnId) -> bool {
         view.record(&self.opened_keyring_for_view(view).keyring.record_key_of_audit_record(&txn.0)).is_some()
+    }
+
+    /// The tag that stands for a tenant in audit records. It never changes.
+    pub fn tenant_tag(&self, tenant: &Segment) -> TenantTag {
+        self.initial_keyring.keyring.tenant_tag(tenant)
     }
 
     /// Decrypts the record of a key.

@@ -201,6 +201,8 @@ pub struct RunPlan {
     pub drift_ppm_max: u64,
     /// Whether the initial nodes start at the first feature level, and upgrade when they restart.
     pub upgrade: bool,
+    /// Whether two teams administer tenants of their own, and the audit logs are collected.
+    pub teams: bool,
     /// How operators, custodians and the attacker behave.
     pub actors: ActorOptions,
     /// How long load and faults last.
@@ -243,6 +245,7 @@ impl RunPlan {
             link_bytes_per_ms: 0,
             drift_ppm_max: *prng.pick(&[0, 200, 20_000]).expect("not empty"),
             upgrade: Prng::new(seed, "upgrade").is_true_once_in(3),
+            teams: Prng::new(seed, "tenants").is_true_once_in(3),
             actors: draw_actor_options(&prng),
             length: DEFAULT_LENGTH,
             faults: Vec::new(),
@@ -332,6 +335,7 @@ impl RunPlan {
             answer_lost_once_in: 0,
             network_fault_once_in: 0,
             upgrade: false,
+            teams: false,
             disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,
             actors,

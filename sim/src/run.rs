@@ -5,8 +5,9 @@ mod interrupted;
 pub use self::interrupted::{
     CustodyChange, EVENT_CUT_AFTER_CHANGE, EVENT_REENCRYPTION_WRITE, Interruption, PowerCutTarget,
 };
-use crate::approvals::run_approval_workload;
+use crate::approvals::{check_add_grants_waits_like_set_role, run_approval_workload};
 use crate::attacker::{Attacker, CapturedProposals};
+use crate::audit_feed::run_audit_feed_workload;
 use crate::ceremonies::{initialize_cluster_and_create_oracle, run_unseal_operator};
 use crate::clients::{SimClient, run_revocation_workload};
 use crate::cluster::{SimCluster, SimProcess};
@@ -30,6 +31,7 @@ use crate::root_rotation::run_root_rotation_workload;
 use crate::share_verification::run_share_verification_workload;
 use crate::simulation::{InvariantCheckers, RunStats, Simulation};
 use crate::snapshot_restore::{maybe_destroy_all_and_restore_snapshot, maybe_save_one_snapshot_during_load};
+use crate::teams::{TENANTS, run_team_workload};
 use crate::trace::{Trace, TraceEvent};
 use claviger_core::custody::duties::DUTIES;
 use claviger_core::custody::transcript::TranscriptFile;
@@ -199,6 +201,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
                 None => runner.run_load_and_faults(options.skipped_faults).await,
             }
             runner.check_keys_change_and_voters_decrypt().await;
+            check_add_grants_waits_like_set_role(&runner.sim).await;
             runner.run_final_checks().await;
             if options.interrupt.is_none() {
                 runner.run_disaster_scenarios().await;
@@ -239,8 +242,14 @@ impl SimRunner {
         let (invariants, captured) =
             (Arc::new(InvariantCheckers::new(plan, &violations)), Arc::new(CapturedProposals::default()));
         network.add_tap(MonitorTap::new(invariants.clone(), captured.clone()));
-        let cluster =
-            SimCluster::new(plan, trace.clone(), invariants.audit.clone(), violations, network, root.identity.clone());
+        let cluster = SimCluster::new(
+            plan,
+            trace.clone(),
+            invariants.audit.clone(),
+            violations,
+            network,
+            root.identity().clone(),
+        );
         cluster
             .network
             .set_remote_region(cluster.remote_region_node_ids().into_iter().collect(), plan.remote_latency_us);
@@ -296,6 +305,10 @@ impl SimRunner {
         workloads.push(tokio::spawn(run_share_verification_workload(sim.clone())));
         workloads.push(tokio::spawn(run_approval_workload(sim.clone())));
         workloads.push(tokio::spawn(run_hsm_workload(sim.clone())));
+        if sim.plan.teams {
+            workloads.extend([0, 1].map(|team| tokio::spawn(run_team_workload(sim.clone(), team))));
+            workloads.extend([None, Some(TENANTS[0])].map(|of| tokio::spawn(run_audit_feed_workload(sim.clone(), of))));
+        }
         let membership = tokio::spawn(run_membership_workload(sim.clone()));
         let injector = tokio::spawn(inject_faults(sim.clone(), skipped_faults));
         tokio::time::sleep(sim.plan.length).await;

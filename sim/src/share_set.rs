@@ -33,7 +33,7 @@ impl DealtShareSet {
         files: &[(Identity, String)],
         credentials: &[CustodianCredentials],
     ) -> Option<DealtShareSet> {
-        let holder = |identity: &Identity| credentials.iter().position(|one| one.principal.identity == *identity);
+        let holder = |identity: &Identity| credentials.iter().position(|one| one.principal.identity() == identity);
         let holders: Vec<usize> = files.iter().map(|(identity, _)| holder(identity)).collect::<Option<_>>()?;
         let opened =
             files.iter().zip(&holders).map(|((_, file), n)| oracle::decrypt_share_file(file, &credentials[*n].age));

@@ -11,10 +11,14 @@ use crate::disk::SimDisk;
 use claviger_core::audit::{AuditLogError, AuditLogReader, AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::sha256;
-use claviger_core::name::{Digest, Identity, NodeId, VerifyingKey};
+use claviger_core::name::{Digest, NodeId, VerifyingKey};
 use claviger_core::policy::Operation;
+use claviger_core::record::TenantTag;
+use claviger_core::spiffe::SpiffeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +44,9 @@ pub struct AuditedResponse<'a> {
     /// The node's incarnation.
     pub incarnation: u64,
     /// The caller.
-    pub caller: &'a Identity,
+    pub caller: &'a SpiffeId,
+    /// The address that the call came from, if the node was given one.
+    pub address: Option<IpAddr>,
     /// The requested operation.
     pub operation: Operation,
     /// The outcome of the call.
@@ -49,6 +55,25 @@ pub struct AuditedResponse<'a> {
     pub strict: bool,
     /// When the response leaves, since the start of the run.
     pub at: Duration,
+}
+
+impl AuditedResponse<'_> {
+    fn matches_record(&self, record: &AuditRecord) -> bool {
+        (record.operation, record.outcome) == (Some(self.operation), self.outcome)
+            && (record.caller.as_ref(), record.details.address) == (Some(self.caller), self.address)
+    }
+}
+
+/// A batch of `ReadAudit`, at the moment when it leaves a node.
+pub struct FeedBatch<'a> {
+    /// The node.
+    pub node: NodeId,
+    /// The tenant whose records were asked for. `None` for all records.
+    pub tenant: Option<TenantTag>,
+    /// The numbers of the records between the previous cursor and that of this batch.
+    pub numbers: Range<u64>,
+    /// The records that were sent.
+    pub records: Vec<&'a AuditRecord>,
 }
 
 /// A running node and its disk, at the moment of a check.
@@ -98,11 +123,12 @@ struct ClaimedRecord {
     claims: u64,
 }
 
-/// A record that was seen durable: its digest, and its hash in the chain.
+/// A record that was seen durable: its digest, its hash in the chain, and its tenants.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct DurableRecord {
     record: Digest,
     chained: Digest,
+    tenants: [Option<TenantTag>; 2],
 }
 
 /// How far the durable part of a log was read in one incarnation.
@@ -151,6 +177,26 @@ impl AuditChecker {
         let AuditedResponse { node, caller, operation, outcome, .. } = response;
         self.violations.report_unless(Invariant::Audit, counted >= count, || {
             format!("node {node} answered {count} items of {operation:?} of {caller} ({outcome}), but audit records cover only {counted}")
+        });
+    }
+
+    /// Checks that one of the response's possible `records` names the key version of the response.
+    pub fn check_record_has_key_version(&self, response: &AuditedResponse<'_>, version: u32, records: &[AuditRecord]) {
+        let has_version = |record| response.matches_record(record) && record.details.key_versions[0] == version;
+        let AuditedResponse { node, caller, operation, .. } = response;
+        self.violations.report_unless(Invariant::Audit, records.iter().any(has_version), || {
+            format!(
+                "node {node} answered {operation:?} of {caller} with version {version}, which no audit record names"
+            )
+        });
+    }
+
+    /// Checks that a batch has exactly the durable records between its cursors. Those can no longer be lost unnoticed.
+    /// Call [`AuditChecker::check_synced_part_of_log`] first.
+    pub fn check_feed_batch(&self, batch: &FeedBatch<'_>) {
+        let problem = self.logs.lock().entry(batch.node).or_default().find_problem_in_feed_batch(batch);
+        self.violations.report_unless(Invariant::Audit, problem.is_none(), || {
+            format!("the feed of node {}, records {:?}: {}", batch.node, batch.numbers, problem.unwrap_or_default())
         });
     }
 
@@ -251,13 +297,8 @@ impl AuditLogModel {
         records: &[AuditRecord],
     ) -> u64 {
         self.enter_incarnation(response.incarnation);
-        let fits = |record: &&AuditRecord| {
-            record.operation == Some(response.operation)
-                && record.caller.as_ref().is_some_and(|id| id == response.caller)
-                && record.outcome == response.outcome
-        };
         let mut counted = 0;
-        for record in records.iter().filter(fits) {
+        for record in records.iter().filter(|record| response.matches_record(record)) {
             if counted == count {
                 break;
             }
@@ -313,7 +354,8 @@ impl AuditLogModel {
 
     /// Checks a record that was read from the disk. Returns the problem, if there is one.
     fn check_record_unchanged_and_in_order(&mut self, record: &AuditRecord, chained: Digest) -> Option<String> {
-        let (number, found) = (record.number, DurableRecord { record: record_digest(record), chained });
+        let number = record.number;
+        let found = DurableRecord { record: record_digest(record), chained, tenants: record.details.tenants };
         let claimed = self.claimed.get(&number).is_some_and(|claimed| claimed.record != found.record);
         let known = self.durable_records.len() as u64;
         match self.durable_records.get(number as usize - 1).copied() {
@@ -326,6 +368,25 @@ impl AuditLogModel {
                 None
             }
         }
+    }
+
+    fn find_problem_in_feed_batch(&self, batch: &FeedBatch<'_>) -> Option<String> {
+        if self.is_exempt {
+            return None;
+        }
+        let Range { start, end } = batch.numbers;
+        let Some(durable) = self.durable_records.get(start as usize - 1..end as usize - 1) else {
+            return Some(format!("only {} records are synced", self.durable_records.len()));
+        };
+        let is_wanted = |record: &DurableRecord| batch.tenant.is_none() || record.tenants.contains(&batch.tenant);
+        let expected: Vec<_> = (start..).zip(durable).filter(|(_, record)| is_wanted(record)).collect();
+        // A tenant gets its records without the parts of other tenants, so their digests differ.
+        let is_same = |((number, durable), sent): (&(u64, &DurableRecord), &&AuditRecord)| {
+            *number == sent.number && (batch.tenant.is_some() || durable.record == record_digest(sent))
+        };
+        let holds = expected.len() == batch.records.len() && expected.iter().zip(&batch.records).all(is_same);
+        (!holds)
+            .then(|| format!("the {} that it sends are not the {} on the disk", batch.records.len(), expected.len()))
     }
 
     /// Reports, once, that durable records are missing.

@@ -1,5 +1,5 @@
 //! Checks that a version number always names the same key material, and that a version encrypts only after it is
-//! committed.
+//! committed. A signing key's new version signs only after it has been the next one.
 
 use super::{Invariant, Violations};
 use claviger_core::key::KeyRecord;
@@ -67,6 +67,23 @@ impl KeyVersionChecker {
             }
         }
         self.count_check_and_report_problems(key, &problems);
+    }
+
+    /// Checks one rotation of a signing key that has a next version.
+    pub fn check_next_version_became_primary(&self, before: &KeyRecord, after: &KeyRecord) {
+        let (next, newest) = (before.versions.last(), after.versions.last().map_or(0, |newest| newest.number));
+        let holds = after.find_version(after.primary) == next && newest > after.primary;
+        self.violations.report_unless(Invariant::UniqueVersions, holds, || {
+            format!("a rotation makes version {} of {newest} primary, but the next one was {next:?}", after.primary)
+        });
+    }
+
+    /// Checks the version of a signature. `key` is current, and `requested` is 0 for its primary version.
+    pub fn check_signed_with_allowed_version(&self, key: &KeyRecord, requested: u32, signed: u32) {
+        let holds = signed <= key.primary && signed == if requested == 0 { key.primary } else { requested };
+        self.violations.report_unless(Invariant::UniqueVersions, holds, || {
+            format!("version {signed} signs a request for version {requested}, and the primary is {}", key.primary)
+        });
     }
 
     fn count_check_and_report_problems(&self, key: u64, problems: &[String]) {
@@ -241,5 +258,20 @@ mod tests {
             1,
             "another key"
         );
+    }
+
+    #[test]
+    fn version_that_signs_before_it_was_the_next_one_is_a_violation() {
+        let prepared = |primary| KeyRecord { primary, ..key_record(1, primary + 1, 0) };
+        for (after, violations) in [(prepared(2), 0), (key_record(1, 3, 0), 1), (key_record(1, 2, 0), 1)] {
+            let check = |versions: &KeyVersionChecker| versions.check_next_version_became_primary(&prepared(1), &after);
+            assert_eq!(count_violations_after(check), violations, "{after:?}");
+        }
+        for (requested, signed, violations) in [(0, 2, 0), (1, 1, 0), (3, 3, 1), (0, 3, 1), (1, 2, 1)] {
+            let check = |versions: &KeyVersionChecker| {
+                versions.check_signed_with_allowed_version(&prepared(2), requested, signed)
+            };
+            assert_eq!(count_violations_after(check), violations, "{requested} {signed}");
+        }
     }
 }

@@ -20,6 +20,7 @@ pub mod sealed;
 pub mod secret_leak;
 pub mod snapshot_trust;
 pub mod state_agreement;
+pub mod tenants;
 pub mod threshold;
 
 use crate::trace::Trace;
@@ -37,14 +38,17 @@ pub enum Invariant {
     Durability,
     /// The history of each key's metadata is linearizable.
     Linearizable,
-    /// A version number is used once, for one material, and not before it is committed.
+    /// A version number is used once, for one material, and not before it is committed. A next version never signs.
     UniqueVersions,
     /// Every ciphertext decrypts to its plaintext on every open node, and only with its context.
     Decryptable,
     /// No two messages share salt and nonce.
     UniqueNonces,
     /// A key or right stops working once its revocation is acknowledged, within the three bounds in `revocation.rs`.
+    /// A right that several grants cover ends with the last of them.
     Revocation,
+    /// A tenant administrator changes and reads nothing of another tenant, and no acknowledged grant is lost.
+    Tenants,
     /// A sealed node serves no data plane request.
     Sealed,
     /// Fewer shares than the threshold never open the cluster, and the threshold always does.
@@ -62,7 +66,8 @@ pub enum Invariant {
     NoForgery,
     /// No record, file or frame holds a secret in the clear.
     NoSecretLeak,
-    /// Every response has its own audit record, durable records stay, and every audit log verifies.
+    /// Every response has its own audit record, durable records stay, and every audit log verifies. The feed skips
+    /// no record, and sends only durable ones.
     Audit,
     /// Nodes accept frames only from the member list.
     MemberList,
@@ -86,13 +91,14 @@ pub enum Invariant {
 
 impl Invariant {
     /// All of them.
-    pub const ALL: [Invariant; 24] = [
+    pub const ALL: [Invariant; 25] = [
         Invariant::Durability,
         Invariant::Linearizable,
         Invariant::UniqueVersions,
         Invariant::Decryptable,
         Invariant::UniqueNonces,
         Invariant::Revocation,
+        Invariant::Tenants,
         Invariant::Sealed,
         Invariant::Threshold,
         Invariant::AtMostOnce,
@@ -124,6 +130,7 @@ impl fmt::Display for Invariant {
             Invariant::Decryptable => "decryptable",
             Invariant::UniqueNonces => "unique-nonces",
             Invariant::Revocation => "revocation",
+            Invariant::Tenants => "tenants",
             Invariant::Sealed => "sealed",
             Invariant::Threshold => "threshold",
             Invariant::AtMostOnce => "at-most-once",

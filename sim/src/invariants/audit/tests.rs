@@ -12,13 +12,13 @@ use claviger_env::disk::{AppendFile, Disk};
 
 const FILES: [&str; 2] = ["audit-0000000001", "audit-0000000002"];
 
-fn test_caller() -> Identity {
-    SimPrincipal::new(1, "service", "app0").identity
+fn test_caller() -> SpiffeId {
+    SimPrincipal::new(1, "service", "app0").id
 }
 
 fn new_record(operation: Operation) -> AuditRecord {
     AuditRecord {
-        caller: Some(test_caller().into()),
+        caller: Some(test_caller()),
         operation: Some(operation),
         ..AuditRecord::new(NodeId(1), UnixMs(1), OutcomeCode::Ok)
     }
@@ -57,7 +57,7 @@ impl AuditFixture {
         let (node, outcome, incarnation, at) = (NodeId(1), OutcomeCode::Ok, self.incarnation, self.at);
         let caller = &test_caller();
         self.audit.check_response_has_own_record(
-            &AuditedResponse { node, incarnation, caller, operation, outcome, strict, at },
+            &AuditedResponse { node, incarnation, caller, address: None, operation, outcome, strict, at },
             records,
         );
     }
@@ -380,8 +380,16 @@ fn items_without_audit_records_are_violations() {
         let numbered = |number, count| AuditRecord { number, count, ..new_record(Operation::Encrypt) };
         let items = |count, records: &[AuditRecord]| {
             let (node, outcome, operation, at) = (NodeId(1), OutcomeCode::Ok, Operation::Encrypt, Duration::ZERO);
-            let answer =
-                AuditedResponse { node, incarnation: 1, caller: &test_caller(), operation, outcome, strict: false, at };
+            let answer = AuditedResponse {
+                node,
+                incarnation: 1,
+                caller: &test_caller(),
+                address: None,
+                operation,
+                outcome,
+                strict: false,
+                at,
+            };
             audit.check_records_cover_response_items(&answer, count, records);
         };
         items(3, &[numbered(1, 2), new_record(Operation::Decrypt), numbered(2, 1)]);
@@ -392,4 +400,47 @@ fn items_without_audit_records_are_violations() {
         items(3, &[numbered(5, 2)]);
         assert_eq!(violations.to_vec().len(), 2, "too few are counted");
     });
+}
+
+#[test]
+fn record_with_another_address_or_key_version_is_a_violation() {
+    run_with_empty_violations(|violations| {
+        let (audit, address) = (AuditChecker::new(violations.clone()), Some([10, 0, 0, 1].into()));
+        let mut records = [new_record(Operation::Sign)];
+        (records[0].details.address, records[0].details.key_versions) = (address, [2, 0]);
+        let (node, outcome, operation, at) = (NodeId(1), OutcomeCode::Ok, Operation::Sign, Duration::ZERO);
+        let caller = &test_caller();
+        let response = AuditedResponse { node, incarnation: 1, caller, address, operation, outcome, strict: false, at };
+        audit.check_record_has_key_version(&response, 2, &records);
+        assert_eq!(violations.to_vec(), []);
+        audit.check_record_has_key_version(&response, 1, &records);
+        let elsewhere = AuditedResponse { address: Some([10, 0, 0, 2].into()), ..response };
+        audit.check_response_has_own_record(&elsewhere, &records);
+        assert_eq!(violations.to_vec().len(), 2);
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn feed_that_skips_changes_or_sends_unsynced_records_is_a_violation() {
+    let trace = Arc::new(Trace::new(1, None));
+    let violations = Violations::new(trace.clone());
+    let mut log = AuditFixture::new(violations.clone(), trace);
+    let [first, second] = [Operation::GetKey; 2].map(|operation| log.write_record(operation));
+    log.sync_log_file().await;
+    let unsynced = log.write_record(Operation::GetKey);
+    log.check_synced_part_of_log();
+    let (changed, tenant) = (AuditRecord { count: 2, ..second.clone() }, Some(TenantTag([1; 16])));
+    for (tenant, numbers, records, is_violation) in [
+        (None, 1..3, vec![&first, &second], false),
+        (None, 3..3, vec![], false),
+        (tenant, 1..3, vec![], false),
+        (None, 1..3, vec![&second], true),
+        (None, 2..3, vec![&changed], true),
+        (None, 3..4, vec![&unsynced], true),
+        (tenant, 1..2, vec![&first], true),
+    ] {
+        let before = violations.to_vec().len();
+        log.audit.check_feed_batch(&FeedBatch { node: NodeId(1), tenant, numbers: numbers.clone(), records });
+        assert_eq!(violations.to_vec().len() > before, is_violation, "{tenant:?} {numbers:?}");
+    }
 }
