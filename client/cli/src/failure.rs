@@ -122,6 +122,12 @@ impl From<Error> for Failure {
             Error::Denied { .. } if message.contains("[founders]") => {
                 Failure::new(message).with_next_step("use the certificate of such an identity: --tls-cert FILE --tls-key FILE")
             }
+            Error::Denied { .. } if ["tenants/default/", "ListKeys", "ListObjects"].iter().any(|part| message.contains(part)) => {
+                Failure::new(message).with_next_step(
+                    "ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours. The tenant is \
+                     `default`, unless --tenant or CLAVIGER_TENANT names yours",
+                )
+            }
             Error::Denied { .. } => Failure::new(message)
                 .with_next_step("ask for it (`claviger role grant`), or use another certificate; `claviger whoami` shows yours"),
             Error::Unavailable { why, tried, .. } => Failure { is_transient: true, ..unavailable_failure(message, why, &tried) },

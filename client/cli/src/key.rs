@@ -17,6 +17,7 @@ use crate::display::{KEY_COLUMNS, key_json, key_row};
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table, warn};
 use crate::period;
+use crate::role::resource_covers;
 use crate::settings::CliSettings;
 use crate::tenant_typo;
 use algorithm::algorithm_parser;
@@ -197,8 +198,9 @@ pub async fn warn_about_missing_keys(client: &Client, tenant: &str, names: BTree
     let request =
         v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: PAGE_SIZE, ..Default::default() };
     let Ok(page) = client.list_keys(request).await else { return };
-    for name in names.into_iter().filter(|name| page.keys.iter().all(|key| key.name != *name)) {
-        if page.next_page_token.is_empty() || is_key_missing(client, name).await {
+    for name in names.into_iter().filter(|name| page.keys.iter().all(|key| !resource_covers(name, &key.name))) {
+        let is_complete = page.next_page_token.is_empty();
+        if is_complete || (!name.ends_with('*') && is_key_missing(client, name).await) {
             warn(&format!("there is no key {name} yet"));
         }
     }

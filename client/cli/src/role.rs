@@ -333,10 +333,12 @@ async fn get(grantee: &Grantee, settings: &CliSettings) -> Result<CommandReport,
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let caller = OwnRights::fetch(&client).await?;
-    let (mut all, revision) = list_grantees(&client, &caller, caller.tenants_to_read(settings)?.as_ref()).await?;
+    let (mut all, revision) =
+        read::list_grantees_in_stored_order(&client, &caller, caller.tenants_to_read(settings)?.as_ref()).await?;
     all.iter_mut().for_each(|grantee| keep_tenant_of_option(grantee, settings));
     all.retain(|grantee| !grantee.rights.is_empty());
-    let rows: Vec<_> = all.iter().map(GranteeRights::to_row).collect();
+    let mut rows: Vec<_> = all.iter().map(GranteeRights::to_row).collect();
+    rows.sort_unstable();
     let json = json!({ "roles": all.iter().map(GranteeRights::to_json).collect::<Vec<_>>(), "revision": revision });
     Ok(CommandReport::new(json, format_table(&GranteeRights::COLUMNS, &rows)))
 }

@@ -262,7 +262,7 @@ impl RightsChange {
         let (added, removed) = (wanted - &own.rights, &own.rights - wanted);
         let revision =
             if self.replaces_all || *wanted != own.rights { self.make_calls(wanted).await? } else { own.revision };
-        let after = GranteeRights { grantee: own.grantee.clone(), rights: wanted.clone(), revision };
+        let after = GranteeRights { rights: wanted.clone(), revision, ..own.clone() };
         warn_about_dangerous_rights(&own.rights, wanted);
         self.warn_about_possible_typos(&added).await;
         // `role set` may replace a right by a wider or a narrower one: that needs no warning.
@@ -305,7 +305,8 @@ impl RightsChange {
                 client.delete_role_if_unchanged(&grantee, own.revision).await.map(|done| done.revision)
             }
             RightsCall::SetRole(rights) => {
-                let role = GranteeRights { grantee, rights: rights.clone(), revision: 0 }.to_role();
+                let role =
+                    GranteeRights { rights: rights.clone(), ..GranteeRights::without_rights(&grantee) }.to_role();
                 let answer = match self.replaces_all {
                     true => client.set_role(role).await,
                     false => client.set_role_if_unchanged(role, own.revision).await,
@@ -328,14 +329,28 @@ impl RightsChange {
 
     /// Rights to keys and tenants that do not exist are allowed, since those can come later.
     async fn warn_about_possible_typos(&self, added: &RightSet) {
+        if let Some(doubt) = describe_unlikely_grantee(&self.before.own.grantee).filter(|_| !added.is_empty()) {
+            warn(&doubt);
+        }
         for tenant in tenants_of(added) {
             let resources = added.iter().filter(|right| right.tenant() == Some(&tenant)).filter_map(Right::resource);
-            warn_about_missing_keys(&self.client, &tenant, resources.filter(|name| !name.ends_with('*')).collect())
+            warn_about_missing_keys(&self.client, &tenant, resources.filter(|name| !name.ends_with("/*")).collect())
                 .await;
             if self.checks_tenant_names {
                 tenant_typo::warn_if_tenant_is_empty(&self.client, &format!("tenants/{tenant}")).await;
             }
         }
+    }
+}
+
+/// In Kubernetes, the path of a pod is `/ns/{namespace}/sa/{account}`.
+fn describe_unlikely_grantee(grantee: &str) -> Option<String> {
+    match grantee.split('/').skip(3).collect::<Vec<_>>()[..] {
+        ["ns", "*"] => Some(format!("{grantee} covers the pods of every namespace, also those of other teams")),
+        ["ns", _] => {
+            Some(format!("{grantee} is one workload, and no pod: the pods of that namespace are '{grantee}/*'"))
+        }
+        _ => None,
     }
 }
 
@@ -417,5 +432,20 @@ fn warn_about_dangerous_rights(before: &RightSet, after: &RightSet) {
     let tenants = |rights| tenants_of(&filter_rights(rights, is_for_objects)).len();
     if tenants(after) > tenants(before).max(1) {
         warn("with objects in several tenants, a KMIP client is refused unless it sends one of them as its user name");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespace_without_a_star_and_star_without_a_namespace_get_a_warning() {
+        let doubt = |path: &str| describe_unlikely_grantee(&format!("spiffe://example.org{path}")).unwrap_or_default();
+        assert!(
+            doubt("/ns/shop").ends_with("'spiffe://example.org/ns/shop/*'")
+                && doubt("/ns/*").contains("every namespace")
+        );
+        assert_eq!(doubt("/ns/shop/*") + &doubt("/ns/shop/sa/api") + &doubt("/claviger/service/ns"), "");
     }
 }

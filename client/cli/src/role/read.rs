@@ -142,18 +142,30 @@ pub async fn list_grantees(
     caller: &OwnRights,
     tenants: Option<&BTreeSet<String>>,
 ) -> Result<(Vec<GranteeRights>, u64), Failure> {
+    let (mut all, revision) = list_grantees_in_stored_order(client, caller, tenants).await?;
+    all.sort_unstable_by(|a, b| a.grantee.cmp(&b.grantee));
+    Ok((all, revision))
+}
+
+/// As [`list_grantees`], in the order of `ListRoles`. The grantees that it leaves out come last.
+pub async fn list_grantees_in_stored_order(
+    client: &Client,
+    caller: &OwnRights,
+    tenants: Option<&BTreeSet<String>>,
+) -> Result<(Vec<GranteeRights>, u64), Failure> {
     if tenants.is_some() && caller.has_grant_calls() {
         return list_grants(client, tenants, "").await.map(|(all, revision)| (all.into_values().collect(), revision));
     }
     let roles = list_roles_until(client, |_| false).await?;
-    let mut all: BTreeMap<_, _> = roles.into_iter().map(|role| (role.grantee.clone(), role)).collect();
-    if caller.has_grant_calls() {
-        for (grantee, grants) in list_grants(client, None, "").await?.0 {
-            let role = all.remove(&grantee).unwrap_or_else(|| GranteeRights::without_rights(&grantee));
-            all.insert(grantee, join_role_and_grants(role, &grants));
-        }
-    }
-    Ok((all.into_values().filter(|one| !one.rights.is_empty()).collect(), client.revision()))
+    let mut grants = if caller.has_grant_calls() { list_grants(client, None, "").await?.0 } else { BTreeMap::new() };
+    let join = |role: GranteeRights| match grants.remove(&role.grantee) {
+        Some(grants) => join_role_and_grants(role, &grants),
+        None => role,
+    };
+    let mut all: Vec<GranteeRights> = roles.into_iter().map(join).collect();
+    all.extend(grants.values().map(|one| join_role_and_grants(GranteeRights::without_rights(&one.grantee), one)));
+    all.retain(|one| !one.rights.is_empty());
+    Ok((all, client.revision()))
 }
 
 /// Adds the rights that a role leaves out. The others stay as they were at the role's revision.

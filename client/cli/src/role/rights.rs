@@ -136,6 +136,8 @@ pub struct GranteeRights {
     pub rights: RightSet,
     /// When they were last changed. 0 if the call that read them does not say.
     pub revision: u64,
+    /// The resources of its role as the node lists them. JSON keeps that order: scripts may pick a grant by its position.
+    pub stored_order: Vec<String>,
 }
 
 impl GranteeRights {
@@ -149,12 +151,13 @@ impl GranteeRights {
     pub fn from_role(role: v1::Role) -> Self {
         let mut rights: RightSet =
             role.kinds().filter(|kind| *kind != v1::RoleKind::KeyUser).map(Right::Role).collect();
+        let stored_order = role.keys.iter().map(|grant| grant.key.clone()).collect();
         for mut grant in role.keys {
             let resource = std::mem::take(&mut grant.key);
             let allowed = flags_by_use_mut(&mut grant).into_iter().filter(|(_, flag)| **flag);
             rights.extend(allowed.map(|(usage, _)| Right::Key(usage, resource.clone())));
         }
-        GranteeRights { grantee: role.identity, rights, revision: role.revision }
+        GranteeRights { grantee: role.identity, rights, revision: role.revision, stored_order }
     }
 
     pub fn from_grants(answer: &v1::GranteeGrants) -> Self {
@@ -163,7 +166,7 @@ impl GranteeRights {
             let allowed = GrantUse::ALL.iter().filter(|usage| grant.rights.contains(&to_proto_right(**usage).into()));
             rights.extend(allowed.map(|usage| Right::Key(*usage, grant.resource.clone())));
         }
-        GranteeRights { grantee: answer.grantee.clone(), rights, revision: 0 }
+        GranteeRights { rights, ..GranteeRights::without_rights(&answer.grantee) }
     }
 
     /// Every right must [fit in it](Right::fits_in_role_message).
@@ -235,9 +238,13 @@ impl GranteeRights {
             }
             json
         };
+        let mut grants: Vec<_> = self.grants().into_iter().collect();
+        grants.sort_by_key(|(resource, _)| {
+            self.stored_order.iter().position(|one| one == resource).unwrap_or(usize::MAX)
+        });
         json!({
             "identity": self.grantee, "kinds": self.kinds().map(role_label).collect::<Vec<_>>(),
-            "keys": self.grants().into_iter().map(grant_json).collect::<Vec<_>>(), "revision": self.revision,
+            "keys": grants.into_iter().map(grant_json).collect::<Vec<_>>(), "revision": self.revision,
         })
     }
 }
@@ -254,9 +261,9 @@ mod tests {
         assert_eq!(GranteeRights::from_grants(&answer).rights, all);
         let mut rights = filter_rights(&all, Right::fits_in_role_message);
         rights.insert(Right::Role(v1::RoleKind::Auditor));
-        let before = GranteeRights { grantee: "a".into(), rights, revision: 0 };
+        let before = GranteeRights { rights, ..GranteeRights::without_rights("a") };
         assert_eq!(before.to_role().kinds().collect::<Vec<_>>(), [v1::RoleKind::Auditor, v1::RoleKind::KeyUser]);
-        assert_eq!(GranteeRights::from_role(before.to_role()), before);
+        assert_eq!(GranteeRights::from_role(before.to_role()).rights, before.rights);
     }
 
     #[test]
@@ -268,7 +275,7 @@ mod tests {
             "reencrypt": true, "administer": false,
         });
         assert_eq!(
-            GranteeRights { grantee: "a".into(), rights: rights.into(), revision: 7 }.to_json(),
+            GranteeRights { rights: rights.into(), revision: 7, ..GranteeRights::without_rights("a") }.to_json(),
             json!({ "identity": "a", "kinds": ["key_user"], "keys": [grant], "revision": 7 })
         );
     }
