@@ -42,6 +42,7 @@ impl CallerVerifier {
         let (mut workloads, mut subjects) = (BTreeMap::new(), clients.subjects());
         for (domain, file) in &config.tls_workloads {
             let mesh = read_authorities(file)?;
+            check_holds_only_authorities(file)?;
             check_not_trusted_for_more(file, &config.tls_clients.ca, "tls.clients")?;
             check_not_trusted_for_more(file, &config.tls_peers.ca, "tls.peers")?;
             subjects.extend(mesh.subjects());
@@ -60,6 +61,19 @@ impl CallerVerifier {
         let [uri] = uris.as_slice() else { return None };
         self.workloads.get(uri.parse::<WorkloadId>().ok()?.trust_domain())
     }
+}
+
+/// rustls takes any certificate as a root. A pod's own certificate in place of the bundle would lock out all pods of the domain.
+fn check_holds_only_authorities(file: &Path) -> Result<(), CredentialFileError> {
+    let is_authority =
+        |der: &CertificateDer<'_>| CertificateFields::from_der(der).is_some_and(|one| one.is_authority());
+    if read_certificate_chain(file)?.iter().all(is_authority) {
+        return Ok(());
+    }
+    Err(file_error(
+        file,
+        "holds a certificate that is no authority: name the trust bundle of the mesh, not a workload's certificate",
+    ))
 }
 
 /// Refuses a mesh's file if one of its authorities is in `trusted_file` too, or was issued by one there. The mesh could then issue any

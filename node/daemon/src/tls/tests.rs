@@ -226,6 +226,8 @@ fn authority_of_a_mesh_counts_only_for_the_workloads_of_its_domain() {
     for uris in [&[root][..], &[NODE], &[pod, root], &[], &["spiffe://other.example/ns/shop/sa/api"]] {
         assert!(!accepts(&mesh, uris), "{uris:?}");
     }
+    let leaf = mesh.issue(&CertificateSpec { uris: &[pod], ed25519: false, expired: false });
+    assert!(load_with(&leaf.cert).is_err_and(|refused| refused.message.contains("is no authority")));
     for (pem, section) in [(&callers.pem, "clients"), (&callers.issue_intermediate(), "clients"), (&peers.pem, "peers")]
     {
         let message =
