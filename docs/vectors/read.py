@@ -13,6 +13,7 @@ import argparse
 import base64
 import sys
 from datetime import datetime, timezone
+from ipaddress import ip_address
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -384,7 +385,7 @@ def verify_audit(files, keys):
                 before = body.data[-32:]
             found = sha256(b"claviger/v1/book\0", kind, before, body.data)
             assert frames.raw(32) == found, f"{file}: changed behind record {number}"
-            body.format(1, 2)
+            form = body.format(1, 2, 3)
             if kind == b"\1":
                 node, _, following = body.u64(), body.option(lambda: body.raw(32)), body.u64()
                 if file == files[0]:
@@ -397,7 +398,7 @@ def verify_audit(files, keys):
             else:
                 before, number = found, number + 1
                 assert body.u64() == number
-                yield read_record(body, names)
+                yield read_record(body, names) + (read_details(body) if form == 3 else ())
     assert covered == number, f"no signature covers the records behind {covered}"
 
 
@@ -406,7 +407,29 @@ def read_record(body, names):
     body.u64()
     caller, _, call = body.option(body.text), body.option(lambda: body.raw(32)), body.option(body.u16)
     tag, outcome = body.option(lambda: body.raw(36)), body.u8()
+    body.raw(outcome in (3, 6, 8))
     return f"{time:%Y-%m-%d %H:%M:%S}", caller or "-", f"call {call}", names.get(tag, "-"), f"outcome {outcome}"
+
+
+def read_details(body: Reader) -> tuple[str, ...]:
+    """The rest of a record of format 3, from its revision on."""
+    body.raw(16)
+    for width in (16, 32, 36):
+        body.option(lambda: body.raw(width))
+    present = body.u8()
+    fields = [
+        lambda: f"from {ip_address(body.raw({4: 4, 6: 16}[body.u8()]))}",
+        lambda: f"certificate until {datetime.fromtimestamp(body.u64() / 1000, timezone.utc):%Y-%m-%d}",
+        lambda: f"version {body.u32()}",
+        lambda: f"to version {body.u32()}",
+        lambda: f"tenant {body.raw(16).hex()}",
+        lambda: f"to tenant {body.raw(16).hex()}",
+        lambda: f"request {body.text()!r}",
+        lambda: f"context {[(body.text(), body.text()) for _ in range(body.u8())]!r}",
+    ]
+    details = tuple(read() for bit, read in enumerate(fields) if present >> bit & 1)
+    assert body.over(), "bytes follow the details of a record"
+    return details
 
 
 def main():

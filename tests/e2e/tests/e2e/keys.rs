@@ -234,6 +234,27 @@ fn data_stored_at_feature_level_7_still_opens() {
 }
 
 #[test]
+fn grants_and_audit_records_of_teams_still_open() {
+    let folder = Folder::new("format-3-teams").unwrap();
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-3/teams.tar.gz""#);
+    // The independent reader needs a log that ends with a signed head.
+    run_bash_script_expecting_success(&folder, "mkdir log && cp node/data/files/audit-* log");
+    let _node = start_dev_node_with_short_periods(&folder);
+    run_bash_script_expecting_success(
+        &folder,
+        r#"
+        app decrypt -k tenants/shop/keys/orders-eu order.clav | cmp - order.txt
+        admin role list --output json | jq --exit-status --slurpfile kept roles.json '.roles | contains($kept[0].roles)'
+        admin audit search --operation DeleteRole > deleted.txt
+        grep 'ns/gone/sa/job.*took decrypt tenants/shop/keys/old-\*' deleted.txt
+        admin operator snapshot save --out now.snapshot
+        /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --audit log/* > read.txt
+        grep 'tenants/shop/keys/orders-eu outcome 2 from 127.0.0.1 .* version 1 tenant' read.txt
+    "#,
+    );
+}
+
+#[test]
 fn slow_rsa_decryption_delays_neither_raft_nor_other_calls() {
     block_on_test_with_timeout(async {
         let cluster =
