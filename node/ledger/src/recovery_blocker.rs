@@ -307,15 +307,20 @@ fn find_blocker_with_staying_nodes(
     if active_mandate.is_none() && candidate.own[1].leader.is_some_and(leads_on) {
         return Some(RecoveryBlocker::LeaderAlive(node));
     }
+    let end = active_mandate.map_or(candidate.end, survivor_log_end);
+    // An entry of a later term proves that this leader was replaced. If it was transferring the lead then, it sends no more
+    // heartbeats, and without a new leader it never learns of that term.
+    let is_replaced = |report: &ClusterStateReport| end.is_some_and(|end| end.term > report.log_end.term);
     let has_leader = |report: &&&ClusterStateReport| {
         // A node that has just started does not know of a leader. That counts only before custodians have signed.
         let leader = report.leader.filter(|leader| *leader != NodeId(0) || active_mandate.is_none());
-        leader.is_some_and(|leader| leader == report.from.claimed_id || leads_on(leader))
+        leader.is_some_and(
+            |leader| if leader == report.from.claimed_id { !is_replaced(report) } else { leads_on(leader) },
+        )
     };
     if let Some(led) = reports.iter().find(has_leader) {
         return Some(RecoveryBlocker::LeaderAlive(led.from.claimed_id));
     }
-    let end = active_mandate.map_or(candidate.end, survivor_log_end);
     let longer = |report: &&&ClusterStateReport| end.is_some_and(|end| report.log_end > end) && !report.held;
     if let Some(longer) = reports.iter().find(longer) {
         return Some(RecoveryBlocker::LongerLog(longer.from.claimed_id));

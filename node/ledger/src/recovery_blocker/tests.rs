@@ -142,6 +142,9 @@ fn refuses_a_region_while_another_voter_answers_or_a_leader_was_just_heard() {
             "node 4 cannot ask it"
         );
         assert_eq!(with(mandated, heard(6), &[]), Some(RecoveryBlocker::LeaderAlive(NodeId(6))), "it leads");
+        let log_end = SnapshotLogId { term: 0, leader: 6, index: 12 };
+        let replaced = ClusterStateReport { log_end, ..heard(6) };
+        assert_eq!(with(mandated, replaced, &[]), None, "node 4 has an entry of a later leader");
         assert_eq!(with(mandated, heard(5), &[]), None, "node 5 answers, and leads no more");
         assert_eq!(with(mandated, heard(4), &[]), None, "this node itself");
     }
