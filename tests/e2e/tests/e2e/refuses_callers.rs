@@ -98,8 +98,7 @@ fn refuses_certificates_without_an_identity() {
     CLUSTER.run_expecting_no_change(async |cluster| {
         let none = issue_certificate_with_uris(cluster, &[], false, "none");
         assert_eq!(try_encrypt(cluster, Some(&none)).await, unauthenticated_outcome());
-        let odd =
-            issue_certificate_with_uris(cluster, &["spiffe://example.org/claviger/other/billing"], false, "odd");
+        let odd = issue_certificate_with_uris(cluster, &["spiffe://example.org/claviger/other/billing"], false, "odd");
         assert_eq!(try_encrypt(cluster, Some(&odd)).await, unauthenticated_outcome());
     });
 }
