@@ -12,10 +12,10 @@ SOURCES = Path(os.environ["CLAVIGER_TEST_CLIENTS"]) / "sources"
 
 @pytest.mark.parametrize("source, files, passed", [
     ("pykmip", ["kmip/tests/integration/services/" + name for name in ("test_integration.py", "test_proxykmipclient.py")], 28),
-    ("hvac", ["tests/integration_tests/api/secrets_engines/test_transit.py"], 16),
+    ("hvac", ["tests/integration_tests/api/secrets_engines/test_transit.py"], 37),
 ])
 def test_their_own_suite(node: Node, source: str, files: list[str], passed: int):
-    mounts = [f"tenants/hvac{n}/keys/*=encrypt,decrypt,manage" for n in range(50)]
+    mounts = [f"tenants/hvac{n}/keys/*=encrypt,decrypt,sign,verify,manage" for n in range(50)]
     node.admin("role", "grant", APP, *mounts, "--objects", "pykmip=create,use,export,destroy")
     (node.folder / ".pykmip").mkdir(exist_ok=True)
     (node.folder / ".pykmip/pykmip.conf").write_text(

@@ -203,7 +203,7 @@ def test_bad_input_is_named_and_not_repeated(send: Send):
         (400, "nonce", "encrypt/k", dict(plaintext="", nonce=b64(bytes(12)))),
         (400, "batch_input", "encrypt/k", dict(batch_input=[{}] * 1001)),
         (400, "each item", "encrypt/k", dict(context="YQ==", batch_input=[dict(plaintext="")])),
-        (400, "no key", "encrypt/absent", dict(plaintext="")),
+        (400, "must be aes256", "encrypt/absent", dict(plaintext="", type="ed25519")),
         (400, "valid name", "encrypt/SECRET", dict(plaintext="")),
         (400, "not made by Claviger", "decrypt/k", dict(ciphertext="vault:v1:" + b64(bytes(60)))),
         (400, "convergent", "keys/new", dict(derived=True, convergent_encryption=1)),

@@ -55,6 +55,7 @@ fn only_listed_files_expose_secrets() {
         "node/kmip/src/crypto.rs",
         "node/kmip/src/managed_object.rs",
         "node/transit/src/crypto.rs",
+        "node/transit/src/random.rs",
         "node/google/src/crypto.rs",
         // The static key is taken from the configuration to the key slot.
         "node/server/src/node.rs",

@@ -176,7 +176,7 @@ fn rewrapped_to_json(
 }
 
 /// One failed item fails the call, so that a client cannot overlook it, unless it has asked for another status.
-fn batch_reply(
+pub fn batch_reply(
     fields: &mut RequestFields,
     items: Vec<RequestFields>,
     results: Vec<Result<Value, Error>>,

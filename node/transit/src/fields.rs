@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 const DEPTH_MAX: usize = 8;
 const VALUES_MAX: usize = 16_384;
+const WORD_BYTES_MAX: usize = 64;
 const BATCH_ITEMS_MAX: usize = 1_000;
 
 type FieldResult<T> = Result<T, InvalidRequest>;
@@ -44,6 +45,13 @@ impl RequestFields {
             .is_none_or(|value| value.is_null() || value.as_str().is_some_and(|text| text.trim_ascii().is_empty()))
     }
 
+    /// True if a request to encrypt has a context, in itself or in the first item of its batch. None if it has nothing to encrypt.
+    pub fn has_context_if_it_has_plaintext(&self) -> Option<bool> {
+        let first = self.0.get("batch_input").and_then(|items| items.get(0)?.as_object()).unwrap_or(&self.0);
+        first.get("plaintext")?.as_str()?;
+        Some(first.get("context").and_then(Value::as_str).is_some_and(|text| !text.trim_ascii().is_empty()))
+    }
+
     pub fn take_text(&mut self, name: &'static str) -> FieldResult<Option<String>> {
         match self.take(name) {
             None => Ok(None),
@@ -64,6 +72,13 @@ impl RequestFields {
     ) -> FieldResult<Option<T>> {
         let text = self.take(name).map(|value| value.as_str().map_or_else(|| value.to_string(), String::from));
         text.filter(|text| !text.is_empty()).map(|text| read(&text).ok_or(BadField(name, wanted))).transpose()
+    }
+
+    /// A text or a number, as text. None if it is empty.
+    pub fn take_word(&mut self, name: &'static str) -> FieldResult<Option<String>> {
+        self.take_and_parse_scalar(name, "must be a short string", |text| {
+            (text.len() <= WORD_BYTES_MAX).then(|| text.into())
+        })
     }
 
     pub fn take_number(&mut self, name: &'static str) -> FieldResult<Option<u32>> {

@@ -2,7 +2,9 @@
 
 use crate::crypto::{parse_decrypt_request, parse_encrypt_request};
 use crate::fields::{RequestFields, ignored_fields_warning};
+use crate::signatures::{SignatureOptions, SignatureRoute, parse_signature};
 use claviger_core::ciphertext::{OVERHEAD_BYTES, PLAINTEXT_BYTES_MAX};
+use claviger_core::crypto::private::VALUE_BYTES_MAX;
 
 type Target = (&'static str, fn(&[u8]));
 
@@ -10,6 +12,8 @@ pub const TARGETS: &[Target] = &[("transit", fuzz_request_body)];
 
 pub fn seeds() -> Vec<Vec<u8>> {
     vec![
+        br#"{"input": "YQ==", "signature": "vault:v2:a-_A", "marshaling_algorithm": "jws", "salt_length": -1}"#
+            .to_vec(),
         br#"{"plaintext": "aGVsbG8=", "context": "", "nonce": null, "auto_rotate_period": "720h"}"#.to_vec(),
         br#"{"batch_input": [{"ciphertext": "vault:v1:aGVs\nbG8=", "associated_data": "YQ=="}, {"plaintext": ""}]}"#
             .to_vec(),
@@ -20,6 +24,7 @@ fn fuzz_request_body(bytes: &[u8]) {
     let Ok(mut fields) = RequestFields::parse(bytes) else { return };
     let name = "tenants/acme/keys/orders".parse().expect("a constant name");
     let _ = fields.take_duration_ms("auto_rotate_period");
+    let options = SignatureOptions::parse(SignatureRoute::Verify, None, &mut fields);
     for mut item in fields.take_batch_input().into_iter().flatten().flatten().chain([fields]) {
         assert!(
             parse_encrypt_request(&name, &mut item).iter().all(|req| req.plaintext.size_bytes() <= PLAINTEXT_BYTES_MAX)
@@ -29,6 +34,9 @@ fn fuzz_request_body(bytes: &[u8]) {
                 .iter()
                 .all(|req| req.ciphertext.len() <= PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)
         );
+        if let Some((signed, _)) = options.as_ref().ok().and_then(|options| parse_signature(options, &mut item).ok()) {
+            assert!(signed.version > 0 && signed.signature.len() <= VALUE_BYTES_MAX);
+        }
         assert!(
             ignored_fields_warning("these fields", [&item])
                 .is_none_or(|warning| warning.len() < 600 && warning.is_ascii())

@@ -2,6 +2,8 @@
 
 use crate::PAGES_MAX;
 use crate::fields::RequestFields;
+use crate::key_type::{is_asymmetric_signing_key, key_type_name, parse_key_type};
+use crate::public_keys;
 use crate::reply::{RouteResult, TransitReply};
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
 use claviger_core::error::InvalidRequest::{self, BadField};
@@ -14,7 +16,6 @@ use claviger_server::service::{
 use claviger_server::{Session, call};
 use serde_json::{Map, Value, json};
 
-const AES: &str = "aes256-gcm96";
 const PAGE: usize = 256;
 /// The label that keeps `min_encryption_version`, only for clients that read it back: older versions never encrypt.
 const MIN_ENCRYPTION: &str = "transit-min-encryption-version";
@@ -25,59 +26,71 @@ pub async fn create_or_return_existing_key(
     name: KeyName,
     fields: &mut RequestFields,
 ) -> RouteResult {
-    let mut labels = Labels::new();
-    let created = call!(session, CreateKey, |service, ctx| {
-        if fields.take_bool("derived")? == Some(true) {
-            labels.insert(parse_label(DERIVED_LABEL), parse_label("true"));
+    let algorithm = fields.take_word("type")?.map_or(Ok(Algorithm::Aes256Gcm), |name| parse_key_type(&name))?;
+    let derived = fields.take_bool("derived")? == Some(true);
+    if derived && algorithm != Algorithm::Aes256Gcm {
+        return Err(BadField("derived", "is only for keys of type aes256-gcm96").into());
+    }
+    fields.refuse_unsupported_if_set(&["convergent_encryption", "exportable", "allow_plaintext_backup"])?;
+    // Vault needs `key_size` for the type hmac, so its clients send it.
+    if !matches!((fields.take_number("key_size")?, algorithm), (None | Some(0), _) | (Some(32), Algorithm::HmacSha256))
+    {
+        return Err(BadField("key_size", "must be 32 for the type hmac, and left out for others").into());
+    }
+    let rotation_period_ms = fields.take_duration_ms("auto_rotate_period")?;
+    if let Some(key) = create_key_unless_it_exists(session, &name, (algorithm, derived), rotation_period_ms).await? {
+        return key_reply(session, &key).await;
+    }
+    let refused = |message| Err(TransitReply::error(400, message));
+    match get_undeleted_key(session, name).await? {
+        Some((key, _)) if derived && !is_derived(&key.labels) => refused(
+            "the key exists, and is not derived: choose another name, or see `claviger key update --label transit-derived=true`",
+        ),
+        Some((key, _)) => {
+            let other_type = if key.algorithm == algorithm { "" } else { ": it has another type" };
+            let warning = format!("the key exists already, and was not changed{other_type}");
+            Ok(key_reply(session, &key).await?.with_warning(Some(warning)))
         }
-        fields.refuse_unsupported_if_set(&[
-            "convergent_encryption",
-            "exportable",
-            "allow_plaintext_backup",
-            "key_size",
-        ])?;
-        if fields.take_text("type")?.is_some_and(|kind| kind != AES) {
-            return Err(BadField("type", "must be aes256-gcm96: other keys are not served through Transit").into());
-        }
-        let options = KeyOptions {
-            rotation_period_ms: fields.take_duration_ms("auto_rotate_period")?,
-            protected: true,
-            ..KeyOptions::default()
-        };
-        service
-            .create_key(
-                ctx,
-                CreateKeyParams {
-                    name: name.clone(),
-                    algorithm: Algorithm::Aes256Gcm,
-                    labels: labels.clone(),
-                    options,
-                    idempotency_key: None,
-                },
-            )
-            .await
-    });
-    match created {
-        Err(failed) if failed.error == InvalidRequest::AlreadyExists.into() => {
-            match get_undeleted_key(session, name).await? {
-                Some((key, _)) if is_derived(&labels) && !is_derived(&key.labels) => Err(TransitReply::error(
-                    400,
-                    "the key exists, and is not derived: choose another name, or see `claviger key update --label transit-derived=true`",
-                )),
-                Some((key, _)) => {
-                    Ok(key_reply(&key).with_warning(Some("the key exists already, and was not changed".into())))
-                }
-                None => Err(TransitReply::error(
-                    400,
-                    "a deleted key keeps its name: choose another, or see `claviger key restore`",
-                )),
-            }
-        }
-        created => Ok(key_reply(&created?.0)),
+        None => refused("a deleted key keeps its name: choose another, or see `claviger key restore`"),
     }
 }
 
-async fn get_undeleted_key(session: &Session, name: KeyName) -> Result<Option<KeyWithRevision>, TransitReply> {
+/// As in Vault, `encrypt` creates a missing key if its caller may do that. The key is derived if the request has a context. Returns a
+/// warning if it did: a misspelt name would otherwise go unnoticed.
+pub async fn create_missing_key_for_encryption(
+    session: &Session,
+    name: &KeyName,
+    fields: &mut RequestFields,
+) -> Result<Option<String>, TransitReply> {
+    let key_type = fields.take_word("type")?;
+    let Some(derived) = fields.has_context_if_it_has_plaintext() else { return Ok(None) };
+    if !session.service.may_create_missing_key(&session.caller()?, name) {
+        return Ok(None);
+    }
+    if key_type.is_some_and(|name| parse_key_type(&name) != Ok(Algorithm::Aes256Gcm)) {
+        return Err(BadField("type", "must be aes256-gcm96 for a key that encrypt creates").into());
+    }
+    fields.refuse_unsupported_if_set(&["convergent_encryption"])?;
+    let created = create_key_unless_it_exists(session, name, (Algorithm::Aes256Gcm, derived), None).await?;
+    Ok(created.map(|_| format!("the key {} did not exist, and was created", name.key)))
+}
+
+async fn create_key_unless_it_exists(
+    session: &Session,
+    name: &KeyName,
+    (algorithm, derived): (Algorithm, bool),
+    rotation_period_ms: Option<u64>,
+) -> Result<Option<KeyRecord>, TransitReply> {
+    let labels = derived.then(|| (parse_label(DERIVED_LABEL), parse_label("true"))).into_iter().collect();
+    let options = KeyOptions { rotation_period_ms, protected: true, ..KeyOptions::default() };
+    let req = CreateKeyParams { name: name.clone(), algorithm, labels, options, idempotency_key: None };
+    match call!(session, CreateKey, |service, ctx| service.create_key(ctx, req).await) {
+        Err(failed) if failed.error == InvalidRequest::AlreadyExists.into() => Ok(None),
+        created => Ok(Some(created?.0)),
+    }
+}
+
+pub async fn get_undeleted_key(session: &Session, name: KeyName) -> Result<Option<KeyWithRevision>, TransitReply> {
     match call!(session, GetKey, |service, ctx| service.get_key(ctx, (name, ReadOptions::default())).await) {
         Err(failed) if failed.error == InvalidRequest::NotFound.into() => Ok(None),
         found => Ok(Some(found?.0).filter(|(key, _)| key.versions.iter().any(is_undeleted_version))),
@@ -90,7 +103,10 @@ fn not_found_reply() -> TransitReply {
 }
 
 pub async fn read_key_metadata(session: &Session, name: KeyName) -> RouteResult {
-    Ok(get_undeleted_key(session, name).await?.map_or_else(not_found_reply, |(key, _)| key_reply(&key)))
+    match get_undeleted_key(session, name).await? {
+        Some((key, _)) => key_reply(session, &key).await,
+        None => Ok(not_found_reply()),
+    }
 }
 
 pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields) -> RouteResult {
@@ -123,7 +139,7 @@ pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields)
 
 pub async fn rotate(session: &Session, name: KeyName) -> RouteResult {
     let req = KeyRequest { name, idempotency_key: None };
-    Ok(key_reply(&call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?.0))
+    key_reply(session, &call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?.0).await
 }
 
 pub async fn update_changed_key_settings(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
@@ -154,10 +170,10 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
             .filter(|new| *new != key.policy.protected),
     };
     if change == UpdateKeyRequest::default() {
-        return Ok(key_reply(&key));
+        return key_reply(session, &key).await;
     }
     let req = UpdateKeyParams { name, change, idempotency_key: None };
-    Ok(key_reply(&call!(session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)?.0))
+    key_reply(session, &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)?.0).await
 }
 
 pub async fn schedule_key_destruction(session: &Session, name: KeyName) -> RouteResult {
@@ -195,19 +211,22 @@ fn is_undeleted_version(version: &KeyVersion) -> bool {
     !version.state.is_scheduled_for_destruction() && !version.state.is_destroyed()
 }
 
-fn key_reply(key: &KeyRecord) -> TransitReply {
+async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
     let usable =
         key.versions.iter().filter(|version| is_undeleted_version(version) && version.number >= key.min_decrypt);
-    let versions: Map<String, Value> =
-        usable.map(|version| (version.number.to_string(), (version.created.0 / 1_000).into())).collect();
+    let versions: Map<String, Value> = match is_asymmetric_signing_key(key.algorithm) {
+        true => public_keys::describe_versions(session, key).await?,
+        false => usable.map(|version| (version.number.to_string(), (version.created.0 / 1_000).into())).collect(),
+    };
     let is_aes = key.algorithm == Algorithm::Aes256Gcm;
-    TransitReply::with_data(json!({
-        "name": key.name.key.as_str(), "type": if is_aes { AES } else { key.algorithm.as_str() }, "keys": versions,
+    Ok(TransitReply::with_data(json!({
+        "name": key.name.key.as_str(), "type": key_type_name(key.algorithm), "algorithm": key.algorithm.as_str(), "keys": versions,
         "latest_version": key.primary, "min_decryption_version": key.min_decrypt,
         "min_encryption_version": min_encryption_version(&key.labels),
         "min_available_version": 0, "deletion_allowed": !key.policy.protected,
         "auto_rotate_period": key.policy.rotation.map_or(0, |rotation| rotation.period_ms / 1_000),
         "derived": is_derived(&key.labels), "convergent_encryption": false, "exportable": false, "allow_plaintext_backup": false,
-        "supports_encryption": is_aes, "supports_decryption": is_aes, "supports_derivation": is_aes, "supports_signing": false,
-    }))
+        "supports_encryption": is_aes, "supports_decryption": is_aes, "supports_derivation": is_aes,
+        "supports_signing": is_asymmetric_signing_key(key.algorithm),
+    })))
 }

@@ -7,8 +7,12 @@ mod fields;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod key_type;
 mod keys;
+mod public_keys;
+mod random;
 mod reply;
+mod signatures;
 mod system;
 
 pub use reply::TransitReply;
@@ -19,6 +23,7 @@ use claviger_core::policy::Operation;
 use claviger_server::Session;
 use fields::{RequestFields, ignored_fields_warning};
 use reply::RouteResult;
+use signatures::SignatureRoute;
 
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 /// Keys and tenants are stored in the order of their hashes, so each list reads all of them. This bounds it to about 100,000.
@@ -58,6 +63,10 @@ fn intended_operation(method: &str, path: &str) -> Option<Operation> {
     let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     Some(match (method, path.strip_prefix(&["v1"])?) {
         (_, ["sys" | "auth", ..]) => return None,
+        (_, [_, "sign" | "hmac", ..]) => Operation::Sign,
+        (_, [_, "verify", ..]) => Operation::Verify,
+        (_, [_, "random", ..]) => Operation::GenerateRandomBytes,
+        (_, [_, "export", "public-key", ..]) => Operation::GetPublicKey,
         (_, [_, "encrypt", _]) => Operation::Encrypt,
         (_, [_, "decrypt", _]) => Operation::Decrypt,
         (_, [_, "rewrap", _]) => Operation::ReEncrypt,
@@ -101,11 +110,27 @@ async fn dispatch_by_method_and_path(
             Ok(system::reply_with_dummy_token(fields))
         }
         ("POST", ["auth", "token", "revoke-self"]) => Ok(TransitReply::empty()),
-        ("POST", [mount, "encrypt", key]) => crypto::encrypt(session, parse_key_name(mount, key)?, fields).await,
+        ("POST", [mount, "encrypt", key]) => {
+            let name = parse_key_name(mount, key)?;
+            let warning = keys::create_missing_key_for_encryption(session, &name, fields).await?;
+            Ok(crypto::encrypt(session, name, fields).await?.with_warning(warning))
+        }
         ("POST", [mount, "decrypt", key]) => crypto::decrypt(session, parse_key_name(mount, key)?, fields).await,
         ("POST", [mount, "rewrap", key]) => crypto::rewrap(session, parse_key_name(mount, key)?, fields).await,
         ("POST", [mount, "datakey", kind @ ("plaintext" | "wrapped"), key]) => {
             crypto::generate_data_key(session, parse_key_name(mount, key)?, *kind == "wrapped", fields).await
+        }
+        ("POST", [mount, route @ ("sign" | "hmac" | "verify"), key, hash @ ..]) if hash.len() <= 1 => {
+            let route = match *route {
+                "sign" => SignatureRoute::Sign,
+                "hmac" => SignatureRoute::Hmac,
+                _ => SignatureRoute::Verify,
+            };
+            signatures::handle(session, route, (parse_key_name(mount, key)?, hash.first().copied()), fields).await
+        }
+        ("POST", [_, "random", rest @ ..]) if rest.len() <= 2 => random::generate(session, rest, fields).await,
+        ("GET", [mount, "export", "public-key", key, version @ ..]) if version.len() <= 1 => {
+            public_keys::export(session, parse_key_name(mount, key)?, version.first().copied()).await
         }
         ("LIST", [mount, "keys"]) => keys::list(session, parse_segment("the mount", mount)?, query).await,
         ("GET", [mount, "keys", key]) => keys::read_key_metadata(session, parse_key_name(mount, key)?).await,
@@ -123,7 +148,8 @@ async fn dispatch_by_method_and_path(
         )),
         _ => Err(TransitReply::error(
             404,
-            "unsupported path or method: of Transit, Claviger serves /v1/TENANT/encrypt, decrypt, rewrap, datakey and keys",
+            "unsupported path or method: of Transit, Claviger serves /v1/TENANT/encrypt, decrypt, rewrap, datakey, sign, verify, hmac, random, \
+             export/public-key and keys",
         )),
     }
 }

@@ -126,15 +126,14 @@ impl KeyCache {
     }
 
     /// Does not read the disk if the key is cached.
-    pub fn key_has_label(
+    pub fn inspect_key<T>(
         &self,
         opened: &UnsealedKeys,
         view: &LedgerView,
         permit: Permit<GetKey>,
-        label: (&str, &str),
-    ) -> Result<bool, Error> {
-        let key = self.get_or_load(opened, view, permit.key_name())?;
-        Ok(key.record.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == label))
+        read: impl FnOnce(&KeyRecord) -> T,
+    ) -> Result<T, Error> {
+        Ok(read(&self.get_or_load(opened, view, permit.key_name())?.record))
     }
 
     /// The key's state at `view`. The error reveals that a key is absent, so the caller's rights must be checked first.

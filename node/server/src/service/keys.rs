@@ -11,9 +11,9 @@ use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::key::{Algorithm, DAY_MS, KeyRecord, Labels, LastUse, VERSIONS_MANY, VERSIONS_MAX};
 use claviger_core::name::{KeyName, Segment};
 use claviger_core::policy::action::{
-    CreateKey, DisableKey, EnableKey, GetKey, ListKeys, PrepareKeyVersion, RotateKey, UpdateKey,
+    CreateKey, DisableKey, EnableKey, Encrypt, GetKey, ListKeys, PrepareKeyVersion, RotateKey, UpdateKey,
 };
-use claviger_core::policy::{Action, Permit};
+use claviger_core::policy::{Action, Caller, Permit};
 use claviger_core::record::Version;
 
 const PERIOD_MS_MAX: u64 = 36_500 * DAY_MS;
@@ -192,22 +192,54 @@ impl Service {
         ))
     }
 
-    /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused
-    /// anyway. This authorizes nothing, so this node's own records are good enough if they have the key.
+    /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused anyway.
     pub async fn is_derived(&self, ctx: &RequestContext, name: &KeyName) -> Result<bool, Error> {
-        let look_up = || -> Result<bool, Error> {
-            let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
-            let permit = self.authorizer.authorize::<GetKey>(ctx.caller()?, name.clone(), &view, Some(&*opened))?;
-            opened.key_cache.key_has_label(&opened, &view, permit, (DERIVED_LABEL, "true"))
+        let is_derived = |key: &KeyRecord| {
+            key.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == (DERIVED_LABEL, "true"))
         };
-        if let Ok(found) = look_up() {
-            return Ok(found);
+        Ok(self.inspect_key(ctx, name, is_derived).await?.unwrap_or(false))
+    }
+
+    /// None if the key is absent or hidden from the caller: its use is then refused anyway. A key's algorithm never changes.
+    pub async fn key_algorithm(&self, ctx: &RequestContext, name: &KeyName) -> Result<Option<Algorithm>, Error> {
+        self.inspect_key(ctx, name, |key| key.algorithm).await
+    }
+
+    /// True if this node has no such key, and the caller may create it and encrypt with it. Only a hint: it authorizes nothing.
+    pub fn may_create_missing_key(&self, caller: &Caller, name: &KeyName) -> bool {
+        let (Ok(opened), view) = (self.seal.unsealed_keys(), self.ledger.view()) else { return false };
+        let Ok(rights) = self.authorizer.rights_of(caller, &view, Some(&*opened)) else { return false };
+        rights.authorize::<CreateKey>(name.clone()).is_ok()
+            && rights.authorize::<Encrypt>(name.clone()).is_ok()
+            && self.inspect_key_locally(caller, name, |_| ()) == Err(InvalidRequest::NotFound.into())
+    }
+
+    /// This authorizes nothing, so this node's own records are good enough if they have the key.
+    async fn inspect_key<T>(
+        &self,
+        ctx: &RequestContext,
+        name: &KeyName,
+        read: impl Fn(&KeyRecord) -> T,
+    ) -> Result<Option<T>, Error> {
+        if let Ok(found) = self.inspect_key_locally(ctx.caller()?, name, &read) {
+            return Ok(Some(found));
         }
         ctx.await_freshness(ReadOptions::default()).await.inspect_err(|_| ctx.set_audited_key(name))?;
-        match look_up() {
-            Err(Error::Denied | Error::InvalidRequest(InvalidRequest::NotFound)) => Ok(false),
-            found => found,
+        match self.inspect_key_locally(ctx.caller()?, name, &read) {
+            Err(Error::Denied | Error::InvalidRequest(InvalidRequest::NotFound)) => Ok(None),
+            found => found.map(Some),
         }
+    }
+
+    fn inspect_key_locally<T>(
+        &self,
+        caller: &Caller,
+        name: &KeyName,
+        read: impl FnOnce(&KeyRecord) -> T,
+    ) -> Result<T, Error> {
+        let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+        let permit = self.authorizer.authorize::<GetKey>(caller, name.clone(), &view, Some(&*opened))?;
+        opened.key_cache.inspect_key(&opened, &view, permit, read)
     }
 
     pub async fn list_keys(&self, ctx: &RequestContext, req: ListKeysParams) -> Result<KeyPage, Error> {

@@ -1,0 +1,56 @@
+//! Vault's types of keys, and our algorithms behind them.
+
+use claviger_core::algorithm::{Algorithm, Curve, Family, RsaScheme};
+use claviger_core::error::InvalidRequest::{self, BadField};
+
+/// Vault's RSA keys do everything. Ours have one scheme and one hash: here those that Vault signs with by default.
+const TYPES: [(&str, Algorithm); 8] = [
+    ("aes256-gcm96", Algorithm::Aes256Gcm),
+    ("ed25519", Algorithm::EcSignEd25519),
+    ("ecdsa-p256", Algorithm::EcSignP256Sha256),
+    ("ecdsa-p384", Algorithm::EcSignP384Sha384),
+    ("hmac", Algorithm::HmacSha256),
+    ("rsa-2048", Algorithm::RsaSignPss2048Sha256),
+    ("rsa-3072", Algorithm::RsaSignPss3072Sha256),
+    ("rsa-4096", Algorithm::RsaSignPss4096Sha256),
+];
+
+/// Takes Vault's names, and ours of the algorithms that Transit can use.
+pub fn parse_key_type(name: &str) -> Result<Algorithm, InvalidRequest> {
+    let vaults = TYPES.iter().find(|(known, _)| *known == name).map(|(_, algorithm)| *algorithm);
+    let ours = || Algorithm::ALL.iter().copied().find(|algorithm| algorithm.as_str().eq_ignore_ascii_case(name));
+    let is_served = |algorithm: &Algorithm| {
+        matches!(algorithm.family(), Family::Aes | Family::Hmac(_)) || is_asymmetric_signing_key(*algorithm)
+    };
+    vaults.or_else(ours).filter(is_served).ok_or(BadField(
+        "type",
+        "must be aes256-gcm96, ed25519, ecdsa-p256, ecdsa-p384, rsa-2048, rsa-3072, rsa-4096, hmac, or an algorithm of Claviger that \
+         signs, such as RSA_SIGN_PKCS1_2048_SHA256",
+    ))
+}
+
+/// Vault's name, if it has one for such keys; else ours. Clients choose their parser for the public key by it.
+pub fn key_type_name(algorithm: Algorithm) -> &'static str {
+    let is_alike = |known: Algorithm| match (known.family(), algorithm.family()) {
+        (Family::Rsa(_, bits, _), Family::Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, other_bits, _)) => bits == other_bits,
+        (Family::Hmac(_), Family::Hmac(_)) => true,
+        _ => known == algorithm,
+    };
+    TYPES.iter().find(|(_, known)| is_alike(*known)).map_or(algorithm.as_str(), |(name, _)| name)
+}
+
+/// The `name` of a version's public key: for ECDSA that of the curve.
+pub fn public_key_name(algorithm: Algorithm) -> &'static str {
+    match algorithm.family() {
+        Family::Ecdsa(Curve::P256) => "P-256",
+        Family::Ecdsa(Curve::P384) => "P-384",
+        _ => key_type_name(algorithm),
+    }
+}
+
+pub fn is_asymmetric_signing_key(algorithm: Algorithm) -> bool {
+    matches!(
+        algorithm.family(),
+        Family::Ed25519 | Family::Ecdsa(_) | Family::MlDsa(_) | Family::Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, ..)
+    )
+}

@@ -1,0 +1,75 @@
+//! The public keys of a signing key's versions: in the answers about a key, and at `export/public-key`.
+
+use crate::key_type::{is_asymmetric_signing_key, key_type_name, public_key_name};
+use crate::keys::get_undeleted_key;
+use crate::reply::{RouteResult, TransitReply};
+use claviger_core::error::InvalidRequest::{self, BadField};
+use claviger_core::key::{Algorithm, KeyRecord, KeyVersion};
+use claviger_core::name::KeyName;
+use claviger_server::service::{KeyVersionRef, ReadOptions};
+use claviger_server::{Session, call};
+use data_encoding::BASE64;
+use pem::{EncodeConfig, LineEnding, Pem};
+use serde_json::{Map, Value, json};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Versions in one answer. Each is a call of the service, and an RSA key is slow to open.
+const VERSIONS_MAX: usize = 16;
+/// The key itself is the end of its SubjectPublicKeyInfo (RFC 8410 §4).
+const ED25519_KEY_BYTES: usize = 32;
+
+fn newest_usable_versions(key: &KeyRecord) -> impl Iterator<Item = &KeyVersion> {
+    key.versions.iter().rev().filter(|version| key.version_for_decryption(version.number).is_ok()).take(VERSIONS_MAX)
+}
+
+/// The field `keys` of an asymmetric signing key.
+pub async fn describe_versions(session: &Session, key: &KeyRecord) -> Result<Map<String, Value>, TransitReply> {
+    let mut versions = Map::new();
+    for version in newest_usable_versions(key) {
+        let created = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(version.created.0));
+        let described = json!({
+            "name": public_key_name(key.algorithm), "creation_time": created.to_string(), "certificate_chain": "",
+            "public_key": fetch_public_key(session, &key.name, version.number).await?,
+        });
+        versions.insert(version.number.to_string(), described);
+    }
+    Ok(versions)
+}
+
+/// `version`: a number, `latest`, or none for the newest usable ones.
+pub async fn export(session: &Session, name: KeyName, version: Option<&str>) -> RouteResult {
+    let (key, _) = get_undeleted_key(session, name).await?.ok_or(InvalidRequest::NotFound)?;
+    if !is_asymmetric_signing_key(key.algorithm) {
+        return Err(BadField("the key", "must be an asymmetric signing key").into());
+    }
+    let numbers: Vec<u32> = match version.map(|version| version.trim_start_matches('v')) {
+        None => newest_usable_versions(&key).map(|version| version.number).collect(),
+        Some("latest") => vec![key.primary],
+        Some(number) => {
+            let number = number.parse().ok().filter(|number| *number > 0);
+            vec![number.ok_or(BadField("the version", "must be a number from 1, or latest"))?]
+        }
+    };
+    if numbers.is_empty() {
+        // The reason why no version can be used.
+        key.version_for_decryption(key.primary)?;
+    }
+    let mut keys = Map::new();
+    for number in numbers {
+        keys.insert(number.to_string(), fetch_public_key(session, &key.name, number).await?.into());
+    }
+    let (name, key_type) = (key.name.key.as_str(), key_type_name(key.algorithm));
+    Ok(TransitReply::with_data(json!({ "name": name, "type": key_type, "keys": keys })))
+}
+
+/// In PEM; for Ed25519 the bare key in base64, as Vault's clients expect.
+async fn fetch_public_key(session: &Session, name: &KeyName, version: u32) -> Result<String, TransitReply> {
+    let req = KeyVersionRef { name: name.clone(), version, read: ReadOptions::default() };
+    let (key, _) = call!(session, GetPublicKey, |service, ctx| service.get_public_key(ctx, req).await)?;
+    Ok(match key.der.last_chunk::<ED25519_KEY_BYTES>().filter(|_| key.algorithm == Algorithm::EcSignEd25519) {
+        Some(bare) => BASE64.encode(bare),
+        None => {
+            pem::encode_config(&Pem::new("PUBLIC KEY", key.der), EncodeConfig::new().set_line_ending(LineEnding::LF))
+        }
+    })
+}
