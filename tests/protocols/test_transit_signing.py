@@ -63,6 +63,8 @@ def test_jws_signature_of_a_digest_has_two_fixed_numbers(transit: Transit):
     der = utils.encode_dss_signature(int.from_bytes(raw[:32], "big"), int.from_bytes(raw[32:], "big"))
     load_public_key(transit, "jwt").verify(der, DATA, ec.ECDSA(hashes.SHA256()))
     assert transit.verify_signed_data("jwt", INPUT, signature, marshaling_algorithm="jws")["data"]["valid"]
+    in_der = "vault:v1:" + base64.urlsafe_b64encode(der).decode().rstrip("=")
+    assert not transit.verify_signed_data("jwt", INPUT, in_der, marshaling_algorithm="jws")["data"]["valid"]
 
 
 def test_rotated_key_signs_with_each_version_until_it_is_retired(vault: hvac.Client, transit: Transit):
@@ -137,7 +139,10 @@ def test_random_bytes_have_the_length_and_form_asked_for(vault: hvac.Client, tra
     assert re.fullmatch("[0-9a-f]{14}", post(vault, "random/platform/7", format="hex")["random_bytes"])
 
 
-def test_encrypt_creates_a_missing_key_only_with_the_right_to_manage(node: Node, transit: Transit):
+def test_encrypt_creates_a_missing_key_only_with_the_right_to_manage(node: Node, vault: hvac.Client, transit: Transit):
+    for refused in [dict(plaintext="hello!"), dict(plaintext="", key_version=5), dict(context="YQ==", batch_input=[dict(plaintext="")])]:
+        with pytest.raises(hvac.exceptions.InvalidRequest):
+            post(vault, "encrypt/fresh", **refused)
     assert "was created" in transit.encrypt_data("fresh", INPUT, context="YQ==")["warnings"][0]
     assert transit.read_key("fresh")["data"]["derived"] and not transit.encrypt_data("fresh", INPUT, context="YQ==")["warnings"]
     node.admin("role", "set", APP, "--grant", "tenants/transit/keys/*=encrypt")
@@ -155,3 +160,9 @@ def test_cosign_makes_a_key_signs_and_verifies_as_its_page_says(node: Node, vaul
     run("bash", "-euc", commands, env=env, cwd=tmp_path)
     public = serialization.load_pem_public_key((tmp_path / "cosign.pub").read_bytes())
     public.verify(base64.b64decode((tmp_path / "app.sig").read_text()), DATA, ec.ECDSA(hashes.SHA256()))
+
+    vault.secrets.transit.rotate_key("release")
+    _, sign, verify = commands.splitlines()
+    run("bash", "-euc", f"{sign}\n{verify} && exit 1\nVAULT_KEY_PREFIX=vault:v2: {verify}", env=env, cwd=tmp_path)
+    post(vault, "keys/release-rsa", type="RSA_SIGN_PKCS1_2048_SHA256")
+    run("bash", "-euc", f"{sign}\n{verify}".replace("//release", "//release-rsa"), env=env, cwd=tmp_path)

@@ -97,6 +97,20 @@ pub async fn generate_data_key(
     })?))
 }
 
+/// Whether a key that is created for this request to encrypt is derived. None if the request would be refused even then.
+pub fn derived_if_new_key_would_serve(name: &KeyName, mut fields: RequestFields) -> Option<bool> {
+    let items = match fields.take_batch_input().ok()? {
+        Some(items) => Some(items).filter(|_| parse_context(&mut fields) == Ok(EncryptionContext::empty()))?,
+        None => vec![fields],
+    };
+    let derived = items.iter().all(|item| !item.is_absent_or_empty("context"));
+    let is_valid = |mut item: RequestFields| {
+        parse_encrypt_request(name, &mut item).is_ok()
+            && matches!(item.take_number("key_version"), Ok(None | Some(0 | 1)))
+    };
+    items.into_iter().all(is_valid).then_some(derived)
+}
+
 pub fn parse_encrypt_request(name: &KeyName, fields: &mut RequestFields) -> Result<EncryptRequest, Error> {
     let plaintext = fields.take_base64("plaintext", PLAINTEXT_BYTES_MAX)?.ok_or(BadField("plaintext", "is missing"))?;
     Ok(EncryptRequest {

@@ -13,7 +13,7 @@ const BATCH_ITEMS_MAX: usize = 1_000;
 type FieldResult<T> = Result<T, InvalidRequest>;
 
 /// A field is removed when it is read, so that the unknown ones remain.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct RequestFields(Map<String, Value>);
 
 impl RequestFields {
@@ -43,13 +43,6 @@ impl RequestFields {
         self.0
             .get(name)
             .is_none_or(|value| value.is_null() || value.as_str().is_some_and(|text| text.trim_ascii().is_empty()))
-    }
-
-    /// True if a request to encrypt has a context, in itself or in the first item of its batch. None if it has nothing to encrypt.
-    pub fn has_context_if_it_has_plaintext(&self) -> Option<bool> {
-        let first = self.0.get("batch_input").and_then(|items| items.get(0)?.as_object()).unwrap_or(&self.0);
-        first.get("plaintext")?.as_str()?;
-        Some(first.get("context").and_then(Value::as_str).is_some_and(|text| !text.trim_ascii().is_empty()))
     }
 
     pub fn take_text(&mut self, name: &'static str) -> FieldResult<Option<String>> {

@@ -1,6 +1,7 @@
 //! `keys`: create, read, list, rotate, configure, delete. A key counts as deleted once all its versions are scheduled for destruction.
 
 use crate::PAGES_MAX;
+use crate::crypto::derived_if_new_key_would_serve;
 use crate::fields::RequestFields;
 use crate::key_type::{is_asymmetric_signing_key, key_type_name, parse_key_type};
 use crate::public_keys;
@@ -39,7 +40,7 @@ pub async fn create_or_return_existing_key(
     }
     let rotation_period_ms = fields.take_duration_ms("auto_rotate_period")?;
     if let Some(key) = create_key_unless_it_exists(session, &name, (algorithm, derived), rotation_period_ms).await? {
-        return key_reply(session, &key).await;
+        return Ok(changed_key_reply(session, &key).await);
     }
     let refused = |message| Err(TransitReply::error(400, message));
     match get_undeleted_key(session, name).await? {
@@ -63,14 +64,14 @@ pub async fn create_missing_key_for_encryption(
     fields: &mut RequestFields,
 ) -> Result<Option<String>, TransitReply> {
     let key_type = fields.take_word("type")?;
-    let Some(derived) = fields.has_context_if_it_has_plaintext() else { return Ok(None) };
     if !session.service.may_create_missing_key(&session.caller()?, name) {
         return Ok(None);
     }
+    // A key keeps its name for ever, so a request that is refused must not leave one behind.
+    let Some(derived) = derived_if_new_key_would_serve(name, fields.clone()) else { return Ok(None) };
     if key_type.is_some_and(|name| parse_key_type(&name) != Ok(Algorithm::Aes256Gcm)) {
         return Err(BadField("type", "must be aes256-gcm96 for a key that encrypt creates").into());
     }
-    fields.refuse_unsupported_if_set(&["convergent_encryption"])?;
     let created = create_key_unless_it_exists(session, name, (Algorithm::Aes256Gcm, derived), None).await?;
     Ok(created.map(|_| format!("the key {} did not exist, and was created", name.key)))
 }
@@ -139,7 +140,8 @@ pub async fn list(session: &Session, tenant: Segment, query: &mut RequestFields)
 
 pub async fn rotate(session: &Session, name: KeyName) -> RouteResult {
     let req = KeyRequest { name, idempotency_key: None };
-    key_reply(session, &call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?.0).await
+    Ok(changed_key_reply(session, &call!(session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?.0)
+        .await)
 }
 
 pub async fn update_changed_key_settings(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
@@ -173,7 +175,8 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
         return key_reply(session, &key).await;
     }
     let req = UpdateKeyParams { name, change, idempotency_key: None };
-    key_reply(session, &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)?.0).await
+    Ok(changed_key_reply(session, &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)?.0)
+        .await)
 }
 
 pub async fn schedule_key_destruction(session: &Session, name: KeyName) -> RouteResult {
@@ -211,6 +214,14 @@ fn is_undeleted_version(version: &KeyVersion) -> bool {
     !version.state.is_scheduled_for_destruction() && !version.state.is_destroyed()
 }
 
+/// The change is made, so the answer must not be an error: a client would make it again.
+async fn changed_key_reply(session: &Session, key: &KeyRecord) -> TransitReply {
+    key_reply(session, key).await.unwrap_or_else(|_| {
+        let warning = "the key was changed, but its public keys cannot be read now: read the key again";
+        describe_key(key, Map::new()).with_warning(Some(warning.into()))
+    })
+}
+
 async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
     let usable =
         key.versions.iter().filter(|version| is_undeleted_version(version) && version.number >= key.min_decrypt);
@@ -218,8 +229,12 @@ async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
         true => public_keys::describe_versions(session, key).await?,
         false => usable.map(|version| (version.number.to_string(), (version.created.0 / 1_000).into())).collect(),
     };
+    Ok(describe_key(key, versions))
+}
+
+fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
     let is_aes = key.algorithm == Algorithm::Aes256Gcm;
-    Ok(TransitReply::with_data(json!({
+    TransitReply::with_data(json!({
         "name": key.name.key.as_str(), "type": key_type_name(key.algorithm), "algorithm": key.algorithm.as_str(), "keys": versions,
         "latest_version": key.primary, "min_decryption_version": key.min_decrypt,
         "min_encryption_version": min_encryption_version(&key.labels),
@@ -228,5 +243,5 @@ async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
         "derived": is_derived(&key.labels), "convergent_encryption": false, "exportable": false, "allow_plaintext_backup": false,
         "supports_encryption": is_aes, "supports_decryption": is_aes, "supports_derivation": is_aes,
         "supports_signing": is_asymmetric_signing_key(key.algorithm),
-    })))
+    }))
 }

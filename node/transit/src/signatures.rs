@@ -29,7 +29,8 @@ pub enum SignatureRoute {
 /// The fields that hold for all items of a request.
 pub struct SignatureOptions {
     hash: String,
-    padding: String,
+    /// None for the key's own.
+    padding: Option<String>,
     salt_length: String,
     prehashed: bool,
     /// ECDSA as in JWTs, and all signatures in the base64 of URLs.
@@ -46,6 +47,8 @@ pub async fn handle(
     fields: &mut RequestFields,
 ) -> RouteResult {
     let options = SignatureOptions::parse(route, hash_in_path, fields)?;
+    // hvac repeats the name of the key in the body.
+    fields.take("name");
     let Some(mut items) = fields.take_batch_input()? else {
         return Ok(TransitReply::with_data(handle_item(session, route, &name, &options, fields).await?));
     };
@@ -56,8 +59,10 @@ pub async fn handle(
     for item in &mut items {
         match handle_item(session, route, &name, &options, item).await {
             Ok(answer) => results.push(Ok(answer)),
-            Err(ServiceError { error: error @ Error::InvalidRequest(_), .. }) => results.push(Err(error)),
-            // All other items would fail alike, each after the same wait.
+            Err(ServiceError { error: Error::InvalidRequest(refused), .. }) if refused != InvalidRequest::NotFound => {
+                results.push(Err(refused.into()))
+            }
+            // All other items would fail alike, perhaps each after the same wait.
             Err(failed) => return Err(failed.into()),
         }
     }
@@ -113,11 +118,10 @@ async fn verify(
     ctx.set_audited_key(name);
     let (mut signed, is_mac) = parse_signature(options, item)?;
     let (req, algorithm) = parse_sign_request(service, ctx, name, (options, is_mac), item).await?;
-    if let Some(der) = algorithm
-        .filter(|_| options.is_jws)
-        .and_then(|algorithm| jose::signature_from_jws(algorithm, &signed.signature))
+    if let Some(ecdsa) = algorithm.filter(|algorithm| options.is_jws && matches!(algorithm.family(), Family::Ecdsa(_)))
     {
-        signed.signature = der;
+        // A signature in DER is not valid here (RFC 7518 §3.4), and neither is an empty one.
+        signed.signature = jose::signature_from_jws(ecdsa, &signed.signature).unwrap_or_default();
     }
     service.verify(ctx, (req, signed)).await?;
     // As after a signature: without the algorithm, the options are not checked.
@@ -173,7 +177,8 @@ impl SignatureOptions {
         let in_fields = fields.take_word("hash_algorithm")?.or(fields.take_word("algorithm")?);
         let mut options = SignatureOptions {
             hash: hash_in_path.map(String::from).or(in_fields).unwrap_or_else(|| "sha2-256".into()),
-            padding: "pss".into(),
+            // cosign names the padding only when it signs.
+            padding: (route == SignatureRoute::Sign).then(|| "pss".into()),
             salt_length: "auto".into(),
             prehashed: false,
             is_jws: false,
@@ -184,7 +189,7 @@ impl SignatureOptions {
         }
         if route != SignatureRoute::Hmac {
             fields.refuse_unsupported_if_set(&["context"])?;
-            options.padding = fields.take_word("signature_algorithm")?.unwrap_or(options.padding);
+            options.padding = fields.take_word("signature_algorithm")?.or(options.padding);
             options.salt_length = fields.take_word("salt_length")?.unwrap_or(options.salt_length);
             options.prehashed = fields.take_bool("prehashed")?.unwrap_or(false);
             options.is_jws = match fields.take_word("marshaling_algorithm")?.as_deref() {
@@ -224,14 +229,16 @@ impl SignatureOptions {
         // 0 and -1 are the numbers of `auto` and `hash` in Go.
         let has_our_salt =
             ["auto", "hash", "0", "-1", &digest_bytes.to_string()].contains(&&*self.salt_length.to_ascii_lowercase());
-        match (algorithm.family(), self.padding.as_str()) {
-            (Family::Rsa(RsaScheme::Pss, ..), "pss") if has_our_salt => Ok(()),
-            (Family::Rsa(RsaScheme::Pss, ..), "pss") => Err(BadField("salt_length", "must be auto or hash")),
+        match (algorithm.family(), self.padding.as_deref()) {
+            (Family::Rsa(RsaScheme::Pss, ..), None | Some("pss")) if has_our_salt => Ok(()),
+            (Family::Rsa(RsaScheme::Pss, ..), None | Some("pss")) => {
+                Err(BadField("salt_length", "must be auto or hash"))
+            }
             (Family::Rsa(RsaScheme::Pss, ..), _) => Err(BadField(
                 "signature_algorithm",
                 "must be pss for this key; for pkcs1v15, create a key of a type such as RSA_SIGN_PKCS1_2048_SHA256",
             )),
-            (Family::Rsa(..), padding) if padding != "pkcs1v15" => {
+            (Family::Rsa(..), Some(padding)) if padding != "pkcs1v15" => {
                 Err(BadField("signature_algorithm", "must be pkcs1v15 for this key"))
             }
             _ => Ok(()),
