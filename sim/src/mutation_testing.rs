@@ -45,6 +45,19 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
     }
 }
 
+/// True if only the workloads of teams can trigger the bug. Runs about other bugs leave those workloads out: their
+/// violations could fill the list before the expected one is found.
+pub fn needs_teams(mutant: Mutant) -> bool {
+    matches!(
+        mutant,
+        Mutant::PatternNotWatched
+            | Mutant::GrantTenantNotChecked
+            | Mutant::AddGrantsNotImplied
+            | Mutant::UnsyncedRecordsSent
+            | Mutant::NewVersionSigns
+    )
+}
+
 /// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
 fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
@@ -56,11 +69,7 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         Mutant::DestroyedByOneClock => has(&[FaultKind::ClockJump]),
         Mutant::LeapIgnored => has(&[FaultKind::BadTimeSource]),
         // A cluster that upgrades may never reach the feature level of teams.
-        Mutant::PatternNotWatched
-        | Mutant::GrantTenantNotChecked
-        | Mutant::AddGrantsNotImplied
-        | Mutant::UnsyncedRecordsSent
-        | Mutant::NewVersionSigns => plan.teams && !plan.upgrade,
+        _ if needs_teams(mutant) => plan.teams && !plan.upgrade,
         _ => true,
     }
 }

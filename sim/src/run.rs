@@ -20,6 +20,7 @@ use crate::invariants::{Invariant, Violation, Violations};
 use crate::key_lifecycle::run_key_lifecycle_workload;
 use crate::membership::run_membership_workload;
 use crate::monitor::{MonitorTap, check_nodes_periodically};
+use crate::mutation_testing::needs_teams;
 use crate::network::{NetworkFaultOptions, SimNetwork};
 use crate::objects::run_object_workload;
 use crate::plan::RunPlan;
@@ -186,6 +187,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     if options.interrupt.is_some() {
         plan = plan.without_faults(options.interrupt.is_some_and(|interrupt| interrupt.change.needs_hsms()));
     }
+    plan.teams &= options.mutant.or(options.control_for).is_none_or(needs_teams);
     plan.length = options.length.unwrap_or(plan.length);
     let file = options.trace_file.as_ref().map(|path| std::fs::File::create(path).expect("a file can be made there"));
     let trace = Arc::new(Trace::new(options.seed, file));
