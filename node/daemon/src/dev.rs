@@ -261,21 +261,21 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{clock::MachineClock, tls::TlsCredentials};
+    use crate::{clock::MachineClock, tls::TlsConfigs};
     use claviger_env::clock::Clock;
 
     const LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7001);
 
     #[test]
-    fn dev_folder_is_created_once_and_its_credentials_load() {
+    fn dev_folder_is_created_once_and_its_tls_files_load() {
         let outer = tempfile::tempdir().unwrap();
         let folder = outer.path().join("new");
         let home = DevFolder::open_or_create(&folder, LISTEN).unwrap();
-        let first = TlsCredentials::load(&home.config, MachineClock.now()).unwrap();
+        let first = TlsConfigs::load(&home.config, MachineClock.now()).unwrap();
         let UnsealSection::Static(slot) = &home.config.unseal else { panic!("a development slot") };
         let key = crate::tls::read_static_slot_key(slot).unwrap();
         let again = DevFolder::open_or_create(&folder, LISTEN).unwrap();
-        assert_eq!(TlsCredentials::load(&again.config, MachineClock.now()).unwrap().identity, first.identity);
+        assert_eq!(TlsConfigs::load(&again.config, MachineClock.now()).unwrap().identity, first.identity);
         assert_eq!(crate::tls::read_static_slot_key(slot).unwrap().expose(), key.expose());
         assert!(again.shell_exports(LISTEN, "me").unwrap().contains("export CLAVIGER_KEY_FILE='/"));
     }

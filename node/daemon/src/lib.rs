@@ -146,13 +146,13 @@ pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<S
 pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     let config = DaemonConfig::load(file)?;
     let now = clock::MachineClock.now();
-    let credentials = tls::TlsCredentials::load(&config, now)?;
+    let configs = tls::TlsConfigs::load(&config, now)?;
     if let UnsealSection::Static(slot) = &config.unseal {
         drop(tls::read_static_slot_key(slot)?);
     }
     data_folder::check_exists_or_can_be_created(&config.node.data_dir)?;
     let mut text = config.to_string();
-    match identity_file::check_key_matches(&config, &credentials.identity) {
+    match identity_file::check_key_matches(&config, &configs.identity) {
         // Returned as text, so that the exit status is not 3: that status is only for a node that was started.
         Ok(compared) => compared.map_err(|other| other.to_string())?,
         Err(e) => writeln!(text, "# tls.peers: the key was not compared with that of the data folder: {e}")?,
@@ -181,7 +181,7 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
         let warning = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the authority of the nodes";
         writeln!(text, "# tls.clients: {warning}")?;
     }
-    for (section, expires_at) in credentials.expiries {
+    for (section, expires_at) in configs.expiries {
         writeln!(text, "# {section}: the certificate expires at {expires_at}")?;
     }
     writeln!(text, "# {}: good", file.display())?;

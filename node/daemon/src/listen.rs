@@ -255,7 +255,7 @@ async fn handshake_and_admit<I>(
         (Duration::from_millis(HANDSHAKE_MS_MAX), listener_config.traffic.guard_counting_failed_handshake());
     let (tls, port) = (&listener_config.tls, listener_config.port);
     let generation = tls.reload_generation();
-    let stream = match tokio::time::timeout(limit, accept_tls(stream, tls.credentials().server_config(port))).await {
+    let stream = match tokio::time::timeout(limit, accept_tls(stream, tls.configs().server_config(port))).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return audit_if_certificate_refused(&listener_config, address, &error),
         Err(_) => return,

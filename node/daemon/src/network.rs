@@ -72,7 +72,7 @@ type SharedDial = Shared<BoxFuture<'static, Result<OutboundConnection, DialFaile
 struct DialFailedAt(Instant);
 
 impl PeerNetwork {
-    /// Each new connection uses the credentials that `tls` holds at that time.
+    /// Each new connection uses the TLS configs that `tls` holds at that time.
     pub fn new(tls: Arc<LiveTls>, clock: Arc<dyn Clock>) -> Self {
         PeerNetwork(Arc::new(PeerConnectionPool { tls, clock, dials: Mutex::default() }))
     }
@@ -107,7 +107,7 @@ impl Network for PeerNetwork {
 
     fn probe(&self, to: &str, deadline: Duration) -> BoxFuture<'static, PortState> {
         let (connector, to, until) =
-            (TlsConnector::from(self.0.tls.credentials().dial.clone()), to.to_owned(), Instant::now() + deadline);
+            (TlsConnector::from(self.0.tls.configs().dial.clone()), to.to_owned(), Instant::now() + deadline);
         Box::pin(async move {
             let stream = match timeout_at(until, TcpStream::connect(to)).await {
                 Ok(Ok(stream)) => stream,
@@ -164,18 +164,18 @@ impl PeerConnectionPool {
 
     async fn connect(&self, to: &str) -> io::Result<OutboundConnection> {
         let generation = self.tls.reload_generation();
-        let credentials = self.tls.credentials();
+        let configs = self.tls.configs();
         let stream = TcpStream::connect(to).await?;
         stream.set_nodelay(true)?;
         // rustls needs a name here. `PeerVerifier` ignores it, and an IP address is not sent to the peer.
         let name = ServerName::from(stream.peer_addr()?.ip());
-        let stream = TlsConnector::from(credentials.dial.clone()).connect(name, stream).await?;
+        let stream = TlsConnector::from(configs.dial.clone()).connect(name, stream).await?;
         if stream.get_ref().1.alpn_protocol() != Some(peer_framing::PROTOCOL) {
             return Err(io::Error::other("the other side does not speak the protocol of nodes"));
         }
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let leaf = leaf.ok_or_else(|| io::Error::other("the peer showed no certificate"))?;
-        let from = parse_peer_certificate(leaf, &credentials.domain).map_err(io::Error::other)?;
+        let from = parse_peer_certificate(leaf, &configs.domain).map_err(io::Error::other)?;
         let expires_at = parse_leaf_certificate(leaf).map_or(UnixMs(0), |f| f.expires_at);
         let chain = ProvenChain::new(stream.get_ref().1, self.tls.clone(), ListenerKind::Peers, generation);
         Ok(OutboundConnection::spawn(stream, from, chain, expires_at))

@@ -85,7 +85,7 @@ async fn forward_while_gate_is_open(mut near: TcpStream, target: SocketAddr, mut
 
 /// A connection from `side` to `to`, after the handshake.
 async fn dial_tls(side: &TestPeer, to: SocketAddr, protocol: &[u8]) -> TlsStream<TcpStream> {
-    let mut config = side.tls.credentials().dial.as_ref().clone();
+    let mut config = side.tls.configs().dial.as_ref().clone();
     config.alpn_protocols = vec![protocol.to_vec()];
     let stream = TcpStream::connect(to).await.unwrap();
     TlsConnector::from(Arc::new(config)).connect(ServerName::from(to.ip()), stream).await.unwrap()
@@ -107,7 +107,7 @@ struct TestPeer {
     _folder: TempDir,
 }
 
-fn new_peer_credentials(number: u64, peers: &TestAuthority) -> TestPeer {
+fn new_test_peer(number: u64, peers: &TestAuthority) -> TestPeer {
     let folder = tempfile::tempdir().unwrap();
     let config = set_up_node_folder(folder.path(), number, &TestAuthority::new(), peers);
     TestPeer { tls: LiveTls::load(&config, Arc::new(MachineClock)).unwrap(), _folder: folder }
@@ -126,7 +126,7 @@ fn serve_frames_with_handler(
     let listener = listen::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = watch::channel(false);
-    let (tls, domain) = (side.tls.clone(), side.tls.credentials().domain.clone());
+    let (tls, domain) = (side.tls.clone(), side.tls.configs().domain.clone());
     let limits =
         LimitsSection { handshakes: 8, connections: 8, streams_per_connection: 64, ..LimitsSection::default() };
     let listener_config = ListenerConfig {
@@ -166,7 +166,7 @@ async fn call_node_2_with_text(
 #[tokio::test]
 async fn a_frame_is_answered_with_the_certificates_of_both_ends() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
     let many = (0..50).map(|_| call_node_2_with_text(&network, to, "hello", 5_000));
@@ -185,7 +185,7 @@ async fn a_frame_is_answered_with_the_certificates_of_both_ends() {
 #[tokio::test]
 async fn a_call_ends_at_its_deadline_and_the_connection_stays() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
     assert_eq!(call_node_2_with_text(&network, to, "first", 5_000).await.unwrap(), "1: first");
@@ -198,7 +198,7 @@ async fn a_call_ends_at_its_deadline_and_the_connection_stays() {
 #[tokio::test]
 async fn peer_is_reachable_only_while_it_listens() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let listener = listen::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let nobody = listener.local_addr().unwrap();
     drop(listener);
@@ -218,7 +218,7 @@ async fn peer_is_reachable_only_while_it_listens() {
 #[tokio::test]
 async fn stopping_listener_answers_frames_in_flight_and_reads_no_more() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let gate = GatedListener::default();
     let (to, stop) = serve_frames_with_handler(&two, Arc::new(gate.clone()), ListenerMetrics::default());
     let network = new_peer_network(&one);
@@ -237,7 +237,7 @@ async fn stopping_listener_answers_frames_in_flight_and_reads_no_more() {
 async fn peer_that_reads_no_answers_is_dropped() {
     use tokio::io::AsyncWriteExt;
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let traffic = ListenerMetrics::default();
     let (to, _stop) = serve_frames_with_handler(&two, Arc::new(EchoListener), traffic.clone());
     let mut stream = dial_tls(&one, to, peer_framing::PROTOCOL).await;
@@ -254,8 +254,7 @@ async fn peer_that_reads_no_answers_is_dropped() {
 #[tokio::test]
 async fn refuses_a_peer_of_another_authority_at_both_ends() {
     let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
-    let (one, two, stranger) =
-        (new_peer_credentials(1, &ours), new_peer_credentials(2, &ours), new_peer_credentials(2, &theirs));
+    let (one, two, stranger) = (new_test_peer(1, &ours), new_test_peer(2, &ours), new_test_peer(2, &theirs));
     let (good, _stop) = serve_echo(&two);
     let (bad, _stop_too) = serve_echo(&stranger);
     let network_of_one = new_peer_network(&one);
@@ -278,7 +277,7 @@ async fn refuses_a_peer_of_another_authority_at_both_ends() {
 #[tokio::test]
 async fn silent_connection_is_dropped_and_dialled_again() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let (network, proxy) = (new_peer_network(&one), TestProxy::start(to).await);
     assert_eq!(call_node_2_with_text(&network, proxy.address, "hello", 5_000).await.unwrap(), "1: hello");
@@ -297,7 +296,7 @@ async fn silent_connection_is_dropped_and_dialled_again() {
 #[tokio::test]
 async fn a_long_frame_has_a_connection_of_its_own() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let (network, proxy) = (new_peer_network(&one), TestProxy::start(to).await);
     let long = "x".repeat(SHORT_BYTES_MAX + 1);
@@ -311,7 +310,7 @@ async fn a_long_frame_has_a_connection_of_its_own() {
 #[tokio::test]
 async fn frames_over_the_connection_limit_wait_for_their_turn() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
     let hanging = futures_util::future::join_all((0..64).map(|_| call_node_2_with_text(&network, to, "hang", 300)));
@@ -327,7 +326,7 @@ async fn frames_over_the_connection_limit_wait_for_their_turn() {
 #[tokio::test]
 async fn listener_closes_on_malformed_frames_and_wrong_alpn() {
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let network = new_peer_network(&one);
     let long = u32::try_from(peer_framing::MESSAGE_BYTES_MAX + 1).unwrap().to_be_bytes();
@@ -338,12 +337,12 @@ async fn listener_closes_on_malformed_frames_and_wrong_alpn() {
             "{bytes:?}"
         );
     }
-    let mut config = one.tls.credentials().dial.as_ref().clone();
+    let mut config = one.tls.configs().dial.as_ref().clone();
     config.alpn_protocols = vec![listen::HTTP2.to_vec()];
     let stream = TcpStream::connect(to).await.unwrap();
     let connected = TlsConnector::from(Arc::new(config)).connect(ServerName::from(to.ip()), stream).await;
     assert!(connected.is_err(), "HTTP/2 is not spoken here");
-    let mut silent = one.tls.credentials().dial.as_ref().clone();
+    let mut silent = one.tls.configs().dial.as_ref().clone();
     silent.alpn_protocols.clear();
     let stream = TcpStream::connect(to).await.unwrap();
     let connected = TlsConnector::from(Arc::new(silent)).connect(ServerName::from(to.ip()), stream).await.unwrap();
@@ -355,7 +354,7 @@ async fn listener_closes_on_malformed_frames_and_wrong_alpn() {
 async fn ping_is_answered_and_unknown_frame_kind_is_refused() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let mut stream = dial_tls(&one, to, peer_framing::PROTOCOL).await;
     for kind in [peer_framing::PING, 4_000] {
@@ -379,7 +378,7 @@ async fn ping_is_answered_and_unknown_frame_kind_is_refused() {
 async fn ping_replies_are_empty() {
     use tokio::io::AsyncWriteExt;
     let peers = TestAuthority::new();
-    let (one, two) = (new_peer_credentials(1, &peers), new_peer_credentials(2, &peers));
+    let (one, two) = (new_test_peer(1, &peers), new_test_peer(2, &peers));
     let (to, _stop) = serve_echo(&two);
     let mut stream = dial_tls(&one, to, peer_framing::PROTOCOL).await;
     let req = Ask { call: 1, kind: peer_framing::PING, within_ms: 0, body: vec![7; 1 << 20].into() };

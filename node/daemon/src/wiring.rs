@@ -123,7 +123,7 @@ async fn run_node(
     crate::removal::check_not_removed(&config.node.data_dir)?;
     let clock = Arc::new(MachineClock);
     let tls = LiveTls::load(&config, clock.clone())?;
-    let identity = tls.credentials().identity;
+    let identity = tls.configs().identity;
     // If the file cannot be read, opening the folder says why.
     identity_file::check_key_matches(&config, &identity).unwrap_or(Ok(()))?;
     let sockets = Sockets::bind(&config)?;
@@ -416,7 +416,7 @@ fn spawn_peer_listener(
     stop: StopSignal,
 ) -> ListenerTask {
     let in_flight = InFlightLimit::with_per_key_max(PEER_REQUESTS_MAX, PEER_REQUESTS_PER_KEY_MAX, traffic.clone());
-    let (tls, domain, members) = (tls.clone(), tls.credentials().domain.clone(), node.clone());
+    let (tls, domain, members) = (tls.clone(), tls.configs().domain.clone(), node.clone());
     let listener_config = ListenerConfig {
         tls,
         port: ListenerKind::Peers,

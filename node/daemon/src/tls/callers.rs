@@ -1,7 +1,7 @@
 //! Verifies the certificates of callers. The authorities in `[tls.clients] ca` may issue any name. Those in `[tls.workloads]` count only
 //! for the workloads of their own trust domain, so that a mesh can never name an administrator, a custodian or a node.
 
-use super::files::{CredentialFileError, file_error, read_authorities, read_certificate_chain};
+use super::files::{KeyFileError, file_error, read_authorities, read_certificate_chain};
 use crate::config::DaemonConfig;
 use claviger_core::spiffe::WorkloadId;
 use claviger_host::x509::CertificateFields;
@@ -30,10 +30,7 @@ pub(super) struct CallerVerifier {
 impl CallerVerifier {
     /// # Errors
     /// A file cannot be used, or an authority of a mesh is also trusted for all names or for nodes.
-    pub(super) fn load(
-        config: &DaemonConfig,
-        provider: &Arc<CryptoProvider>,
-    ) -> Result<Arc<Self>, CredentialFileError> {
+    pub(super) fn load(config: &DaemonConfig, provider: &Arc<CryptoProvider>) -> Result<Arc<Self>, KeyFileError> {
         let build = |roots: Arc<RootCertStore>, file: &Path| {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
             verifier.map_err(|_| file_error(file, "holds no CA certificate that can be used"))
@@ -64,7 +61,7 @@ impl CallerVerifier {
 }
 
 /// rustls takes any certificate as a root. A pod's own certificate in place of the bundle would lock out all pods of the domain.
-fn check_holds_only_authorities(file: &Path) -> Result<(), CredentialFileError> {
+fn check_holds_only_authorities(file: &Path) -> Result<(), KeyFileError> {
     let is_authority =
         |der: &CertificateDer<'_>| CertificateFields::from_der(der).is_some_and(|one| one.is_authority());
     if read_certificate_chain(file)?.iter().all(is_authority) {
@@ -78,7 +75,7 @@ fn check_holds_only_authorities(file: &Path) -> Result<(), CredentialFileError> 
 
 /// Refuses a mesh's file if one of its authorities is in `trusted_file` too, or was issued by one there. The mesh could then issue any
 /// name, and its line in the configuration would only seem to limit it.
-fn check_not_trusted_for_more(file: &Path, trusted_file: &Path, section: &str) -> Result<(), CredentialFileError> {
+fn check_not_trusted_for_more(file: &Path, trusted_file: &Path, section: &str) -> Result<(), KeyFileError> {
     let (mesh, trusted) = (read_certificate_chain(file)?, read_certificate_chain(trusted_file)?);
     let trusted: Vec<_> = trusted.iter().filter_map(|der| CertificateFields::from_der(der)).collect();
     for authority in mesh.iter().filter_map(|der| CertificateFields::from_der(der)) {

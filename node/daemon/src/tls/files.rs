@@ -21,26 +21,26 @@ const PEM_BYTES_MAX: u64 = 1 << 20;
 
 /// A file that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CredentialFileError {
+pub struct KeyFileError {
     pub file: PathBuf,
     /// What is wrong with it, and what to do.
     pub message: String,
 }
 
-impl fmt::Display for CredentialFileError {
+impl fmt::Display for KeyFileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.file.display(), self.message)
     }
 }
 
-impl std::error::Error for CredentialFileError {}
+impl std::error::Error for KeyFileError {}
 
-pub(super) fn file_error(file: &Path, message: impl Into<String>) -> CredentialFileError {
-    CredentialFileError { file: file.to_owned(), message: message.into() }
+pub(super) fn file_error(file: &Path, message: impl Into<String>) -> KeyFileError {
+    KeyFileError { file: file.to_owned(), message: message.into() }
 }
 
 /// The authorities in a PEM file, at least one.
-pub(super) fn read_authorities(file: &Path) -> Result<Arc<RootCertStore>, CredentialFileError> {
+pub(super) fn read_authorities(file: &Path) -> Result<Arc<RootCertStore>, KeyFileError> {
     let mut store = RootCertStore::empty();
     for cert in read_certificate_chain(file)? {
         store.add(cert).map_err(|_| file_error(file, "holds a certificate that is not a CA certificate"))?;
@@ -49,7 +49,7 @@ pub(super) fn read_authorities(file: &Path) -> Result<Arc<RootCertStore>, Creden
 }
 
 /// When the first of the authorities in a PEM file expires.
-pub(super) fn read_earliest_expiry(file: &Path) -> Result<UnixMs, CredentialFileError> {
+pub(super) fn read_earliest_expiry(file: &Path) -> Result<UnixMs, KeyFileError> {
     let ends = read_certificate_chain(file)?
         .iter()
         .map(|cert| parse_leaf_certificate(cert).map(|cert_info| cert_info.expires_at))
@@ -59,7 +59,7 @@ pub(super) fn read_earliest_expiry(file: &Path) -> Result<UnixMs, CredentialFile
 }
 
 /// The certificates in a PEM file, leaf first, at least one.
-pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialFileError> {
+pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, KeyFileError> {
     match pem_file::parse_certificates(&read_checking_size_and_permissions(file, false)?) {
         Some(certs) if !certs.is_empty() => Ok(certs),
         Some(_) => Err(file_error(file, "holds no certificate; wanted PEM with BEGIN CERTIFICATE")),
@@ -68,7 +68,7 @@ pub(super) fn read_certificate_chain(file: &Path) -> Result<Vec<CertificateDer<'
 }
 
 /// The private key in a PEM file, which other users must not be able to read.
-pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, CredentialFileError> {
+pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, KeyFileError> {
     pem_file::parse_private_key(&read_checking_size_and_permissions(file, true)?)
         .map_err(|wanted| file_error(file, format!("holds no {wanted}; wanted PEM in PKCS #8")))
 }
@@ -77,7 +77,7 @@ pub(super) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Cr
 ///
 /// # Errors
 /// Names the file, never its contents.
-pub fn read_static_slot_key(file: &Path) -> Result<Secret32, CredentialFileError> {
+pub fn read_static_slot_key(file: &Path) -> Result<Secret32, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let mut key = Zeroizing::new([0; 32]);
     hex::decode_to_slice(text.trim_ascii_end(), key.as_mut())
@@ -89,14 +89,14 @@ pub fn read_static_slot_key(file: &Path) -> Result<Secret32, CredentialFileError
 ///
 /// # Errors
 /// Names the file, never its contents.
-pub fn read_pin(file: &Path) -> Result<SecretBytes, CredentialFileError> {
+pub fn read_pin(file: &Path) -> Result<SecretBytes, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let pin = text.trim_ascii_end();
     if pin.is_empty() { Err(file_error(file, "wanted a PIN")) } else { Ok(SecretBytes::from_vec(pin.to_vec())) }
 }
 
 /// A join ticket. It is a secret: other users must not be able to read the file.
-pub fn read_join_ticket(file: &Path, node: NodeId) -> Result<JoinTicket, CredentialFileError> {
+pub fn read_join_ticket(file: &Path, node: NodeId) -> Result<JoinTicket, KeyFileError> {
     let text = read_checking_size_and_permissions(file, true)?;
     let ticket = std::str::from_utf8(&text).ok().and_then(|text| JoinTicket::from_text(text).ok());
     let ticket = ticket.ok_or_else(|| {
@@ -112,7 +112,7 @@ pub fn read_join_ticket(file: &Path, node: NodeId) -> Result<JoinTicket, Credent
     }
 }
 
-fn read_checking_size_and_permissions(file: &Path, private: bool) -> Result<Zeroizing<Vec<u8>>, CredentialFileError> {
+fn read_checking_size_and_permissions(file: &Path, private: bool) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
     let refused = |e: std::io::Error| match e.kind() {
         std::io::ErrorKind::NotFound => file_error(file, "the file does not exist"),
         _ => file_error(file, format!("cannot be read: {e}")),

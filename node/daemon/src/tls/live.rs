@@ -1,7 +1,6 @@
-//! Credentials that are reloaded when their files change. If the files cannot be reloaded, the old credentials stay in
-//! use.
+//! TLS configs that are reloaded when their files change. If the files cannot be reloaded, the old configs stay in use.
 
-use super::{CredentialFileError, TlsCredentials};
+use super::{KeyFileError, TlsConfigs};
 use crate::config::DaemonConfig;
 use arc_swap::ArcSwap;
 use claviger_core::time::UnixMs;
@@ -24,7 +23,7 @@ use std::{
 const FILE_CHECK_MS: u64 = 5_000;
 
 pub struct LiveTls {
-    current: ArcSwap<TlsCredentials>,
+    current: ArcSwap<TlsConfigs>,
     generation: AtomicU64,
     config: DaemonConfig,
     clock: Arc<dyn Clock>,
@@ -36,19 +35,19 @@ impl LiveTls {
     /// Reads the files for the first time.
     ///
     /// # Errors
-    /// As [`TlsCredentials::load`].
-    pub fn load(config: &DaemonConfig, clock: Arc<dyn Clock>) -> Result<Arc<LiveTls>, CredentialFileError> {
-        let first = TlsCredentials::load(config, clock.now())?;
+    /// As [`TlsConfigs::load`].
+    pub fn load(config: &DaemonConfig, clock: Arc<dyn Clock>) -> Result<Arc<LiveTls>, KeyFileError> {
+        let first = TlsConfigs::load(config, clock.now())?;
         let (reload_failures, reload_failed) = (AtomicU64::new(0), AtomicBool::new(false));
         let (current, config) = (ArcSwap::from_pointee(first), config.clone());
         Ok(Arc::new(LiveTls { current, generation: AtomicU64::new(0), config, clock, reload_failures, reload_failed }))
     }
 
-    pub fn credentials(&self) -> Arc<TlsCredentials> {
+    pub fn configs(&self) -> Arc<TlsConfigs> {
         self.current.load_full()
     }
 
-    /// How often the credentials were replaced. Read it before [`LiveTls::credentials`], so that those are at least as
+    /// How often the TLS configs were replaced. Read it before [`LiveTls::configs`], so that those are at least as
     /// new.
     pub fn reload_generation(&self) -> u64 {
         self.generation.load(Acquire)
@@ -62,12 +61,12 @@ impl LiveTls {
         self.current.load().expiries.map(|(section, at)| (section, left(at)))
     }
 
-    /// Reads the files again. If that fails, the old credentials stay in use.
+    /// Reads the files again. If that fails, the old TLS configs stay in use.
     ///
     /// # Errors
-    /// As [`TlsCredentials::load`]; or the identity key has changed, which needs a change of the member list and is not
+    /// As [`TlsConfigs::load`]; or the identity key has changed, which needs a change of the member list and is not
     /// a renewal.
-    pub fn reload(&self) -> Result<(), CredentialFileError> {
+    pub fn reload(&self) -> Result<(), KeyFileError> {
         let read = self.load_and_swap_if_same_identity();
         self.reload_failed.store(read.is_err(), Relaxed);
         self.reload_failures.fetch_add(u64::from(read.is_err()), Relaxed);
@@ -79,12 +78,12 @@ impl LiveTls {
         (self.reload_failures.load(Relaxed), !self.reload_failed.load(Relaxed))
     }
 
-    fn load_and_swap_if_same_identity(&self) -> Result<(), CredentialFileError> {
-        let next = TlsCredentials::load(&self.config, self.clock.now())?;
+    fn load_and_swap_if_same_identity(&self) -> Result<(), KeyFileError> {
+        let next = TlsConfigs::load(&self.config, self.clock.now())?;
         if next.identity != self.current.load().identity {
             let message = "is for another key; a renewed certificate must keep the node's key. Put the old key back before this node \
                         stops (runbook renew-certificates)".to_owned();
-            return Err(CredentialFileError { file: self.config.tls_peers.cert.clone(), message });
+            return Err(KeyFileError { file: self.config.tls_peers.cert.clone(), message });
         }
         self.current.store(Arc::new(next));
         self.generation.fetch_add(1, Release);

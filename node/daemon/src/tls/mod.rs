@@ -1,9 +1,9 @@
-//! TLS 1.3 with certificates at both ends: reading files and certificates, verifying peers, and reloading credentials.
+//! TLS 1.3 with certificates at both ends: reading files and certificates, verifying peers, and reloading TLS configs.
 //!
 //! Sessions are never resumed: a resumed session would skip the check of the certificate.
 
 mod callers;
-mod credentials;
+mod configs;
 mod expiry_warnings;
 mod files;
 mod live;
@@ -16,9 +16,9 @@ pub(crate) mod test_certs;
 #[cfg(test)]
 mod tests;
 
-pub use credentials::{ListenerKind, TlsCredentials, read_identity_seed};
+pub use configs::{ListenerKind, TlsConfigs, read_identity_seed};
 pub use expiry_warnings::ExpiryWarnings;
-pub use files::{CredentialFileError, read_join_ticket, read_pin, read_static_slot_key};
+pub use files::{KeyFileError, read_join_ticket, read_pin, read_static_slot_key};
 pub use live::LiveTls;
 pub use proven_chain::ProvenChain;
 pub use verifier::parse_peer_certificate;

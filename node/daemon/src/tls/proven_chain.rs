@@ -11,7 +11,7 @@ pub struct ProvenChain {
     chain: Vec<CertificateDer<'static>>,
     tls: Arc<LiveTls>,
     port: ListenerKind,
-    /// The generation of the credentials that last accepted the chain.
+    /// The generation of the TLS configs that last accepted the chain.
     accepted_by: AtomicU64,
 }
 
@@ -28,7 +28,7 @@ impl ProvenChain {
         if self.accepted_by.load(Relaxed) == generation {
             return true;
         }
-        let accepted = self.tls.credentials().accepts_chain(self.port, &self.chain);
+        let accepted = self.tls.configs().accepts_chain(self.port, &self.chain);
         if accepted {
             self.accepted_by.store(generation, Relaxed);
         }

@@ -1,4 +1,4 @@
-//! Which certificates and files are refused, and that the old credentials then stay in use.
+//! Which certificates and files are refused, and that the old TLS configs then stay in use.
 
 use super::{
     test_certs::{CertificateSpec, IssuedCertificate, TestAuthority, set_up_node_folder, write_private_file},
@@ -84,7 +84,7 @@ fn refuses_bad_tls_files_and_names_the_file() {
     let (callers, peers) = (TestAuthority::new(), TestAuthority::new());
     let config = set_up_node_folder(folder.path(), 1, &callers, &peers);
     let at = |name: &str| folder.path().join(name);
-    let load = || TlsCredentials::load(&config, MachineClock.now()).map(|_| ()).map_err(|e| e.to_string());
+    let load = || TlsConfigs::load(&config, MachineClock.now()).map(|_| ()).map_err(|e| e.to_string());
     assert_eq!(load(), Ok(()));
     let refused = |name: &str, text: &str, expected: &str| {
         let good = fs::read_to_string(at(name)).unwrap();
@@ -134,19 +134,19 @@ fn a_keys_group_may_read_it_only_where_root_owns_the_file() {
 }
 
 #[test]
-fn a_bad_renewal_keeps_the_old_credentials_and_a_good_one_replaces_them() {
+fn a_bad_renewal_keeps_the_old_configs_and_a_good_one_replaces_them() {
     let folder = tempfile::tempdir().unwrap();
     let (callers, peers) = (TestAuthority::new(), TestAuthority::new());
     let config = set_up_node_folder(folder.path(), 1, &callers, &peers);
     let live = LiveTls::load(&config, Arc::new(MachineClock)).unwrap();
-    let first = live.credentials();
+    let first = live.configs();
     let left = live.seconds_until_expiry();
     assert!(left.iter().all(|(_, seconds)| *seconds > 86_400), "{left:?}");
     assert_eq!(left.map(|(place, _)| place), ["tls.clients", "tls.clients.ca", "tls.peers", "tls.peers.ca"]);
 
     write_private_file(&folder.path().join("server.pem"), "torn");
     assert!(live.reload().is_err());
-    assert!(Arc::ptr_eq(&live.credentials(), &first));
+    assert!(Arc::ptr_eq(&live.configs(), &first));
     let server = callers.issue_node_certificate(1);
     write_private_file(&folder.path().join("server.pem"), &server.cert);
     write_private_file(&folder.path().join("server.key"), &server.key);
@@ -157,7 +157,7 @@ fn a_bad_renewal_keeps_the_old_credentials_and_a_good_one_replaces_them() {
     write_private_file(&folder.path().join("peer.key"), &stranger.key);
     assert!(live.reload().unwrap_err().message.starts_with("is for another key"));
     assert_eq!(live.reload_failures_and_last_success(), (2, false));
-    assert!(Arc::ptr_eq(&live.credentials(), &first));
+    assert!(Arc::ptr_eq(&live.configs(), &first));
 
     let spec = CertificateSpec { uris: &["spiffe://acme.example/claviger/node/1"], ed25519: true, expired: false };
     let renewed = peers.issue_for_key(&spec, rcgen::KeyPair::from_pem(&old).unwrap());
@@ -165,18 +165,18 @@ fn a_bad_renewal_keeps_the_old_credentials_and_a_good_one_replaces_them() {
     write_private_file(&folder.path().join("peer.key"), &old);
     live.reload().unwrap();
     assert_eq!(live.reload_failures_and_last_success(), (2, true));
-    assert!(!Arc::ptr_eq(&live.credentials(), &first));
-    assert_eq!(live.credentials().identity, first.identity);
+    assert!(!Arc::ptr_eq(&live.configs(), &first));
+    assert_eq!(live.configs().identity, first.identity);
 }
 
 #[test]
 fn the_identity_seed_is_the_one_of_the_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let config = set_up_node_folder(folder.path(), 1, &TestAuthority::new(), &TestAuthority::new());
-    let seed = credentials::read_identity_seed(&config.tls_peers).unwrap();
+    let seed = configs::read_identity_seed(&config.tls_peers).unwrap();
     let key = ed25519_public_key(seed.expose());
-    assert_eq!(key, TlsCredentials::load(&config, MachineClock.now()).unwrap().identity.key.0);
-    let refused = credentials::read_identity_seed(&config.tls_clients).err().unwrap();
+    assert_eq!(key, TlsConfigs::load(&config, MachineClock.now()).unwrap().identity.key.0);
+    let refused = configs::read_identity_seed(&config.tls_clients).err().unwrap();
     assert!(refused.message.contains("Ed25519"), "{refused}");
 }
 
@@ -214,12 +214,12 @@ fn authority_of_a_mesh_counts_only_for_the_workloads_of_its_domain() {
     config.tls_workloads.insert("acme.example".into(), file.clone());
     let load_with = |pem: &str| {
         write_private_file(&file, pem);
-        TlsCredentials::load(&config, MachineClock.now())
+        TlsConfigs::load(&config, MachineClock.now())
     };
-    let credentials = load_with(&mesh.pem).unwrap();
+    let configs = load_with(&mesh.pem).unwrap();
     let accepts = |authority: &TestAuthority, uris: &[&str]| {
         let leaf = authority.issue(&CertificateSpec { uris, ed25519: false, expired: false });
-        credentials.accepts_chain(ListenerKind::Clients, &[leaf.der.into()])
+        configs.accepts_chain(ListenerKind::Clients, &[leaf.der.into()])
     };
     let (pod, root) = ("spiffe://acme.example/ns/shop/sa/api", "spiffe://acme.example/claviger/operator/root");
     assert!(accepts(&mesh, &[pod]) && accepts(&callers, &[pod]) && accepts(&callers, &[root]));

@@ -3,8 +3,7 @@
 use super::{
     callers::CallerVerifier,
     files::{
-        CredentialFileError, file_error, read_authorities, read_certificate_chain, read_earliest_expiry,
-        read_private_key,
+        KeyFileError, file_error, read_authorities, read_certificate_chain, read_earliest_expiry, read_private_key,
     },
     refusals::RefusalLoggingVerifier,
     verifier::{PeerVerifier, parse_node_identity, parse_peer_certificate},
@@ -41,7 +40,7 @@ pub enum ListenerKind {
 }
 
 /// All TLS settings, from one reading of the files.
-pub struct TlsCredentials {
+pub struct TlsConfigs {
     /// For the callers' listener.
     pub clients: Arc<ServerConfig>,
     pub kmip: Arc<ServerConfig>,
@@ -60,13 +59,13 @@ pub struct TlsCredentials {
     peers_verifier: Arc<dyn ClientCertVerifier>,
 }
 
-impl TlsCredentials {
+impl TlsConfigs {
     /// Reads and checks all files of a configuration.
     ///
     /// # Errors
     /// The first file that cannot be used: missing, readable by others, expired, key and certificate do not match, or
     /// not of this node.
-    pub fn load(config: &DaemonConfig, now: UnixMs) -> Result<TlsCredentials, CredentialFileError> {
+    pub fn load(config: &DaemonConfig, now: UnixMs) -> Result<TlsConfigs, KeyFileError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let clients = NodeCertificateAndKey::load(&config.tls_clients, now)?;
         let peers = NodeCertificateAndKey::load(&config.tls_peers, now)?;
@@ -86,7 +85,7 @@ impl TlsCredentials {
         let for_callers = |protocol, tls12| {
             clients.clone().into_server_config(&config.tls_clients, &provider, callers.clone(), protocol, tls12)
         };
-        Ok(TlsCredentials {
+        Ok(TlsConfigs {
             clients: for_callers(listen::HTTP2, false)?,
             kmip: for_callers(listen::NO_ALPN, config.protocols.kmip_tls12)?,
             transit: for_callers(listen::NO_ALPN, false)?,
@@ -130,7 +129,7 @@ impl TlsCredentials {
 ///
 /// # Errors
 /// The file is not an Ed25519 key in PKCS #8.
-pub fn read_identity_seed(files: &TlsFiles) -> Result<Secret32, CredentialFileError> {
+pub fn read_identity_seed(files: &TlsFiles) -> Result<Secret32, KeyFileError> {
     let seed = key_encoding::ed25519_seed_from_pkcs8(read_private_key(&files.key)?.secret_der());
     seed.ok_or_else(|| file_error(&files.key, "a node's key must be Ed25519, in PKCS #8"))
 }
@@ -143,7 +142,7 @@ struct NodeCertificateAndKey {
 }
 
 impl NodeCertificateAndKey {
-    fn load(files: &TlsFiles, now: UnixMs) -> Result<NodeCertificateAndKey, CredentialFileError> {
+    fn load(files: &TlsFiles, now: UnixMs) -> Result<NodeCertificateAndKey, KeyFileError> {
         let (chain, key) = (read_certificate_chain(&files.cert)?, read_private_key(&files.key)?);
         let cert_info = parse_leaf_certificate(&chain[0])
             .ok_or_else(|| file_error(&files.cert, "holds no certificate that can be read"))?;
@@ -162,11 +161,7 @@ impl NodeCertificateAndKey {
     }
 
     /// The certificate's trust domain. Refuses a certificate that names another node than the configuration.
-    fn check_node_id_and_get_trust_domain(
-        &self,
-        cert: &Path,
-        configured: NodeId,
-    ) -> Result<Segment, CredentialFileError> {
+    fn check_node_id_and_get_trust_domain(&self, cert: &Path, configured: NodeId) -> Result<Segment, KeyFileError> {
         let (domain, claims) = parse_node_identity(&self.cert_info).map_err(|error| file_error(cert, error))?;
         if claims == configured {
             return Ok(domain);
@@ -181,7 +176,7 @@ impl NodeCertificateAndKey {
         provider: &Arc<CryptoProvider>,
         domain: &Segment,
         now: UnixMs,
-    ) -> Result<Arc<PeerVerifier>, CredentialFileError> {
+    ) -> Result<Arc<PeerVerifier>, KeyFileError> {
         let verifier = PeerVerifier::new(read_authorities(&files.ca)?, provider.clone(), domain.clone());
         let verifier = verifier.map_err(|error| file_error(&files.ca, error))?;
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_millis(now.0));
@@ -200,7 +195,7 @@ impl NodeCertificateAndKey {
         verifier: Arc<dyn ClientCertVerifier>,
         protocol: &[u8],
         tls12: bool,
-    ) -> Result<Arc<ServerConfig>, CredentialFileError> {
+    ) -> Result<Arc<ServerConfig>, KeyFileError> {
         let versions: &[_] = if tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
         let builder = builder.map_err(|e| file_error(&files.cert, e.to_string()))?.with_client_cert_verifier(verifier);
@@ -217,7 +212,7 @@ impl NodeCertificateAndKey {
         files: &TlsFiles,
         provider: &Arc<CryptoProvider>,
         verifier: Arc<dyn ServerCertVerifier>,
-    ) -> Result<Arc<ClientConfig>, CredentialFileError> {
+    ) -> Result<Arc<ClientConfig>, KeyFileError> {
         let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|e| file_error(&files.cert, e.to_string()))?;
         // rustls calls every custom verifier `dangerous`. Ours checks more than the default one.
