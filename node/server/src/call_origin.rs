@@ -6,6 +6,7 @@ use claviger_core::name::KeyHash;
 use claviger_core::policy::{Caller, Unauthenticated};
 use claviger_core::time::UnixMs;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The header in which a caller names its request for the audit log.
 pub const REQUEST_ID_HEADER: &str = "x-request-id";
@@ -39,7 +40,10 @@ impl CallOrigin {
     }
 
     /// `header`: the value of [`REQUEST_ID_HEADER`]. An invalid one is left out, because proxies also set this header.
-    pub fn with_request_id(self, header: Option<&[u8]>) -> Self {
-        CallOrigin { request_id: header.and_then(AuditedRequestId::new), ..self }
+    pub fn with_request_id(self: &Arc<Self>, header: Option<&[u8]>) -> Arc<Self> {
+        match header.and_then(AuditedRequestId::new) {
+            None => self.clone(),
+            request_id => Arc::new(CallOrigin { request_id, ..CallOrigin::clone(self) }),
+        }
     }
 }

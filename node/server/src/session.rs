@@ -32,7 +32,7 @@ macro_rules! call {
 pub struct Session {
     pub service: Arc<Service>,
     pub connection: ClientConnection,
-    origin: CallOrigin,
+    origin: Arc<CallOrigin>,
     /// True once a call of this session has failed, which the service has recorded.
     has_failed_call: AtomicBool,
 }
@@ -68,7 +68,7 @@ impl Session {
     }
 
     pub fn caller(&self) -> Result<Caller, ServiceError> {
-        Ok(self.service.refuse_workload_below_teams_level(self.origin.clone()).caller?)
+        Ok(self.service.refuse_workload_below_teams_level(self.origin.clone()).caller.clone()?)
     }
 
     pub fn current_seal_state(&self) -> NodeSealState {

@@ -215,9 +215,19 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(GetAuditHead, AllowedStates::Open, READER),
 ];
 
+/// The rules by the number of their operation. Each call looks its rule up three times.
+static RULES_BY_NUMBER: [Option<&AccessRule>; 256] = {
+    let (mut rules, mut index) = ([None; 256], 0);
+    while index < MATRIX.len() {
+        rules[MATRIX[index].operation as usize] = Some(&MATRIX[index]);
+        index += 1;
+    }
+    rules
+};
+
 impl AccessRule {
     pub fn for_operation(operation: Operation) -> Option<&'static AccessRule> {
-        MATRIX.iter().find(|rule| rule.operation == operation)
+        *RULES_BY_NUMBER.get(operation as usize)?
     }
 
     /// Refuses a call that a node in this seal state does not answer. The `Authorizer` checks this before it waits for

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// The client of a connection, authenticated once. Its rights are checked for every request.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
-    origin: CallOrigin,
+    origin: Arc<CallOrigin>,
     send_tracker: Arc<SendTracker>,
 }
 
@@ -17,12 +17,12 @@ impl ClientConnection {
     /// `leaf_der`: the leaf certificate in DER whose key the client proved in the TLS handshake. None if the listener
     /// does not ask for certificates.
     pub fn from_certificate(leaf_der: Option<&[u8]>) -> Self {
-        ClientConnection { origin: CallOrigin::new(leaf_der, None), send_tracker: Arc::default() }
+        ClientConnection { origin: CallOrigin::new(leaf_der, None).into(), send_tracker: Arc::default() }
     }
 
     /// As [`ClientConnection::from_certificate`], with the client's address for the audit log.
     pub fn from_certificate_and_address(leaf_der: &[u8], address: IpAddr) -> Self {
-        ClientConnection { origin: CallOrigin::new(Some(leaf_der), Some(address)), send_tracker: Arc::default() }
+        ClientConnection { origin: CallOrigin::new(Some(leaf_der), Some(address)).into(), send_tracker: Arc::default() }
     }
 
     /// SHA-256 of the client's public key. All zeros for clients that are not authenticated.
@@ -36,8 +36,8 @@ impl ClientConnection {
     }
 
     /// The origin of a request on this connection, with the value of its header `x-request-id`.
-    pub(crate) fn origin_of_request(&self, request_id: Option<&[u8]>) -> CallOrigin {
-        self.origin.clone().with_request_id(request_id)
+    pub(crate) fn origin_of_request(&self, request_id: Option<&[u8]>) -> Arc<CallOrigin> {
+        self.origin.with_request_id(request_id)
     }
 }
 

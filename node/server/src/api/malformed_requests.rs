@@ -92,7 +92,7 @@ fn code_if_refused_by_tonic(headers: &HeaderMap) -> Option<Code> {
 struct RequestInfo {
     service: Arc<Service>,
     path: Uri,
-    origin: CallOrigin,
+    origin: Arc<CallOrigin>,
     too_long: &'static str,
 }
 

@@ -88,11 +88,11 @@ impl GrpcApi {
     }
 }
 
-fn origin_of_request(extensions: &Extensions, headers: &HeaderMap) -> CallOrigin {
+fn origin_of_request(extensions: &Extensions, headers: &HeaderMap) -> Arc<CallOrigin> {
     let request_id = headers.get(REQUEST_ID_HEADER).map(|id| id.as_bytes());
     match extensions.get::<ClientConnection>() {
         Some(connection) => connection.origin_of_request(request_id),
-        None => CallOrigin::new(None, None),
+        None => CallOrigin::new(None, None).into(),
     }
 }
 

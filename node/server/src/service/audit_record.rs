@@ -11,6 +11,7 @@ use claviger_core::name::{Digest, Identity, KeyHash, KeyName, RequestId, TxnId, 
 use claviger_core::policy::{Operation, Unauthenticated};
 use claviger_core::time::UnixMs;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The content of an audit record.
@@ -60,9 +61,9 @@ impl Service {
         reached
     }
 
-    pub(crate) fn refuse_workload_below_teams_level(&self, mut origin: CallOrigin) -> CallOrigin {
+    pub(crate) fn refuse_workload_below_teams_level(&self, mut origin: Arc<CallOrigin>) -> Arc<CallOrigin> {
         if origin.caller.as_ref().is_ok_and(|caller| caller.id().as_identity().is_none()) && !self.has_teams_level() {
-            origin.caller = Err(Unauthenticated::WorkloadNeedsUpgrade);
+            Arc::make_mut(&mut origin).caller = Err(Unauthenticated::WorkloadNeedsUpgrade);
         }
         origin
     }
@@ -122,7 +123,7 @@ impl Service {
     /// Records a request that was refused before it became a call of the service. `outcome` applies if its caller is authenticated.
     pub(crate) async fn audit_refused_request(
         &self,
-        origin: CallOrigin,
+        origin: Arc<CallOrigin>,
         operation: Option<Operation>,
         outcome: OutcomeCode,
     ) {

@@ -79,14 +79,14 @@ pub type ItemOutcome = Audited<Result<(PipelineOutput, u64), Error>>;
 /// Proof that this caller may open a pipeline.
 pub struct PipelinePermit {
     caller: Caller,
-    origin: CallOrigin,
+    origin: Arc<CallOrigin>,
 }
 
 /// An item that was received and waits to be computed.
 struct QueuedItem {
     id: u64,
     req: Box<PipelineRequest>,
-    ctx: Box<RequestContext>,
+    ctx: RequestContext,
     bytes: usize,
     /// How often it was computed already.
     attempts: usize,
@@ -119,7 +119,7 @@ struct PipelineStream<S> {
     service: Arc<Service>,
     caller: Caller,
     /// That of the call which opened the stream.
-    origin: CallOrigin,
+    origin: Arc<CallOrigin>,
     /// None once no more input is accepted.
     items: Option<Pin<Box<S>>>,
     /// Groups that arrived while others were under way. One read view serves them all once those are answered.
@@ -426,7 +426,7 @@ where
         arrived_at: Duration,
     ) -> (ReadOptions, QueuedItem) {
         let RequestSummary { operation, keys, bytes, read } = req.summary(&self.service);
-        let ctx = Box::new(self.service.begin_stream_item_request(&self.origin, operation, arrived_at));
+        let ctx = self.service.begin_stream_item_request(&self.origin, operation, arrived_at);
         ctx.set_audited_key_use(keys);
         (read, QueuedItem { id, req, ctx, bytes, attempts })
     }

@@ -37,8 +37,9 @@ const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 pub struct RequestContext {
     pub(super) service: Arc<Service>,
     operation: Operation,
-    origin: CallOrigin,
-    state: Mutex<RequestState>,
+    origin: Arc<CallOrigin>,
+    /// Boxed: each future that the request is moved into holds a copy of this struct.
+    state: Box<Mutex<RequestState>>,
     /// When the request arrived, in boottime. None if the caller decides how long it takes.
     arrived_at: Option<Duration>,
     /// When it must be answered. None if the caller sent no deadline.
@@ -109,7 +110,7 @@ impl<T> Audited<T> {
 /// One of several requests that were computed together.
 pub(crate) struct PendingResponse<T> {
     /// Its audit record is written by [`RequestContext::audit_batch`].
-    pub ctx: Box<RequestContext>,
+    pub ctx: RequestContext,
     pub answer: Result<T, Error>,
 }
 
@@ -144,7 +145,7 @@ impl Service {
         leaf_der: Option<&[u8]>,
         operation: Operation,
     ) -> RequestContext {
-        self.begin_request(CallOrigin::new(leaf_der, None), operation)
+        self.begin_request(CallOrigin::new(leaf_der, None).into(), operation)
     }
 
     /// As [`Service::begin_request_for_certificate`], with the caller's address for the audit log.
@@ -154,13 +155,13 @@ impl Service {
         address: IpAddr,
         operation: Operation,
     ) -> RequestContext {
-        self.begin_request(CallOrigin::new(leaf_der, Some(address)), operation)
+        self.begin_request(CallOrigin::new(leaf_der, Some(address)).into(), operation)
     }
 
     /// Begins a request that arrived over a stream, for the caller that opened the stream.
     pub(crate) fn begin_stream_item_request(
         self: &Arc<Self>,
-        origin: &CallOrigin,
+        origin: &Arc<CallOrigin>,
         operation: Operation,
         arrived_at: Duration,
     ) -> RequestContext {
@@ -168,7 +169,7 @@ impl Service {
     }
 
     /// Begins a request, also of a caller that could not be authenticated.
-    pub(crate) fn begin_request(self: &Arc<Self>, origin: CallOrigin, operation: Operation) -> RequestContext {
+    pub(crate) fn begin_request(self: &Arc<Self>, origin: Arc<CallOrigin>, operation: Operation) -> RequestContext {
         let origin = self.refuse_workload_below_teams_level(origin);
         RequestContext::new(self.clone(), origin, operation, Some(self.boottime()))
     }
@@ -180,8 +181,8 @@ impl Service {
 }
 
 impl RequestContext {
-    fn new(service: Arc<Service>, origin: CallOrigin, operation: Operation, arrived_at: Option<Duration>) -> Self {
-        let state = Mutex::default();
+    fn new(service: Arc<Service>, origin: Arc<CallOrigin>, operation: Operation, arrived_at: Option<Duration>) -> Self {
+        let state = Box::default();
         RequestContext {
             service,
             operation,
@@ -276,7 +277,7 @@ impl RequestContext {
         self.origin.caller.as_ref().map_err(|error| Error::Unauthenticated(*error))
     }
 
-    pub(super) fn origin(&self) -> &CallOrigin {
+    pub(super) fn origin(&self) -> &Arc<CallOrigin> {
         &self.origin
     }
 
@@ -510,7 +511,7 @@ impl Drop for RequestContext {
         if let Some(handover) = self.state.get_mut().handover.take() {
             let mut moved =
                 RequestContext::new(self.service.clone(), self.origin.clone(), self.operation, self.arrived_at);
-            *moved.state.get_mut() = std::mem::take(self.state.get_mut());
+            std::mem::swap(&mut moved.state, &mut self.state);
             // If the task is gone, the moved request is dropped here, and recorded as below.
             drop(handover.send(moved));
         } else {

@@ -28,6 +28,8 @@ impl RequestContext {
         let broke_off = outcome != OutcomeCode::Ok && state.chunks_sent > 0;
         let own = if broke_off { 1 } else { state.chunks_sent.max(1) };
         let mut records = self.build_item_records(&state, outcome);
+        // A first push would make room for four records, and the allocator wipes all that is freed.
+        records.reserve_exact(1);
         if broke_off {
             let sent_chunks = AuditRecordFields { proposed: None, ..self.audit_fields(&state, OutcomeCode::Ok) };
             records.push(AuditRecord { count: state.chunks_sent, ..self.service.build_audit_record(&sent_chunks) });
@@ -40,7 +42,9 @@ impl RequestContext {
                 record.count,
             );
         }
-        records.splice(0..0, self.build_detail_records(&state, outcome));
+        if state.details.len() > 1 {
+            records.splice(0..0, self.build_detail_records(&state, outcome));
+        }
         records
     }
 
