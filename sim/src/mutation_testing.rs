@@ -26,7 +26,9 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::ReadWithoutBarrier | Mutant::ReliesNotCompared => Invariant::Linearizable,
         Mutant::DecideWithoutCancel | Mutant::RequestForgotten => Invariant::AtMostOnce,
         Mutant::VersionReused | Mutant::NewVersionSigns => Invariant::UniqueVersions,
-        Mutant::RightsSeenOnce | Mutant::AnswerGrownOld | Mutant::PatternNotWatched => Invariant::Revocation,
+        Mutant::RightsSeenOnce | Mutant::AnswerGrownOld | Mutant::PatternNotWatched | Mutant::CredentialNotWatched => {
+            Invariant::Revocation
+        }
         Mutant::GrantTenantNotChecked => Invariant::Tenants,
         Mutant::RevisionNotAwaited | Mutant::TimeGoesBack => Invariant::MonotonicTime,
         Mutant::SealedStillAnswers | Mutant::SealAllForgotten => Invariant::Sealed,

@@ -40,6 +40,8 @@ pub const APPROVABLE_OPERATIONS: &[Operation] = &[
     Operation::ExportKeyVersion,
     Operation::UpdateTenant,
     Operation::AddGrants,
+    Operation::CreateCredential,
+    Operation::SetIssuer,
 ];
 
 /// Calls that need approval in a new cluster unless its init request says otherwise. A joining node and an HSM with a new slot
@@ -73,6 +75,18 @@ impl ApprovalPolicy {
         ApprovalPolicy::new(threshold.min(others), DEFAULT_OPERATIONS.into())
     }
 
+    /// This policy, and approvals for new credentials and issuers. With one of those, an administrator could use keys without the
+    /// help of a certificate authority. An empty policy stays empty: its founders chose that no call waits.
+    pub fn with_credential_operations(mut self) -> ApprovalPolicy {
+        if self.operations.is_empty() {
+            return self;
+        }
+        self.operations.extend([Operation::CreateCredential, Operation::SetIssuer]);
+        self.operations.sort_unstable();
+        self.operations.dedup();
+        self
+    }
+
     /// Refuses a policy that requires more approvals than the share threshold, or more than there are custodians
     /// besides the requester, whose own approval does not count.
     pub fn check_satisfiable(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
@@ -85,7 +99,7 @@ impl ApprovalPolicy {
     /// levels yet.
     pub fn check_for_new_cluster(&self, threshold: u8, custodians: usize) -> Result<(), InvalidRequest> {
         if self.operations.iter().any(|operation| operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE) {
-            let wanted = "no call on key versions, imports, tenants or grants in the first policy: add them with `claviger approval policy`";
+            let wanted = "no call on key versions, imports, tenants, grants or credentials in the first policy: add them with `claviger approval policy`";
             return Err(InvalidRequest::BadRequest(wanted));
         }
         self.check_satisfiable(threshold, custodians)
@@ -108,6 +122,8 @@ impl ApprovalPolicy {
         let implied_by = match operation {
             Operation::EnableKeyVersion => Operation::EnableKey,
             Operation::ImportKey | Operation::AddSecurityKey => Operation::SetRole,
+            // A credential has the rights of its identity.
+            Operation::CreateCredential | Operation::SetIssuer => Operation::SetRole,
             Operation::RemoveSecurityKey => Operation::DeleteRole,
             other => other,
         };
@@ -296,6 +312,14 @@ mod tests {
                     && !new_policy(1, &[EnableKey]).requires_approval(call)
             );
         }
+    }
+
+    #[test]
+    fn credentials_join_every_policy_but_an_empty_one() {
+        let extended = |operations| new_policy(2, operations).with_credential_operations();
+        assert_eq!(extended(&[AddSlot]), new_policy(2, &[AddSlot, Operation::CreateCredential, Operation::SetIssuer]));
+        assert_eq!(extended(&[]), new_policy(2, &[]));
+        assert!(new_policy(1, &[SetRole, DeleteRole]).requires_approval(Operation::CreateCredential));
     }
 
     #[test]

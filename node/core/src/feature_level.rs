@@ -29,6 +29,8 @@ impl FeatureLevel {
     pub const RESTORABLE_OBJECTS: FeatureLevel = FeatureLevel(7);
     /// Workloads, patterns, prefixes of key names, tenant administrators, former names, and the details of audit records.
     pub const TEAMS: FeatureLevel = FeatureLevel(7);
+    /// Credentials and issuers.
+    pub const CREDENTIALS: FeatureLevel = FeatureLevel(7);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(7);
 

@@ -11,6 +11,7 @@ use crate::ciphertext::{
 };
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Reader};
+use crate::credential::{CredentialId, CredentialRecord, CredentialUse, Issuers};
 use crate::crypto::SigningKey;
 use crate::custody::ceremony::{CeremonyKey, SignedCeremonyKey};
 use crate::custody::key_slot::KeySlot;
@@ -77,6 +78,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "spiffe://acme.example/ns/shop/sa/api",
         "spiffe://acme.example/ns/shop/*",
         "tenants/acme/keys/orders-*",
+        "CLAVABCDEFGHIJKLMN27",
         SHARE_FILE,
     ];
     let values = [sample_audit_record().to_bytes(), sample_txn().to_bytes(), sample_key_record().to_bytes()];
@@ -257,6 +259,7 @@ fn fuzz_grantees(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     assert_prints_as_same_text::<SpiffeId>(text);
     assert_prints_as_same_text::<Grantee>(text);
+    assert_prints_as_same_text::<CredentialId>(text);
     if let Ok(grant) = KeyGrant::parse(text, UseSet::from_encrypt_decrypt(true, false)) {
         assert!(subject::for_grant_scope(&grant) == text, "a resource has two forms");
     }
@@ -286,6 +289,9 @@ fn fuzz_records(bytes: &[u8]) {
     assert_reencodes_to_same_bytes::<GrantRecord>(bytes);
     assert_reencodes_to_same_bytes::<DeniedRecord>(bytes);
     assert_reencodes_to_same_bytes::<FormerName>(bytes);
+    assert_reencodes_to_same_bytes::<CredentialRecord>(bytes);
+    assert_reencodes_to_same_bytes::<CredentialUse>(bytes);
+    assert_reencodes_to_same_bytes::<Issuers>(bytes);
     assert_reencodes_to_same_bytes::<TicketRecord>(bytes);
     assert_reencodes_to_same_bytes::<RoleCursor>(bytes);
     assert_reencodes_to_same_bytes::<AuditRecord>(bytes);

@@ -3,6 +3,7 @@
 
 use crate::cluster_config::{ClusterConfig, SignedConfig};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::credential::CredentialId;
 use crate::crypto::{SigningKey, hmac_sha256, sign_batch, sign_config};
 use crate::custody::key_slot::{RootKey, SLOTS_MAX};
 use crate::drbg::{Drbg, Fresh};
@@ -251,6 +252,26 @@ impl Keyring {
     pub fn former_name_record_key(&self, text: &str) -> RecordKey {
         let ctx = record_tag_context_without_tenant(Table::FormerName).len_prefixed(text.as_bytes());
         self.derive_record_key(Table::FormerName, &ctx)
+    }
+
+    pub fn credential_record_key(&self, id: &CredentialId) -> RecordKey {
+        self.derive_record_key(
+            Table::Credential,
+            &record_tag_context_without_tenant(Table::Credential).fixed_width(&id.0),
+        )
+    }
+
+    pub fn credential_use_record_key(&self, id: &CredentialId) -> RecordKey {
+        let ctx = record_tag_context_without_tenant(Table::CredentialUse).fixed_width(&id.0);
+        self.derive_record_key(Table::CredentialUse, &ctx)
+    }
+
+    /// The id of a subject's credential follows from the subject, so that one read finds it.
+    pub fn credential_id_of_subject(&self, issuer: &Segment, value: &str) -> CredentialId {
+        let ctx = record_tag_context_without_tenant(Table::Credential)
+            .len_prefixed(issuer.as_str().as_bytes())
+            .fixed_width(&crate::crypto::sha256(&[value.as_bytes()]).0);
+        CredentialId(*self.hmac_with_index_key(label::RECORD_TAG, &ctx).first_chunk().expect("part of an HMAC"))
     }
 
     /// The record key of the outcome of a caller's request.

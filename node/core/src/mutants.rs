@@ -129,6 +129,8 @@ mutants! {
     TimeGoesBack "time-goes-back";
     /// Cached rights do not depend on the records of patterns.
     PatternNotWatched "pattern-not-watched";
+    /// A call does not check that the credential which authenticated it still exists.
+    CredentialNotWatched "credential-not-watched";
     /// `AddGrants` accepts grants of another tenant than the one that it was authorized for.
     GrantTenantNotChecked "grant-tenant-not-checked";
     /// A policy that lists `SetRole` lets `AddGrants` through.

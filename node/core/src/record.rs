@@ -61,10 +61,16 @@ pub enum Table {
     RestorableObject = 136,
     /// Names that no other record holds any more, but audit records may, by their text.
     FormerName = 137,
+    /// Access keys and subjects, by id.
+    Credential = 138,
+    /// The issuers of JWTs: one record.
+    Issuers = 139,
+    /// The day on which a credential was last used, by its id.
+    CredentialUse = 140,
 }
 
 impl Table {
-    const ALL: [Table; 25] = [
+    const ALL: [Table; 28] = [
         Table::ClusterConfig,
         Table::Slot,
         Table::MemberList,
@@ -90,6 +96,9 @@ impl Table {
         Table::PendingApproval,
         Table::RestorableObject,
         Table::FormerName,
+        Table::Credential,
+        Table::Issuers,
+        Table::CredentialUse,
     ];
 
     /// True if tags and values of this table are secret.

@@ -30,7 +30,7 @@ const HEALTH_EVERY: Duration = Duration::from_millis(200);
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 /// How often a node with a static slot checks whether its state is confirmed.
 const STATIC_UNSEAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often first uses of keys are stored, and how many in one transaction.
+/// How often first uses of keys and credentials are stored, and how many in one transaction.
 const STORE_USES_EVERY: Duration = Duration::from_secs(1);
 const USES_PER_TRANSACTION: usize = 128;
 /// Requests that are checked at once, and the pause between such steps. A transaction deletes less than twice as many.
@@ -53,7 +53,7 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     spawn_detached(maintain_barrier_terms_loop(Arc::downgrade(unsealer)));
     spawn_detached(raise_feature_level_loop(Arc::downgrade(&unsealer.membership)));
     spawn_detached(crate::key_schedule::rotate_and_destroy_due_keys_loop(Arc::downgrade(service)));
-    spawn_detached(store_key_last_use_loop(Arc::downgrade(service)));
+    spawn_detached(store_last_use_loop(Arc::downgrade(service)));
     spawn_detached(watch_clock_and_cluster_time_loop(Arc::downgrade(service)));
     spawn_detached(join_cluster_if_ticket_given(unsealer.membership.clone()));
 }
@@ -121,12 +121,15 @@ async fn raise_feature_level_loop(membership: Weak<Membership>) {
     }
 }
 
-async fn store_key_last_use_loop(service: Weak<Service>) {
+async fn store_last_use_loop(service: Weak<Service>) {
     loop {
         runtime::sleep(STORE_USES_EVERY).await;
         let Some(service) = service.upgrade() else { return };
         // After an error the uses stay in the cache, for the next round.
         while service.store_batch_of_key_uses().await == Ok(true) {
+            runtime::yield_now().await;
+        }
+        while service.store_batch_of_credential_uses().await == Ok(true) {
             runtime::yield_now().await;
         }
     }

@@ -1,5 +1,6 @@
 //! Who sent a request, and from where. Kept apart from [`Caller`], which the cache of rights compares.
 
+use crate::authenticator::VerifiedToken;
 use crate::authorizer::parse_leaf_certificate;
 use claviger_core::audit::AuditedRequestId;
 use claviger_core::name::KeyHash;
@@ -17,6 +18,8 @@ pub(crate) struct CallOrigin {
     /// Also set if the certificate's name is refused.
     pub key_hash: Option<KeyHash>,
     pub certificate_end: Option<UnixMs>,
+    /// None for a caller with a certificate.
+    pub token: Option<VerifiedToken>,
     pub address: Option<IpAddr>,
     pub request_id: Option<AuditedRequestId>,
 }
@@ -33,6 +36,7 @@ impl CallOrigin {
             },
             key_hash: leaf.as_ref().map(|leaf| leaf.key_hash),
             certificate_end: leaf.map(|leaf| leaf.expires_at),
+            token: None,
             // A listener on `[::]` sees an IPv4 client as `::ffff:a.b.c.d`.
             address: address.map(|address| address.to_canonical()),
             request_id: None,

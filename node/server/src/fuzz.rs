@@ -1,6 +1,7 @@
 //! Fuzz targets for callers' requests and peers' messages. The test below runs them over seeds and mutants; `make fuzz` searches further.
 
 use crate::api::fuzz::{fuzz_batches_and_streams, fuzz_unary_requests};
+use crate::authenticator::fuzz::{fuzz_key_set, fuzz_token, token_seeds};
 use claviger_proto::peer::v1 as peer;
 use claviger_proto::v1;
 use prost::Message;
@@ -14,6 +15,8 @@ pub const TARGETS: &[Target] = &[
     ("items", fuzz_batches_and_streams),
     ("seal-frames", fuzz_peer_seal_messages),
     ("audit-cursor", crate::audit::fuzz_cursor),
+    ("token", fuzz_token),
+    ("key-set", fuzz_key_set),
 ];
 
 const KEY: &str = "tenants/acme/keys/backup";
@@ -65,7 +68,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let decrypt_frame = |part| v1::DecryptStreamRequest { part: Some(part) };
     let joins = v1::CreateJoinTicketRequest { node: 4, good_for_seconds: 60, request_id: vec![9; 16].into() };
     let hello = peer::RootRequest { step: Some(peer::root_request::Step::Hello(peer::Hello::default())) };
-    vec![
+    let messages = [
         encrypt.encode_to_vec(),
         decrypt.encode_to_vec(),
         batch.encode_to_vec(),
@@ -83,7 +86,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         joins.encode_to_vec(),
         crate::audit::cursor_seed(),
         hello.encode_to_vec(),
-    ]
+    ];
+    token_seeds().into_iter().chain(messages).collect()
 }
 
 fn assert_round_trips<M: Message + Default + PartialEq>(bytes: &[u8]) {
@@ -115,7 +119,7 @@ mod tests {
     #[test]
     fn every_seed_decodes() {
         let seeds = seeds();
-        let [callers @ .., _cursor, peers] = &seeds[..] else { panic!("too few seeds") };
+        let [callers @ .., _cursor, peers] = &seeds[token_seeds().len()..] else { panic!("too few seeds") };
         assert!(callers.iter().all(|seed| crate::api::fuzz::parses_as_a_seeded_request_kind(seed)));
         assert!(peer::RootRequest::decode(&peers[..]).unwrap().step.is_some());
     }

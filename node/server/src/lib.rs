@@ -1,9 +1,10 @@
 //! claviger-server: the node. `api` translates gRPC; `service` authorises, acts and records; `unsealer` opens and seals the node; `seal`
-//! holds what the root key decrypts; `key_cache` holds the keys in use; `key_schedule` rotates and destroys those that are due; `audit` is the audit log; `authorizer` decides what a caller may
+//! holds what the root key decrypts; `key_cache` holds the keys in use; `key_schedule` rotates and destroys those that are due; `audit` is the audit log; `authenticator` checks tokens; `authorizer` decides what a caller may
 //! do; `membership` changes the members; `peers` answers other nodes. [`Node::start`] connects them.
 
 mod api;
 mod audit;
+mod authenticator;
 mod authorizer;
 mod background;
 mod call_origin;
@@ -28,6 +29,7 @@ pub use api::{ClientConnection, REQUEST_STREAMS, RESPONSE_STREAMS, SendGuard, Se
 pub use audit::{
     AuditBatch, AuditCursor, AuditFeed, AuditLogFailed, AuditManager, NamedRecord, ReadAuditRequest, ReadStart,
 };
+pub use authenticator::PresentedCredential;
 pub use authorizer::{LeafCertificate, parse_leaf_certificate};
 pub use call_origin::REQUEST_ID_HEADER;
 pub use key_cache::{

@@ -238,6 +238,11 @@ impl Node {
         api::build_routes(&self.unsealer, &self.health, self.service.config.reflection)
     }
 
+    /// The gRPC services for callers with tokens.
+    pub fn routes_for_tokens(&self) -> Routes {
+        api::build_routes_for_tokens(&self.unsealer, &self.health)
+    }
+
     /// For callers inside the process.
     pub fn service(&self) -> &Arc<Service> {
         &self.service
@@ -301,7 +306,7 @@ impl Node {
         self.service.ledger.is_retired_key(key)
     }
 
-    /// True if the caller's certificate is denied: its connections must be closed.
+    /// True if the caller's certificate or credential is denied: its connections must be closed.
     pub fn is_certificate_denied(&self, caller: &ClientConnection) -> bool {
         let denied = DeniedRecord::record_key(&KeyHash(caller.key_hash().0));
         self.service.ledger.view().record(&denied).is_some()
@@ -325,6 +330,7 @@ impl Node {
             .metrics
             .uses_waiting
             .set(service.seal.unsealed_keys().map_or(0, |opened| opened.key_cache.unstored_use_count() as i64));
+        service.metrics.credentials.update(&service.sample_credential_metrics().unwrap_or_default(), clock.now());
         service.metrics.encode_text(&NodeMetricsSample {
             ledger: service.ledger.metrics(),
             open: service.seal.is_open(),

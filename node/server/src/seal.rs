@@ -3,6 +3,7 @@
 //! Must not contain: rights (authorizer), key states (core), anything about callers' requests.
 
 use crate::audit::TagCache;
+use crate::authenticator::CredentialCache;
 use crate::key_cache::KeyCache;
 use crate::unsealer::{MISSED_ROOT_RETRY_WINDOW, run_known_answer_tests};
 use claviger_core::cluster_config::ClusterConfig;
@@ -35,6 +36,7 @@ pub struct UnsealedKeys {
     pub wrapping_keys: WrappingKeys,
     /// Recently used keys.
     pub key_cache: KeyCache,
+    pub(crate) credentials: CredentialCache,
     /// The tags that replace names in the audit log.
     pub(crate) tags: TagCache,
     pub lineage: Lineage,
@@ -74,6 +76,7 @@ impl UnsealedKeys {
             keyring,
             wrapping_keys,
             key_cache: KeyCache::default(),
+            credentials: CredentialCache::default(),
             tags: TagCache::default(),
             lineage,
             seal_epoch,

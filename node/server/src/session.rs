@@ -6,6 +6,7 @@ use crate::call_origin::CallOrigin;
 use crate::service::{RequestContext, Service};
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::Error;
+use claviger_core::name::Segment;
 use claviger_core::policy::{Caller, NodeSealState, Operation};
 use claviger_core::time::UnixMs;
 use std::sync::Arc;
@@ -69,6 +70,12 @@ impl Session {
 
     pub fn caller(&self) -> Result<Caller, ServiceError> {
         Ok(self.service.refuse_workload_below_teams_level(self.origin.clone()).caller.clone()?)
+    }
+
+    /// The tenants in which the caller has any right, by this node's own records. This authorizes nothing.
+    pub fn tenants_in_grants(&self) -> Result<Vec<Segment>, ServiceError> {
+        let (view, opened) = (self.service.ledger.view(), self.service.seal.unsealed_keys()?);
+        Ok(self.service.authorizer.rights_of(&self.caller()?, &view, Some(&opened))?.tenants_in_grants())
     }
 
     pub fn current_seal_state(&self) -> NodeSealState {

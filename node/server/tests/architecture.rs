@@ -48,6 +48,8 @@ fn only_listed_files_expose_secrets() {
         "node/server/src/api/convert/crypto.rs",
         // Data keys and message keys, which their callers asked for.
         "node/server/src/api/convert/data_keys.rs",
+        // A new access key and a login token, for their holders.
+        "node/server/src/api/convert/credentials.rs",
         // A shared secret is sent to its caller.
         "node/server/src/api/convert/signatures.rs",
         // Exported objects and plaintexts, in each protocol.
@@ -56,7 +58,10 @@ fn only_listed_files_expose_secrets() {
         "node/kmip/src/managed_object.rs",
         "node/transit/src/crypto.rs",
         "node/transit/src/random.rs",
+        "node/transit/src/tokens.rs",
         "node/google/src/crypto.rs",
+        "node/aws/src/crypto.rs",
+        "node/aws/src/sts.rs",
         // The static key is taken from the configuration to the key slot.
         "node/server/src/node.rs",
         // What an HSM encrypts and decrypts, and its PIN.
@@ -109,7 +114,8 @@ fn only_the_ledger_names_openraft() {
 #[test]
 fn rpc_handlers_have_no_branches_or_loops() {
     for pattern in [" if ", " match ", " for ", " while ", "loop {"] {
-        for module in ["audit", "cluster", "crypto", "keys", "objects", "roles", "seal", "security_keys"] {
+        for module in ["audit", "cluster", "credentials", "crypto", "keys", "objects", "roles", "seal", "security_keys"]
+        {
             let path = format!("node/server/src/api/{module}.rs");
             let hits: Vec<_> = find_forbidden_uses(&["node/server/src/api"], pattern, &[])
                 .into_iter()

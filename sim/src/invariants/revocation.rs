@@ -273,7 +273,7 @@ mod tests {
         run_with_empty_violations(|violations| {
             let checker = RevocationChecker::new(violations.clone());
             checker.check_no_use_after_revocation(history, changes);
-            let sum = checker.check_counts_per_case().iter().sum();
+            let sum: u64 = checker.check_counts_per_case().iter().sum();
             assert_eq!(violations.check_counts().get(&Invariant::Revocation).copied().unwrap_or(0), sum);
             (violations.to_vec().len(), checker.check_counts_per_case())
         })

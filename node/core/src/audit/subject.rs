@@ -1,6 +1,7 @@
 //! Texts for the subjects of audit records other than keys. An audit record has only the tag of the text. Never change
 //! these texts: a search in old logs looks for their tags.
 
+use crate::credential::CredentialId;
 use crate::decide::{CallerRoles, UpdateKeyRequest, UpdateTenantRequest};
 use crate::key::{DAY_MS, VERSIONS_MAX};
 use crate::name::{KeyHash, KeyName, NodeId, Segment};
@@ -30,6 +31,14 @@ pub fn for_node(node: NodeId) -> String {
 /// All certificates with that public key.
 pub fn for_certificate(key: &KeyHash) -> String {
     format!("certificate {key}")
+}
+
+pub fn for_credential(id: &CredentialId) -> String {
+    format!("credential {id}")
+}
+
+pub fn for_issuer(name: &Segment) -> String {
+    format!("issuer {name}")
 }
 
 /// One version of a key, or all of them.

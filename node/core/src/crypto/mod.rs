@@ -5,6 +5,7 @@
 
 mod aws_lc;
 pub mod jose;
+pub mod jws;
 pub mod key_encoding;
 pub mod key_wrap;
 pub mod private;
@@ -26,6 +27,7 @@ pub use signing::{
 use crate::name::Digest;
 use crate::secret::{Secret32, SecretBytes};
 use subtle::ConstantTimeEq;
+use zeroize::Zeroizing;
 
 pub const NONCE_BYTES: usize = 12;
 pub const TAG_BYTES: usize = 16;
@@ -67,6 +69,13 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
 /// HMAC-SHA256 over the concatenated parts.
 pub fn hmac_sha256(key: &Secret32, parts: &[&[u8]]) -> [u8; 32] {
     (DEFAULT.hmac_sha256)(key.expose(), parts)
+}
+
+/// As [`hmac_sha256`], for protocols whose keys are texts.
+pub(crate) fn hmac_sha256_with_any_key(key: &[u8], parts: &[&[u8]]) -> Zeroizing<[u8; 32]> {
+    let mut context = aws_lc_rs::hmac::Context::with_key(&aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, key));
+    parts.iter().for_each(|part| context.update(part));
+    Zeroizing::new(context.sign().as_ref().try_into().expect("a SHA-256 has 32 bytes"))
 }
 
 /// HKDF-Expand-SHA256. The key must be 32 uniform bytes.

@@ -516,7 +516,7 @@ fn read_all_approvals(txn_ctx: &TxnContext<'_>) -> Result<Vec<(RecordKey, Approv
         .collect()
 }
 
-fn read_approval_policy(txn_ctx: &TxnContext<'_>) -> Result<Option<ApprovalPolicy>, InternalError> {
+pub(super) fn read_approval_policy(txn_ctx: &TxnContext<'_>) -> Result<Option<ApprovalPolicy>, InternalError> {
     Ok(read_clear(txn_ctx.view, &POLICY_KEY())?.map(|(policy, _): (_, Version)| policy))
 }
 

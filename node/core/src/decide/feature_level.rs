@@ -1,6 +1,7 @@
 //! Raises the feature level of the cluster, once all members read the next one.
 
 use super::TxnContext;
+use super::approvals::{POLICY_KEY, read_approval_policy};
 use super::draft::build_background_txn;
 use super::members::read_member_list;
 use crate::codec::Canonical;
@@ -12,6 +13,8 @@ use crate::txn::{Precondition, Put, Txn};
 
 /// Raises the level to `to`, which every member in the member list of `member_list_epoch` supports. None if the cluster
 /// has that level already, or if the member list has changed: a new member may not support it.
+///
+/// With the level of credentials, an approval policy also begins to cover those.
 pub fn raise_feature_level(
     txn_ctx: &TxnContext<'_>,
     to: FeatureLevel,
@@ -22,9 +25,14 @@ pub fn raise_feature_level(
         return Ok(None);
     }
     let members = RecordKey::singleton(Table::MemberList);
-    let preconditions = vec![Precondition::Exact(members, txn_ctx.view.version(&members))];
-    let put = Put { key: FeatureLevel::record_key(), value: to.to_bytes() };
-    Ok(Some(build_background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg)))
+    let mut preconditions = vec![Precondition::Exact(members, txn_ctx.view.version(&members))];
+    let mut puts = vec![Put { key: FeatureLevel::record_key(), value: to.to_bytes() }];
+    if FeatureLevel::from_view(txn_ctx.view) < FeatureLevel::CREDENTIALS && to >= FeatureLevel::CREDENTIALS {
+        preconditions.push(Precondition::Exact(POLICY_KEY(), txn_ctx.view.version(&POLICY_KEY())));
+        let policy = read_approval_policy(txn_ctx)?.map(|policy| policy.with_credential_operations());
+        puts.extend(policy.map(|policy| Put { key: POLICY_KEY(), value: policy.to_bytes() }));
+    }
+    Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 
 #[cfg(test)]

@@ -6,9 +6,11 @@
 
 pub(crate) mod approvals;
 mod audit;
+mod credentials;
 pub(crate) mod draft;
 mod feature_level;
 mod grants;
+mod issuers;
 mod key_list;
 mod key_schedule;
 mod key_transfer;
@@ -53,11 +55,16 @@ pub use approvals::{
     set_approval_policy, withdraw_pending_approval,
 };
 pub use audit::{CLOSED_MAX, read_audit_records_in_ledger, store_head_and_delete_closed_records};
+pub use credentials::{
+    CredentialList, CredentialUses, NewCredential, create_credential, delete_credential, list_credentials,
+    read_credential, store_credential_uses,
+};
 pub use feature_level::raise_feature_level;
 pub use grants::{
     GrantChange, GrantList, add_grants, list_grants, list_grants_of_grantee, read_grants_of,
     read_grants_with_patterns_above, remove_grants,
 };
+pub use issuers::{delete_issuer, issuer_of_refresher, read_issuers, set_issuer, set_issuer_keys};
 pub use key_list::{KeyList, list_keys};
 pub use key_schedule::{
     VoterClocks, destroy_version_if_due, reschedule_rotation_if_too_far_ahead, rotate_key_if_due,

@@ -4,11 +4,12 @@
 use super::TxnContext;
 use super::draft::TxnDraft;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::credential::{CredentialId, CredentialRecord, Issuers};
 use crate::drbg::Drbg;
 use crate::error::InternalError;
 use crate::feature_level::FeatureLevel;
 use crate::key::KeyRecord;
-use crate::name::{IDENTITY_BYTES_MAX, KeyHash, KeyName};
+use crate::name::{IDENTITY_BYTES_MAX, KeyHash, KeyName, Segment};
 use crate::object::{ObjectPath, ObjectRecord};
 use crate::policy::{DeniedRecord, GrantRecord, GrantUse, KeyGrant, RoleBinding, UseSet};
 use crate::record::{Record, RecordKey, Table};
@@ -17,8 +18,16 @@ use crate::spiffe::Grantee;
 /// Records that one call reads, at most.
 const RECORDS_PER_PAGE: usize = 256;
 /// Tables whose records contain names, in table order.
-const TABLES: [Table; 6] =
-    [Table::RoleBinding, Table::Denied, Table::Key, Table::Material, Table::Grant, Table::FormerName];
+const TABLES: [Table; 8] = [
+    Table::RoleBinding,
+    Table::Denied,
+    Table::Key,
+    Table::Material,
+    Table::Grant,
+    Table::FormerName,
+    Table::Credential,
+    Table::Issuers,
+];
 const FORMAT: u16 = 1;
 
 pub enum AuditableName {
@@ -30,9 +39,11 @@ pub enum AuditableName {
     Grant(KeyGrant),
     /// A denied certificate.
     Certificate(KeyHash),
+    Credential(CredentialId),
+    Issuer(Segment),
 }
 
-/// The text of a grantee, of a grant's resource or of a certificate, as in [`crate::audit::subject`].
+/// The text of a grantee, of a grant's resource, or of a certificate, credential or issuer, as in [`crate::audit::subject`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerName(pub String);
 
@@ -41,7 +52,13 @@ impl FormerName {
         let grant = |usage| KeyGrant::parse(&self.0, UseSet::from_uses(&[usage])).ok();
         let certificate = || self.0.strip_prefix("certificate ")?.parse().ok().map(AuditableName::Certificate);
         let resource = grant(GrantUse::Encrypt).or_else(|| grant(GrantUse::UseObjects)).map(AuditableName::Grant);
-        resource.or_else(certificate).or_else(|| self.0.parse().ok().map(AuditableName::Holder))
+        let credential = || self.0.strip_prefix("credential ")?.parse().ok().map(AuditableName::Credential);
+        let issuer = || self.0.strip_prefix("issuer ")?.parse().ok().map(AuditableName::Issuer);
+        resource
+            .or_else(certificate)
+            .or_else(credential)
+            .or_else(issuer)
+            .or_else(|| self.0.parse().ok().map(AuditableName::Holder))
     }
 }
 
@@ -119,6 +136,15 @@ fn collect_names_in_record(
         Table::FormerName => {
             let former: FormerName = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
             names.push(former.parse().ok_or(InternalError("a former name cannot be read"))?);
+        }
+        Table::Credential => {
+            let CredentialRecord { credential, .. } = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
+            names.push(AuditableName::Credential(credential.id));
+            names.push(AuditableName::Holder(Grantee::One(credential.identity)));
+        }
+        Table::Issuers => {
+            let Issuers(issuers) = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
+            names.extend(issuers.into_iter().map(|issuer| AuditableName::Issuer(issuer.name)));
         }
         _ => {}
     }

@@ -21,6 +21,10 @@ pub enum NodeSealState {
 pub enum AllowedCallers {
     /// Every holder of a trusted certificate that is not denied.
     Anyone,
+    /// Every holder of a token whose credential is not denied.
+    AnyToken,
+    /// `Anyone` and `AnyToken`.
+    AnyCertificateOrToken,
     /// The identities that the node's configuration names as founders. Roles do not count.
     Founders,
     /// Callers with one of these roles.
@@ -198,7 +202,16 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(AddGrants, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(RemoveGrants, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(ListGrants, AllowedStates::Open, TENANT_READER),
-    new_rule(GetCaller, AllowedStates::Open, AllowedCallers::Anyone),
+    new_rule(GetCaller, AllowedStates::Open, AllowedCallers::AnyCertificateOrToken),
+    new_rule(CreateCredential, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(DeleteCredential, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ListCredentials, AllowedStates::Open, READER),
+    new_rule(SetIssuer, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(DeleteIssuer, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ListIssuers, AllowedStates::Open, READER),
+    // Only the issuer's refresher: `decide::set_issuer_keys` checks that.
+    new_rule(SetIssuerKeys, AllowedStates::Open, AllowedCallers::Anyone),
+    new_rule(Login, AllowedStates::Open, AllowedCallers::AnyToken),
     new_rule(ListApprovals, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Auditor, Custodian])),
     // Stops an operation, so it never needs approvals.
     new_rule(WithdrawRequest, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Custodian])),
@@ -248,6 +261,14 @@ impl AccessRule {
             (AllowedStates::Open, NodeSealState::Sealed) => Err(DenialReason::Sealed),
             (AllowedStates::Open, NodeSealState::Open) => Ok(()),
         }
+    }
+
+    /// True if every caller with the right kind of credential may make the call.
+    pub fn needs_no_right(&self) -> bool {
+        matches!(
+            self.callers,
+            AllowedCallers::Anyone | AllowedCallers::AnyToken | AllowedCallers::AnyCertificateOrToken
+        )
     }
 
     pub fn is_allowed_in_every_seal_state(&self) -> bool {

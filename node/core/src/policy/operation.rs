@@ -219,6 +219,14 @@ operations! {
     109 Roles        ListGrants             Option<Segment>, 7 ListRoles;
     110 Roles        GetCaller              Cluster,    7 GetRole;
     111 Audit        ReadAudit              Option<Segment>, 7 TailAudit;
+    112 Credentials  CreateCredential       Cluster,    7 SetRole;
+    113 Credentials  DeleteCredential       Cluster,    7 DeleteRole;
+    114 Credentials  ListCredentials        Cluster,    7 ListRoles;
+    115 Credentials  SetIssuer              Cluster,    7 SetRole;
+    116 Credentials  DeleteIssuer           Cluster,    7 DeleteRole;
+    117 Credentials  ListIssuers            Cluster,    7 ListRoles;
+    118 Credentials  SetIssuerKeys          Cluster,    7 SetRole;
+    119 Credentials  Login                  Cluster,    7 GetRole;
 }
 
 /// The highest number that 0.1.0 reads.

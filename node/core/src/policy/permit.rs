@@ -1,6 +1,6 @@
 //! Permits, and the function that issues them.
 
-use super::caller::Caller;
+use super::caller::{Caller, TokenRefused};
 use super::grant::{GrantRecord, GrantUse, KeyGrant, KeySelector};
 use super::matrix::{AccessRule, AllowedCallers, NodeSealState};
 use super::operation::action::{GetCaller, ListKeys, ReEncrypt};
@@ -120,8 +120,14 @@ impl<A: Action<On = KeyName>> Permit<A> {
 /// Why a call is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DenialReason {
-    /// The key of the certificate is denied.
+    /// The key of the certificate, or the credential, is denied.
     Certificate,
+    /// The credential was deleted after the caller's token was checked.
+    CredentialDeleted,
+    /// The issuers have changed since the caller's token was checked. A repeated call is authenticated again.
+    IssuersChanged,
+    /// The caller has a token, and its identity has a cluster role or administers a tenant.
+    NeedsCertificate,
     /// No role or grant of the caller allows it.
     Role,
     /// The node is sealed.
@@ -135,7 +141,9 @@ impl From<DenialReason> for Error {
     /// Every caller may see the seal status, so those reasons are given. The others are only `Denied`.
     fn from(reason: DenialReason) -> Self {
         match reason {
-            DenialReason::Certificate | DenialReason::Role => Error::Denied,
+            DenialReason::Certificate | DenialReason::NeedsCertificate | DenialReason::Role => Error::Denied,
+            DenialReason::CredentialDeleted => TokenRefused::Invalid.into(),
+            DenialReason::IssuersChanged => Error::Unavailable(UnavailableReason::Contended),
             DenialReason::Sealed => Error::Unavailable(UnavailableReason::Sealed),
             DenialReason::NotInitialized => Error::Unavailable(UnavailableReason::NotInitialized),
             DenialReason::Initialized => Error::InvalidRequest(InvalidRequest::AlreadyInitialized),
@@ -146,8 +154,8 @@ impl From<DenialReason> for Error {
 /// Makes a permit to do `A` on `on`, if the matrix allows it for these rights in this seal state.
 pub fn authorize<A: Action>(rights: &Rights, on: A::On, seal: NodeSealState) -> Result<Permit<A>, DenialReason> {
     let rule = AccessRule::for_operation(A::OPERATION).ok_or(DenialReason::Role)?;
-    if rights.is_certificate_denied() {
-        return Err(DenialReason::Certificate);
+    if let Some(reason) = rights.barred_reason() {
+        return Err(reason);
     }
     rule.check_allowed_in_seal_state(seal)?;
     if is_among_allowed_callers(rule.callers, rights, &on) {
@@ -163,7 +171,9 @@ fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl 
     let can_use = |usage| key.is_some_and(|key| rights.can_use_key(key, usage));
     let is_for_these_objects = |grant: &KeyGrant| grant.is_for_objects() && tenant == Some(&grant.tenant);
     match callers {
-        AllowedCallers::Anyone => true,
+        AllowedCallers::Anyone => !rights.caller().has_token(),
+        AllowedCallers::AnyToken => rights.caller().has_token(),
+        AllowedCallers::AnyCertificateOrToken => true,
         AllowedCallers::Founders => rights.is_founder(),
         AllowedCallers::ClusterRoles(kinds) => has_one_of(kinds),
         AllowedCallers::ClusterRolesAndFounders(kinds) => rights.is_founder() || has_one_of(kinds),

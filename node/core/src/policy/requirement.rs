@@ -20,7 +20,9 @@ pub fn describe_required_right(operation: Operation) -> String {
         }
         // Every caller may sign for new shares; it is denied only if it finishes without some proofs.
         (Operation::ConsentToResharing, _) => describe_roles(&[RoleKind::Administrator]),
-        (_, AllowedCallers::Anyone) => "a certificate that is not denied".to_owned(),
+        (Operation::SetIssuerKeys, _) => "the certificate of that issuer's refresher".to_owned(),
+        (_, AllowedCallers::Anyone | AllowedCallers::AnyCertificateOrToken) => "a certificate that is not denied".to_owned(),
+        (_, AllowedCallers::AnyToken) => "a token, at a port for tokens".to_owned(),
         (_, AllowedCallers::Founders) => FOUNDER.to_owned(),
         (_, AllowedCallers::ClusterRoles(kinds)) => describe_roles(kinds),
         (_, AllowedCallers::ClusterRolesAndFounders(kinds)) => {

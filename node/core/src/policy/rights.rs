@@ -2,6 +2,7 @@
 
 use super::caller::Caller;
 use super::grant::{GrantRecord, GrantUse, KeyGrant, KeySelector};
+use super::permit::DenialReason;
 use super::role::{DeniedRecord, RoleBinding, RoleKind, RoleSet};
 use crate::error::InternalError;
 use crate::mutation;
@@ -20,7 +21,8 @@ pub struct Rights(Arc<RightsInner>);
 #[derive(Debug)]
 struct RightsInner {
     caller: Caller,
-    denied: bool,
+    /// Why the caller may do nothing at all.
+    barred: Option<DenialReason>,
     founder: bool,
     roles: RoleSet,
     /// The caller's own, and those of each pattern that covers it. Rights add up.
@@ -59,9 +61,24 @@ impl Rights {
                 records.extend((!grants.is_empty()).then_some(GrantRecord { grantee, grants }));
             }
         }
+        let is_watched = !mutation!(CredentialNotWatched);
+        caller.credential_records().iter().filter(|_| is_watched).for_each(|(key, _)| _ = rely(*key));
+        let administers_tenant =
+            || records.iter().flat_map(|record| &record.grants).any(|grant| grant.allows(GrantUse::Administer));
+        let barred = if view.record(&denied).is_some() {
+            Some(DenialReason::Certificate)
+        } else if is_watched && caller.is_credential_deleted(view) {
+            Some(DenialReason::CredentialDeleted)
+        } else if is_watched && !caller.is_authentication_current(view) {
+            Some(DenialReason::IssuersChanged)
+        } else {
+            // The roles are not just ignored: an administrator with grants could then use keys.
+            (caller.has_token() && (!roles.is_empty() || administers_tenant()))
+                .then_some(DenialReason::NeedsCertificate)
+        };
         Ok(Rights(Arc::new(RightsInner {
             caller: caller.clone(),
-            denied: view.record(&denied).is_some(),
+            barred,
             founder: false,
             roles,
             records,
@@ -74,7 +91,7 @@ impl Rights {
     pub fn for_uninitialized_cluster(founders: &[Identity], caller: &Caller) -> Rights {
         Rights(Arc::new(RightsInner {
             caller: caller.clone(),
-            denied: false,
+            barred: None,
             founder: founders.iter().any(|founder| caller.id() == founder),
             roles: RoleSet::default(),
             records: Vec::new(),
@@ -98,6 +115,11 @@ impl Rights {
         for_objects.map(|grant| grant.tenant.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
+    /// The tenants in which the caller has any right, each once.
+    pub fn tenants_in_grants(&self) -> Vec<Segment> {
+        self.grants().map(|grant| grant.tenant.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     /// One for each record that the rights were read from, also for missing records.
     pub fn preconditions(&self) -> &[Precondition] {
         &self.0.preconditions
@@ -111,8 +133,9 @@ impl Rights {
         })
     }
 
-    pub(super) fn is_certificate_denied(&self) -> bool {
-        self.0.denied
+    /// Why the caller may do nothing at all, if so.
+    pub fn barred_reason(&self) -> Option<DenialReason> {
+        self.0.barred
     }
 
     pub(super) fn is_founder(&self) -> bool {

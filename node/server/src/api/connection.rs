@@ -1,12 +1,16 @@
 //! What the listener knows of a connection. Its accept loop adds this to every request.
 
 use super::send_tracker::SendTracker;
+use crate::authenticator::VerifiedToken;
 use crate::call_origin::CallOrigin;
+use claviger_core::credential::Credential;
 use claviger_core::name::Digest;
+use claviger_core::policy::{Caller, TokenRefused, Unauthenticated};
+use claviger_core::time::UnixMs;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The client of a connection, authenticated once. Its rights are checked for every request.
+/// The client of a connection, authenticated once; or of one request with a token. Its rights are checked for every request.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
     origin: Arc<CallOrigin>,
@@ -25,9 +29,43 @@ impl ClientConnection {
         ClientConnection { origin: CallOrigin::new(Some(leaf_der), Some(address)).into(), send_tracker: Arc::default() }
     }
 
-    /// SHA-256 of the client's public key. All zeros for clients that are not authenticated.
+    /// A connection to a port for tokens. Each of its requests must go through `Service::authenticate`.
+    pub fn for_stranger(address: IpAddr) -> Self {
+        let caller = Err(Unauthenticated::Token(TokenRefused::Missing));
+        let origin = CallOrigin { caller, ..CallOrigin::new(None, Some(address)) };
+        ClientConnection { origin: origin.into(), send_tracker: Arc::default() }
+    }
+
+    /// The same connection, for a request with this token.
+    pub(crate) fn with_token(&self, caller: Caller, token: VerifiedToken) -> Self {
+        let origin = CallOrigin {
+            key_hash: Some(*caller.key_hash()),
+            caller: Ok(caller),
+            certificate_end: None,
+            token: Some(token),
+            address: self.origin.address,
+            request_id: None,
+        };
+        ClientConnection { origin: origin.into(), send_tracker: self.send_tracker.clone() }
+    }
+
+    pub(crate) fn caller(&self) -> Option<&Caller> {
+        self.origin.caller.as_ref().ok()
+    }
+
+    /// None without a good token.
+    pub fn credential(&self) -> Option<&Credential> {
+        self.origin.token.as_ref().map(|token| &*token.credential)
+    }
+
+    /// The end of the token or of its credential, whichever comes first. None if neither ends.
+    pub fn token_expires_at(&self) -> Option<UnixMs> {
+        self.origin.token.as_ref()?.expires
+    }
+
+    /// SHA-256 of the client's public key, or its credential's hash. All zeros for clients that are not authenticated.
     pub fn key_hash(&self) -> Digest {
-        self.origin.caller.as_ref().map_or(Digest([0; 32]), |caller| Digest(caller.key_hash().0))
+        self.caller().map_or(Digest([0; 32]), |caller| Digest(caller.key_hash().0))
     }
 
     /// Tracks the responses that the client has not read yet.

@@ -4,8 +4,9 @@
 use crate::service::Service;
 use claviger_proto::v1::{
     approvals_server::ApprovalsServer, audit_server::AuditServer, cluster_server::ClusterServer,
-    crypto_server::CryptoServer, keys_server::KeysServer, objects_server::ObjectsServer, roles_server::RolesServer,
-    seal_server::SealServer, security_keys_server::SecurityKeysServer,
+    credentials_server::CredentialsServer, crypto_server::CryptoServer, keys_server::KeysServer,
+    objects_server::ObjectsServer, roles_server::RolesServer, seal_server::SealServer,
+    security_keys_server::SecurityKeysServer,
 };
 use std::sync::Arc;
 use tonic::server::NamedService;
@@ -17,7 +18,8 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 
 /// The services that need keys.
-const DATA_PLANE: [&str; 6] = [
+const DATA_PLANE: [&str; 7] = [
+    <CredentialsServer<super::GrpcApi> as NamedService>::NAME,
     <KeysServer<super::GrpcApi> as NamedService>::NAME,
     <ObjectsServer<super::GrpcApi> as NamedService>::NAME,
     <CryptoServer<super::GrpcApi> as NamedService>::NAME,

@@ -9,6 +9,7 @@ mod cluster;
 mod confirmation;
 mod connection;
 mod convert;
+mod credentials;
 mod crypto;
 mod deadline;
 #[cfg(any(test, feature = "fuzz"))]
@@ -42,13 +43,14 @@ use claviger_core::policy::Operation;
 use claviger_proto::DESCRIPTOR_SET;
 use claviger_proto::v1::{
     approvals_server::ApprovalsServer, audit_server::AuditServer, cluster_server::ClusterServer,
-    crypto_server::CryptoServer, keys_server::KeysServer, objects_server::ObjectsServer, roles_server::RolesServer,
-    seal_server::SealServer, security_keys_server::SecurityKeysServer,
+    credentials_server::CredentialsServer, crypto_server::CryptoServer, keys_server::KeysServer,
+    objects_server::ObjectsServer, roles_server::RolesServer, seal_server::SealServer,
+    security_keys_server::SecurityKeysServer,
 };
 use malformed_requests::MalformedRequestLayer;
 use std::sync::Arc;
 use tonic::codegen::http::{Extensions, HeaderMap};
-use tonic::service::Routes;
+use tonic::service::{Routes, RoutesBuilder};
 use tonic::{Request, Response, Status};
 
 type GrpcResult<T> = Result<Response<T>, Status>;
@@ -96,8 +98,18 @@ fn origin_of_request(extensions: &Extensions, headers: &HeaderMap) -> Arc<CallOr
     }
 }
 
-/// All services for callers, with health and, if `reflection` is set, reflection.
-pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: bool) -> Routes {
+/// Adds services with the usual limit on their requests.
+macro_rules! serve {
+    ($routes:ident, $api:ident: $($server:ident),*) => {
+        $(
+            let server = $server::new($api.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            $routes.add_service(MalformedRequestLayer::new(server, &$api.service, "a request of more than 4 MiB"));
+        )*
+    };
+}
+
+/// Health, and the services that have calls for programs.
+fn begin_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> (RoutesBuilder, GrpcApi) {
     let api = GrpcApi {
         service: unsealer.service.clone(),
         unsealer: unsealer.clone(),
@@ -106,16 +118,19 @@ pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: b
     };
     let mut routes = Routes::builder();
     routes.add_service(health.health_server(unsealer.service.clone()));
-    macro_rules! serve {
-        ($($server:ident),*) => {
-            $(
-                let server = $server::new(api.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-                routes.add_service(MalformedRequestLayer::new(server, &api.service, "a request of more than 4 MiB"));
-            )*
-        };
-    }
-    serve!(ApprovalsServer, AuditServer, ClusterServer, CryptoServer, KeysServer, ObjectsServer, RolesServer);
-    serve!(SecurityKeysServer);
+    serve!(routes, api: CredentialsServer, CryptoServer, KeysServer, ObjectsServer, RolesServer);
+    (routes, api)
+}
+
+/// Of `Roles` and `Credentials`, the policy allows a token only `GetCaller` and `Login`.
+pub fn build_routes_for_tokens(unsealer: &Arc<Unsealer>, health: &GrpcHealth) -> Routes {
+    begin_routes(unsealer, health).0.routes()
+}
+
+/// All services for callers, with health and, if `reflection` is set, reflection.
+pub fn build_routes(unsealer: &Arc<Unsealer>, health: &GrpcHealth, reflection: bool) -> Routes {
+    let (mut routes, api) = begin_routes(unsealer, health);
+    serve!(routes, api: ApprovalsServer, AuditServer, ClusterServer, SecurityKeysServer);
     let server = SealServer::new(api.clone()).max_decoding_message_size(SEAL_MESSAGE_BYTES_MAX);
     routes.add_service(MalformedRequestLayer::new(server, &api.service, "a request of more than 128 KiB"));
     if reflection {

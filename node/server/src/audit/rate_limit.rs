@@ -5,7 +5,7 @@
 use super::{AuditLog, AuditLogFailed};
 use claviger_core::audit::{AuditRecord, CallDetails, OutcomeCode};
 use claviger_core::name::KeyHash;
-use claviger_core::policy::{AccessRule, AllowedCallers};
+use claviger_core::policy::AccessRule;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,8 +85,7 @@ impl AuditLog {
 /// never rate-limited: it may have taken effect.
 pub(super) fn is_subject_to_rate_limit(record: &AuditRecord) -> bool {
     let rule = record.operation.and_then(AccessRule::for_operation);
-    record.txn.is_none()
-        && (record.outcome != OutcomeCode::Ok || rule.is_some_and(|rule| rule.callers == AllowedCallers::Anyone))
+    record.txn.is_none() && (record.outcome != OutcomeCode::Ok || rule.is_some_and(AccessRule::needs_no_right))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ pub use certificate::{LeafCertificate, parse_leaf_certificate};
 use crate::seal::UnsealedKeys;
 use claviger_core::error::Error;
 use claviger_core::name::{Identity, KeyHash, Segment};
-use claviger_core::policy::{Action, Caller, NodeSealState, Permit, Rights, authorize};
+use claviger_core::policy::{Action, Caller, DenialReason, NodeSealState, Permit, Rights, authorize};
 use claviger_core::{buggify, mutation};
 use claviger_ledger::LedgerView;
 use parking_lot::RwLock;
@@ -40,6 +40,15 @@ impl CallerRights {
 
     pub fn tenants_with_object_rights(&self) -> Vec<Segment> {
         self.rights.tenants_with_object_rights()
+    }
+
+    pub fn tenants_in_grants(&self) -> Vec<Segment> {
+        self.rights.tenants_in_grants()
+    }
+
+    /// Why the caller may do nothing at all, if so.
+    pub fn barred_reason(&self) -> Option<DenialReason> {
+        self.rights.barred_reason()
     }
 
     /// True if the caller has a role or rights to keys.

@@ -1,13 +1,17 @@
 //! The node's metrics for Prometheus: names begin with `claviger_`, units are base units.
 
+mod credentials;
 mod durations;
 mod raft;
 mod state;
+
+pub(crate) use credentials::CredentialMetricsSample;
 
 use claviger_core::audit::OutcomeCode;
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
 use claviger_ledger::LedgerMetrics;
+use credentials::CredentialMetrics;
 use durations::{DurationHistograms, OPERATION_ARRAY_LEN};
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
@@ -40,6 +44,7 @@ pub struct Metrics {
     pub keys_unreadable: Gauge,
     pub uses_waiting: Gauge,
     pub objects_exported: Counter,
+    pub(crate) credentials: CredentialMetrics,
     raft: RaftMetrics,
     state: StateMetrics,
 }
@@ -105,6 +110,7 @@ impl Metrics {
             objects_exported.clone(),
         );
         let (raft, state) = (RaftMetrics::register(registry), StateMetrics::register(registry));
+        let credentials = CredentialMetrics::register(registry);
         let ok_counters = std::array::from_fn(|_| OnceLock::new());
         Metrics {
             registry: Mutex::new(all),
@@ -116,6 +122,7 @@ impl Metrics {
             keys_unreadable,
             uses_waiting,
             objects_exported,
+            credentials,
             raft,
             state,
         }

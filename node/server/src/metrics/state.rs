@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// A gauge that is left out of the output while it has no value.
 #[derive(Clone, Debug, Default)]
-struct OptionalGauge(Arc<Mutex<Option<f64>>>);
+pub(super) struct OptionalGauge(pub Arc<Mutex<Option<f64>>>);
 
 impl EncodeMetric for OptionalGauge {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {

@@ -2,25 +2,31 @@
 
 use super::Service;
 use super::audit_items::KeyNames;
-use claviger_core::error::Error;
 use claviger_core::name::KeyName;
 use claviger_core::policy::action::{EnableKey, GetSealStatus};
 use claviger_core::policy::{
-    AccessRule, AllowedCallers, Caller, Cluster, Operation, RoleKind, describe_required_right,
+    AccessRule, AllowedCallers, Caller, Cluster, DenialReason, Operation, RoleKind, describe_required_right,
 };
 
 impl Service {
     /// Names the caller, what it asked for, and the right or role that this needs.
     pub(super) fn denial_message(&self, caller: &Caller, operation: Operation, keys: &KeyNames) -> String {
         let (identity, view, opened) = (caller.id(), self.ledger.view(), self.seal.unsealed_keys().ok());
-        // Every caller gets this permit, unless its certificate is denied.
-        let permit = self.authorizer.authorize::<GetSealStatus>(caller, Cluster, &view, opened.as_deref());
-        if matches!(permit, Err(Error::Denied)) {
-            let key = caller.key_hash();
-            return format!(
-                "denied: an administrator has denied the certificate of {identity} with the key hash {key}"
-            );
+        let (rights, key) = (self.authorizer.rights_of(caller, &view, opened.as_deref()), caller.key_hash());
+        match rights.as_ref().ok().and_then(|rights| rights.barred_reason()) {
+            Some(DenialReason::Certificate) => {
+                let kind = if caller.has_token() { "credential" } else { "certificate" };
+                return format!("denied: an administrator has denied the {kind} of {identity} with the key hash {key}");
+            }
+            Some(DenialReason::NeedsCertificate) => {
+                return format!(
+                    "denied: {identity} has a cluster role or administers a tenant, so it needs a certificate"
+                );
+            }
+            _ => {}
         }
+        // Every caller with a certificate gets this permit.
+        let permit = rights.and_then(|rights| rights.authorize::<GetSealStatus>(Cluster));
         let key_phrase = match (&keys.resource, &keys.destination) {
             (Some(key), None) => format!(" for {key}"),
             (Some(key), Some(to)) => format!(" from {key} to {to}"),

@@ -8,6 +8,7 @@ mod approvals;
 mod audit_items;
 mod audit_record;
 mod audit_versions;
+mod authentication;
 mod batch;
 mod caller_access;
 mod caller_limit;
@@ -15,6 +16,7 @@ pub(crate) mod change;
 mod chunks;
 mod clock_watch;
 mod cluster_time;
+mod credentials;
 mod crypto;
 mod data_keys;
 mod denial;
@@ -40,12 +42,14 @@ pub(crate) use clock_watch::ClockWatch;
 pub(crate) use health::{PROBE_EVERY, not_serving_reason};
 
 pub use approvals::ApprovalsPage;
+pub use authentication::LoginOutput;
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BatchRequest, BatchResponse};
 pub use change::OptionalIdempotencyKey;
 pub use chunks::{
     ChunkProcessor, ChunkStream, DecryptStreamRequest, EncryptStreamRequest, PIECE_BYTES_MAX, STREAM_IDLE_MS_MAX,
     StreamInput, StreamStart,
 };
+pub use credentials::{CreatedCredential, IssuerKeysOutcome, SetIssuerKeysRequest};
 pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 pub use data_keys::{DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX};
 pub use grants::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};

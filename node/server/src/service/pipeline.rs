@@ -254,13 +254,17 @@ impl Service {
         Arrival { arrived_at: self.boottime(), seal: self.current_seal_state() }
     }
 
-    /// True if the caller may no longer open pipelines, according to the records that this node has applied. These are
-    /// at least as new as the records that just denied an item.
-    fn is_pipeline_denied(&self, caller: &Caller) -> bool {
+    /// Why the caller may no longer open pipelines, if so, according to the records that this node has applied. These are
+    /// at least as new as the records that just refused an item.
+    fn pipeline_refusal(&self, caller: &Caller) -> Option<Error> {
         let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys().ok());
-        let permit = self.authorizer.authorize::<MayPipeline>(caller, Cluster, &view, opened.as_deref());
-        matches!(permit, Err(Error::Denied))
+        self.authorizer.authorize::<MayPipeline>(caller, Cluster, &view, opened.as_deref()).err().filter(refuses_caller)
     }
+}
+
+/// True for the errors of a caller that has lost its rights, or whose token must be checked again.
+fn refuses_caller(error: &Error) -> bool {
+    matches!(error, Error::Denied | Error::Unauthenticated(_) | Error::Unavailable(UnavailableReason::Contended))
 }
 
 /// When items arrived, and this node's seal state then: shared by all items that are received at once.
@@ -499,8 +503,10 @@ where
         self.usage.remove_item(bytes);
         let operation = pending.ctx.operation();
         let outcome = pending.into_audited(final_check);
-        if matches!(outcome.get_ref(), Err(Error::Denied)) && self.service.is_pipeline_denied(&self.caller) {
-            self.stop_input_with_error(Error::Denied);
+        if outcome.get_ref().as_ref().is_err_and(refuses_caller)
+            && let Some(error) = self.service.pipeline_refusal(&self.caller)
+        {
+            self.stop_input_with_error(error);
         }
         Some(PipelineItemAnswer { id, operation, outcome })
     }

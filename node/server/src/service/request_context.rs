@@ -5,6 +5,7 @@ mod records;
 use super::audit_items::{AuditItems, AuditedKeys, KeyNames};
 use super::audit_versions::UsedVersions;
 use super::{AgeLimit, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service};
+use crate::api::ClientConnection;
 use crate::audit::{AuditLogFailed, ResolvedIntent};
 use crate::call_origin::CallOrigin;
 use crate::session::ServiceError;
@@ -156,6 +157,15 @@ impl Service {
         operation: Operation,
     ) -> RequestContext {
         self.begin_request(CallOrigin::new(leaf_der, Some(address)).into(), operation)
+    }
+
+    /// Begins a request of the caller of this connection.
+    pub fn begin_request_on_connection(
+        self: &Arc<Self>,
+        connection: &ClientConnection,
+        operation: Operation,
+    ) -> RequestContext {
+        self.begin_request(connection.origin_of_request(None), operation)
     }
 
     /// Begins a request that arrived over a stream, for the caller that opened the stream.

@@ -3,6 +3,7 @@
 mod approvals;
 mod audit;
 mod cluster;
+mod credentials;
 mod crypto;
 mod data_keys;
 mod grants;
@@ -20,6 +21,7 @@ mod tenants;
 pub(super) use approvals::*;
 pub(super) use audit::*;
 pub(super) use cluster::*;
+pub(super) use credentials::*;
 pub(super) use crypto::*;
 pub(super) use data_keys::*;
 pub(super) use grants::*;

@@ -203,6 +203,10 @@ impl UnresolvedTags {
                 self.resolve_tenant_wildcard_tags_once(keyring, subject::for_tenant_keys(&grant.tenant), names);
                 self.resolve_tags_of_rights_on_key(keyring, &subject::for_grant_scope(grant), names)
             }
+            AuditableName::Credential(id) => {
+                self.resolve_tags_matching_text(keyring, subject::for_credential(id), names)
+            }
+            AuditableName::Issuer(name) => self.resolve_tags_matching_text(keyring, subject::for_issuer(name), names),
             AuditableName::Certificate(key) => {
                 self.resolve_tags_matching_text(keyring, subject::for_certificate(key), names)
             }

@@ -1,0 +1,53 @@
+//! The two formats that users of the API of AWS KMS store: account numbers, and ciphertext blobs.
+
+use crate::codec::{Canonical, Reader, Writer};
+use crate::crypto::sha256;
+use crate::name::{KeyName, Segment};
+
+const ACCOUNT_DOMAIN: &[u8] = b"claviger/v1/aws-account\0";
+/// `CLAW`, and the number of the format.
+const BLOB_PREFIX: &[u8] = b"CLAW\x01";
+
+/// The twelve digits that stand for a tenant in ARNs. A name of twelve digits stands for itself.
+pub fn account_of(tenant: &Segment) -> String {
+    let name = tenant.as_str();
+    if name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_digit()) {
+        return name.to_owned();
+    }
+    let digest = sha256(&[ACCOUNT_DOMAIN, name.as_bytes()]).0;
+    let number = u64::from_be_bytes(*digest.first_chunk().expect("a quarter of a digest"));
+    format!("{:012}", number % 1_000_000_000_000)
+}
+
+/// Puts the key's name before a ciphertext, because AWS's `Decrypt` need not name a key.
+pub fn wrap_ciphertext(key: &KeyName, ciphertext: &[u8]) -> Vec<u8> {
+    let mut w = Writer::with_capacity(ciphertext.len() + 64);
+    key.write(w.raw(BLOB_PREFIX));
+    w.raw(ciphertext);
+    w.into_bytes()
+}
+
+/// The key and the ciphertext of a blob. None for other bytes.
+pub fn split_blob(blob: &[u8]) -> Option<(KeyName, &[u8])> {
+    let rest = blob.strip_prefix(BLOB_PREFIX)?;
+    let key = KeyName::read(&mut Reader::new(rest)).ok()?;
+    let ciphertext = &rest[key.to_bytes().len()..];
+    Some((key, ciphertext))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The examples of `docs/formats.md`.
+    #[test]
+    fn accounts_and_blobs_keep_their_form() {
+        let accounts = ["acme", "123456789012"].map(|tenant| account_of(&tenant.parse().unwrap()));
+        assert_eq!(accounts, ["642715848562", "123456789012"]);
+        let key: KeyName = "tenants/acme/keys/k".parse().unwrap();
+        let blob = wrap_ciphertext(&key, b"\xff");
+        assert_eq!(hex::encode(&blob), "434c4157010000000461636d65000000016bff");
+        assert_eq!(split_blob(&blob), Some((key, &b"\xff"[..])));
+        assert!((0..blob.len() - 1).all(|cut| split_blob(&blob[..cut]).is_none()));
+    }
+}

@@ -1,0 +1,210 @@
+//! Credentials of programs without a certificate: access keys, and subjects of JWT issuers.
+
+mod issuer;
+mod token;
+
+pub use issuer::{
+    AUDIENCES_MAX, ISSUER_KEYS_MAX, ISSUERS_MAX, Issuer, IssuerKey, IssuerKeyType, Issuers, JWT_AGE_MS_DEFAULT,
+};
+pub use token::{CredentialSecret, LOGIN_MS_MAX, OwnToken, SigV4Request, TOKEN_BYTES_MAX};
+
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::crypto::sha256;
+use crate::error::InvalidRequest;
+use crate::key::DAY_MS;
+use crate::name::{BadName, Identity, KeyHash, Segment};
+use crate::secret::SecretBytes;
+use crate::spiffe::SpiffeId;
+use crate::time::UnixMs;
+use data_encoding::BASE32_NOPAD;
+use std::collections::BTreeMap;
+use std::{fmt, str::FromStr};
+
+pub const CREDENTIALS_MAX: usize = 4_096;
+pub const ACCESS_KEY_LIFETIME_MS_DEFAULT: u64 = 90 * DAY_MS;
+pub const LIFETIME_MS_MAX: u64 = 36_525 * DAY_MS;
+const CLAIMS_MAX: usize = 8;
+/// Longest name or value of a claim.
+const CLAIM_BYTES_MAX: usize = 512;
+
+const FORMAT: u16 = 1;
+const ID_PREFIX: &str = "CLAV";
+const KEY_HASH_DOMAIN: &[u8] = b"claviger/v1/credential\0";
+
+/// Displayed as `CLAV` and 16 characters of base32, which AWS's tools take for an access key id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CredentialId(pub [u8; 10]);
+
+impl CredentialId {
+    /// Stands for the credential wherever the hash of a certificate's key does: in audit records, denials and limits.
+    pub fn key_hash(&self) -> KeyHash {
+        KeyHash(sha256(&[KEY_HASH_DOMAIN, &self.0]).0)
+    }
+}
+
+impl fmt::Display for CredentialId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{ID_PREFIX}{}", BASE32_NOPAD.encode_display(&self.0))
+    }
+}
+
+impl fmt::Debug for CredentialId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for CredentialId {
+    type Err = BadName;
+    fn from_str(text: &str) -> Result<Self, BadName> {
+        const BAD: BadName = BadName("the id of a credential: CLAV and 16 capital letters or digits");
+        let (encoded, mut id) = (text.strip_prefix(ID_PREFIX).filter(|rest| rest.len() == 16).ok_or(BAD)?, [0; 10]);
+        BASE32_NOPAD.decode_mut(encoded.as_bytes(), &mut id).map_err(|_| BAD)?;
+        Ok(CredentialId(id))
+    }
+}
+
+impl Canonical for CredentialId {
+    fn write(&self, w: &mut Writer) {
+        w.raw(&self.0);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        r.array().map(CredentialId)
+    }
+}
+
+/// The JWTs that stand for a credential.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subject {
+    pub issuer: Segment,
+    /// The value of the issuer's subject claim.
+    pub value: String,
+    /// Further claims that must have exactly these values.
+    pub claims: BTreeMap<String, String>,
+}
+
+impl Subject {
+    pub fn validate(&self) -> Result<(), InvalidRequest> {
+        if self.claims.len() > CLAIMS_MAX {
+            return Err(InvalidRequest::TooManyInRequest("claims: 8 at most"));
+        }
+        check_claim_text("subject", &self.value)?;
+        if self.claims.values().chain([&self.value]).any(|value| value.contains('*')) {
+            return Err(InvalidRequest::BadField(
+                "subject",
+                "has a *, but values match exactly: there are no patterns",
+            ));
+        }
+        self.claims.iter().flat_map(|(name, value)| [name, value]).try_for_each(|text| check_claim_text("claims", text))
+    }
+}
+
+/// Custodians read these texts before they approve them, so a text has no characters that hide or move others.
+fn check_claim_text(field: &'static str, text: &str) -> Result<(), InvalidRequest> {
+    if text.len() > CLAIM_BYTES_MAX {
+        return Err(InvalidRequest::FieldTooLong(field, CLAIM_BYTES_MAX));
+    }
+    if text.is_empty() || text.trim() != text || text.chars().any(char::is_control) {
+        return Err(InvalidRequest::BadField(field, "must be text without control characters or spaces at its ends"));
+    }
+    Ok(())
+}
+
+fn read_claim_text(r: &mut Reader<'_>) -> Result<String, Malformed> {
+    r.text(CLAIM_BYTES_MAX).map(str::to_owned)
+}
+
+impl Canonical for Subject {
+    fn write(&self, w: &mut Writer) {
+        self.issuer.write(w);
+        w.len_prefixed(self.value.as_bytes()).u8(self.claims.len() as u8);
+        self.claims.iter().for_each(|(name, value)| _ = w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes()));
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let (issuer, value) = (Segment::read(r)?, read_claim_text(r)?);
+        let claims: Vec<(String, String)> =
+            (0..r.u8()?).map(|_| Ok((read_claim_text(r)?, read_claim_text(r)?))).collect::<Result<_, Malformed>>()?;
+        let is_canonical = claims.len() <= CLAIMS_MAX && claims.is_sorted_by(|a, b| a.0 < b.0);
+        is_canonical.then(|| Subject { issuer, value, claims: claims.into_iter().collect() }).ok_or(Malformed::Unknown)
+    }
+}
+
+/// A credential without its secret. It never changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Credential {
+    pub id: CredentialId,
+    /// The grants of this identity apply.
+    pub identity: SpiffeId,
+    /// The tenant of names without an account in the API of AWS KMS.
+    pub tenant: Option<Segment>,
+    /// None for an access key.
+    pub subject: Option<Subject>,
+    pub expires: Option<UnixMs>,
+    pub created_by: Identity,
+    pub created: UnixMs,
+}
+
+impl Canonical for Credential {
+    fn write(&self, w: &mut Writer) {
+        self.id.write(w.u16(FORMAT));
+        self.identity.write(w);
+        w.option(self.tenant.as_ref()).option(self.subject.as_ref()).option(self.expires.as_ref());
+        self.created_by.write(w);
+        self.created.write(w);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? != FORMAT {
+            return Err(Malformed::Unknown);
+        }
+        Ok(Credential {
+            id: CredentialId::read(r)?,
+            identity: SpiffeId::read(r)?,
+            tenant: r.option()?,
+            subject: r.option()?,
+            expires: r.option()?,
+            created_by: Identity::read(r)?,
+            created: UnixMs::read(r)?,
+        })
+    }
+}
+
+/// The plaintext of a credential's record. It holds the secret, not a hash of it, because AWS's signatures need that.
+pub struct CredentialRecord {
+    pub credential: Credential,
+    pub secret: CredentialSecret,
+}
+
+impl CredentialRecord {
+    /// The buffer never grows, so it leaves no copy of the secret behind.
+    pub fn to_plaintext(&self) -> SecretBytes {
+        SecretBytes::from_vec([&self.credential.to_bytes()[..], self.secret.0.expose()].concat())
+    }
+}
+
+impl Canonical for CredentialRecord {
+    fn write(&self, w: &mut Writer) {
+        w.raw(self.to_plaintext().expose());
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(CredentialRecord { credential: Credential::read(r)?, secret: CredentialSecret::read(r)? })
+    }
+}
+
+/// The day on which a credential was last used, since 1970. It has a record of its own, so that writing it ends no stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CredentialUse(pub u32);
+
+impl CredentialUse {
+    pub fn start_of_day(self) -> UnixMs {
+        UnixMs(u64::from(self.0) * DAY_MS)
+    }
+}
+
+impl Canonical for CredentialUse {
+    fn write(&self, w: &mut Writer) {
+        w.u16(FORMAT).u32(self.0);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? == FORMAT { r.u32().map(CredentialUse) } else { Err(Malformed::Unknown) }
+    }
+}

@@ -1,0 +1,190 @@
+//! Issuers of JWTs, with their public keys. Nodes fetch nothing: the keys are part of the replicated state.
+
+use super::{FORMAT, LIFETIME_MS_MAX, check_claim_text, read_claim_text};
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::crypto::jws;
+use crate::error::{InvalidRequest, labeled_enum};
+use crate::name::Segment;
+use crate::record::{RecordKey, Table};
+use crate::spiffe::SpiffeId;
+
+pub const ISSUERS_MAX: usize = 32;
+pub const ISSUER_KEYS_MAX: usize = 16;
+pub const AUDIENCES_MAX: usize = 8;
+/// A pod's default token is valid for a year, but the kubelet replaces it after 24 hours at the latest.
+pub const JWT_AGE_MS_DEFAULT: u64 = 25 * 3_600_000;
+const KEY_ID_BYTES_MAX: usize = 256;
+/// The modulus of an RSA key of 8,192 bits.
+const PUBLIC_BYTES_MAX: usize = 1_024;
+const EXPONENT_BYTES_MAX: usize = 4;
+
+labeled_enum! {
+    IssuerKeyType {
+        Rsa = 1 "RSA",
+        P256 = 2 "P-256",
+        P384 = 3 "P-384",
+        Ed25519 = 4 "Ed25519",
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IssuerKey {
+    /// Its `kid`.
+    pub id: String,
+    pub key_type: IssuerKeyType,
+    /// Its `alg`. Empty: every algorithm that its type allows.
+    pub algorithm: String,
+    /// The modulus, the uncompressed point, or the 32 bytes of Ed25519.
+    pub public: Vec<u8>,
+    /// Empty except for RSA.
+    pub exponent: Vec<u8>,
+}
+
+impl IssuerKey {
+    pub fn validate(&self) -> Result<(), InvalidRequest> {
+        let bad = |reason| Err(InvalidRequest::BadField("keys", reason));
+        if self.id.is_empty() || self.id.len() > KEY_ID_BYTES_MAX || self.id.chars().any(char::is_control) {
+            return bad("has a signing key without a `kid` of 1 to 256 printable characters");
+        }
+        if self.exponent.len() > EXPONENT_BYTES_MAX || !jws::is_usable_key(self) {
+            return bad(
+                "has a damaged key, an RSA key outside 2,048 to 8,192 bits, or an `alg` that does not fit its key",
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Canonical for IssuerKey {
+    fn write(&self, w: &mut Writer) {
+        self.key_type.write(w.len_prefixed(self.id.as_bytes()));
+        w.len_prefixed(self.algorithm.as_bytes()).len_prefixed(&self.public).len_prefixed(&self.exponent);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(IssuerKey {
+            id: r.text(KEY_ID_BYTES_MAX)?.to_owned(),
+            key_type: IssuerKeyType::read(r)?,
+            algorithm: read_claim_text(r)?,
+            public: r.len_prefixed(PUBLIC_BYTES_MAX)?.to_vec(),
+            exponent: r.len_prefixed(EXPONENT_BYTES_MAX)?.to_vec(),
+        })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Issuer {
+    pub name: Segment,
+    /// The claim `iss` of its JWTs. Empty: any or none.
+    pub iss: String,
+    pub audiences: Vec<String>,
+    pub subject_claim: String,
+    /// A JWT is refused this long after its `iat`.
+    pub age_ms_max: u64,
+    /// May replace the keys. None: they are pinned.
+    pub refresher: Option<SpiffeId>,
+    /// Sorted by id.
+    pub keys: Vec<IssuerKey>,
+}
+
+impl Issuer {
+    pub fn validate(&self) -> Result<(), InvalidRequest> {
+        let bad = |field, reason| Err(InvalidRequest::BadField(field, reason));
+        if !self.iss.is_empty() {
+            check_claim_text("iss", &self.iss)?;
+        }
+        if !(1..=AUDIENCES_MAX).contains(&self.audiences.len()) {
+            return bad("audiences", "must have 1 to 8 entries");
+        }
+        self.audiences.iter().try_for_each(|audience| check_claim_text("audiences", audience))?;
+        check_claim_text("subject_claim", &self.subject_claim)?;
+        if !(1..=LIFETIME_MS_MAX).contains(&self.age_ms_max) {
+            return bad("max_age", "must be more than 0, and 100 years at most");
+        }
+        if self.keys.is_empty() && self.refresher.is_none() {
+            return bad("keys", "must be given for an issuer without a refresher");
+        }
+        if self.keys.len() > ISSUER_KEYS_MAX {
+            return Err(InvalidRequest::TooManyInRequest("signing keys: 16 at most"));
+        }
+        if !self.keys.is_sorted_by(|a, b| a.id < b.id) {
+            return bad("keys", "has two signing keys with the same `kid`");
+        }
+        self.keys.iter().try_for_each(IssuerKey::validate)
+    }
+
+    pub fn find_key(&self, id: &str) -> Option<&IssuerKey> {
+        self.keys.iter().find(|key| key.id == id)
+    }
+}
+
+impl Canonical for Issuer {
+    fn write(&self, w: &mut Writer) {
+        self.name.write(w);
+        w.len_prefixed(self.iss.as_bytes()).u8(self.audiences.len() as u8);
+        self.audiences.iter().for_each(|audience| _ = w.len_prefixed(audience.as_bytes()));
+        w.len_prefixed(self.subject_claim.as_bytes()).u64(self.age_ms_max);
+        w.option(self.refresher.as_ref()).list(&self.keys);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Issuer {
+            name: Segment::read(r)?,
+            iss: read_claim_text(r)?,
+            audiences: (0..r.u8()?).map(|_| read_claim_text(r)).collect::<Result<_, _>>()?,
+            subject_claim: read_claim_text(r)?,
+            age_ms_max: r.u64()?,
+            refresher: r.option()?,
+            keys: r.list(ISSUER_KEYS_MAX)?,
+        })
+    }
+}
+
+/// All issuers, sorted by name: the plaintext of one record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Issuers(pub Vec<Issuer>);
+
+impl Issuers {
+    /// Not number 0: a scan of the table begins after that.
+    pub fn record_key() -> RecordKey {
+        RecordKey::from_number(Table::Issuers, 1)
+    }
+
+    pub fn find(&self, name: &Segment) -> Option<&Issuer> {
+        self.0.iter().find(|issuer| issuer.name == *name)
+    }
+
+    /// The key that a JWT names. An issuer with this `iss` comes before one that takes any.
+    pub fn find_key(&self, iss: &str, key_id: &str) -> Option<(&Issuer, &IssuerKey)> {
+        let with_iss = |wanted: &str| {
+            let mut issuers = self.0.iter().filter(|issuer| issuer.iss == wanted);
+            issuers.find_map(|issuer| Some((issuer, issuer.find_key(key_id)?)))
+        };
+        with_iss(iss).or_else(|| with_iss(""))
+    }
+
+    /// Adds an issuer, or replaces the one with its name.
+    pub fn upsert(&mut self, new: Issuer) -> Result<(), InvalidRequest> {
+        new.validate()?;
+        self.0.retain(|issuer| issuer.name != new.name);
+        if self.0.len() >= ISSUERS_MAX {
+            return Err(InvalidRequest::TooMany("issuers: 32 at most"));
+        }
+        // Two Kubernetes clusters often have the same `iss`, so only the pair must be unique.
+        let shares_key_id = |other: &Issuer| new.keys.iter().any(|key| other.find_key(&key.id).is_some());
+        if self.0.iter().any(|other| other.iss == new.iss && shares_key_id(other)) {
+            return Err(InvalidRequest::FailedPrecondition(
+                "another issuer has the same `iss` and a key with the same `kid`: add the subjects to that issuer",
+            ));
+        }
+        self.0.insert(self.0.partition_point(|issuer| issuer.name < new.name), new);
+        Ok(())
+    }
+}
+
+impl Canonical for Issuers {
+    fn write(&self, w: &mut Writer) {
+        w.u16(FORMAT).list(&self.0);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? == FORMAT { r.list(ISSUERS_MAX).map(Issuers) } else { Err(Malformed::Unknown) }
+    }
+}

@@ -1,0 +1,186 @@
+//! Creates, lists and deletes credentials, and stores the days on which they were used.
+
+use super::draft::{TxnDraft, build_background_txn};
+use super::grants::{has_administer, read_grants_of};
+use super::issuers::read_issuers;
+use super::names::keep_former_name;
+use super::{Decision, TxnContext, TxnMetadata};
+use crate::audit::subject;
+use crate::codec::Canonical;
+use crate::credential::{
+    CREDENTIALS_MAX, Credential, CredentialId, CredentialRecord, CredentialSecret, CredentialUse, Issuers,
+    LIFETIME_MS_MAX, Subject,
+};
+use crate::drbg::Drbg;
+use crate::error::{Error, InternalError, InvalidRequest};
+use crate::feature_level::FeatureLevel;
+use crate::name::{IdentityKind, Segment};
+use crate::policy::{CreateCredential, DeleteCredential, Permit, RoleBinding};
+use crate::record::{Collection, RecordView, Table, TenantTag, Version};
+use crate::sealed_records::SealedRecords;
+use crate::spiffe::{Grantee, SpiffeId};
+use crate::txn::{Precondition, Txn};
+use std::collections::BTreeMap;
+
+pub(super) const CREDENTIALS: Collection = Collection { table: Table::Credential, tenant: TenantTag([0; 16]) };
+
+pub struct NewCredential {
+    pub identity: SpiffeId,
+    pub tenant: Option<Segment>,
+    pub subject: Option<Subject>,
+    /// None: for ever.
+    pub lifetime_ms: Option<u64>,
+}
+
+pub struct CredentialList {
+    pub credentials: Vec<(Credential, Option<CredentialUse>)>,
+    /// Where the next page begins, if there may be one.
+    pub next: Option<[u8; 32]>,
+}
+
+pub type CredentialUses = BTreeMap<CredentialId, CredentialUse>;
+
+pub fn read_credential(
+    sealed_records: &SealedRecords<'_>,
+    view: &dyn RecordView,
+    id: &CredentialId,
+) -> Result<Option<(CredentialRecord, Version)>, InternalError> {
+    sealed_records.read_and_decrypt(view, &sealed_records.keyring.credential_record_key(id))
+}
+
+/// The node draws the secret, because custodians and auditors can read a request that waits. The stored outcome is only the id.
+///
+/// # Errors
+/// `AlreadyExists` for a subject that has a credential; `FailedPrecondition` for an unknown issuer, or an identity that needs a
+/// certificate; `TooMany`.
+pub fn create_credential(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<CreateCredential>,
+    new: &NewCredential,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<CredentialId>, Error> {
+    txn_ctx.require_feature_level(FeatureLevel::CREDENTIALS)?;
+    if new.lifetime_ms.is_some_and(|ms| !(1..=LIFETIME_MS_MAX).contains(&ms)) {
+        return Err(InvalidRequest::BadField("lifetime", "must be more than 0, and 100 years at most").into());
+    }
+    check_may_hold_credential(txn_ctx, &new.identity)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let id = match &new.subject {
+        None => CredentialId(drbg.fresh().into_bytes()),
+        Some(subject) => {
+            subject.validate()?;
+            draft.require_unchanged(&Issuers::record_key());
+            let unknown = "there is no issuer with this name: create it with `claviger issuer set`";
+            let issuers = read_issuers(&txn_ctx.sealed_records(), txn_ctx.view)?;
+            issuers.find(&subject.issuer).ok_or(InvalidRequest::FailedPrecondition(unknown))?;
+            txn_ctx.keyring.credential_id_of_subject(&subject.issuer, &subject.value)
+        }
+    };
+    let record_key = txn_ctx.keyring.credential_record_key(&id);
+    if txn_ctx.view.record(&record_key).is_some() {
+        return Err(InvalidRequest::AlreadyExists.into());
+    }
+    draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
+    if txn_ctx.view.scan_collection(&CREDENTIALS, None, CREDENTIALS_MAX).len() >= CREDENTIALS_MAX {
+        return Err(InvalidRequest::TooMany(
+            "credentials: 4,096 at most, and expired ones count until they are deleted",
+        )
+        .into());
+    }
+    let created = txn_ctx.display_time();
+    let credential = Credential {
+        id,
+        identity: new.identity.clone(),
+        tenant: new.tenant.clone(),
+        subject: new.subject.clone(),
+        expires: new.lifetime_ms.map(|ms| created.plus_ms(ms)),
+        created_by: permit.caller().identity()?.clone(),
+        created,
+    };
+    let record = CredentialRecord { credential, secret: CredentialSecret::from_fresh(drbg.fresh()) };
+    draft.put_sealed(record_key, record.to_plaintext().expose(), drbg);
+    Ok(draft.finish_into_decision(metadata, &id.0, id, drbg))
+}
+
+/// Only a courtesy, so it needs no precondition: `authorize` refuses such tokens whenever they come.
+fn check_may_hold_credential(txn_ctx: &TxnContext<'_>, id: &SpiffeId) -> Result<(), Error> {
+    let Some(identity) = id.as_identity() else { return Ok(()) };
+    if identity.kind != IdentityKind::Service {
+        return Err(InvalidRequest::BadField(
+            "identity",
+            "must be a service or a workload: people and nodes need certificates",
+        )
+        .into());
+    }
+    let has_cluster_role = txn_ctx.view.record(&RoleBinding::record_key(identity)).is_some();
+    if has_cluster_role || has_administer(&read_grants_of(txn_ctx, &Grantee::One(id.clone()))?) {
+        let reason = "this identity has a cluster role or administers a tenant, so it needs a certificate: take another identity";
+        return Err(InvalidRequest::FailedPrecondition(reason).into());
+    }
+    Ok(())
+}
+
+/// # Errors
+/// `NotFound`.
+pub fn delete_credential(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<DeleteCredential>,
+    id: &CredentialId,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<()>, Error> {
+    let (record, _) = read_credential(&txn_ctx.sealed_records(), txn_ctx.view, id)?.ok_or(InvalidRequest::NotFound)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.delete(txn_ctx.keyring.credential_record_key(id));
+    draft.delete(txn_ctx.keyring.credential_use_record_key(id));
+    keep_former_name(txn_ctx, &mut draft, subject::for_credential(id), drbg);
+    keep_former_name(txn_ctx, &mut draft, record.credential.identity.to_string(), drbg);
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
+}
+
+/// Up to `limit` credentials after `after`, each with its last use.
+pub fn list_credentials(
+    txn_ctx: &TxnContext<'_>,
+    after: Option<[u8; 32]>,
+    limit: usize,
+) -> Result<CredentialList, InternalError> {
+    let found = txn_ctx.view.scan_collection(&CREDENTIALS, after, limit);
+    let next = found.last().filter(|_| found.len() == limit).map(|(record_key, _)| record_key.tag);
+    let mut credentials = Vec::with_capacity(found.len());
+    for (record_key, record) in &found {
+        let CredentialRecord { credential, .. } = txn_ctx.sealed_records().decrypt_and_parse(record_key, record)?;
+        let last_use = read_credential_use(txn_ctx, &credential.id)?;
+        credentials.push((credential, last_use));
+    }
+    Ok(CredentialList { credentials, next })
+}
+
+fn read_credential_use(txn_ctx: &TxnContext<'_>, id: &CredentialId) -> Result<Option<CredentialUse>, InternalError> {
+    let record_key = txn_ctx.keyring.credential_use_record_key(id);
+    Ok(txn_ctx.sealed_records().read_and_decrypt(txn_ctx.view, &record_key)?.map(|(day, _)| day))
+}
+
+/// None if the records already contain all of these uses. Leaves out credentials that were deleted.
+pub fn store_credential_uses(
+    txn_ctx: &TxnContext<'_>,
+    uses: &CredentialUses,
+    drbg: &mut Drbg,
+) -> Result<Option<Txn>, InternalError> {
+    let (mut preconditions, mut puts) = (Vec::new(), Vec::new());
+    for (id, day) in uses {
+        let (credential_key, use_key) =
+            (txn_ctx.keyring.credential_record_key(id), txn_ctx.keyring.credential_use_record_key(id));
+        let Some(credential) = txn_ctx.view.record(&credential_key) else { continue };
+        if read_credential_use(txn_ctx, id)? < Some(*day) {
+            preconditions.push(Precondition::Exact(credential_key, credential.version));
+            puts.push(txn_ctx.sealed_records().seal_into_put(
+                use_key,
+                txn_ctx.view.version(&use_key),
+                &day.to_bytes(),
+                drbg,
+            ));
+        }
+    }
+    Ok((!puts.is_empty()).then(|| build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
+}

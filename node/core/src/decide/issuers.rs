@@ -1,0 +1,98 @@
+//! Sets and deletes the issuers of JWTs, and replaces their keys.
+
+use super::credentials::{CREDENTIALS, list_credentials};
+use super::draft::TxnDraft;
+use super::names::keep_former_name;
+use super::{Decision, TxnContext, TxnMetadata};
+use crate::audit::subject;
+use crate::codec::Canonical;
+use crate::credential::{CREDENTIALS_MAX, Issuer, IssuerKey, Issuers};
+use crate::drbg::Drbg;
+use crate::error::{Error, InternalError, InvalidRequest};
+use crate::feature_level::FeatureLevel;
+use crate::name::Segment;
+use crate::policy::{Action, DeleteIssuer, Permit, SetIssuer, SetIssuerKeys};
+use crate::record::RecordView;
+use crate::sealed_records::SealedRecords;
+use crate::txn::Precondition;
+
+pub fn read_issuers(sealed_records: &SealedRecords<'_>, view: &dyn RecordView) -> Result<Issuers, InternalError> {
+    Ok(sealed_records.read_and_decrypt(view, &Issuers::record_key())?.map(|(issuers, _)| issuers).unwrap_or_default())
+}
+
+/// An `issuer` without keys keeps those that are stored: its refresher may replace them while the call waits for approvals.
+pub fn set_issuer(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<SetIssuer>,
+    issuer: &Issuer,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<()>, Error> {
+    txn_ctx.require_feature_level(FeatureLevel::CREDENTIALS)?;
+    let (issuers, mut issuer) = (read_issuers(&txn_ctx.sealed_records(), txn_ctx.view)?, issuer.clone());
+    if let Some(stored) = issuers.find(&issuer.name).filter(|_| issuer.keys.is_empty()) {
+        issuer.keys.clone_from(&stored.keys);
+    }
+    store_issuer(txn_ctx, &permit, (issuers, issuer), metadata, drbg)
+}
+
+/// The issuer whose keys this caller may replace.
+///
+/// # Errors
+/// `Denied` for other callers, also if there is no such issuer.
+pub fn issuer_of_refresher<'a>(
+    issuers: &'a Issuers,
+    permit: &Permit<SetIssuerKeys>,
+    name: &Segment,
+) -> Result<&'a Issuer, Error> {
+    issuers.find(name).filter(|issuer| issuer.refresher.as_ref() == Some(permit.caller().id())).ok_or(Error::Denied)
+}
+
+pub fn set_issuer_keys(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<SetIssuerKeys>,
+    (name, keys): (&Segment, &[IssuerKey]),
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<()>, Error> {
+    let issuers = read_issuers(&txn_ctx.sealed_records(), txn_ctx.view)?;
+    let issuer = Issuer { keys: keys.to_vec(), ..issuer_of_refresher(&issuers, &permit, name)?.clone() };
+    store_issuer(txn_ctx, &permit, (issuers, issuer), metadata, drbg)
+}
+
+fn store_issuer<A: Action>(
+    txn_ctx: &TxnContext<'_>,
+    permit: &Permit<A>,
+    (mut issuers, issuer): (Issuers, Issuer),
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<()>, Error> {
+    issuers.upsert(issuer)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
+    draft.put_sealed(Issuers::record_key(), &issuers.to_bytes(), drbg);
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
+}
+
+/// # Errors
+/// `NotFound`; `FailedPrecondition` while the issuer has subjects, which a later issuer of the same name would inherit.
+pub fn delete_issuer(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<DeleteIssuer>,
+    name: &Segment,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<()>, Error> {
+    let mut issuers = read_issuers(&txn_ctx.sealed_records(), txn_ctx.view)?;
+    issuers.0.remove(issuers.0.iter().position(|issuer| issuer.name == *name).ok_or(InvalidRequest::NotFound)?);
+    let all = list_credentials(txn_ctx, None, CREDENTIALS_MAX)?.credentials;
+    if all.iter().filter_map(|(credential, _)| credential.subject.as_ref()).any(|subject| subject.issuer == *name) {
+        let reason =
+            "this issuer still has subjects: delete their credentials first, as `claviger credential list` shows them";
+        return Err(InvalidRequest::FailedPrecondition(reason).into());
+    }
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
+    draft.put_sealed(Issuers::record_key(), &issuers.to_bytes(), drbg);
+    keep_former_name(txn_ctx, &mut draft, subject::for_issuer(name), drbg);
+    Ok(draft.finish_into_decision(metadata, &[], (), drbg))
+}

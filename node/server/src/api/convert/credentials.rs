@@ -1,0 +1,158 @@
+//! Credentials, issuers and logins.
+
+use super::{
+    ConvertResult, bad_field, duration_to_proto, parse_duration_ms, parse_fixed_length_bytes, parse_name,
+    parse_page_size, take_idempotency_key, timestamp_to_proto,
+};
+use crate::authenticator::KeySet;
+use crate::service::{CreatedCredential, IssuerKeysOutcome, LoginOutput, OptionalIdempotencyKey, SetIssuerKeysRequest};
+use claviger_core::aws;
+use claviger_core::credential::{
+    ACCESS_KEY_LIFETIME_MS_DEFAULT, Credential, CredentialId, CredentialUse, Issuer, Issuers, JWT_AGE_MS_DEFAULT,
+    Subject,
+};
+use claviger_core::decide::{CredentialList, NewCredential};
+use claviger_core::name::{BadName, Segment};
+use claviger_core::secret::SecretBytes;
+use claviger_proto::v1;
+use std::str::FromStr;
+
+fn parse_optional_name<T: FromStr<Err = BadName>>(field: &'static str, name: &str) -> ConvertResult<Option<T>> {
+    (!name.is_empty()).then(|| parse_name(field, name)).transpose()
+}
+
+/// Secrets and tokens are ASCII.
+fn secret_to_text(secret: SecretBytes) -> String {
+    String::from_utf8(secret.expose_owned()).unwrap_or_default()
+}
+
+fn credential_to_proto(credential: Credential, last_use: Option<CredentialUse>) -> v1::Credential {
+    let to_proto = |Subject { issuer, value, claims }| v1::Subject { issuer: issuer.to_string(), value, claims };
+    v1::Credential {
+        id: credential.id.to_string(),
+        identity: credential.identity.to_string(),
+        key_hash: credential.id.key_hash().0.to_vec().into(),
+        tenant: credential.tenant.as_ref().map(Segment::to_string).unwrap_or_default(),
+        aws_account: credential.tenant.as_ref().map(aws::account_of).unwrap_or_default(),
+        subject: credential.subject.map(to_proto),
+        expire_time: credential.expires.map(timestamp_to_proto),
+        created_by: credential.created_by.to_string(),
+        create_time: Some(timestamp_to_proto(credential.created)),
+        last_use_time: last_use.map(|day| timestamp_to_proto(day.start_of_day())),
+    }
+}
+
+pub(in crate::api) fn parse_create_credential(
+    mut req: v1::CreateCredentialRequest,
+) -> ConvertResult<(NewCredential, OptionalIdempotencyKey)> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    let lifetime_ms = match (parse_duration_ms("lifetime", req.lifetime)?, req.never_expires) {
+        (Some(_), true) => return Err(bad_field("never_expires", "excludes a lifetime")),
+        (None, false) if req.subject.is_none() => Some(ACCESS_KEY_LIFETIME_MS_DEFAULT),
+        (given, _) => given,
+    };
+    let parse_subject = |v1::Subject { issuer, value, claims }| {
+        parse_name("subject.issuer", &issuer).map(|issuer| Subject { issuer, value, claims })
+    };
+    let new = NewCredential {
+        identity: parse_name("identity", &req.identity)?,
+        tenant: parse_optional_name("tenant", &req.tenant)?,
+        subject: req.subject.map(parse_subject).transpose()?,
+        lifetime_ms,
+    };
+    Ok((new, idempotency_key))
+}
+
+pub(in crate::api) fn create_credential_response(created: CreatedCredential) -> v1::CreateCredentialResponse {
+    v1::CreateCredentialResponse {
+        credential: Some(credential_to_proto(created.credential, None)),
+        secret: created.secret.map(secret_to_text).unwrap_or_default(),
+        revision: created.revision,
+    }
+}
+
+pub(in crate::api) fn parse_delete_credential(
+    mut req: v1::DeleteCredentialRequest,
+) -> ConvertResult<(CredentialId, OptionalIdempotencyKey)> {
+    Ok((parse_name("id", &req.id)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+}
+
+pub(in crate::api) fn parse_list_credentials(
+    req: v1::ListCredentialsRequest,
+) -> ConvertResult<(Option<[u8; 32]>, usize)> {
+    let after = || parse_fixed_length_bytes(&req.page_token, "the page token that the page before gave");
+    Ok(((!req.page_token.is_empty()).then(after).transpose()?, parse_page_size(req.page_size)?))
+}
+
+pub(in crate::api) fn list_credentials_response(
+    (list, revision): (CredentialList, u64),
+) -> v1::ListCredentialsResponse {
+    v1::ListCredentialsResponse {
+        credentials: list
+            .credentials
+            .into_iter()
+            .map(|(credential, used)| credential_to_proto(credential, used))
+            .collect(),
+        next_page_token: list.next.map_or_else(Vec::new, Vec::from).into(),
+        revision,
+    }
+}
+
+/// Also returns how many keys of the set were skipped.
+pub(in crate::api) fn parse_set_issuer(
+    mut req: v1::SetIssuerRequest,
+) -> ConvertResult<((Issuer, OptionalIdempotencyKey), u32)> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    let given = req.issuer.ok_or(bad_field("issuer", "must be set"))?;
+    if !given.key_ids.is_empty() {
+        return Err(bad_field("issuer.key_ids", "is only for answers: give the keys in `keys`"));
+    }
+    let set = (!req.keys.is_empty()).then(|| KeySet::parse(&req.keys)).transpose()?;
+    let (keys, skipped) = set.map(|set| (set.keys, set.skipped)).unwrap_or_default();
+    let issuer = Issuer {
+        name: parse_name("issuer.name", &given.name)?,
+        iss: given.iss,
+        audiences: given.audiences,
+        subject_claim: if given.subject_claim.is_empty() { "sub".to_owned() } else { given.subject_claim },
+        age_ms_max: parse_duration_ms("max_age", given.max_age)?.unwrap_or(JWT_AGE_MS_DEFAULT),
+        refresher: parse_optional_name("issuer.refresher", &given.refresher)?,
+        keys,
+    };
+    Ok(((issuer, idempotency_key), skipped))
+}
+
+pub(in crate::api) fn parse_delete_issuer(
+    mut req: v1::DeleteIssuerRequest,
+) -> ConvertResult<(Segment, OptionalIdempotencyKey)> {
+    Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+}
+
+pub(in crate::api) fn list_issuers_response((issuers, revision): (Issuers, u64)) -> v1::ListIssuersResponse {
+    let to_proto = |issuer: Issuer| v1::Issuer {
+        name: issuer.name.to_string(),
+        iss: issuer.iss,
+        audiences: issuer.audiences,
+        subject_claim: issuer.subject_claim,
+        max_age: duration_to_proto(issuer.age_ms_max),
+        refresher: issuer.refresher.map(|refresher| refresher.to_string()).unwrap_or_default(),
+        key_ids: issuer.keys.into_iter().map(|key| key.id).collect(),
+    };
+    v1::ListIssuersResponse { issuers: issuers.0.into_iter().map(to_proto).collect(), revision }
+}
+
+pub(in crate::api) fn parse_set_issuer_keys(mut req: v1::SetIssuerKeysRequest) -> ConvertResult<SetIssuerKeysRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(SetIssuerKeysRequest { name: parse_name("name", &req.name)?, keys: req.keys, idempotency_key })
+}
+
+pub(in crate::api) fn set_issuer_keys_response(outcome: IssuerKeysOutcome) -> v1::SetIssuerKeysResponse {
+    v1::SetIssuerKeysResponse { changed: outcome.changed, skipped_keys: outcome.skipped, revision: outcome.revision }
+}
+
+pub(in crate::api) fn parse_login(req: v1::LoginRequest) -> ConvertResult<Option<u64>> {
+    parse_duration_ms("lifetime", req.lifetime)
+}
+
+pub(in crate::api) fn login_response(login: LoginOutput) -> v1::LoginResponse {
+    v1::LoginResponse { token: secret_to_text(login.token), expire_time: Some(timestamp_to_proto(login.expires)) }
+}

@@ -1,0 +1,242 @@
+//! Tests issuers, their key sets, and which JWTs they let in.
+
+use super::credentials::seconds;
+use super::*;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{self as lc, EcdsaKeyPair, KeyPair, RsaKeyPair, RsaPublicKeyComponents};
+use claviger_core::policy::TokenRefused;
+use serde_json::{Value, json};
+
+const ISS: &str = "https://issuer.example";
+
+fn base64(bytes: &[u8]) -> String {
+    data_encoding::BASE64URL_NOPAD.encode(bytes)
+}
+
+fn join_and_sign(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
+    let message = [header, claims].map(|part| base64(part.to_string().as_bytes())).join(".");
+    format!("{message}.{}", base64(&sign(message.as_bytes())))
+}
+
+/// `object` with the members of `changes`; null removes one.
+fn changed(mut object: Value, changes: Value) -> Value {
+    let members = object.as_object_mut().unwrap();
+    members.extend(changes.as_object().unwrap().clone());
+    members.retain(|_, value| !value.is_null());
+    object
+}
+
+struct TestKey(&'static str, EcdsaKeyPair);
+
+impl TestKey {
+    fn new(id: &'static str) -> TestKey {
+        TestKey(id, EcdsaKeyPair::generate(&lc::ECDSA_P256_SHA256_FIXED_SIGNING).unwrap())
+    }
+
+    fn jwk(&self) -> Value {
+        let (x, y) = self.1.public_key().as_ref()[1..].split_at(32);
+        json!({ "kty": "EC", "crv": "P-256", "kid": self.0, "x": base64(x), "y": base64(y) })
+    }
+
+    fn sign(&self, header_changes: Value, claims: &Value) -> String {
+        let header = changed(json!({ "alg": "ES256", "kid": self.0 }), header_changes);
+        join_and_sign(&header, claims, |message| self.1.sign(&SystemRandom::new(), message).unwrap().as_ref().to_vec())
+    }
+}
+
+impl TestNode {
+    fn now_seconds(&self) -> u64 {
+        self.node.service().env.clock.now().0 / 1_000
+    }
+
+    fn good_claims(&self) -> Value {
+        let now = self.now_seconds();
+        json!({ "iss": ISS, "aud": ["other", "claviger"], "sub": "shop", "env": "release", "iat": now, "exp": now + 600 })
+    }
+
+    /// With `mover` as its refresher. Returns how many keys were skipped.
+    async fn set_issuer(&self, name: &str, keys: &[Value]) -> Result<u32, Status> {
+        let issuer = v1::Issuer {
+            name: name.into(),
+            iss: ISS.into(),
+            audiences: vec!["claviger".into()],
+            refresher: self.mover.identity.to_string(),
+            max_age: seconds(3_600),
+            ..Default::default()
+        };
+        let req = v1::SetIssuerRequest {
+            issuer: Some(issuer),
+            keys: json!({ "keys": keys }).to_string(),
+            ..Default::default()
+        };
+        Ok(self.credentials_client().set_issuer(self.admin.request(req)).await?.into_inner().skipped_keys)
+    }
+
+    async fn create_subject(&self) -> Result<(String, String), Status> {
+        let subject = v1::Subject {
+            issuer: "prod".into(),
+            value: "shop".into(),
+            claims: [("env".into(), "release".into())].into(),
+        };
+        self.create_credential(v1::CreateCredentialRequest { subject: Some(subject), ..Default::default() }).await
+    }
+
+    async fn refresh_keys(&self, caller: &TestPerson, key: &TestKey) -> Result<v1::SetIssuerKeysResponse, Status> {
+        let req = v1::SetIssuerKeysRequest {
+            name: "prod".into(),
+            keys: json!({ "keys": [key.jwk()] }).to_string(),
+            ..Default::default()
+        };
+        Ok(self.credentials_client().set_issuer_keys(caller.request(req)).await?.into_inner())
+    }
+}
+
+#[test]
+fn jwt_needs_signature_time_audience_subject_and_claims() {
+    use TokenRefused::*;
+    run_with_paused_clock(async {
+        let (node, key) = (TestNode::start_open_with_keys().await, TestKey::new("k"));
+        node.set_issuer("prod", &[key.jwk()]).await.unwrap();
+        assert_eq!(node.create_subject().await.unwrap().1, "", "a subject's secret stays in the cluster");
+        let now = node.now_seconds();
+        for (header, claims, refusal) in [
+            (json!({}), json!({}), None),
+            (json!({ "jku": "https://elsewhere.example" }), json!({ "aud": "claviger", "exp": now - 30 }), None),
+            (json!({}), json!({ "iat": null, "nbf": now + 30 }), None),
+            (json!({ "kid": null }), json!({}), Some(UnsupportedJwt)),
+            (json!({ "crit": ["x"] }), json!({}), Some(UnsupportedJwt)),
+            (json!({}), json!({ "exp": null }), Some(UnsupportedJwt)),
+            (json!({}), json!({ "exp": "tomorrow" }), Some(Malformed)),
+            (json!({ "alg": "none" }), json!({}), Some(Invalid)),
+            (json!({ "alg": "HS256" }), json!({}), Some(Invalid)),
+            (json!({ "kid": "other" }), json!({}), Some(Invalid)),
+            (json!({}), json!({ "iss": "https://other.example" }), Some(Invalid)),
+            (json!({}), json!({ "iss": null }), Some(Invalid)),
+            (json!({}), json!({ "exp": now - 61 }), Some(Expired)),
+            (json!({}), json!({ "nbf": now + 70 }), Some(NotYetValid)),
+            (json!({}), json!({ "iat": now + 70 }), Some(NotYetValid)),
+            (json!({}), json!({ "iat": now - 3_600 }), Some(TooOld)),
+            (json!({}), json!({ "iat": null, "exp": now + 3_700 }), Some(TooOld)),
+            (json!({}), json!({ "aud": ["other"] }), Some(OtherAudience)),
+            (json!({}), json!({ "aud": null }), Some(OtherAudience)),
+            (json!({}), json!({ "sub": "shop2" }), Some(UnknownSubject)),
+            (json!({}), json!({ "env": "test" }), Some(OtherClaims)),
+            (json!({}), json!({ "env": ["release"] }), Some(OtherClaims)),
+        ] {
+            let token = key.sign(header.clone(), &changed(node.good_claims(), claims.clone()));
+            assert_eq!(node.authenticate(&token).await.err(), refusal.map(Into::into), "{header} {claims}");
+        }
+        let forged = TestKey::new("k").sign(json!({}), &changed(node.good_claims(), json!({ "exp": 1 })));
+        assert_eq!(
+            node.authenticate(&forged).await.err(),
+            Some(Invalid.into()),
+            "a forger learns nothing of the claims"
+        );
+
+        let cached = key.sign(json!({}), &node.good_claims());
+        assert_eq!(node.encrypt_on(&node.authenticate(&cached).await.unwrap(), "a").await, tonic::Code::Ok);
+        runtime::sleep(Duration::from_secs(661)).await;
+        assert_eq!(node.authenticate(&cached).await.err(), Some(Expired.into()));
+    });
+}
+
+#[test]
+fn rsa_key_verifies_only_its_own_algorithm_if_it_names_one() {
+    run_with_paused_clock(async {
+        let (node, pair) =
+            (TestNode::start_open_with_keys().await, RsaKeyPair::generate(aws_lc_rs::rsa::KeySize::Rsa2048).unwrap());
+        let public = RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key());
+        let jwk =
+            json!({ "kty": "RSA", "kid": "any", "n": base64(&[&[0], &public.n[..]].concat()), "e": base64(&public.e) });
+        node.set_issuer("prod", &[jwk.clone(), changed(jwk, json!({ "kid": "rs", "alg": "RS256" }))]).await.unwrap();
+        node.create_subject().await.unwrap();
+        let (pkcs1, pss): (&dyn lc::RsaEncoding, &dyn lc::RsaEncoding) = (&lc::RSA_PKCS1_SHA256, &lc::RSA_PSS_SHA384);
+        for (kid, alg, padding, is_good) in [
+            ("any", "RS256", pkcs1, true),
+            ("any", "PS384", pss, true),
+            ("rs", "RS256", pkcs1, true),
+            ("rs", "PS384", pss, false),
+        ] {
+            let token = join_and_sign(&json!({ "alg": alg, "kid": kid }), &node.good_claims(), |message| {
+                let mut signature = vec![0; 256];
+                pair.sign(padding, &SystemRandom::new(), message, &mut signature).unwrap();
+                signature
+            });
+            assert_eq!(node.authenticate(&token).await.is_ok(), is_good, "{kid} {alg}");
+        }
+    });
+}
+
+#[test]
+fn key_set_skips_foreign_keys_and_refuses_dangerous_ones() {
+    run_with_paused_clock(async {
+        let (node, good) = (TestNode::start_open_with_keys().await, TestKey::new("k").jwk());
+        let with = |changes| changed(good.clone(), changes);
+        let foreign = [with(json!({ "use": "x509-svid", "kid": null })), with(json!({ "crv": "P-521" })), good.clone()];
+        assert_eq!(node.set_issuer("prod", &foreign).await.unwrap(), 2);
+        let many: Vec<Value> = (0..17).map(|number| with(json!({ "kid": number.to_string() }))).collect();
+        for (keys, reason) in [
+            (vec![], "has no signing key"),
+            (vec![with(json!({ "d": "AA" }))], "private or symmetric"),
+            (vec![good.clone(), json!({ "kty": "oct", "k": "AA" })], "private or symmetric"),
+            (vec![good.clone(), good.clone()], "the same `kid`"),
+            (vec![with(json!({ "kid": null }))], "without a `kid`"),
+            (vec![with(json!({ "y": good["x"] }))], "damaged key"),
+            (vec![with(json!({ "alg": "RS256" }))], "does not fit"),
+            (vec![json!({ "kty": "RSA", "kid": "k", "n": base64(&[0xff; 128]), "e": "AQAB" })], "2,048 to 8,192"),
+            (vec![with(json!({ "x5c": "A".repeat(65_536) }))], "too long"),
+            (many, "16 at most"),
+        ] {
+            let refused = node.set_issuer("prod", &keys).await.unwrap_err();
+            assert!(refused.message().contains(reason), "{reason}: {}", refused.message());
+        }
+        assert!(node.set_issuer("twin", &[good]).await.unwrap_err().message().contains("same `iss`"));
+        node.set_issuer("twin", &[TestKey::new("other").jwk()]).await.unwrap();
+    });
+}
+
+#[test]
+fn only_the_refresher_replaces_keys_and_old_jwts_end_with_their_key() {
+    run_with_paused_clock(async {
+        let (node, old, new) = (TestNode::start_open_with_keys().await, TestKey::new("old"), TestKey::new("new"));
+        node.set_issuer("prod", &[old.jwk()]).await.unwrap();
+        node.create_subject().await.unwrap();
+        let token = old.sign(json!({}), &node.good_claims());
+        let connection = node.authenticate(&token).await.unwrap();
+        for other in [&node.admin, &node.app] {
+            assert_eq!(node.refresh_keys(other, &new).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+        }
+        assert!(!node.refresh_keys(&node.mover, &old).await.unwrap().changed);
+        assert_eq!(node.encrypt_on(&connection, "a").await, tonic::Code::Ok, "an unchanged set ends nothing");
+        assert!(node.refresh_keys(&node.mover, &new).await.unwrap().changed);
+        assert_eq!(node.encrypt_on(&connection, "a").await, tonic::Code::Unavailable);
+        assert_eq!(node.authenticate(&token).await.err(), Some(TokenRefused::Invalid.into()));
+        node.authenticate(&new.sign(json!({}), &node.good_claims())).await.unwrap();
+        assert!(node.node.metrics_text().contains("claviger_issuer_refresh_timestamp_seconds{issuer=\"prod\"}"));
+    });
+}
+
+#[test]
+fn subject_that_is_created_again_does_not_revive_its_login_tokens() {
+    run_with_paused_clock(async {
+        let (node, key) = (TestNode::start_open_with_keys().await, TestKey::new("k"));
+        assert_eq!(node.create_subject().await.unwrap_err().code(), tonic::Code::FailedPrecondition);
+        node.set_issuer("prod", &[key.jwk()]).await.unwrap();
+        let ((id, _), jwt) = (node.create_subject().await.unwrap(), key.sign(json!({}), &node.good_claims()));
+        assert_eq!(node.create_subject().await.unwrap_err().code(), tonic::Code::AlreadyExists);
+        let login = node.login(&jwt, None).await.token;
+        let delete_issuer = async || {
+            let req = v1::DeleteIssuerRequest { name: "prod".into(), ..Default::default() };
+            node.credentials_client().delete_issuer(node.admin.request(req)).await
+        };
+        assert!(delete_issuer().await.unwrap_err().message().contains("still has subjects"));
+        node.delete_credential(&id).await;
+        assert_eq!(node.authenticate(&jwt).await.err(), Some(TokenRefused::UnknownSubject.into()));
+        assert_eq!(node.create_subject().await.unwrap().0, id);
+        assert_eq!(node.authenticate(&login).await.err(), Some(TokenRefused::Invalid.into()));
+        node.authenticate(&jwt).await.unwrap();
+        node.delete_credential(&id).await;
+        delete_issuer().await.unwrap();
+        assert_eq!(node.authenticate(&jwt).await.err(), Some(TokenRefused::Invalid.into()));
+    });
+}

@@ -1,0 +1,112 @@
+//! Parses a JWT (RFC 7519), and checks its signature and claims against the stored issuers. The header's `jku`, `jwk` and `x5u` are
+//! never read.
+
+use claviger_core::credential::{Issuer, Issuers, Subject};
+use claviger_core::crypto::jws;
+use claviger_core::policy::TokenRefused;
+use claviger_core::time::UnixMs;
+use data_encoding::BASE64URL_NOPAD;
+use serde_json::{Map, Value};
+
+/// How far the clocks of an issuer and of a node may differ.
+pub(super) const LEEWAY_MS: u64 = 60_000;
+
+type JsonObject = Map<String, Value>;
+
+/// A JWT whose signature is good.
+pub(super) struct SignedJwt<'a> {
+    pub issuer: &'a Issuer,
+    claims: JsonObject,
+}
+
+/// When a JWT is accepted, with the leeway.
+#[derive(Clone, Copy)]
+pub(super) struct JwtValidity {
+    not_before: UnixMs,
+    expires: UnixMs,
+    /// From its `iat` and the issuer's maximum age.
+    too_old_at: UnixMs,
+    /// For a JWT without `iat`: before this time it would live longer than the maximum age.
+    too_long_lived_until: UnixMs,
+}
+
+impl JwtValidity {
+    /// Returns the time at which the JWT stops being accepted.
+    pub fn check(&self, now: UnixMs) -> Result<UnixMs, TokenRefused> {
+        if now >= self.expires {
+            Err(TokenRefused::Expired)
+        } else if now < self.not_before {
+            Err(TokenRefused::NotYetValid)
+        } else if now >= self.too_old_at || now < self.too_long_lived_until {
+            Err(TokenRefused::TooOld)
+        } else {
+            Ok(self.expires.min(self.too_old_at))
+        }
+    }
+}
+
+pub(super) fn verify_signature<'a>(token: &str, issuers: &'a Issuers) -> Result<SignedJwt<'a>, TokenRefused> {
+    let decode = |part: &str| BASE64URL_NOPAD.decode(part.as_bytes()).map_err(|_| TokenRefused::Malformed);
+    let parse = |part: &str| serde_json::from_slice::<JsonObject>(&decode(part)?).map_err(|_| TokenRefused::Malformed);
+    let (message, signature) = token.rsplit_once('.').ok_or(TokenRefused::Malformed)?;
+    let (header, claims) = message.split_once('.').ok_or(TokenRefused::Malformed)?;
+    let (header, claims, signature) = (parse(header)?, parse(claims)?, decode(signature)?);
+    let key_id = text_member(&header, "kid");
+    if key_id.is_empty() || header.contains_key("crit") || !claims.contains_key("exp") {
+        return Err(TokenRefused::UnsupportedJwt);
+    }
+    let (issuer, key) = issuers.find_key(text_member(&claims, "iss"), key_id).ok_or(TokenRefused::Invalid)?;
+    let is_signed = jws::verify(key, text_member(&header, "alg"), message.as_bytes(), &signature);
+    if is_signed { Ok(SignedJwt { issuer, claims }) } else { Err(TokenRefused::Invalid) }
+}
+
+/// Empty if the member is absent, or no string.
+pub(super) fn text_member<'a>(object: &'a JsonObject, name: &str) -> &'a str {
+    object.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+impl SignedJwt<'_> {
+    pub fn validity(&self) -> Result<JwtValidity, TokenRefused> {
+        // The cast saturates.
+        let to_time = |seconds: &Value| seconds.as_f64().map(|seconds| UnixMs((seconds * 1e3) as u64));
+        let time =
+            |name| self.claims.get(name).map(|seconds| to_time(seconds).ok_or(TokenRefused::Malformed)).transpose();
+        let (expires, issued) = (time("exp")?.ok_or(TokenRefused::UnsupportedJwt)?, time("iat")?);
+        let age_ms = self.issuer.age_ms_max.saturating_add(LEEWAY_MS);
+        Ok(JwtValidity {
+            // An `iat` in the future would get around the maximum age.
+            not_before: UnixMs(time("nbf")?.max(issued).map_or(0, |start| start.0.saturating_sub(LEEWAY_MS))),
+            expires: expires.plus_ms(LEEWAY_MS),
+            too_old_at: issued.map_or(UnixMs(u64::MAX), |issued| issued.plus_ms(self.issuer.age_ms_max)),
+            too_long_lived_until: UnixMs(if issued.is_some() { 0 } else { expires.0.saturating_sub(age_ms) }),
+        })
+    }
+
+    pub fn check_audience(&self) -> Result<(), TokenRefused> {
+        let is_listed = |audience: &Value| self.issuer.audiences.iter().any(|listed| audience == listed);
+        let has_listed = match self.claims.get("aud") {
+            Some(Value::Array(audiences)) => audiences.iter().any(is_listed),
+            audience => audience.is_some_and(is_listed),
+        };
+        if has_listed { Ok(()) } else { Err(TokenRefused::OtherAudience) }
+    }
+
+    pub fn subject_value(&self) -> Result<String, TokenRefused> {
+        self.claim_as_text(&self.issuer.subject_claim).ok_or(TokenRefused::UnknownSubject)
+    }
+
+    pub fn check_claims(&self, subject: &Subject) -> Result<(), TokenRefused> {
+        let all_equal = subject.claims.iter().all(|(name, value)| self.claim_as_text(name).as_ref() == Some(value));
+        if all_equal { Ok(()) } else { Err(TokenRefused::OtherClaims) }
+    }
+
+    /// Whole numbers and booleans count as their text: issuers differ in how they write ids and flags.
+    fn claim_as_text(&self, name: &str) -> Option<String> {
+        match self.claims.get(name)? {
+            Value::String(text) => Some(text.clone()),
+            Value::Number(number) if !number.is_f64() => Some(number.to_string()),
+            Value::Bool(flag) => Some(flag.to_string()),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Checks tokens against the credentials in one view of the records. Opened credentials and good JWTs are cached until the node is
+//! sealed.
+//!
+//! Must not contain: rights, waiting. The authorizer checks later, in a current view, that the credential still exists.
+
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
+mod jwt;
+mod key_set;
+
+pub use key_set::KeySet;
+
+use claviger_core::credential::{
+    CREDENTIALS_MAX, Credential, CredentialId, CredentialSecret, CredentialUse, Issuers, LOGIN_MS_MAX, OwnToken,
+    SigV4Request, TOKEN_BYTES_MAX,
+};
+use claviger_core::crypto::sha256;
+use claviger_core::decide::{self, CredentialUses};
+use claviger_core::error::Error;
+use claviger_core::key::LastUse;
+use claviger_core::name::Digest;
+use claviger_core::policy::{Caller, TokenRefused};
+use claviger_core::record::{RecordView, Version};
+use claviger_core::sealed_records::SealedRecords;
+use claviger_core::time::UnixMs;
+use jwt::{JwtValidity, LEEWAY_MS};
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// A hash of a JWT costs far less than its signature check.
+const CACHED_JWTS_MAX: usize = 4_096;
+
+/// What a request shows in place of a certificate.
+#[derive(Clone, Copy)]
+pub enum PresentedCredential<'a> {
+    /// An access key, a login token or a JWT.
+    Token(&'a [u8]),
+    /// The two parts of an access key.
+    KeyPair { id: &'a str, secret: &'a str },
+    /// A request that is signed with an access key, or with the secret key of a login.
+    SigV4 { id: &'a str, session_token: Option<&'a str>, request: SigV4Request<'a> },
+}
+
+/// What a good token has proven. It holds no secret, since a connection outlives the sealing of its node.
+#[derive(Clone, Debug)]
+pub(crate) struct VerifiedToken {
+    pub credential: Arc<Credential>,
+    /// The end of the token or of its credential, whichever comes first.
+    pub expires: Option<UnixMs>,
+    /// True for a login token, and for the session of an AWS login.
+    pub is_from_login: bool,
+}
+
+pub(crate) struct OpenedCredential {
+    pub credential: Arc<Credential>,
+    pub secret: CredentialSecret,
+    caller: Caller,
+    last_used_day: AtomicU32,
+}
+
+#[derive(Clone)]
+struct AcceptedJwt {
+    id: CredentialId,
+    /// Has the versions of the records that the JWT was checked against.
+    caller: Caller,
+    validity: JwtValidity,
+}
+
+#[derive(Default)]
+pub(crate) struct CredentialCache {
+    credentials: RwLock<BTreeMap<CredentialId, Arc<OpenedCredential>>>,
+    issuers: RwLock<(Version, Arc<Issuers>)>,
+    /// By their SHA-256.
+    jwts: RwLock<BTreeMap<Digest, AcceptedJwt>>,
+    unstored_uses: Mutex<CredentialUses>,
+}
+
+impl CredentialCache {
+    pub fn unstored_uses(&self, limit: usize) -> CredentialUses {
+        self.unstored_uses.lock().iter().take(limit).map(|(id, day)| (*id, *day)).collect()
+    }
+
+    pub fn mark_uses_stored(&self, stored: &CredentialUses) {
+        self.unstored_uses.lock().retain(|id, day| stored.get(id) != Some(day));
+    }
+}
+
+/// The records and the clock that a token is checked against.
+pub(crate) struct Authenticator<'a> {
+    pub cache: &'a CredentialCache,
+    pub sealed_records: SealedRecords<'a>,
+    pub view: &'a dyn RecordView,
+    /// The node's own clock, as for certificates.
+    pub now: UnixMs,
+}
+
+/// The credential that a token stands for, and the token's own end.
+type Proof = (Arc<OpenedCredential>, Option<UnixMs>);
+
+impl Authenticator<'_> {
+    pub fn verify(&self, presented: PresentedCredential<'_>) -> Result<(Caller, VerifiedToken), Error> {
+        let parse_id = |id: &str| id.parse::<CredentialId>().map_err(|_| TokenRefused::Invalid);
+        let ((opened, token_end), is_from_login) = match presented {
+            PresentedCredential::Token([]) => return Err(TokenRefused::Missing.into()),
+            PresentedCredential::Token(token) if token.len() > TOKEN_BYTES_MAX => {
+                return Err(TokenRefused::TooLong.into());
+            }
+            PresentedCredential::Token(token) => {
+                let token = std::str::from_utf8(token).map_err(|_| TokenRefused::Malformed)?;
+                match OwnToken::parse(token) {
+                    Some(OwnToken::AccessKey { id, secret }) => {
+                        (self.verify_access_key(id, |key| key.matches(secret))?, false)
+                    }
+                    Some(OwnToken::Login { id, end, mac }) => {
+                        (self.verify_login(id, end, |key| key.verify_login_mac(end, mac))?, true)
+                    }
+                    None => (self.verify_jwt(token)?, false),
+                }
+            }
+            PresentedCredential::KeyPair { id, secret } => {
+                (self.verify_access_key(parse_id(id)?, |key| key.matches(secret))?, false)
+            }
+            PresentedCredential::SigV4 { id, session_token: None, request } => {
+                (self.verify_access_key(parse_id(id)?, |key| key.verify_sigv4(&request))?, false)
+            }
+            PresentedCredential::SigV4 { id, session_token: Some(end), request } => {
+                let end = end.parse().map_err(|_| TokenRefused::Invalid)?;
+                let is_signed = |key: &CredentialSecret| key.derive_aws_session_secret(end).verify_sigv4(&request);
+                (self.verify_login(parse_id(id)?, end, is_signed)?, true)
+            }
+        };
+        let credential = opened.credential.clone();
+        if credential.expires.is_some_and(|end| self.now >= end) {
+            return Err(TokenRefused::CredentialExpired.into());
+        }
+        self.record_use(&opened);
+        let expires = token_end.into_iter().chain(credential.expires).min();
+        Ok((opened.caller.clone(), VerifiedToken { credential, expires, is_from_login }))
+    }
+
+    fn verify_access_key(
+        &self,
+        id: CredentialId,
+        is_proven: impl Fn(&CredentialSecret) -> bool,
+    ) -> Result<Proof, Error> {
+        let opened = self
+            .open_credential(&id)?
+            .filter(|opened| opened.credential.subject.is_none() && is_proven(&opened.secret));
+        Ok((opened.ok_or(TokenRefused::Invalid)?, None))
+    }
+
+    /// `end` is in seconds.
+    fn verify_login(
+        &self,
+        id: CredentialId,
+        end: u64,
+        is_proven: impl Fn(&CredentialSecret) -> bool,
+    ) -> Result<Proof, Error> {
+        let opened =
+            self.open_credential(&id)?.filter(|opened| is_proven(&opened.secret)).ok_or(TokenRefused::Invalid)?;
+        let end = UnixMs(end.saturating_mul(1_000));
+        match end.ms_since(self.now) {
+            0 => Err(TokenRefused::Expired.into()),
+            left_ms if left_ms > LOGIN_MS_MAX + LEEWAY_MS => Err(TokenRefused::NotYetValid.into()),
+            _ => Ok((opened, Some(end))),
+        }
+    }
+
+    fn verify_jwt(&self, token: &str) -> Result<Proof, Error> {
+        let digest = sha256(&[token.as_bytes()]);
+        let cached = self.cache.jwts.read().get(&digest).cloned();
+        if let Some(accepted) = cached
+            && let Some(opened) = self.open_credential(&accepted.id)?.filter(|opened| opened.caller == accepted.caller)
+        {
+            return Ok((opened, Some(accepted.validity.check(self.now)?)));
+        }
+        let issuers = self.open_issuers()?;
+        let signed = jwt::verify_signature(token, &issuers)?;
+        let validity = signed.validity()?;
+        let end = validity.check(self.now)?;
+        signed.check_audience()?;
+        let id = self.sealed_records.keyring.credential_id_of_subject(&signed.issuer.name, &signed.subject_value()?);
+        let opened = self.open_credential(&id)?.ok_or(TokenRefused::UnknownSubject)?;
+        signed.check_claims(opened.credential.subject.as_ref().ok_or(TokenRefused::UnknownSubject)?)?;
+        let mut jwts = self.cache.jwts.write();
+        if jwts.len() >= CACHED_JWTS_MAX {
+            jwts.clear();
+        }
+        jwts.insert(digest, AcceptedJwt { id, caller: opened.caller.clone(), validity });
+        Ok((opened, Some(end)))
+    }
+
+    pub fn open_credential(&self, id: &CredentialId) -> Result<Option<Arc<OpenedCredential>>, Error> {
+        let cached = self.cache.credentials.read().get(id).cloned();
+        match cached {
+            Some(opened) if opened.caller.is_authentication_current(self.view) => return Ok(Some(opened)),
+            Some(_) => drop(self.cache.credentials.write().remove(id)),
+            None => {}
+        }
+        let Some((record, version)) = decide::read_credential(&self.sealed_records, self.view, id)? else {
+            return Ok(None);
+        };
+        let issuers = record.credential.subject.as_ref().map(|_| Issuers::record_key());
+        let caller = Caller::from_credential(
+            &record.credential,
+            (self.sealed_records.keyring.credential_record_key(id), version),
+            issuers.map(|key| (key, self.view.version(&key))),
+        );
+        let (credential, secret) = (Arc::new(record.credential), record.secret);
+        let opened = Arc::new(OpenedCredential { credential, secret, caller, last_used_day: AtomicU32::new(0) });
+        let mut credentials = self.cache.credentials.write();
+        if credentials.len() >= 2 * CREDENTIALS_MAX {
+            credentials.clear();
+        }
+        credentials.insert(*id, opened.clone());
+        Ok(Some(opened))
+    }
+
+    pub fn open_issuers(&self) -> Result<Arc<Issuers>, Error> {
+        let (version, (cached_version, cached)) =
+            (self.view.version(&Issuers::record_key()), self.cache.issuers.read().clone());
+        if version == cached_version {
+            return Ok(cached);
+        }
+        let issuers = Arc::new(decide::read_issuers(&self.sealed_records, self.view)?);
+        *self.cache.issuers.write() = (version, issuers.clone());
+        Ok(issuers)
+    }
+
+    fn record_use(&self, opened: &OpenedCredential) {
+        let today = LastUse::day_number(self.now);
+        if opened.last_used_day.load(Ordering::Relaxed) < today {
+            opened.last_used_day.store(today, Ordering::Relaxed);
+            self.cache.unstored_uses.lock().insert(opened.credential.id, CredentialUse(today));
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Creates, lists and deletes credentials and issuers.
+
+use super::change::{OptionalIdempotencyKey, ReplayableResult};
+use super::{ReadOptions, RequestContext, Service};
+use crate::authenticator::KeySet;
+use crate::metrics::CredentialMetricsSample;
+use claviger_core::audit::subject;
+use claviger_core::codec::Canonical;
+use claviger_core::credential::{CREDENTIALS_MAX, Credential, CredentialId, Issuer, Issuers};
+use claviger_core::decide::{self, CredentialList, NewCredential};
+use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::key::DAY_MS;
+use claviger_core::name::Segment;
+use claviger_core::policy::{
+    Cluster, CreateCredential, DeleteCredential, DeleteIssuer, ListCredentials, ListIssuers, SetIssuer, SetIssuerKeys,
+};
+use claviger_core::record::Version;
+use claviger_core::secret::SecretBytes;
+
+/// The expiry of a credential is reported only if it was used within this time.
+const RECENT_USE_MS: u64 = 30 * DAY_MS;
+
+pub struct CreatedCredential {
+    pub credential: Credential,
+    /// None for a subject, whose secret stays in the cluster.
+    pub secret: Option<SecretBytes>,
+    pub revision: Version,
+}
+
+pub struct SetIssuerKeysRequest {
+    pub name: Segment,
+    /// A JSON Web Key Set. It is parsed only for the refresher.
+    pub keys: String,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+pub struct IssuerKeysOutcome {
+    pub changed: bool,
+    pub skipped: u32,
+    pub revision: Version,
+}
+
+impl ReplayableResult for CredentialId {
+    fn from_stored_bytes(stored: &[u8]) -> Option<CredentialId> {
+        CredentialId::from_bytes(stored).ok()
+    }
+}
+
+impl Service {
+    /// A repeated request gets the secret again, as long as the credential exists.
+    pub async fn create_credential(
+        &self,
+        ctx: &RequestContext,
+        (new, idempotency_key): (NewCredential, OptionalIdempotencyKey),
+    ) -> Result<CreatedCredential, Error> {
+        ctx.set_audit_subject(new.identity.to_string());
+        let change = self.commit_change::<CreateCredential, _>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| decide::create_credential(txn_ctx, permit, &new, metadata, drbg),
+        );
+        let (id, revision): (CredentialId, _) = change.await?;
+        ctx.set_audit_details(vec![subject::for_credential(&id)]);
+        if self.ledger.applied_position().revision < revision {
+            ctx.await_freshness(ReadOptions::default()).await?;
+        }
+        let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+        let (record, _) =
+            decide::read_credential(&opened.sealed_record_reader(), &view, &id)?.ok_or(InvalidRequest::NotFound)?;
+        let secret = record.credential.subject.is_none().then(|| record.secret.to_secret_bytes());
+        Ok(CreatedCredential { credential: record.credential, secret, revision })
+    }
+
+    pub async fn delete_credential(
+        &self,
+        ctx: &RequestContext,
+        (id, idempotency_key): (CredentialId, OptionalIdempotencyKey),
+    ) -> Result<Version, Error> {
+        ctx.set_audit_subject(subject::for_credential(&id));
+        let change = self.commit_change::<DeleteCredential, ()>(
+            ctx,
+            Cluster,
+            idempotency_key,
+            |txn_ctx, permit, metadata, drbg| {
+                let identity = decide::read_credential(&txn_ctx.sealed_records(), txn_ctx.view, &id)?;
+                ctx.set_audit_details(
+                    identity.iter().map(|(record, _)| record.credential.identity.to_string()).collect(),
+                );
+                decide::delete_credential(txn_ctx, permit, &id, metadata, drbg)
+            },
+        );
+        change.await.map(|((), version)| version)
+    }
+
+    /// `after` is the end of the previous page. Also returns the revision that the answer reflects.
+    pub async fn list_credentials(
+        &self,
+        ctx: &RequestContext,
+        (after, limit): (Option<[u8; 32]>, usize),
+    ) -> Result<(CredentialList, u64), Error> {
+        let read_view = self.await_view_and_authorize_cluster_call::<ListCredentials>(ctx).await?;
+        ctx.bind_answer_to_read_view(&read_view);
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        Ok((decide::list_credentials(&txn_ctx, after, limit)?, read_view.revision()))
+    }
+
+    pub async fn set_issuer(
+        &self,
+        ctx: &RequestContext,
+        (issuer, idempotency_key): (Issuer, OptionalIdempotencyKey),
+    ) -> Result<Version, Error> {
+        ctx.set_audit_subject(subject::for_issuer(&issuer.name));
+        let change =
+            self.commit_change::<SetIssuer, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::set_issuer(txn_ctx, permit, &issuer, metadata, drbg)
+            });
+        change.await.map(|((), version)| version)
+    }
+
+    pub async fn delete_issuer(
+        &self,
+        ctx: &RequestContext,
+        (name, idempotency_key): (Segment, OptionalIdempotencyKey),
+    ) -> Result<Version, Error> {
+        ctx.set_audit_subject(subject::for_issuer(&name));
+        let change =
+            self.commit_change::<DeleteIssuer, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::delete_issuer(txn_ctx, permit, &name, metadata, drbg)
+            });
+        change.await.map(|((), version)| version)
+    }
+
+    /// Also returns the revision that the answer reflects.
+    pub async fn list_issuers(&self, ctx: &RequestContext) -> Result<(Issuers, u64), Error> {
+        let read_view = self.await_view_and_authorize_cluster_call::<ListIssuers>(ctx).await?;
+        ctx.bind_answer_to_read_view(&read_view);
+        Ok((
+            decide::read_issuers(&read_view.unsealed_keys()?.sealed_record_reader(), &read_view.ledger)?,
+            read_view.revision(),
+        ))
+    }
+
+    /// Writes nothing if the issuer has these keys already: a timer calls this each minute, and a change ends the subjects' streams.
+    pub async fn set_issuer_keys(
+        &self,
+        ctx: &RequestContext,
+        req: SetIssuerKeysRequest,
+    ) -> Result<IssuerKeysOutcome, Error> {
+        let SetIssuerKeysRequest { name, keys, idempotency_key } = req;
+        ctx.set_audit_subject(subject::for_issuer(&name));
+        let (set, changed, mut revision) = {
+            let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+            let permit = self.authorize::<SetIssuerKeys>(ctx.caller()?, Cluster, &read_view)?;
+            let issuers = self.authenticator(read_view.unsealed_keys()?, &read_view.ledger).open_issuers()?;
+            let stored = &decide::issuer_of_refresher(&issuers, &permit, &name)?.keys;
+            let set = KeySet::parse(&keys)?;
+            let changed = set.keys != *stored;
+            (set, changed, read_view.revision())
+        };
+        ctx.set_answer_revision(revision);
+        if changed {
+            let change = self.commit_change::<SetIssuerKeys, ()>(
+                ctx,
+                Cluster,
+                idempotency_key,
+                |txn_ctx, permit, metadata, drbg| {
+                    decide::set_issuer_keys(txn_ctx, permit, (&name, &set.keys), metadata, drbg)
+                },
+            );
+            ((), revision) = change.await?;
+        }
+        self.metrics.credentials.note_refresh(name, self.env.clock.now());
+        Ok(IssuerKeysOutcome { changed, skipped: set.skipped, revision })
+    }
+
+    /// From this node's own records. `Sealed` while it is sealed.
+    pub(crate) fn sample_credential_metrics(&self) -> Result<CredentialMetricsSample, Error> {
+        let (opened, view, now) = (self.seal.unsealed_keys()?, self.ledger.view(), self.env.clock.now());
+        let issuers = self.authenticator(&opened, &view).open_issuers()?;
+        let refreshed = issuers.0.iter().filter(|issuer| issuer.refresher.is_some());
+        let all = decide::list_credentials(&opened.txn_ctx(&view, now), None, CREDENTIALS_MAX)?.credentials;
+        let in_use =
+            all.iter().filter(|(_, used)| used.is_some_and(|day| now.ms_since(day.start_of_day()) <= RECENT_USE_MS));
+        Ok(CredentialMetricsSample {
+            refreshed_issuers: refreshed.map(|issuer| issuer.name.clone()).collect(),
+            next_expiry: in_use.filter_map(|(credential, _)| credential.expires).filter(|end| *end > now).min(),
+        })
+    }
+}
