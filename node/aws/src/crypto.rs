@@ -1,0 +1,213 @@
+//! Encryption, data keys, random bytes and shared secrets.
+//!
+//! Clients decrypt without naming the key, so the blob of a symmetric key is our ciphertext behind the key's name. That of an RSA key is
+//! plain OAEP, as holders of the public key make it too.
+
+use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields};
+use crate::key_id::{CallScope, KeyArn, KeyId};
+use crate::key_spec::{KeyUsage, ONLY_VERSION, SYMMETRIC, run_if_key_fits};
+use crate::reply::{ErrorCode, Refusal};
+use claviger_core::aws::{split_blob, wrap_ciphertext};
+use claviger_core::crypto::private::VALUE_BYTES_MAX;
+use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::name::KeyName;
+use claviger_core::secret::SecretBytes;
+use claviger_server::service::{
+    DATA_KEY_BYTES_MIN, DataKeyRequest, DecapsulateRequest, DecryptRequest, EncryptRequest, KeyVersionRef,
+    RANDOM_BYTES_MAX, ReEncryptRequest, ReadOptions,
+};
+use claviger_server::{ServiceError, call};
+use data_encoding::BASE64;
+
+pub async fn encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
+    let key = KeyId::take(&mut fields, "KeyId")?;
+    let plaintext = SecretBytes::from_vec(fields.take_required_bytes("Plaintext", PLAINTEXT_BYTES_MAX)?);
+    let (context, asked) = (fields.take_context("EncryptionContext")?, fields.take_text("EncryptionAlgorithm")?);
+    fields.refuse_remaining()?;
+    let (arn, algorithm) = (scope.resolve(key).await?, asked.as_deref().unwrap_or(SYMMETRIC));
+    let req = EncryptRequest { name: arn.name.clone(), plaintext, context, read: ReadOptions::default() };
+    let blob = call!(scope.session, Encrypt, |service, ctx| {
+        let expects = (KeyUsage::Encrypt, algorithm);
+        let (done, _) = run_if_key_fits((service, ctx), &arn.name, expects, service.encrypt(ctx, req)).await?;
+        encode_blob(&arn.name, algorithm, &done.ciphertext, done.version)
+    })?;
+    Ok(format!(r#"{{"CiphertextBlob":"{blob}","KeyId":"{arn}","EncryptionAlgorithm":"{algorithm}"}}"#))
+}
+
+pub async fn decrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
+    let source = CiphertextSource::take(&mut fields, ["KeyId", "EncryptionAlgorithm"])?;
+    let context = fields.take_context("EncryptionContext")?;
+    fields.refuse_remaining()?;
+    let (arn, algorithm) = (source.key.resolve(scope).await?, source.algorithm.as_deref().unwrap_or(SYMMETRIC));
+    let (name, ciphertext, version) = (arn.name.clone(), source.ciphertext, version_for_decryption(algorithm));
+    let req = DecryptRequest { name, ciphertext, version, context, read: ReadOptions::default() };
+    let (done, _) = call!(scope.session, Decrypt, |service, ctx| {
+        run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Encrypt, algorithm), service.decrypt(ctx, req)).await
+    })
+    .map_err(refuse_decryption)?;
+    let plaintext = BASE64.encode(done.plaintext.expose());
+    Ok(format!(r#"{{"Plaintext":"{plaintext}","KeyId":"{arn}","EncryptionAlgorithm":"{algorithm}"}}"#))
+}
+
+pub async fn re_encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
+    let source = CiphertextSource::take(&mut fields, ["SourceKeyId", "SourceEncryptionAlgorithm"])?;
+    let context = fields.take_context("SourceEncryptionContext")?;
+    let destination = KeyId::take(&mut fields, "DestinationKeyId")?;
+    let new_context = Some(fields.take_context("DestinationEncryptionContext")?);
+    let asked = fields.take_text("DestinationEncryptionAlgorithm")?;
+    fields.refuse_remaining()?;
+    let (from, old_algorithm) = (source.key.resolve(scope).await?, source.algorithm.as_deref().unwrap_or(SYMMETRIC));
+    let (to, new_algorithm) = (scope.resolve(destination).await?, asked.as_deref().unwrap_or(SYMMETRIC));
+    let req = ReEncryptRequest {
+        name: from.name.clone(),
+        ciphertext: source.ciphertext,
+        version: version_for_decryption(old_algorithm),
+        context,
+        destination: Some(to.name.clone()),
+        new_context,
+        read: ReadOptions::default(),
+    };
+    let blob = call!(scope.session, ReEncrypt, |service, ctx| {
+        let work = service.re_encrypt(ctx, req);
+        let work = run_if_key_fits((service, ctx), &to.name, (KeyUsage::Encrypt, new_algorithm), work);
+        let (done, _) = run_if_key_fits((service, ctx), &from.name, (KeyUsage::Encrypt, old_algorithm), work).await?;
+        encode_blob(&to.name, new_algorithm, &done.ciphertext, done.version)
+    })
+    .map_err(refuse_decryption)?;
+    let algorithms =
+        format!(r#""SourceEncryptionAlgorithm":"{old_algorithm}","DestinationEncryptionAlgorithm":"{new_algorithm}""#);
+    Ok(format!(r#"{{"CiphertextBlob":"{blob}","SourceKeyId":"{from}","KeyId":"{to}",{algorithms}}}"#))
+}
+
+pub async fn generate_data_key(
+    scope: &CallScope<'_>,
+    mut fields: RequestFields,
+    without_plaintext: bool,
+) -> Result<String, Refusal> {
+    let (key, context) = (KeyId::take(&mut fields, "KeyId")?, fields.take_context("EncryptionContext")?);
+    let number = fields.take_number("NumberOfBytes", DATA_KEY_BYTES_MIN..=RANDOM_BYTES_MAX)?;
+    let length_bytes = match (fields.take_text("KeySpec")?.as_deref(), number) {
+        (Some("AES_256"), None) => 32,
+        (Some("AES_128"), None) => 16,
+        (None, Some(number)) => number,
+        _ => {
+            return Err(Refusal::invalid_field(
+                "KeySpec",
+                "must be AES_256 or AES_128, or give NumberOfBytes in its place",
+            ));
+        }
+    };
+    fields.refuse_remaining()?;
+    let (arn, read) = (scope.resolve(key).await?, ReadOptions::default());
+    let req = DataKeyRequest { name: arn.name.clone(), context, length_bytes, without_plaintext, read };
+    let (key, _) = call!(scope.session, GenerateDataKey, |service, ctx| service.generate_data_key(ctx, req).await)?;
+    let blob = encode_blob(&arn.name, SYMMETRIC, &key.encrypted.ciphertext, key.encrypted.version)?;
+    let plaintext = key.plaintext.map(|plaintext| format!(r#","Plaintext":"{}""#, BASE64.encode(plaintext.expose())));
+    Ok(format!(r#"{{"CiphertextBlob":"{blob}","KeyId":"{arn}"{}}}"#, plaintext.unwrap_or_default()))
+}
+
+pub async fn generate_random(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
+    let number = fields.take_number("NumberOfBytes", 1..=RANDOM_BYTES_MAX)?;
+    fields.refuse_remaining()?;
+    let number = number.ok_or_else(|| Refusal::invalid_field("NumberOfBytes", "is missing"))?;
+    let bytes =
+        call!(scope.session, GenerateRandomBytes, |service, ctx| service.generate_random_bytes(ctx, number).await)?;
+    Ok(format!(r#"{{"Plaintext":"{}"}}"#, BASE64.encode(bytes.expose())))
+}
+
+pub async fn derive_shared_secret(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
+    let (key, algorithm) = (KeyId::take(&mut fields, "KeyId")?, fields.take_required_text("KeyAgreementAlgorithm")?);
+    let ciphertext = fields.take_required_bytes("PublicKey", VALUE_BYTES_MAX)?;
+    fields.refuse_remaining()?;
+    let arn = scope.resolve(key).await?;
+    let key = KeyVersionRef { name: arn.name.clone(), version: ONLY_VERSION, read: ReadOptions::default() };
+    let (done, _) = call!(scope.session, Decapsulate, |service, ctx| {
+        let work = service.decapsulate(ctx, DecapsulateRequest { key, ciphertext });
+        run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Agree, &algorithm), work).await
+    })?;
+    let secret = BASE64.encode(done.plaintext.expose());
+    Ok(format!(
+        r#"{{"SharedSecret":"{secret}","KeyId":"{arn}","KeyAgreementAlgorithm":"{algorithm}","KeyOrigin":"AWS_KMS"}}"#
+    ))
+}
+
+/// The version is compared after the encryption, so a rotation cannot come between the two.
+fn encode_blob(name: &KeyName, algorithm: &str, ciphertext: &[u8], version: u32) -> Result<String, Error> {
+    match (algorithm, version) {
+        (SYMMETRIC, _) => Ok(BASE64.encode(&wrap_ciphertext(name, ciphertext))),
+        (_, ONLY_VERSION) => Ok(BASE64.encode(ciphertext)),
+        _ => Err(InvalidRequest::FailedPrecondition(
+            "the key was rotated, and this API knows only version 1 of an RSA key: encrypt with a new key",
+        )
+        .into()),
+    }
+}
+
+/// A symmetric ciphertext names its version.
+fn version_for_decryption(algorithm: &str) -> u32 {
+    if algorithm == SYMMETRIC { 0 } else { ONLY_VERSION }
+}
+
+fn refuse_decryption(failed: ServiceError) -> Refusal {
+    match failed.error {
+        // A retired version, or one of our streams.
+        Error::InvalidRequest(InvalidRequest::BelowMinimum | InvalidRequest::BadRequest(_)) => {
+            Refusal::from(failed).with_code(ErrorCode::InvalidCiphertextException)
+        }
+        _ => failed.into(),
+    }
+}
+
+/// What a request wants to have decrypted.
+pub struct CiphertextSource {
+    key: SourceKey,
+    algorithm: Option<String>,
+    /// Without the name of the key.
+    pub ciphertext: Vec<u8>,
+}
+
+enum SourceKey {
+    InBlob(KeyName),
+    /// With the key that the blob names, if it does.
+    InRequest(KeyId, Option<KeyName>),
+}
+
+impl CiphertextSource {
+    pub fn take(fields: &mut RequestFields, [key_field, algorithm_field]: [&str; 2]) -> Result<Self, Refusal> {
+        let blob = fields.take_required_bytes("CiphertextBlob", CIPHERTEXT_BYTES_MAX)?;
+        let given = fields.take_text(key_field)?.map(|text| KeyId::parse(key_field, &text)).transpose()?;
+        let algorithm = fields.take_text(algorithm_field)?;
+        let (named, ciphertext) = match split_blob(&blob) {
+            Some((name, ciphertext)) => (Some(name), ciphertext.to_vec()),
+            None => (None, blob),
+        };
+        let key = match (given, named) {
+            (Some(given), named) => SourceKey::InRequest(given, named),
+            (None, Some(named)) => SourceKey::InBlob(named),
+            (None, None) => {
+                let message = format!(
+                    "CiphertextBlob names no key: give {key_field} for an RSA key, or for a ciphertext of another API of Claviger; \
+                     ciphertexts of Amazon's KMS do not open here"
+                );
+                return Err(Refusal::new(ErrorCode::InvalidCiphertextException, message));
+            }
+        };
+        Ok(CiphertextSource { key, algorithm, ciphertext })
+    }
+}
+
+impl SourceKey {
+    async fn resolve(self, scope: &CallScope<'_>) -> Result<KeyArn, Refusal> {
+        let (arn, named) = match self {
+            SourceKey::InBlob(name) => return Ok(scope.arn_of(name)),
+            SourceKey::InRequest(given, named) => (scope.resolve(given).await?, named),
+        };
+        match named.filter(|named| *named != arn.name) {
+            None => Ok(arn),
+            Some(named) => {
+                let message = format!("CiphertextBlob was made with the key {named}, not with {}", arn.name);
+                Err(Refusal::new(ErrorCode::IncorrectKeyException, message))
+            }
+        }
+    }
+}

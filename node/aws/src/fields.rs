@@ -1,0 +1,102 @@
+//! The fields of a request's JSON body.
+
+use crate::reply::ErrorCode::{SerializationException, UnsupportedOperationException};
+use crate::reply::Refusal;
+use claviger_core::ciphertext::EncryptionContext;
+use data_encoding::BASE64;
+use serde_json::{Map, Value};
+use std::ops::RangeInclusive;
+
+const DEPTH_MAX: usize = 8;
+/// Of a plaintext or a message, as at AWS.
+pub const PLAINTEXT_BYTES_MAX: usize = 4_096;
+/// Of a ciphertext, a signature or a MAC, as at AWS.
+pub const CIPHERTEXT_BYTES_MAX: usize = 6_144;
+/// Fields of AWS KMS whose features Claviger lacks.
+const UNSUPPORTED: [&str; 5] = ["DryRun", "DryRunModifiers", "Recipient", "CustomKeyStoreId", "ResourceOwners"];
+
+/// A field is removed when it is read, so that the unknown ones remain.
+pub struct RequestFields(Map<String, Value>);
+
+impl RequestFields {
+    pub fn parse(body: &[u8]) -> Result<RequestFields, Refusal> {
+        let fields = serde_json::from_slice::<Map<String, Value>>(if body.is_empty() { b"{}" } else { body });
+        match fields {
+            Ok(fields) if fields.values().all(|value| fits_depth(value, DEPTH_MAX - 1)) => Ok(RequestFields(fields)),
+            _ => Err(wrong_type("the body", "a JSON object in UTF-8, with 8 levels at most")),
+        }
+    }
+
+    fn take(&mut self, name: &str) -> Option<Value> {
+        self.0.remove(name).filter(|value| !value.is_null())
+    }
+
+    pub fn take_text(&mut self, name: &str) -> Result<Option<String>, Refusal> {
+        match self.take(name) {
+            None => Ok(None),
+            Some(Value::String(text)) => Ok(Some(text)),
+            Some(_) => Err(wrong_type(name, "a string")),
+        }
+    }
+
+    pub fn take_required_text(&mut self, name: &str) -> Result<String, Refusal> {
+        self.take_text(name)?.ok_or_else(|| Refusal::invalid_field(name, "is missing"))
+    }
+
+    pub fn take_required_bytes(&mut self, name: &str, bytes_max: usize) -> Result<Vec<u8>, Refusal> {
+        let bytes = BASE64.decode(self.take_required_text(name)?.as_bytes()).map_err(|_| wrong_type(name, "base64"))?;
+        match (1..=bytes_max).contains(&bytes.len()) {
+            true => Ok(bytes),
+            false => Err(Refusal::invalid_field(name, &format!("must have 1 to {bytes_max} bytes"))),
+        }
+    }
+
+    pub fn take_number(&mut self, name: &str, allowed: RangeInclusive<usize>) -> Result<Option<usize>, Refusal> {
+        let Some(value) = self.take(name) else { return Ok(None) };
+        match usize::try_from(value.as_i64().ok_or_else(|| wrong_type(name, "a whole number"))?) {
+            Ok(number) if allowed.contains(&number) => Ok(Some(number)),
+            _ => Err(Refusal::invalid_field(name, &format!("must be from {} to {}", allowed.start(), allowed.end()))),
+        }
+    }
+
+    /// Pair for pair, so that the same context opens the ciphertext through every other API.
+    pub fn take_context(&mut self, name: &str) -> Result<EncryptionContext, Refusal> {
+        let Some(value) = self.take(name) else { return Ok(EncryptionContext::empty()) };
+        let pairs: Option<Vec<(&String, &str)>> =
+            value.as_object().and_then(|map| map.iter().map(|(name, value)| Some((name, value.as_str()?))).collect());
+        EncryptionContext::new(&pairs.ok_or_else(|| wrong_type(name, "an object of strings"))?)
+            .map_err(|error| Refusal::invalid_field(name, &format!("is too large: {error}")))
+    }
+
+    /// An SDK sends only what its caller has set, and an unknown field could be a restriction. Grant tokens could only add rights.
+    pub fn refuse_remaining(self) -> Result<(), Refusal> {
+        let is_harmless = |name: &str, value: &Value| {
+            value.is_null() || name == "GrantTokens" || (name == "DryRun" && *value == Value::Bool(false))
+        };
+        match self.0.iter().find(|(name, value)| !is_harmless(name, value)) {
+            None => Ok(()),
+            Some((name, _)) if UNSUPPORTED.contains(&name.as_str()) => {
+                Err(Refusal::new(UnsupportedOperationException, format!("{name} is not supported")))
+            }
+            Some((name, _)) => Err(Refusal::invalid_field(printable_field_name(name), "is unknown in this call")),
+        }
+    }
+}
+
+/// Any other text may be a misplaced secret, and is not repeated.
+pub fn printable_field_name(name: &str) -> &str {
+    let looks_like_name = (1..=32).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphabetic());
+    if looks_like_name { name } else { "a field" }
+}
+
+fn wrong_type(name: &str, wanted: &str) -> Refusal {
+    Refusal::new(SerializationException, format!("{name} must be {wanted}"))
+}
+
+fn fits_depth(value: &Value, levels: usize) -> bool {
+    match value {
+        Value::Array(items) => levels > 0 && items.iter().all(|item| fits_depth(item, levels - 1)),
+        Value::Object(fields) => levels > 0 && fields.values().all(|field| fits_depth(field, levels - 1)),
+        _ => true,
+    }
+}

@@ -1,0 +1,133 @@
+//! AWS's names for our algorithms. A key at AWS offers several algorithms; ours have one each.
+
+use crate::reply::Refusal;
+use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::name::KeyName;
+use claviger_server::service::{RequestContext, Service};
+
+pub const SYMMETRIC: &str = "SYMMETRIC_DEFAULT";
+/// AWS has no versions of asymmetric and HMAC keys, and its clients keep a public key for ever. So here such a key is this version.
+pub const ONLY_VERSION: u32 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyUsage {
+    Encrypt,
+    Sign,
+    Mac,
+    Agree,
+}
+
+impl KeyUsage {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            KeyUsage::Encrypt => "ENCRYPT_DECRYPT",
+            KeyUsage::Sign => "SIGN_VERIFY",
+            KeyUsage::Mac => "GENERATE_VERIFY_MAC",
+            KeyUsage::Agree => "KEY_AGREEMENT",
+        }
+    }
+
+    /// The field that names the algorithm. In the description of a key it ends with an `s`.
+    pub fn algorithm_field(self) -> &'static str {
+        match self {
+            KeyUsage::Encrypt => "EncryptionAlgorithm",
+            KeyUsage::Sign => "SigningAlgorithm",
+            KeyUsage::Mac => "MacAlgorithm",
+            KeyUsage::Agree => "KeyAgreementAlgorithm",
+        }
+    }
+
+    fn purpose(self) -> Purpose {
+        match self {
+            KeyUsage::Encrypt => Purpose::Encrypt,
+            KeyUsage::Sign | KeyUsage::Mac => Purpose::Sign,
+            KeyUsage::Agree => Purpose::Decapsulate,
+        }
+    }
+}
+
+pub struct KeySpec {
+    pub name: &'static str,
+    pub usage: KeyUsage,
+    pub algorithm: &'static str,
+}
+
+impl KeySpec {
+    /// None if no call of this API can use such a key.
+    pub fn for_algorithm(algorithm: Algorithm) -> Option<KeySpec> {
+        use Algorithm::*;
+        use KeyUsage::*;
+        let (name, usage, algorithm) = match algorithm {
+            Aes256Gcm => (SYMMETRIC, Encrypt, SYMMETRIC),
+            HmacSha256 => ("HMAC_256", Mac, "HMAC_SHA_256"),
+            HmacSha384 => ("HMAC_384", Mac, "HMAC_SHA_384"),
+            HmacSha512 => ("HMAC_512", Mac, "HMAC_SHA_512"),
+            EcSignEd25519 => ("ECC_NIST_EDWARDS25519", Sign, "ED25519_SHA_512"),
+            EcSignP256Sha256 => ("ECC_NIST_P256", Sign, "ECDSA_SHA_256"),
+            EcSignP384Sha384 => ("ECC_NIST_P384", Sign, "ECDSA_SHA_384"),
+            PqSignMlDsa44 => ("ML_DSA_44", Sign, "ML_DSA_SHAKE_256"),
+            PqSignMlDsa65 => ("ML_DSA_65", Sign, "ML_DSA_SHAKE_256"),
+            PqSignMlDsa87 => ("ML_DSA_87", Sign, "ML_DSA_SHAKE_256"),
+            RsaSignPss2048Sha256 => ("RSA_2048", Sign, "RSASSA_PSS_SHA_256"),
+            RsaSignPss3072Sha256 => ("RSA_3072", Sign, "RSASSA_PSS_SHA_256"),
+            RsaSignPss4096Sha256 => ("RSA_4096", Sign, "RSASSA_PSS_SHA_256"),
+            RsaSignPss4096Sha512 => ("RSA_4096", Sign, "RSASSA_PSS_SHA_512"),
+            RsaSignPkcs12048Sha256 => ("RSA_2048", Sign, "RSASSA_PKCS1_V1_5_SHA_256"),
+            RsaSignPkcs13072Sha256 => ("RSA_3072", Sign, "RSASSA_PKCS1_V1_5_SHA_256"),
+            RsaSignPkcs14096Sha256 => ("RSA_4096", Sign, "RSASSA_PKCS1_V1_5_SHA_256"),
+            RsaSignPkcs14096Sha512 => ("RSA_4096", Sign, "RSASSA_PKCS1_V1_5_SHA_512"),
+            RsaDecryptOaep2048Sha256 => ("RSA_2048", Encrypt, "RSAES_OAEP_SHA_256"),
+            RsaDecryptOaep3072Sha256 => ("RSA_3072", Encrypt, "RSAES_OAEP_SHA_256"),
+            RsaDecryptOaep4096Sha256 => ("RSA_4096", Encrypt, "RSAES_OAEP_SHA_256"),
+            EcdhP256 => ("ECC_NIST_P256", Agree, "ECDH"),
+            EcdhP384 => ("ECC_NIST_P384", Agree, "ECDH"),
+            RsaDecryptOaep4096Sha512 | MlKem768 | MlKem1024 | KemXwing | EcdhX25519 | RsaOaep4096Sha256Aes256 => {
+                return None;
+            }
+        };
+        Some(KeySpec { name, usage, algorithm })
+    }
+
+    /// As [`KeySpec::for_algorithm`], with the error for a caller that asks about such a key.
+    pub fn require_for_algorithm(algorithm: Algorithm) -> Result<KeySpec, Refusal> {
+        let unsupported = crate::reply::ErrorCode::UnsupportedOperationException;
+        KeySpec::for_algorithm(algorithm).ok_or_else(|| Refusal::new(unsupported, describe_only_use(algorithm)))
+    }
+}
+
+/// The message for a request that does not fit its key.
+pub fn describe_only_use(algorithm: Algorithm) -> String {
+    let ours = algorithm.as_str();
+    match KeySpec::for_algorithm(algorithm) {
+        Some(KeySpec { usage, algorithm, .. }) => format!(
+            "the request does not fit the key: a key of the algorithm {ours} is only for {}, with the {} {algorithm}",
+            usage.as_str(),
+            usage.algorithm_field()
+        ),
+        None => format!("a key of the algorithm {ours} cannot be used through this API: use `claviger` or gRPC"),
+    }
+}
+
+/// Runs `work`, unless the key has another usage or algorithm than the request `expects`. So the expected name is one of ours
+/// afterwards, and an answer may repeat it.
+pub async fn run_if_key_fits<T>(
+    (service, ctx): (&Service, &RequestContext),
+    name: &KeyName,
+    expects: (KeyUsage, &str),
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    match service.key_algorithm(ctx, name).await? {
+        Some(algorithm)
+            if KeySpec::for_algorithm(algorithm).is_some_and(|spec| (spec.usage, spec.algorithm) == expects) =>
+        {
+            work.await
+        }
+        Some(algorithm) => {
+            ctx.set_audited_key(name);
+            Err(InvalidRequest::WrongPurpose(algorithm, expects.0.purpose()).into())
+        }
+        // The key is absent or hidden, and the service says which. If it was made just now, it is not checked.
+        None => work.await.and(Err(UnavailableReason::Contended.into())),
+    }
+}

@@ -1,0 +1,161 @@
+//! claviger-aws: translates the API of AWS KMS, and the two calls of STS that its clients need, into calls of the service. An account is a
+//! tenant, and a key's id is its name.
+//!
+//! Must not contain: sockets, TLS, rights, the secrets of credentials, anything stored.
+
+mod crypto;
+mod fields;
+#[cfg(any(test, feature = "fuzz"))]
+#[doc(hidden)]
+pub mod fuzz;
+mod key_id;
+mod key_spec;
+mod keys;
+mod reply;
+mod signatures;
+mod sigv4;
+mod sts;
+mod unsupported;
+
+pub use reply::AwsReply;
+
+use claviger_core::policy::{NodeSealState, Operation};
+use claviger_server::{PresentedCredential, REQUEST_ID_HEADER, Session};
+use fields::RequestFields;
+use http::HeaderMap;
+use key_id::CallScope;
+use key_spec::KeyUsage::{Mac, Sign};
+use reply::{ErrorCode, Refusal};
+use sigv4::SignedRequest;
+
+/// The signature covers the body, so a stranger may send this much.
+pub const BODY_BYTES_MAX: usize = 64 << 10;
+const TARGET_HEADER: &str = "x-amz-target";
+
+pub struct AwsRequest<'a> {
+    pub method: &'a str,
+    pub path: &'a str,
+    pub query: &'a str,
+    pub headers: &'a HeaderMap,
+    pub body: &'a [u8],
+}
+
+/// Authenticates, answers and audits one request. `stranger`: the session of its connection, which has no caller.
+pub async fn handle_request(stranger: &Session, request: &AwsRequest<'_>) -> AwsReply {
+    if matches!((request.method, request.path), ("GET" | "HEAD", "/health")) {
+        return health_reply(stranger);
+    }
+    let target = request.headers.get(TARGET_HEADER);
+    let is_sts = target.is_none() && request.method == "POST";
+    let call = target.and_then(|target| target.to_str().ok()?.strip_prefix("TrentService.")).unwrap_or_default();
+    let mut authenticated = None;
+    let answer = match check_method_and_url(request) {
+        Err(refusal) => Err(refusal),
+        // Boxed, so that the futures of all other requests stay small.
+        Ok(()) if is_sts => Box::pin(sts::answer(stranger, request, &mut authenticated)).await,
+        Ok(()) => answer_kms_call(stranger, request, call, &mut authenticated).await,
+    };
+    // If the node could not check the credential, a record would blame the caller.
+    if let Err(refusal) = &answer
+        && (authenticated.is_some() || !refusal.code.is_fault_of_node())
+    {
+        let session = authenticated.as_ref().unwrap_or(stranger);
+        session.audit_refusal_unless_recorded(intended_operation(call), refusal.outcome).await;
+    }
+    let reply = if is_sts { AwsReply::from_xml(answer) } else { AwsReply::from_json(answer) };
+    let close = reply.close || authenticated.is_none();
+    AwsReply { authenticated: authenticated.map(|session| session.connection), close, ..reply }
+}
+
+/// With the statuses of Transit's `sys/health`.
+fn health_reply(stranger: &Session) -> AwsReply {
+    let seal = stranger.current_seal_state();
+    let (initialized, sealed) = (seal != NodeSealState::Uninitialized, seal != NodeSealState::Open);
+    let status = match stranger.service.check_health().is_ok() {
+        true => 200,
+        false if initialized => 503,
+        false => 501,
+    };
+    AwsReply::new(status, "application/json", format!(r#"{{"initialized":{initialized},"sealed":{sealed}}}"#))
+}
+
+fn check_method_and_url(request: &AwsRequest<'_>) -> Result<(), Refusal> {
+    if !request.query.is_empty() {
+        let message = "presigned URLs and other parameters in the URL are not supported: send a signed POST to /";
+        return Err(Refusal::new(ErrorCode::IncompleteSignatureException, message));
+    }
+    if (request.method, request.path) != ("POST", "/") {
+        let message = "this port serves AWS KMS and STS at POST /, and GET /health: the endpoint must have no path";
+        return Err(Refusal::new(ErrorCode::UnknownOperationException, message));
+    }
+    Ok(())
+}
+
+/// The session of the caller that presents `credential`.
+async fn authenticate(
+    stranger: &Session,
+    request: &AwsRequest<'_>,
+    credential: PresentedCredential<'_>,
+) -> Result<Session, Refusal> {
+    let connection = stranger.service.authenticate(&stranger.connection, credential).await?;
+    let session = Session::new(stranger.service.clone(), connection);
+    Ok(match request.headers.get(REQUEST_ID_HEADER) {
+        Some(id) => session.for_request(Some(id.as_bytes())),
+        None => session,
+    })
+}
+
+/// Sets `authenticated` once the signature is good.
+async fn answer_kms_call(
+    stranger: &Session,
+    request: &AwsRequest<'_>,
+    call: &str,
+    authenticated: &mut Option<Session>,
+) -> Result<String, Refusal> {
+    let signed = SignedRequest::parse(request, "kms", stranger.now())?;
+    let session = authenticated.insert(authenticate(stranger, request, signed.to_credential()).await?);
+    let (scope, fields) = (&CallScope::new(session, signed.region)?, RequestFields::parse(request.body)?);
+    // All but the three calls of envelope encryption are boxed, for the same reason as above.
+    match call {
+        "Encrypt" => crypto::encrypt(scope, fields).await,
+        "Decrypt" => crypto::decrypt(scope, fields).await,
+        "GenerateDataKey" | "GenerateDataKeyWithoutPlaintext" => {
+            crypto::generate_data_key(scope, fields, call != "GenerateDataKey").await
+        }
+        "ReEncrypt" => Box::pin(crypto::re_encrypt(scope, fields)).await,
+        "GenerateRandom" => Box::pin(crypto::generate_random(scope, fields)).await,
+        "DeriveSharedSecret" => Box::pin(crypto::derive_shared_secret(scope, fields)).await,
+        "Sign" => Box::pin(signatures::sign(scope, fields, Sign)).await,
+        "Verify" => Box::pin(signatures::verify(scope, fields, Sign)).await,
+        "GenerateMac" => Box::pin(signatures::sign(scope, fields, Mac)).await,
+        "VerifyMac" => Box::pin(signatures::verify(scope, fields, Mac)).await,
+        "GetPublicKey" => Box::pin(keys::get_public_key(scope, fields)).await,
+        "DescribeKey" => Box::pin(keys::describe(scope, fields)).await,
+        "ListKeys" => Box::pin(keys::list(scope, fields)).await,
+        _ => Err(unsupported::refuse_call(call)),
+    }
+}
+
+/// The call of the service that a request was meant to cause, if any.
+fn intended_operation(call: &str) -> Option<Operation> {
+    Some(match call {
+        "Encrypt" => Operation::Encrypt,
+        "Decrypt" => Operation::Decrypt,
+        "ReEncrypt" => Operation::ReEncrypt,
+        "GenerateDataKey" | "GenerateDataKeyWithoutPlaintext" => Operation::GenerateDataKey,
+        "GenerateRandom" => Operation::GenerateRandomBytes,
+        "DeriveSharedSecret" => Operation::Decapsulate,
+        "Sign" | "GenerateMac" => Operation::SignVersion,
+        "Verify" | "VerifyMac" => Operation::Verify,
+        "GetPublicKey" => Operation::GetPublicKey,
+        "DescribeKey" => Operation::GetKey,
+        "ListKeys" => Operation::ListKeys,
+        "CreateKey" => Operation::CreateKey,
+        "EnableKey" => Operation::EnableKey,
+        "DisableKey" => Operation::DisableKey,
+        "RotateKeyOnDemand" => Operation::RotateKey,
+        "ScheduleKeyDeletion" => Operation::DestroyKeyVersion,
+        "CancelKeyDeletion" => Operation::RestoreKeyVersion,
+        _ => return None,
+    })
+}

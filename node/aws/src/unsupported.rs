@@ -1,0 +1,46 @@
+//! The calls of AWS KMS that Claviger refuses, each with what to do in its place.
+
+use crate::reply::{ErrorCode, Refusal};
+
+pub fn refuse_call(call: &str) -> Refusal {
+    let advice = match call {
+        "CreateKey" => "use `claviger key create NAME`, and call the key alias/NAME",
+        "CreateAlias" | "UpdateAlias" | "DeleteAlias" => "alias/NAME is always the key of `claviger key create NAME`",
+        "ListAliases" => "alias/NAME is always the key NAME; use ListKeys or `claviger key list`",
+        "DisableKey" => "use `claviger key disable KEY`",
+        "EnableKey" => "an administrator must run `claviger key enable KEY`",
+        "ScheduleKeyDeletion" | "DeleteImportedKeyMaterial" => "use `claviger key destroy KEY --all`",
+        "CancelKeyDeletion" => "an administrator must run `claviger key restore KEY --all`",
+        "RotateKeyOnDemand" => "use `claviger key rotate KEY`",
+        "EnableKeyRotation" => "use `claviger key update KEY --rotate-every DAYS`",
+        "DisableKeyRotation" => "use `claviger key update KEY --rotate-every never`",
+        "GetKeyRotationStatus" | "ListKeyRotations" | "GetKeyLastUsage" | "ListResourceTags" => {
+            "use `claviger key get KEY`"
+        }
+        "TagResource" | "UntagResource" | "UpdateKeyDescription" => "use `claviger key update KEY --label NAME=VALUE`",
+        "GetParametersForImport" | "ImportKeyMaterial" => "use `claviger key import`",
+        "PutKeyPolicy" | "CreateGrant" => "use `claviger role grant`",
+        "RevokeGrant" | "RetireGrant" => "use `claviger role revoke`",
+        "GetKeyPolicy" | "ListKeyPolicies" | "ListGrants" | "ListRetirableGrants" => "use `claviger role list`",
+        "GenerateDataKeyPair" | "GenerateDataKeyPairWithoutPlaintext" => {
+            "make the pair yourself, and Encrypt its private key"
+        }
+        "Encapsulate" | "Decapsulate" => "use Claviger's gRPC for ML-KEM",
+        "ReplicateKey" | "UpdatePrimaryRegion" => "every node has every key, under any region's name",
+        "CreateCustomKeyStore"
+        | "DeleteCustomKeyStore"
+        | "UpdateCustomKeyStore"
+        | "DescribeCustomKeyStores"
+        | "ConnectCustomKeyStore"
+        | "DisconnectCustomKeyStore" => "Claviger has no custom key stores",
+        _ => {
+            let message = "X-Amz-Target must be TrentService. and the name of a call of AWS KMS";
+            return Refusal::new(ErrorCode::UnknownOperationException, message);
+        }
+    };
+    let code = match call {
+        "EnableKey" | "CancelKeyDeletion" => ErrorCode::AccessDeniedException,
+        _ => ErrorCode::UnsupportedOperationException,
+    };
+    Refusal::new(code, format!("{call} is not supported: {advice}"))
+}
