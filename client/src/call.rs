@@ -1,16 +1,19 @@
 //! The client, and the path of every call: choose a node, send, check the outcome, then go on or stop.
 
 use crate::channel::{NodeChannel, OpenChannel};
-use crate::config::{Config, Endpoint};
+use crate::config::{Config, Endpoint, Endpoints, TokenConfig};
 use crate::confirmation::{ConfirmationSigner, Unconfirmed};
 use crate::error::{AttemptFailure, Error, Why};
 use crate::renewal::ReloadingCredentials;
 use crate::retry_state::RetryState;
 use crate::revision::HasRevision;
 use crate::shared_stream::SharedStream;
+use crate::tls::TlsFiles;
+use crate::token_file::{BearerToken, TokenFile};
 use bytes::Bytes;
 use claviger_proto::v1::{
     GetClusterStatusRequest, GetClusterStatusResponse, ReadOptions, SealState, cluster_client::ClusterClient,
+    crypto_server,
 };
 use std::future::Future;
 use std::ops::Range;
@@ -18,7 +21,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Code, Request, Response, Status, transport::Channel};
+use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
 /// The server's deadline is this much longer than ours, in milliseconds, so that ours ends first.
 const GRACE_MS: u64 = 100;
@@ -45,6 +49,8 @@ struct ClientState {
     /// When the near nodes were last checked while a far one answered.
     last_near_probe: Mutex<Option<Instant>>,
     tls: Arc<ReloadingCredentials>,
+    /// None if the caller has a certificate.
+    token_file: Option<TokenFile>,
     /// The only URI in the caller's certificate.
     identity: String,
     deadline: Duration,
@@ -74,24 +80,44 @@ impl Client {
     /// certificate needs no restart. The first call goes to a random near node, so that many clients spread over the
     /// nodes. Later calls go to the node that answered last. Far nodes are asked only while no near one answers.
     pub fn new(config: &Config) -> Result<Self, Error> {
-        let nodes: Vec<NodeChannel> = config.endpoints.as_slice().iter().cloned().map(NodeChannel::new).collect();
-        let near = config.endpoints.near().len();
-        let tls = Arc::new(ReloadingCredentials::load(&config.files, config.domain.as_deref())?);
+        let tls = ReloadingCredentials::load(TlsFiles::Mutual(config.files.clone()), config.domain.as_deref())?;
+        Ok(Client::assemble(&config.endpoints, tls, None, config.deadline, config.connect))
+    }
+
+    /// As [`Client::new`], for a program that has a token instead of a certificate. It can use and manage the keys and objects of
+    /// its grants. A new token in the file is used within a second, and at once if a node refuses the old one. An open
+    /// [`Client::pipeline`] keeps the token that it began with, and ends with it.
+    pub fn with_token(config: &TokenConfig) -> Result<Self, Error> {
+        let tls = ReloadingCredentials::load(TlsFiles::Authorities(config.ca.clone()), config.domain.as_deref())?;
+        let token_file = Some(TokenFile::load(&config.token_file)?);
+        Ok(Client::assemble(&config.endpoints, tls, token_file, config.deadline, config.connect))
+    }
+
+    fn assemble(
+        endpoints: &Endpoints,
+        tls: ReloadingCredentials,
+        token_file: Option<TokenFile>,
+        deadline: Duration,
+        connect_timeout: Duration,
+    ) -> Self {
+        let nodes: Vec<NodeChannel> = endpoints.as_slice().iter().cloned().map(NodeChannel::new).collect();
+        let near = endpoints.near().len();
         let random_offset = usize::from(random_bytes::<1>()[0]);
         let shared = ClientState {
             nodes,
             near,
             last_near_probe: Mutex::new(None),
             identity: tls.current().identity.clone(),
-            tls,
-            deadline: config.deadline,
-            connect_timeout: config.connect,
+            tls: Arc::new(tls),
+            token_file,
+            deadline,
+            connect_timeout,
             newest_revision: AtomicU64::new(0),
             preferred: AtomicUsize::new(random_offset % near),
             random_offset,
             shared_stream: SharedStream::new(),
         };
-        Ok(Client { shared: Arc::new(shared), only: None, signer: None })
+        Client { shared: Arc::new(shared), only: None, signer: None }
     }
 
     /// Confirms dangerous calls where the cluster requires a security key. Without this they are refused as `unconfirmed`.
@@ -110,7 +136,12 @@ impl Client {
         self.signer.clone()
     }
 
-    /// The URI in the caller's own certificate.
+    /// None if the caller has a certificate.
+    pub(crate) fn current_token(&self) -> Option<BearerToken> {
+        self.shared.token_file.as_ref().map(TokenFile::current)
+    }
+
+    /// The URI in the caller's own certificate. Empty with a token: ask [`Client::caller`].
     pub fn identity(&self) -> &str {
         &self.shared.identity
     }
@@ -229,12 +260,25 @@ impl Client {
         let (node, sent) = (self.node_channel(index), Instant::now());
         let mut request = Request::new(request.clone());
         request.set_timeout(limit + Duration::from_millis(GRACE_MS));
+        let token = self.current_token();
+        if let Some(token) = &token {
+            token.add_to(&mut request);
+        }
         let outcome = match timeout(limit, send(connection.channel.clone(), request)).await {
             Ok(Ok(response)) => {
                 node.record_answer_latency(sent);
                 return Ok(response.into_inner());
             }
-            Ok(Err(status)) => AttemptFailure::from_status(&status),
+            Ok(Err(status)) => match self.shared.token_file.as_ref().zip(token) {
+                Some((file, sent)) => {
+                    // A node closes the connection after a refused token.
+                    if status.code() == Code::Unauthenticated {
+                        node.forget_broken_connection(&connection);
+                    }
+                    classify_failure_with_token(&status, file, &sent)
+                }
+                None => AttemptFailure::from_status(&status),
+            },
             Err(_) => AttemptFailure::timed_out(),
         };
         if !outcome.is_connection_broken() {
@@ -242,10 +286,9 @@ impl Client {
         }
         node.forget_broken_connection(&connection);
         // A node that refuses our certificate has done nothing. Another node may accept it.
-        let refused = connection
-            .alert
-            .get()
-            .and_then(|alert| self.shared.tls.current().own.denied_error_for_tls_alert(&node.endpoint, *alert));
+        let refused = connection.alert.get().and_then(|alert| {
+            self.shared.tls.current().own.as_ref()?.denied_error_for_tls_alert(&node.endpoint, *alert)
+        });
         Err(refused.map_or(outcome, AttemptFailure::Fallback))
     }
 
@@ -270,11 +313,11 @@ impl Client {
     /// valid now, that is the reason.
     fn blame_own_certificate_if_invalid(&self, error: Error) -> Error {
         let tls = self.shared.tls.current();
-        match error {
-            Error::Unavailable { why: Why::Unreachable, .. } if !tls.own.is_valid_now() => {
-                Error::Denied { message: format!("your certificate is not valid: {}", tls.own.describe_validity()) }
+        match (error, &tls.own) {
+            (Error::Unavailable { why: Why::Unreachable, .. }, Some(own)) if !own.is_valid_now() => {
+                Error::Denied { message: format!("your certificate is not valid: {}", own.describe_validity()) }
             }
-            error => error,
+            (error, _) => error,
         }
     }
 
@@ -301,16 +344,25 @@ impl Client {
         for index in 0..self.shared.near {
             let client = self.clone();
             tokio::spawn(async move {
-                let send =
-                    |channel, request| async move { ClusterClient::new(channel).get_cluster_status(request).await };
-                let request = GetClusterStatusRequest {};
-                let status =
-                    client.connect_and_send_once(index, client.deadline(), RetryPolicy::Always, &request, &send).await;
-                if status.is_ok_and(|status| is_node_serving(&status)) {
+                if client.ask_once_if_serving(index).await {
                     client.shared.preferred.store(index, Ordering::Relaxed);
                 }
             });
         }
+    }
+
+    /// A token may not ask for the cluster's status, and the health of a node before 0.3.0 ignores the quorum.
+    async fn ask_once_if_serving(&self, index: usize) -> bool {
+        let (limit, policy) = (self.deadline(), RetryPolicy::Always);
+        if self.shared.token_file.is_some() {
+            let send = |channel, request| async move { HealthClient::new(channel).check(request).await };
+            let request = HealthCheckRequest { service: crypto_server::SERVICE_NAME.into() };
+            let health = self.connect_and_send_once(index, limit, policy, &request, &send).await;
+            return health.is_ok_and(|health| health.status() == ServingStatus::Serving);
+        }
+        let send = |channel, request| async move { ClusterClient::new(channel).get_cluster_status(request).await };
+        let status = self.connect_and_send_once(index, limit, policy, &GetClusterStatusRequest {}, &send).await;
+        status.is_ok_and(|status| is_node_serving(&status))
     }
 
     /// Lets the next call begin with another node, even if no node answers this one.
@@ -384,6 +436,23 @@ impl Client {
         let mut read = options.unwrap_or_default();
         read.min_revision = read.min_revision.max(self.revision());
         Some(read)
+    }
+}
+
+/// A denied call is sent again if the file has another token by now.
+fn classify_failure_with_token(status: &Status, file: &TokenFile, sent: &BearerToken) -> AttemptFailure {
+    match AttemptFailure::from_status(status) {
+        AttemptFailure::Final(Error::Denied { message }) => match file.reread() {
+            Ok(newest) if newest == *sent => AttemptFailure::Final(Error::Denied { message }),
+            Ok(_) => AttemptFailure::Retryable { why: Why::Other, message, sent: false, broken: false },
+            Err(cause) => AttemptFailure::Final(Error::Denied {
+                message: format!("{message}; this is an earlier token, because its file cannot be used now: {cause}"),
+            }),
+        },
+        AttemptFailure::Fallback(Error::Refused { code: Code::Unimplemented, .. }) => {
+            AttemptFailure::Fallback(Error::Denied { message: "this call needs a certificate, not a token".into() })
+        }
+        other => other,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::config::Endpoint;
 use crate::renewal::ReloadingCredentials;
+use crate::tls::CertificateRequestRecorder;
 use crate::tls_alert::{AlertCell, AlertRecordingStream};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -208,6 +209,7 @@ async fn connect_tcp_and_tls(
     let tcp = TcpStream::connect(endpoint.authority()).await.map_err(unreachable)?;
     tcp.set_nodelay(true).map_err(unreachable)?;
     let name = server_name(endpoint.authority());
+    let (tls, recorder) = CertificateRequestRecorder::attach(&tls);
     let stream = TlsConnector::from(tls)
         .connect(name, tcp)
         .await
@@ -215,6 +217,7 @@ async fn connect_tcp_and_tls(
     if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
         return Err(ConnectFailed::Handshake("the other side does not speak HTTP/2".into()));
     }
+    recorder.check_kind_of_port().map_err(|wrong| ConnectFailed::Handshake(wrong.into()))?;
     Ok(stream)
 }
 

@@ -1,4 +1,4 @@
-//! Configuration of a client: the addresses of the nodes, the files for mutual TLS, and the time limits.
+//! Configuration of a client: the addresses of the nodes, the files for mutual TLS or of a token, and the time limits.
 
 use crate::error::ConfigError;
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
@@ -138,6 +138,33 @@ impl Config {
     pub fn new(endpoints: Endpoints, files: Files) -> Self {
         let (deadline, connect) = (Duration::from_millis(CALL_MS), Duration::from_millis(CONNECT_MS));
         Config { endpoints, files, deadline, connect, domain: None }
+    }
+}
+
+/// The configuration of a client that has a token instead of a certificate: see [`Client::with_token`](crate::Client::with_token).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TokenConfig {
+    /// The nodes' ports for tokens, `[tokens] grpc`.
+    pub endpoints: Endpoints,
+    /// Certificates of the authority that issues the certificates of these ports, in PEM. A port must show a node's certificate,
+    /// or one without a URI for the host name in its address.
+    pub ca: PathBuf,
+    /// Holds an access key, a login token or a JWT. An access key is refused if other users can read it, like [`Files::key`].
+    pub token_file: PathBuf,
+    /// As [`Config::deadline`].
+    pub deadline: Duration,
+    /// As [`Config::connect`].
+    pub connect: Duration,
+    /// As [`Config::domain`]. If it is set, only the certificates of nodes are accepted.
+    pub domain: Option<String>,
+}
+
+impl TokenConfig {
+    /// With the defaults of [`Config::new`].
+    pub fn new(endpoints: Endpoints, ca: impl Into<PathBuf>, token_file: impl Into<PathBuf>) -> Self {
+        let (deadline, connect) = (Duration::from_millis(CALL_MS), Duration::from_millis(CONNECT_MS));
+        TokenConfig { endpoints, ca: ca.into(), token_file: token_file.into(), deadline, connect, domain: None }
     }
 }
 

@@ -18,7 +18,7 @@ pub enum Error {
         /// The server's message, for people.
         message: String,
     },
-    /// An administrator must act: this certificate is not accepted, or does not have this right.
+    /// An administrator must act: this certificate or token is not accepted, or does not have this right.
     Denied {
         /// The server's message, for people.
         message: String,

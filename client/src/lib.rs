@@ -1,8 +1,8 @@
 //! claviger-client: typed calls to a Claviger cluster.
 //!
-//! A [`Client`] knows the addresses of the nodes, and proves the caller's identity with a certificate. It finds a node
-//! that answers, gives every call a deadline, and repeats calls that can be repeated. It also remembers the newest
-//! revision that it has seen, so that a caller never reads an older state, whichever node answers.
+//! A [`Client`] knows the addresses of the nodes, and proves the caller's identity with a certificate, or with a token
+//! ([`Client::with_token`]). It finds a node that answers, gives every call a deadline, and repeats calls that can be
+//! repeated. It also remembers the newest revision that it has seen, so that a caller never reads an older state, whichever node answers.
 //!
 //! ```no_run
 //! # async fn story() -> Result<(), claviger_client::Error> {
@@ -35,6 +35,7 @@ mod chunks;
 mod cluster;
 mod config;
 mod confirmation;
+mod credentials;
 mod crypto;
 mod error;
 mod error_details;
@@ -56,14 +57,16 @@ mod snapshot;
 mod stream;
 mod tls;
 mod tls_alert;
+mod token_file;
 
 pub use audit::{AuditFeed, AuditTail};
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, Each};
 pub use call::Client;
 pub use channel::ConnectFailed;
 pub use claviger_proto::v1;
-pub use config::{Config, Endpoint, Endpoints, Files};
+pub use config::{Config, Endpoint, Endpoints, Files, TokenConfig};
 pub use confirmation::Unconfirmed;
+pub use credentials::{LoginToken, NewCredential, SecretText};
 pub use crypto::{CIPHERTEXT_EXTRA_BYTES, PLAINTEXT_BYTES_MAX};
 pub use error::{ConfigError, Error, Tried, Why};
 pub use pipeline::{Pipeline, PipelineAnswer, PipelineAnswers, PipelineAsks, PipelineDone};

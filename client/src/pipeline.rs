@@ -5,6 +5,7 @@ use crate::call::{Client, RetryPolicy};
 use crate::crypto::to_context_pairs;
 use crate::error::{AttemptFailure, Error, Why};
 use crate::revision::HasRevision;
+use crate::token_file::new_request_with_token_of;
 use bytes::Bytes;
 use claviger_proto::v1::crypto_client::CryptoClient;
 use claviger_proto::v1::{self, pipeline_request::Ask, pipeline_response::Outcome};
@@ -79,9 +80,10 @@ impl Client {
 }
 
 /// Opens a stream. The server gets no deadline, because the stream may stay open for long.
-pub(crate) async fn open_pipeline(channel: Channel, _: Request<()>) -> Result<Response<PipelineHalves>, Status> {
+pub(crate) async fn open_pipeline(channel: Channel, request: Request<()>) -> Result<Response<PipelineHalves>, Status> {
     let (asks, frames) = mpsc::channel(ITEMS_WAITING_MAX);
-    let answers = CryptoClient::new(channel).pipeline(ReceiverStream::new(frames)).await?;
+    let answers =
+        CryptoClient::new(channel).pipeline(new_request_with_token_of(&request, ReceiverStream::new(frames))).await?;
     Ok(answers.map(|answers| PipelineHalves(asks, answers)))
 }
 

@@ -1,24 +1,23 @@
 //! The caller's current certificate. Its files can be replaced while the program runs.
 
-use crate::config::Files;
 use crate::error::ConfigError;
-use crate::tls::{ClientCredentials, load_credentials};
+use crate::tls::{ClientCredentials, TlsFiles, load_credentials};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The credentials from the last reading of the files.
 pub(crate) struct ReloadingCredentials {
-    files: Files,
+    files: TlsFiles,
     domain: Option<String>,
     newest: Mutex<Arc<ClientCredentials>>,
 }
 
 impl ReloadingCredentials {
     /// Reads the files for the first time. All of them must be valid.
-    pub(crate) fn load(files: &Files, domain: Option<&str>) -> Result<Self, ConfigError> {
+    pub(crate) fn load(files: TlsFiles, domain: Option<&str>) -> Result<Self, ConfigError> {
         // The kubelet may replace all files between the reading of the certificate and that of its key.
-        let first = load_credentials(files, domain).or_else(|_| load_credentials(files, domain))?;
+        let first = load_credentials(&files, domain).or_else(|_| load_credentials(&files, domain))?;
         let newest = Mutex::new(Arc::new(first));
-        Ok(ReloadingCredentials { files: files.clone(), domain: domain.map(str::to_owned), newest })
+        Ok(ReloadingCredentials { files, domain: domain.map(str::to_owned), newest })
     }
 
     pub(crate) fn current(&self) -> Arc<ClientCredentials> {

@@ -78,6 +78,8 @@ impl_revision!(
     ReplaceSecurityKeysResponse
 );
 impl_revision!(SetSecurityKeyPolicyResponse, ListTenantsResponse);
+impl_revision!(CreateCredentialResponse, DeleteCredentialResponse, ListCredentialsResponse);
+impl_revision!(SetIssuerResponse, DeleteIssuerResponse, ListIssuersResponse, SetIssuerKeysResponse);
 impl_no_revision!(
     GetSealStatusResponse,
     AbandonInitializeResponse,
@@ -93,7 +95,7 @@ impl_no_revision!(
     ListSharesResponse
 );
 impl_no_revision!(BeginRecoveryResponse, GetRecoveryResponse, ConsentToRecoveryResponse, GetResharingResponse);
-impl_no_revision!(ListTranscriptsResponse, GenerateRandomBytesResponse);
+impl_no_revision!(ListTranscriptsResponse, GenerateRandomBytesResponse, LoginResponse);
 // A node reports its status without a quorum. Its revision may be ahead of other nodes, so later reads must not wait
 // for it.
 impl_no_revision!(GetClusterStatusResponse);

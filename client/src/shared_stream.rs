@@ -10,6 +10,7 @@ use crate::call::{Client, RetryPolicy};
 use crate::error::{AttemptFailure, Error};
 use crate::pipeline::{PipelineHalves, open_pipeline};
 use crate::revision::HasRevision;
+use crate::token_file::BearerToken;
 use claviger_proto::v1::{self, pipeline_request::Ask, pipeline_response::Outcome};
 use std::collections::HashMap;
 use std::future::Future;
@@ -55,6 +56,8 @@ enum SharedStreamState {
 struct OpenSharedStream {
     /// The index of its node.
     index: usize,
+    /// The token with which it was opened.
+    token: Option<BearerToken>,
     frames: mpsc::Sender<v1::PipelineRequest>,
     waiting: Arc<PendingCalls>,
 }
@@ -118,6 +121,8 @@ impl Client {
                 Some(Outcome::Error(item)) => match AttemptFailure::from_item_error(&item) {
                     // This node may never have had a revision that the client has seen. A call of its own finds that out.
                     AttemptFailure::Final(Error::Refused { reason, .. }) if reason == BAD_REQUEST => return None,
+                    // The file may have a new token.
+                    AttemptFailure::Final(Error::Denied { .. }) if open_stream.token.is_some() => return None,
                     AttemptFailure::Final(error) => Some(Err(error)),
                     AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. } => None,
                 },
@@ -160,11 +165,13 @@ impl Client {
 
     /// The shared stream, if it is open. If it is closed and its pause is over, opens it in the background.
     fn stream_if_open_else_schedule_reopen(&self) -> Option<Arc<OpenSharedStream>> {
-        let now = Instant::now();
+        let (now, token) = (Instant::now(), self.current_token());
         let mut state = self.shared_stream().lock_state();
         match &*state {
             SharedStreamState::Open(open_stream)
-                if !open_stream.waiting.has_ended() && open_stream.index == self.preferred_node() =>
+                if !open_stream.waiting.has_ended()
+                    && open_stream.index == self.preferred_node()
+                    && open_stream.token == token =>
             {
                 return Some(open_stream.clone());
             }
@@ -180,11 +187,11 @@ impl Client {
 
     /// Opens it to the node that answered last.
     async fn open_shared_stream(self) {
-        let index = self.preferred_node();
+        let (index, token) = (self.preferred_node(), self.current_token());
         let opened = self.connect_and_send_once(index, self.deadline(), RetryPolicy::Always, &(), &open_pipeline).await;
         *self.shared_stream().lock_state() = match opened {
             Ok(PipelineHalves(frames, answers)) => {
-                SharedStreamState::Open(OpenSharedStream::start_response_reader(index, frames, answers))
+                SharedStreamState::Open(OpenSharedStream::start_response_reader(index, token, frames, answers))
             }
             Err(AttemptFailure::Final(_)) => closed_for_ms(REFUSED_PAUSE_MS),
             Err(AttemptFailure::Fallback(_) | AttemptFailure::Retryable { .. }) => closed_for_ms(PAUSE_MS),
@@ -232,12 +239,13 @@ impl Drop for InFlightGuard<'_> {
 impl OpenSharedStream {
     fn start_response_reader(
         index: usize,
+        token: Option<BearerToken>,
         frames: mpsc::Sender<v1::PipelineRequest>,
         answers: Streaming<v1::PipelineResponse>,
     ) -> Arc<Self> {
         let waiting = Arc::new(PendingCalls { capacity: Semaphore::new(STREAM_CALLS_MAX), calls: Mutex::default() });
         tokio::spawn(ResponseReader(waiting.clone()).dispatch_responses_to_callers(answers));
-        Arc::new(OpenSharedStream { index, frames, waiting })
+        Arc::new(OpenSharedStream { index, token, frames, waiting })
     }
 
     /// None if the stream ended before the answer came.

@@ -5,6 +5,7 @@ use crate::chunks::{ChunkCipher, is_known_format};
 use crate::crypto::to_context_pairs;
 use crate::error::{AttemptFailure, Error};
 use crate::revision::HasRevision;
+use crate::token_file::new_request_with_token_of;
 use bytes::{Bytes, BytesMut};
 use claviger_proto::v1::crypto_client::CryptoClient;
 use claviger_proto::v1::{
@@ -304,14 +305,15 @@ impl IntoResponsePart for v1::DecryptStreamResponse {
 /// Opens a stream with its first frame. The server gets no deadline, because the stream may take long.
 async fn open_with_first_frame<Frame, Answer, Called>(
     request: Request<Frame>,
-    call: impl FnOnce(ReceiverStream<Frame>) -> Called,
+    call: impl FnOnce(Request<ReceiverStream<Frame>>) -> Called,
 ) -> Result<Response<StreamHalves<Frame, Answer>>, Status>
 where
     Called: Future<Output = Result<Response<Streaming<Answer>>, Status>>,
 {
     let (frames, waiting) = mpsc::channel(PIECES_WAITING_MAX);
+    let stream = new_request_with_token_of(&request, ReceiverStream::new(waiting));
     frames.try_send(request.into_inner()).map_err(|_| Status::internal("there is room for the first"))?;
-    let answers = call(ReceiverStream::new(waiting)).await?;
+    let answers = call(stream).await?;
     Ok(answers.map(|answers| StreamHalves { frames, answers }))
 }
 

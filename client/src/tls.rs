@@ -1,7 +1,7 @@
-//! Mutual TLS 1.3: the caller's credentials, and the verification of nodes.
+//! TLS 1.3: the caller's credentials, and the verification of nodes.
 //!
 //! A node is identified by the only URI in its certificate, `spiffe://<domain>/claviger/node/<number>`, not by a DNS
-//! name: its address proves nothing.
+//! name: its address proves nothing. Only a port for tokens may show an ordinary server's certificate instead.
 
 use crate::config::Files;
 use crate::error::ConfigError;
@@ -10,12 +10,15 @@ use claviger_host::pem_file;
 use claviger_host::private_file::is_accessible_to_other_users;
 use claviger_host::x509::CertificateFields;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme};
-use std::{fmt, fs, path::Path, sync::Arc};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, fs, sync::Arc};
 
 /// Longest PEM file that is read, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -54,12 +57,19 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
+/// The files that TLS needs.
+pub(crate) enum TlsFiles {
+    Mutual(Files),
+    /// Only the authorities: the caller has a token.
+    Authorities(PathBuf),
+}
+
 /// The caller's identity, and the configuration of every handshake.
 pub(crate) struct ClientCredentials {
     pub(crate) config: Arc<ClientConfig>,
-    /// The only URI in the caller's certificate.
+    /// The only URI in the caller's certificate. Empty without a certificate.
     pub(crate) identity: String,
-    pub(crate) own: OwnCertificate,
+    pub(crate) own: Option<OwnCertificate>,
     /// The certificates that were read: the caller's chain, and the authorities.
     read: [Vec<CertificateDer<'static>>; 2],
 }
@@ -67,37 +77,88 @@ pub(crate) struct ClientCredentials {
 impl ClientCredentials {
     /// Whether the files still have the same certificates. The key is not compared, because a new key needs a new
     /// certificate.
-    pub(crate) fn has_same_certificates_as_files(&self, files: &Files) -> bool {
-        let same =
-            |path: &Path, read: &Vec<CertificateDer<'static>>| read_certificates(path).is_ok_and(|now| now == *read);
-        same(&files.cert, &self.read[0]) && same(&files.ca, &self.read[1])
+    pub(crate) fn has_same_certificates_as_files(&self, files: &TlsFiles) -> bool {
+        read_chain_and_authorities(files).is_ok_and(|now| now == self.read)
     }
 }
 
+fn read_chain_and_authorities(files: &TlsFiles) -> Result<[Vec<CertificateDer<'static>>; 2], ConfigError> {
+    Ok(match files {
+        TlsFiles::Mutual(files) => [read_certificates(&files.cert)?, read_certificates(&files.ca)?],
+        TlsFiles::Authorities(ca) => [Vec::new(), read_certificates(ca)?],
+    })
+}
+
 /// Reads the files, and makes the configuration of every handshake.
-pub(crate) fn load_credentials(files: &Files, domain: Option<&str>) -> Result<ClientCredentials, ConfigError> {
-    let (chain, authorities) = (read_certificates(&files.cert)?, read_certificates(&files.ca)?);
-    let read = [chain.clone(), authorities.clone()];
-    let identity = single_uri(&chain[0]).map_err(|_| match is_authority(&chain[0]) {
-        true => ConfigError::Unreadable(files.cert.clone(), AUTHORITY_FIRST.into()),
-        false => ConfigError::NoIdentity(files.cert.clone()),
-    })?;
-    let own = OwnCertificate::new(files.cert.clone(), &chain[0]);
+pub(crate) fn load_credentials(files: &TlsFiles, domain: Option<&str>) -> Result<ClientCredentials, ConfigError> {
+    let read = read_chain_and_authorities(files)?;
+    let [chain, authorities] = read.clone();
+    let (TlsFiles::Mutual(Files { ca, .. }) | TlsFiles::Authorities(ca)) = files;
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = NodeVerifier {
-        roots: root_store(&files.ca, authorities)?,
+        roots: root_store(ca, authorities)?,
         provider: provider.clone(),
         domain: domain.map(str::to_owned),
+        accepts_host_names: chain.is_empty() && domain.is_none(),
     };
-    let mut config = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("aws-lc-rs speaks TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(chain, read_private_key(&files.key)?)
-        .map_err(|_| ConfigError::KeyMismatch(files.key.clone()))?;
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let (mut config, identity, own) = match files {
+        TlsFiles::Authorities(_) => (builder.with_no_client_auth(), String::new(), None),
+        TlsFiles::Mutual(files) => {
+            let identity = single_uri(&chain[0]).map_err(|_| match is_authority(&chain[0]) {
+                true => ConfigError::Unreadable(files.cert.clone(), AUTHORITY_FIRST.into()),
+                false => ConfigError::NoIdentity(files.cert.clone()),
+            })?;
+            let own = OwnCertificate::new(files.cert.clone(), &chain[0]);
+            let config = builder.with_client_auth_cert(chain, read_private_key(&files.key)?);
+            (config.map_err(|_| ConfigError::KeyMismatch(files.key.clone()))?, identity, Some(own))
+        }
+    };
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(ClientCredentials { config: Arc::new(config), identity, own, read })
+}
+
+/// Notes whether a node asks for a certificate in one handshake. Its port for certificates always does, that for tokens never.
+#[derive(Debug)]
+pub(crate) struct CertificateRequestRecorder {
+    own: Arc<dyn ResolvesClientCert>,
+    was_asked: AtomicBool,
+}
+
+impl CertificateRequestRecorder {
+    /// The configuration for one handshake, and its recorder.
+    pub(crate) fn attach(config: &ClientConfig) -> (Arc<ClientConfig>, Arc<Self>) {
+        let own = config.client_auth_cert_resolver.clone();
+        let recorder = Arc::new(CertificateRequestRecorder { own, was_asked: AtomicBool::new(false) });
+        let mut config = config.clone();
+        config.client_auth_cert_resolver = recorder.clone();
+        config.resumption = Resumption::disabled(); // a resumed handshake never asks
+        (Arc::new(config), recorder)
+    }
+
+    /// Call it after the handshake.
+    pub(crate) fn check_kind_of_port(&self) -> Result<(), &'static str> {
+        match (self.own.has_certs(), self.was_asked.load(Ordering::Relaxed)) {
+            (false, true) => Err("this port requires a certificate; tokens work only at the port in `[tokens] grpc`"),
+            (true, false) => Err("this port takes only tokens; certificates work at the node's port for clients"),
+            (true, true) | (false, false) => Ok(()),
+        }
+    }
+}
+
+impl ResolvesClientCert for CertificateRequestRecorder {
+    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.was_asked.store(true, Ordering::Relaxed);
+        self.own.resolve(issuers, schemes)
+    }
+
+    fn has_certs(&self) -> bool {
+        self.own.has_certs()
+    }
 }
 
 fn root_store(path: &Path, authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, ConfigError> {
@@ -162,6 +223,9 @@ struct NodeVerifier {
     roots: RootCertStore,
     provider: Arc<CryptoProvider>,
     domain: Option<String>,
+    /// Also accepts a certificate without a URI for the host's name, as `[tls.tokens]` may have. Never one with a URI: callers
+    /// have those from the same authority.
+    accepts_host_names: bool,
 }
 
 impl NodeVerifier {
@@ -177,15 +241,21 @@ impl ServerCertVerifier for NodeVerifier {
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
+        server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let certificate = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)?;
-        self.verify_node_identity(end_entity)
-            .map_err(|refusal| CertificateError::Other(OtherError(Arc::new(refusal))))?;
+        let has_no_uri =
+            || CertificateFields::from_der(end_entity).is_some_and(|fields| fields.uris().next().is_none());
+        if self.accepts_host_names && has_no_uri() {
+            verify_server_name(&certificate, server_name)?;
+        } else {
+            self.verify_node_identity(end_entity)
+                .map_err(|refusal| CertificateError::Other(OtherError(Arc::new(refusal))))?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
