@@ -1,5 +1,9 @@
 //! `claviger approval`: calls that wait until custodians approve them.
 
+mod request_text;
+
+pub use request_text::{fingerprint_lines, format_request_body};
+
 use crate::custody::cluster_proof::VerifiedCluster;
 use crate::custody::custodian_files;
 use crate::custody::rollback_check::RollbackArgs;
@@ -13,11 +17,8 @@ use claviger_core::approval::{APPROVABLE_OPERATIONS, Approval, PendingApproval};
 use claviger_core::codec::Canonical;
 use claviger_core::name::{KeyHash, RequestId, Signature};
 use claviger_core::policy::Operation;
-use claviger_core::security_key::SshPublicKey;
 use claviger_core::time::UnixMs;
-use claviger_proto::DESCRIPTOR_SET;
-use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MapKey, Value};
+use request_text::consequences_note;
 use serde_json::json;
 use std::cmp::Reverse;
 use std::path::PathBuf;
@@ -60,6 +61,9 @@ administrator's only if it is listed. Calls that stop something (sealing, denyin
 wait. New shares and recoveries always need the custodians' signatures. When you add CreateJoinTicket, join tickets \
 that were written before are revoked.
 
+CreateCredential and SetIssuer let an administrator use keys, so they stay in the policy unless you name them with --without, or \
+give --none. They also wait whenever SetRole does.
+
 You cannot approve a call that was made with your own name, so leave enough other custodians. A command with several \
 steps waits once for each listed step. With RetireMember, list SetMemberRole, too: else a node stops voting before \
 its removal is approved.
@@ -68,7 +72,11 @@ Examples:
   claviger approval policy
   claviger approval policy --approvals 2 --operation CreateJoinTicket --operation AddSlot \\
       --operation AllowCertificate --operation SetRole --operation DeleteRole
+  claviger approval policy --approvals 2 --operation CreateJoinTicket --without CreateCredential
   claviger approval policy --none";
+
+/// Feature level 7 adds these to the policy. Commands that were written before it do not name them, and must not remove them.
+const KEPT_OPERATIONS: [Operation; 2] = [Operation::CreateCredential, Operation::SetIssuer];
 
 /// Longest description of a call in the list, in characters.
 const SUMMARY_CHARS_MAX: usize = 70;
@@ -130,9 +138,18 @@ pub struct PolicyArgs {
     /// A call that needs approvals, such as SetRole; may be repeated.
     #[arg(long = "operation", value_name = "OPERATION", value_parser = parse_operation, requires = "approvals")]
     operations: Vec<Operation>,
+    /// Remove CreateCredential or SetIssuer from the policy, in which they otherwise stay; may be repeated.
+    #[arg(long, value_name = "OPERATION", value_parser = parse_kept_operation, requires = "approvals")]
+    without: Vec<Operation>,
     /// No call needs approvals any more.
-    #[arg(long, conflicts_with_all = ["approvals", "operations"])]
+    #[arg(long, conflicts_with_all = ["approvals", "operations", "without"])]
     none: bool,
+}
+
+impl PolicyArgs {
+    pub fn is_change(&self) -> bool {
+        self.none || self.approvals.is_some()
+    }
 }
 
 fn parse_operation(word: &str) -> Result<Operation, String> {
@@ -140,6 +157,11 @@ fn parse_operation(word: &str) -> Result<Operation, String> {
     known.ok_or_else(|| {
         format!("one of {}", APPROVABLE_OPERATIONS.iter().map(|one| one.as_str()).collect::<Vec<_>>().join(", "))
     })
+}
+
+fn parse_kept_operation(word: &str) -> Result<Operation, String> {
+    let kept = parse_operation(word).ok().filter(|operation| KEPT_OPERATIONS.contains(operation));
+    kept.ok_or_else(|| "CreateCredential or SetIssuer; to remove another call, do not name it with --operation".into())
 }
 
 pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
@@ -162,7 +184,7 @@ pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> R
             let revision = settings.new_client()?.withdraw_request(call.id.0).await?.revision;
             Ok(CommandReport::new(json!({ "revision": revision }), format!("request {} is withdrawn", call.id)))
         }
-        ApprovalVerb::Policy(PolicyArgs { none: false, approvals: None, .. }) => {
+        ApprovalVerb::Policy(args) if !args.is_change() => {
             let policy = ApprovalRequestList::fetch(&settings.new_client()?).await?.policy();
             Ok(CommandReport::new(json!({ "policy": policy_json(&policy) }), policy_text(&policy)))
         }
@@ -247,77 +269,12 @@ impl ParsedApprovalRequest {
             self.pending.approval_id(),
             operation.as_str(),
             format_request_body(*operation, body)?
-                + &security_key_fingerprint_line(*operation, body)
-                + consequences_note(*operation),
+                + &fingerprint_lines(*operation, body)
+                + &consequences_note(*operation, body),
             format_expiry(*expires),
             self.state_text(),
         ))
     }
-}
-
-/// The call's message, field by field. Fails if this release does not know all of its fields.
-pub fn format_request_body(operation: Operation, body: &[u8]) -> Result<String, Failure> {
-    let unreadable = || {
-        Failure::new("this release of claviger does not know every field of the call, so it cannot show all of it")
-            .with_next_step("install the nodes' release of claviger on this machine")
-    };
-    let pool = DescriptorPool::decode(DESCRIPTOR_SET).map_err(|_| unreadable())?;
-    let (service, method) = operation.rpc_path().split_once('/').ok_or_else(unreadable)?;
-    let service = pool.get_service_by_name(service).ok_or_else(unreadable)?;
-    let descriptor = service.methods().find(|one| one.name() == method).ok_or_else(unreadable)?.input();
-    let message = DynamicMessage::decode(descriptor, body).map_err(|_| unreadable())?;
-    let mut lines = Vec::new();
-    append_field_lines(&message, "    ", &mut lines).ok_or_else(unreadable)?;
-    Ok(lines.join("\n"))
-}
-
-/// Adds a line for each field that is set. None if this release does not know one of them.
-fn append_field_lines(message: &DynamicMessage, margin: &str, lines: &mut Vec<String>) -> Option<()> {
-    if message.unknown_fields().next().is_some() {
-        return None;
-    }
-    for (field, value) in message.fields() {
-        if let Value::Map(entries) = value {
-            let value_field = field.kind().as_message()?.map_entry_value_field();
-            let row = |(key, value): (&MapKey, &Value)| {
-                Some(format!("{margin}{}[{:?}]: {}", field.name(), key.as_str()?, format_scalar(&value_field, value)?))
-            };
-            let mut rows = entries.iter().map(row).collect::<Option<Vec<_>>>()?;
-            rows.sort();
-            lines.extend(rows);
-            continue;
-        }
-        let all = match value {
-            Value::List(all) => &all[..],
-            one => std::slice::from_ref(one),
-        };
-        for one in all {
-            match one {
-                Value::Message(inner) => {
-                    lines.push(format!("{margin}{}:", field.name()));
-                    append_field_lines(inner, &format!("{margin}  "), lines)?;
-                }
-                one => lines.push(format!("{margin}{}: {}", field.name(), format_scalar(&field, one)?)),
-            }
-        }
-    }
-    Some(())
-}
-
-/// Bytes in hexadecimal. Text in quotes, so that a line break in it cannot imitate another field.
-fn format_scalar(field: &FieldDescriptor, value: &Value) -> Option<String> {
-    Some(match value {
-        Value::Bool(yes) => yes.to_string(),
-        Value::I32(n) => n.to_string(),
-        Value::I64(n) => n.to_string(),
-        Value::U32(n) => n.to_string(),
-        Value::U64(n) => n.to_string(),
-        Value::String(text) => format!("{text:?}"),
-        Value::Bytes(bytes) => hex::encode(bytes),
-        Value::EnumNumber(n) => field.kind().as_enum()?.get_value(*n)?.name().to_owned(),
-        // No call that needs approvals has fields of these types.
-        Value::F32(_) | Value::F64(_) | Value::Message(_) | Value::List(_) | Value::Map(_) => return None,
-    })
 }
 
 /// All calls that wait or were carried out, with the approval policy and the proof of the cluster's state.
@@ -360,50 +317,6 @@ impl ApprovalRequestList {
 /// These calls need approvals whatever the policy says.
 const ALWAYS_REQUIRED_TEXT: &str = "`key export`, `operator slot require`, `operator resharing --without`, `security-key replace`, \
                       `security-key require --off`, and removing one of the last slots, always need approvals";
-
-/// A line with the fingerprint of the security key that the call registers, if it does.
-pub fn security_key_fingerprint_line(operation: Operation, body: &[u8]) -> String {
-    let line = match operation {
-        Operation::AddSecurityKey => v1::AddSecurityKeyRequest::decode(body).ok().map(|request| request.public_key),
-        Operation::ReplaceSecurityKeys => {
-            v1::ReplaceSecurityKeysRequest::decode(body).ok().map(|request| request.public_key)
-        }
-        _ => None,
-    };
-    let key = line.and_then(|line| line.parse::<SshPublicKey>().ok());
-    key.map(|key| format!("\n    fingerprint: {}", key.fingerprint())).unwrap_or_default()
-}
-
-/// Consequences of a call that its fields do not show.
-fn consequences_note(operation: Operation) -> &'static str {
-    match operation {
-        Operation::ImportKey => {
-            "\n(The requester may know this key, and so read or forge what it protects. wrapped_key is only a fingerprint.)"
-        }
-        Operation::AddGrants => {
-            "\n(A `*` stands for all workloads or keys whose names begin so, future ones too. With RIGHT_ADMINISTER the grantee can \
-             give any program the use of the tenant's keys.)"
-        }
-        Operation::ExportKeyVersion => {
-            "\n(The holder of the private key to public_key gets this version for ever: disabling or destroying it here does not take it back.)"
-        }
-        Operation::RequireSlots => {
-            "\n(BOTH: from then on the cluster opens only with custodians and an HSM together. If the last HSM with a slot is lost, everything is lost, \
-             however many shares there are. EITHER: custodians open it without an HSM, and each HSM with a slot opens its node without custodians.)"
-        }
-        Operation::ReplaceSecurityKeys => {
-            "\n(A thief of the certificate would ask for exactly this. Approve it only if this administrator has read out the fingerprint to you.)"
-        }
-        Operation::SetSecurityKeyPolicy => {
-            "\n(From then on a certificate alone is enough for every dangerous call. A thief of one would ask for exactly this.)"
-        }
-        Operation::ConsentToResharing => {
-            "\n(From then on only the new shares with this digest open the cluster, although the holders named here \
-             have not proven theirs. Approve it only if the old shares are gone and you still have your new one.)"
-        }
-        _ => "",
-    }
-}
 
 pub fn policy_text(policy: &v1::ApprovalPolicy) -> String {
     match policy.operations.is_empty() {
@@ -536,47 +449,25 @@ async fn show_or_sign_request(
 }
 
 async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let operations: Vec<String> = args.operations.iter().map(|operation| operation.as_str().to_owned()).collect();
+    let waits_anyway =
+        |operation: &&Operation| args.operations.iter().any(|one| one == *operation || *one == Operation::SetRole);
+    if let Some(operation) = args.without.iter().find(waits_anyway) {
+        return Err(Failure::new(format!(
+            "{0} would still wait: --operation names {0} or SetRole",
+            operation.as_str()
+        )));
+    }
+    let client = settings.new_client()?;
+    let mut operations: Vec<String> = args.operations.iter().map(|operation| operation.as_str().to_owned()).collect();
+    if !args.none {
+        let before = client.approvals(Default::default()).await?.policy.unwrap_or_default().operations;
+        let unnamed =
+            KEPT_OPERATIONS.iter().filter(|one| !args.operations.contains(one) && !args.without.contains(one));
+        operations.extend(unnamed.map(|one| one.as_str().to_owned()).filter(|name| before.contains(name)));
+    }
     // The API requires a number even if the policy lists no calls.
     let policy = v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations };
-    let revision = settings.new_client()?.set_approval_policy(policy.clone()).await?.revision;
+    let revision = client.set_approval_policy(policy.clone()).await?.revision;
     let text = format!("from now on {}", policy_text(&policy));
     Ok(CommandReport::new(json!({ "policy": policy_json(&policy), "revision": revision }), text))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn request_body_is_shown_in_full_or_not_at_all() {
-        let role = v1::Role { identity: "spiffe://a/claviger/operator/b".into(), kinds: vec![2], ..Default::default() };
-        let mut body = v1::SetRoleRequest { role: Some(role), ..Default::default() }.encode_to_vec();
-        let text = format_request_body(Operation::SetRole, &body).unwrap();
-        assert!(text.contains("spiffe://a/claviger/operator/b") && text.contains("ROLE_KIND_OPERATOR"), "{text}");
-        body.extend([0xf8, 0x01, 1]);
-        assert!(format_request_body(Operation::SetRole, &body).unwrap_err().message.contains("does not know"));
-        assert!(format_request_body(Operation::SetRole, &[1]).is_err());
-    }
-
-    #[test]
-    fn request_body_shows_bytes_as_hex_and_one_label_per_line() {
-        let allow = v1::AllowCertificateRequest { key_hash: vec![0x6b; 32].into(), ..Default::default() };
-        assert_eq!(
-            format_request_body(Operation::AllowCertificate, &allow.encode_to_vec()).unwrap(),
-            format!("    key_hash: {}", "6b".repeat(32))
-        );
-        let labels = [("b", "2"), ("a", "1\n    c")].map(|(name, value)| (name.into(), value.into()));
-        let labels = Some(v1::Labels { labels: labels.into() });
-        let update = v1::UpdateKeyRequest { name: "k".into(), labels, ..Default::default() };
-        let text = format_request_body(Operation::UpdateKey, &update.encode_to_vec()).unwrap();
-        assert!(text.ends_with("labels[\"a\"]: \"1\\n    c\"\n      labels[\"b\"]: \"2\""), "{text}");
-    }
-
-    #[test]
-    fn every_operation_that_can_need_approval_can_be_shown() {
-        for operation in APPROVABLE_OPERATIONS {
-            assert!(format_request_body(*operation, &[]).is_ok(), "{operation:?}");
-        }
-    }
 }

@@ -2,8 +2,8 @@
 
 use crate::custody::{custodian, snapshot_decrypt};
 use crate::{
-    approval, audit, cert, console, crypt, datakey, inspect, key, object, operator, output::OutputFormat, reencrypt,
-    report, role, security_key, sign, tenant, version_and_completions, whoami,
+    approval, audit, cert, console, credential, crypt, datakey, inspect, key, object, operator, output::OutputFormat,
+    reencrypt, report, role, security_key, sign, tenant, version_and_completions, whoami,
 };
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
@@ -23,7 +23,10 @@ from options, else from environment variables, else from the configuration file 
     tenant = \"default\"     # of short key names: `invoices` means tenants/default/keys/invoices
     key = \"invoices\"       # for encrypt, decrypt and reencrypt
     output = \"table\"
-    deadline_ms = 10000";
+    deadline_ms = 10000
+
+A program can use keys with a token instead of a certificate: name its file with --token-file, CLAVIGER_TOKEN_FILE or `token_file`, \
+and the nodes' ports for tokens in `addr`.";
 
 const AFTER_HELP: &str = "\
 Exit codes:
@@ -72,6 +75,9 @@ pub struct GlobalArgs {
     /// The file that holds your certificate's private key (PEM, mode 0600).
     #[arg(long = "tls-key", global = true, env = "CLAVIGER_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
+    /// The file that holds an access key or a JWT, instead of a certificate. Needs the nodes' ports for tokens.
+    #[arg(long, global = true, env = "CLAVIGER_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
     /// The file that ssh-keygen wrote for your security key [default: ~/.ssh/claviger].
     #[arg(long, global = true, env = "CLAVIGER_SECURITY_KEY", hide_env_values = true, value_name = "FILE")]
     pub security_key: Option<PathBuf>,
@@ -143,6 +149,12 @@ pub enum Verb {
     /// Show and change who may do what; refuse certificates.
     #[command(subcommand, arg_required_else_help = true, after_help = role::EXAMPLES)]
     Role(role::RoleVerb),
+    /// Give programs without a certificate an access key, or accept their JWTs.
+    #[command(subcommand, arg_required_else_help = true, after_help = credential::EXAMPLES)]
+    Credential(credential::CredentialVerb),
+    /// Trust the JWTs of a Kubernetes cluster, a CI service or an OIDC provider.
+    #[command(subcommand, arg_required_else_help = true, after_help = credential::issuer::EXAMPLES)]
+    Issuer(credential::issuer::IssuerVerb),
     /// Approve dangerous calls as a custodian; choose which calls need approvals.
     #[command(subcommand, arg_required_else_help = true, after_help = approval::EXAMPLES)]
     Approval(approval::ApprovalVerb),
@@ -181,7 +193,8 @@ impl Verb {
     /// True if the verb refuses `--tenant`, which would seem to limit it.
     pub fn covers_whole_cluster(&self) -> bool {
         match self {
-            Verb::Operator(_) | Verb::Approval(_) | Verb::Report(_) => true,
+            Verb::Operator(_) | Verb::Approval(_) | Verb::Report(_) | Verb::Issuer(_) => true,
+            Verb::Credential(verb) => matches!(verb, credential::CredentialVerb::Delete { .. }),
             Verb::SecurityKey(verb) => !matches!(verb, security_key::SecurityKeyVerb::Test),
             Verb::Role(verb) => {
                 matches!(verb, role::RoleVerb::Deny(_) | role::RoleVerb::Allow(_) | role::RoleVerb::Denied)
@@ -289,6 +302,7 @@ mod tests {
             "TENANT=RIGHTS",
             "ALGORITHM",
             "FIELD",
+            "ID",
         ];
         visit_commands(&Cli::command(), "", &mut |command, path| {
             for argument in command.get_arguments().filter(|a| a.get_action().takes_values()) {
@@ -296,7 +310,8 @@ mod tests {
                 let known = !names.is_empty() && names.iter().all(|n| HARMLESS.contains(&n.as_str()));
                 assert!(known, "`{path}`: {} takes {names:?}", argument.get_id());
                 for word in ["secret", "password", "passphrase", "token", "pin", "seed"] {
-                    let named = argument.get_id().as_str().replace("wrapping", "").contains(word);
+                    let named =
+                        argument.get_id().as_str().replace("wrapping", "").replace("token_file", "").contains(word);
                     assert!(!named, "`{path}`: {}", argument.get_id());
                 }
             }
@@ -324,6 +339,10 @@ mod tests {
             "claviger reencrypt --in-place a.clav -o b.clav",
             "claviger reencrypt --base64 --in-place a.clav",
             "claviger inspect",
+            "claviger credential create URI --issuer prod",
+            "claviger credential create URI --claim a=b",
+            "claviger credential create URI --issuer prod --subject app -o app.key",
+            "claviger issuer set prod --keys jwks.json",
             "claviger reencrypt --no-context --new-context a=b x.clav",
             "claviger cert issue --ca pki --out me --uri a --name b",
         ] {

@@ -2,6 +2,8 @@
 
 use crate::failure::Failure;
 use claviger_client::CIPHERTEXT_EXTRA_BYTES;
+use claviger_core::aws::split_blob;
+use claviger_core::name::KeyName;
 
 /// The first bytes of every ciphertext. The format follows; it is not checked here, because a newer node may know more formats.
 const MAGIC: &[u8] = b"CLAV";
@@ -34,6 +36,14 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
         let cut = || failure(&format!("is cut off: it has {bytes} bytes, and no ciphertext has less than {least}"));
         return if bytes < least { Err(cut().with_next_step("copy the whole file again")) } else { Ok(()) };
     }
+    if head.starts_with(b"CLAW") {
+        return Err(match split_blob(head) {
+            Some(_) => failure("is a CiphertextBlob of the AWS API").with_next_step(
+                "`claviger decrypt` takes it; to keep its form, encrypt it again with `aws kms re-encrypt`",
+            ),
+            None => failure("is a CiphertextBlob of the AWS API that is cut off, damaged, or of a newer release"),
+        });
+    }
     if let Some((_, what, next)) = FOREIGN_FORMATS.iter().find(|(magic, ..)| head.starts_with(magic)) {
         return Err(failure(&format!("is no ciphertext of Claviger, but {what}")).with_next_step(*next));
     }
@@ -51,6 +61,14 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
         return Err(failure(&format!("is no ciphertext of Claviger, but armored text: {kind}")));
     }
     Err(failure("is not what claviger encrypt made"))
+}
+
+/// If `head` is a CiphertextBlob of the AWS API, leaves only the ciphertext in it, and returns the key that the blob names.
+pub fn unwrap_aws_blob(head: &mut Vec<u8>) -> Option<KeyName> {
+    let (key, ciphertext) = split_blob(head)?;
+    let prefix_bytes = head.len() - ciphertext.len();
+    head.drain(..prefix_bytes);
+    Some(key)
 }
 
 /// The KIND in `-----BEGIN KIND-----`.
@@ -76,6 +94,7 @@ mod tests {
             (b"vault:v1:AAAA", "Vault's transit engine"),
             (b"CLVS\0\x01", "a Claviger snapshot"),
             (b"\xff\xfeC\0L\0A\0V\0", "UTF-16"),
+            (b"CLAW\x01\0", "CiphertextBlob of the AWS API that is cut off"),
             (b"Dear Ada", "is not what claviger encrypt made"),
         ] {
             let message = check_is_ciphertext("letter", head).unwrap_err().message;

@@ -2,7 +2,7 @@
 //! message, longer ones as a stream (`stream.rs`).
 
 use crate::base64;
-use crate::ciphertext::check_is_ciphertext;
+use crate::ciphertext::{check_is_ciphertext, unwrap_aws_blob};
 use crate::confirm::confirm_only_if_interactive;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
@@ -16,6 +16,7 @@ use clap::Args;
 use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, Error, PLAINTEXT_BYTES_MAX, v1};
 use claviger_core::algorithm::{Family, HashAlgorithm, RsaScheme};
 use claviger_core::ciphertext::Suite;
+use claviger_core::name::KeyName;
 use std::fs::{File, Metadata};
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
@@ -44,6 +45,8 @@ pub const DECRYPT_EXAMPLES: &str = "\
 -o writes a file with mode 0600, and only when the whole plaintext is verified. A pipe gets the beginning of a long \
 plaintext before its end is verified: do not act on it before this program has ended with exit code 0 (`set -o \
 pipefail` in a script).
+
+A CiphertextBlob of the AWS API names its key, so it needs no --key. Give its encryption context with --context.
 
 Examples:
   claviger decrypt --key invoices letter.clav
@@ -126,12 +129,43 @@ impl CryptArgs {
         client: &Client,
         key: &str,
     ) -> Result<(InputSource, Zeroizing<Vec<u8>>), Failure> {
+        let (source, head) = self.read_ciphertext_head().await?;
+        CryptArgs::check_ciphertext_for_key(&source, &head, client, key).await?;
+        Ok((source, head))
+    }
+
+    async fn read_ciphertext_head(&self) -> Result<(InputSource, Zeroizing<Vec<u8>>), Failure> {
         let source = InputSource::open(self.file.as_deref())?;
         let mut source = if self.base64 { source.decode_base64() } else { source };
         let head = source.read_up_to(CIPHERTEXT_BYTES_MAX + 1).await?;
-        let Err(unknown) = check_is_ciphertext(&source.name, &head) else { return Ok((source, head)) };
+        Ok((source, head))
+    }
+
+    /// The key that the settings name, or that a CiphertextBlob does. If both do, they must agree: a blob must not choose another key
+    /// than the caller expects.
+    fn choose_key(&self, settings: &CliSettings, of_blob: Option<KeyName>) -> Result<String, Failure> {
+        let Some(of_blob) = of_blob.map(|key| key.to_string()) else { return self.key_name(settings) };
+        let named = if self.names_key(settings) { self.key_name(settings)? } else { of_blob.clone() };
+        if named != of_blob {
+            return Err(Failure::new(format!("this CiphertextBlob is for the key {of_blob}, not for {named}"))
+                .with_next_step(format!("if you expect that, give --key {of_blob}")));
+        }
+        Ok(named)
+    }
+
+    fn names_key(&self, settings: &CliSettings) -> bool {
+        self.key.is_some() || settings.key.is_some()
+    }
+
+    async fn check_ciphertext_for_key(
+        source: &InputSource,
+        head: &[u8],
+        client: &Client,
+        key: &str,
+    ) -> Result<(), Failure> {
+        let Err(unknown) = check_is_ciphertext(&source.name, head) else { return Ok(()) };
         // A ciphertext of RSA has no header, and is as long as the modulus.
-        let decoded = text_encoding::to_text_if_ascii(&head).and_then(|text| text_encoding::from_base64(&text));
+        let decoded = text_encoding::to_text_if_ascii(head).and_then(|text| text_encoding::from_base64(&text));
         let length = decoded.as_ref().map_or(head.len(), |decoded| decoded.len());
         let rsa = if [256, 384, 512].contains(&length) { oaep_parameters(client, key).await } else { None };
         let Some((bits, _)) = rsa else { return Err(unknown) };
@@ -142,7 +176,7 @@ impl CryptArgs {
         if length != bits / 8 {
             return Err(failure(&format!("has {length} bytes, but a ciphertext of this RSA key has {}", bits / 8)));
         }
-        Ok((source, head))
+        Ok(())
     }
 
     /// Refuses to write a ciphertext to a terminal.
@@ -234,8 +268,14 @@ pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<Comman
 pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let job = args.job;
     job.check_output_overwrite(false)?;
-    let (key, client) = (job.key_name(settings)?, settings.new_client()?);
-    let (source, mut head) = job.open_ciphertext(&client, &key).await?;
+    // Do not wait for input that cannot help.
+    if job.names_key(settings) || (job.file.is_none() && std::io::stdin().is_terminal()) {
+        job.key_name(settings)?;
+    }
+    let client = settings.new_client()?;
+    let (source, mut head) = job.read_ciphertext_head().await?;
+    let key = job.choose_key(settings, unwrap_aws_blob(&mut head))?;
+    CryptArgs::check_ciphertext_for_key(&source, &head, &client, &key).await?;
     if Suite::detect(&head) == Some(Suite::Stream) {
         let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Owner };
         return transfer.decrypt(&client, source.prepend_head(&head)).await;

@@ -69,6 +69,12 @@ pub fn shell_quote(word: &str) -> String {
     }
 }
 
+/// Text that another caller chose, in quotes and with escapes if it could be taken for something else.
+pub fn quote_unless_plain(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_graphic() && !"\"\\,=".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { format!("{text:?}") }
+}
+
 /// True for the outcomes that `audit search --refused` finds.
 pub fn is_refusal_outcome(outcome: &str) -> bool {
     outcome != "ok"

@@ -109,6 +109,8 @@ impl From<Error> for Failure {
             // The call waits for approvals: it was not refused.
             Error::Refused { reason, message, .. } if reason == "unapproved" => refusal_with_next_step(message, &reason),
             Error::Refused { reason, .. } => refusal_with_next_step(message, &reason),
+            Error::Denied { .. } if message.contains("needs a certificate") => Failure::new(message)
+                .with_next_step("use --tls-cert and --tls-key in place of the token, and the nodes' ports for clients in --addr"),
             Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).with_next_step(
                 "get another one from an authority that the nodes trust, or correct the clock that is wrong; `claviger \
                  cert show FILE` shows what this one says",
@@ -224,6 +226,7 @@ const NO_CLUSTER_HINT: &str = "for a new cluster: `claviger operator init`; to r
                           to a cluster: start it with --join TICKET";
 const UNREACHABLE_HINT: &str =
     "check --addr and that the nodes run; if they do, they may refuse your certificate: `claviger cert show FILE`";
+const WRONG_PORT_HINT: &str = "correct the ports in --addr (CLAVIGER_ADDR): a certificate needs the port for clients, a token that of `[tokens] grpc`";
 const OTHER_AUTHORITY_HINT: &str = "these nodes have certificates of another authority: --addr (CLAVIGER_ADDR) and --tls-ca \
                                (CLAVIGER_CA) must belong to the same cluster";
 
@@ -242,8 +245,13 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
         Why::NotFounded => Failure::sealed(message, NO_CLUSTER_HINT),
         Why::Unreachable => {
             let tried = attempts();
-            let how =
-                if tried.contains("not from the configured CA") { OTHER_AUTHORITY_HINT } else { UNREACHABLE_HINT };
+            let how = match () {
+                () if tried.contains("not from the configured CA") => OTHER_AUTHORITY_HINT,
+                () if ["this port ", "HTTP/2", "NoApplicationProtocol"].iter().any(|part| tried.contains(part)) => {
+                    WRONG_PORT_HINT
+                }
+                () => UNREACHABLE_HINT,
+            };
             // rustls reports this for a certificate whose validity has not begun.
             let clock = match tried.contains("not valid yet") {
                 true => format!("correct this machine's clock if it is wrong: it says {}. Else ", clock::now()),

@@ -129,7 +129,7 @@ fn follow_links_to_regular_file(path: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-fn sync_parent_folder(path: &Path) -> std::io::Result<()> {
+pub fn sync_parent_folder(path: &Path) -> std::io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()
 }

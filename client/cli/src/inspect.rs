@@ -1,6 +1,6 @@
 //! `claviger inspect`: shows what ciphertexts contain in clear.
 
-use crate::ciphertext::check_is_ciphertext;
+use crate::ciphertext::{check_is_ciphertext, unwrap_aws_blob};
 use crate::crypt::CIPHERTEXT_BYTES_MAX;
 use crate::display::pluralize;
 use crate::failure::{EXIT_FAILED, Failure};
@@ -11,6 +11,7 @@ use claviger_core::ciphertext::{
     Ciphertext, CiphertextHeader, OVERHEAD_BYTES, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader, Suite,
 };
 use claviger_core::crypto::TAG_BYTES;
+use claviger_core::name::KeyName;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -39,6 +40,8 @@ struct CiphertextInfo {
     suite: Suite,
     header: CiphertextHeader,
     plaintext_bytes: u64,
+    /// Only a CiphertextBlob of the AWS API names its key.
+    key_name: Option<KeyName>,
 }
 
 /// Inspects every file, also after one that cannot be read.
@@ -69,12 +72,13 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
     if base64 {
         source = source.decode_base64();
     }
-    let head = source.read_up_to(CIPHERTEXT_BYTES_MAX + 1).await?;
+    let mut head = source.read_up_to(CIPHERTEXT_BYTES_MAX + 1).await?;
+    let (read_bytes, key_name) = (head.len(), unwrap_aws_blob(&mut head));
     check_is_ciphertext(&source.name, &head)?;
     let bad = |what: &str| Failure::new(format!("{}: {what}", source.name));
     let unknown = |_| bad("was made by a newer release, or is damaged");
-    if Suite::detect(&head) != Some(Suite::Stream) {
-        if head.len() > CIPHERTEXT_BYTES_MAX {
+    if key_name.is_some() || Suite::detect(&head) != Some(Suite::Stream) {
+        if read_bytes > CIPHERTEXT_BYTES_MAX {
             return Err(bad("is too long for its kind of ciphertext: other data follows it"));
         }
         let header = *Ciphertext::parse(&head).map_err(unknown)?.header();
@@ -82,6 +86,7 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
             suite: Suite::Message,
             header,
             plaintext_bytes: (head.len() - OVERHEAD_BYTES) as u64,
+            key_name,
         });
     }
     let header = *StreamHeader::parse(&head[..STREAM_HEADER_BYTES]).map_err(unknown)?.header();
@@ -89,7 +94,7 @@ async fn inspect_file(file: &std::path::Path, base64: bool) -> Result<Ciphertext
     let chunks_bytes = source.total_length(head.len()).await? - STREAM_HEADER_BYTES as u64;
     let plaintext_bytes = plaintext_len_of_chunks(chunks_bytes);
     let cut = || Failure::new(format!("{name}: is cut off")).with_next_step("copy the whole file again");
-    Ok(CiphertextInfo { suite: Suite::Stream, header, plaintext_bytes: plaintext_bytes.ok_or_else(cut)? })
+    Ok(CiphertextInfo { suite: Suite::Stream, header, plaintext_bytes: plaintext_bytes.ok_or_else(cut)?, key_name })
 }
 
 /// Length of the plaintext in this many bytes of encrypted chunks; None if the last chunk is incomplete.
@@ -103,13 +108,19 @@ fn plaintext_len_of_chunks(bytes: u64) -> Option<u64> {
 impl CiphertextInfo {
     fn to_row(&self, name: String) -> Vec<String> {
         let CiphertextHeader { key, version, .. } = self.header;
-        vec![name, key.to_string(), version.to_string(), pluralize(self.plaintext_bytes, "byte")]
+        let blob =
+            self.key_name.as_ref().map(|key| format!(", in an AWS CiphertextBlob for {key}")).unwrap_or_default();
+        vec![name, key.to_string(), version.to_string(), pluralize(self.plaintext_bytes, "byte") + &blob]
     }
 
     fn to_json(&self, name: &str) -> Value {
         let CiphertextHeader { key, version, .. } = self.header;
         let kind = if self.suite == Suite::Stream { "stream" } else { "message" };
-        json!({ "file": name, "kind": kind, "key_id": key.to_string(), "version": version, "plaintext_bytes": self.plaintext_bytes })
+        let mut json = json!({ "file": name, "kind": kind, "key_id": key.to_string(), "version": version, "plaintext_bytes": self.plaintext_bytes });
+        if let Some(key) = &self.key_name {
+            json["key"] = json!(key.to_string());
+        }
+        json
     }
 }
 

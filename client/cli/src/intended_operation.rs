@@ -18,6 +18,7 @@ pub fn for_verb(verb: &Verb) -> Option<Operation> {
         Verb::Object(object::ObjectVerb::Destroy(_)) => Operation::DestroyObject,
         Verb::Object(object::ObjectVerb::Restore(_)) => Operation::RestoreObject,
         Verb::Approval(approval::ApprovalVerb::Sign(_)) => Operation::ApproveRequest,
+        Verb::Approval(approval::ApprovalVerb::Policy(args)) if args.is_change() => Operation::SetApprovalPolicy,
         Verb::SecurityKey(security_key::SecurityKeyVerb::Remove { .. }) => Operation::RemoveSecurityKey,
         Verb::SecurityKey(security_key::SecurityKeyVerb::Require { .. }) => Operation::SetSecurityKeyPolicy,
         Verb::Operator(operator::OperatorVerb::Slot(key_slots::SlotVerb::Remove(_))) => Operation::RemoveSlot,

@@ -12,6 +12,7 @@ mod ciphertext;
 mod clock;
 mod confirm;
 mod console;
+mod credential;
 mod crypt;
 mod custody;
 mod datakey;
@@ -150,6 +151,8 @@ fn dispatch(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<Command
             Verb::Random(verb) => datakey::generate_random(verb, settings).await,
             Verb::Inspect(verb) => inspect::run(verb).await,
             Verb::Role(verb) => role::run(verb, settings).await,
+            Verb::Credential(verb) => credential::run(verb, settings).await,
+            Verb::Issuer(verb) => credential::issuer::run(verb, settings).await,
             Verb::Approval(verb) => approval::run(verb, settings, out).await,
             Verb::SecurityKey(verb) => security_key::run(verb, settings).await,
             Verb::Snapshot(verb) => custody::snapshot_decrypt::run(verb),

@@ -3,6 +3,7 @@
 mod access;
 mod activity;
 mod continuity;
+mod credentials;
 mod custody;
 mod evidence_line;
 mod facts;
@@ -94,7 +95,7 @@ impl EvidenceReport {
         }
         let facts = ClusterFacts::gather(client, since, created).await?;
         let areas = vec![
-            ("Access", access::evidence_lines(&facts)),
+            ("Access", access::evidence_lines(&facts).into_iter().chain(credentials::evidence_lines(&facts)).collect()),
             ("Custody of the root key", custody::evidence_lines(&facts)),
             ("Keys", keys::evidence_lines(&facts)),
             ("Audit log", logging::evidence_lines(&facts)),

@@ -10,6 +10,7 @@ pub use parse::warn_if_claviger_is_mistyped;
 pub use read::{OwnRights, RightsWithPatterns, fetch_role_or_empty, list_grantees};
 pub use rights::{GranteeRights, format_uses, resource_covers, tenants_of};
 
+use crate::credential::warn_if_unknown;
 use crate::display::{format_key_hash, format_timestamp, format_timestamp_seconds, shell_quote};
 use crate::failure::Failure;
 use crate::files::file_error;
@@ -19,6 +20,7 @@ use crate::x509;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
+use claviger_core::credential::CredentialId;
 use claviger_core::name::KeyHash;
 use claviger_core::spiffe::{Grantee, SpiffeId};
 use parse::{QUOTE_HINT, object_rights_to_grant_text, parse_grantee, parse_key_grant, parse_rights, parse_role};
@@ -86,6 +88,9 @@ const DENY_EXAMPLES: &str = "\
 Name a certificate by the SHA-256 of its public key, which `claviger cert show` prints. A renewed certificate with \
 the same key is refused, too. A pod soon gets a new key, which is not refused: revoke its rights instead.
 
+The id of a credential works here, too: its tokens are refused until `claviger role allow`. Denying a certificate does not stop the \
+credentials of its identity, nor those that its holder has created: `claviger credential list --output json` shows both.
+
 Examples:
   claviger role deny --file pki/app.crt
   claviger role deny 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
@@ -95,7 +100,7 @@ Examples:
   claviger role allow 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
 const DENIED_EXAMPLES: &str = "\
 The cluster knows only a certificate's key hash, not its holder. `claviger cert show FILE` prints the hash of a certificate, and \
-`claviger audit search --output json` that of each call.
+`claviger audit search --output json` that of each call. `claviger credential list --output json` has those of credentials.
 
 Examples:
   claviger role denied";
@@ -186,12 +191,18 @@ pub struct RoleSetArgs {
 #[derive(Args)]
 #[group(id = "which", required = true, multiple = false)]
 pub struct KeyHashArgs {
-    /// The key hash, 64 hexadecimal digits.
+    /// The key hash, 64 hexadecimal digits; or the id of a credential.
     #[arg(value_name = "KEY_HASH")]
     key_hash: Option<String>,
     /// The certificate, in PEM.
     #[arg(long = "file", value_name = "FILE")]
     file: Option<PathBuf>,
+}
+
+impl KeyHashArgs {
+    fn credential_id(&self) -> Option<CredentialId> {
+        self.key_hash.as_ref()?.parse().ok()
+    }
 }
 
 impl GrantArgs {
@@ -239,7 +250,11 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
         RoleVerb::Delete(args) => change::delete_rights(&parse_grantee(&args.identity)?, settings).await,
         RoleVerb::Deny(args) => {
             let (hash, uris) = read_key_hash_and_uris(&args, "deny")?;
-            let answer = settings.new_client()?.deny_certificate(hash.0).await?;
+            let client = settings.new_client()?;
+            let answer = client.deny_certificate(hash.0).await?;
+            if let Some(id) = args.credential_id() {
+                warn_if_unknown(&client, &id).await;
+            }
             if let Some(Ok(SpiffeId::Workload(workload))) = uris.first().map(|uri| uri.parse()) {
                 warn(&format!(
                     "a workload soon gets a certificate with a new key, and that one is not denied. To stop it, revoke the rights \
@@ -248,7 +263,7 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
             }
             Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
-                format!("certificates with the key {hash} are refused"),
+                format!("{} are refused", describe_denied(&args, hash)),
             ))
         }
         RoleVerb::Allow(args) => {
@@ -256,7 +271,7 @@ pub async fn run(verb: RoleVerb, settings: &CliSettings) -> Result<CommandReport
             let answer = settings.new_client()?.allow_certificate(hash.0).await?;
             Ok(CommandReport::new(
                 json!({ "revision": answer.revision }),
-                format!("certificates with the key {hash} are no longer refused"),
+                format!("{} are no longer refused", describe_denied(&args, hash)),
             ))
         }
         RoleVerb::Denied => list_denied(settings).await,
@@ -273,8 +288,15 @@ pub fn add_quote_hint(mut usage: clap::Error) -> clap::Error {
     usage
 }
 
+fn describe_denied(args: &KeyHashArgs, hash: KeyHash) -> String {
+    args.credential_id().map_or_else(|| format!("certificates with the key {hash}"), |id| format!("the tokens of {id}"))
+}
+
 /// The URIs are known only for a file.
 fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Vec<String>), Failure> {
+    if let Some(id) = args.credential_id() {
+        return Ok((id.key_hash(), Vec::new()));
+    }
     match (&args.key_hash, &args.file) {
         (Some(text), _) => text.parse().map(|hash| (hash, Vec::new())).map_err(|_| {
             // Echo the argument only if it names a file: it may be a secret that was pasted.

@@ -1,4 +1,4 @@
-//! The cluster's addresses, the caller's certificate and other settings. An option overrides the environment, which
+//! The cluster's addresses, the caller's certificate or token, and other settings. An option overrides the environment, which
 //! overrides the configuration file, which overrides the defaults.
 
 use crate::args::GlobalArgs;
@@ -6,7 +6,7 @@ use crate::failure::Failure;
 use crate::files;
 use crate::output::OutputFormat;
 use crate::security_key::sign;
-use claviger_client::{Client, Config, ConfigError, Files};
+use claviger_client::{Client, Config, ConfigError, Files, TokenConfig};
 use claviger_core::name::{KeyName, Segment};
 use claviger_host::home;
 use serde::Deserialize;
@@ -29,6 +29,7 @@ pub struct CliSettings {
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
     key_file: Option<PathBuf>,
+    token_file: Option<PathBuf>,
     security_key: Option<PathBuf>,
     domain: Option<String>,
     deadline_ms: Option<u64>,
@@ -47,6 +48,7 @@ struct CliConfigFile {
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
     key_file: Option<PathBuf>,
+    token_file: Option<PathBuf>,
     security_key: Option<PathBuf>,
     domain: Option<String>,
     tenant: Option<String>,
@@ -77,6 +79,7 @@ impl CliSettings {
             ca: expand_home(&global.ca)?.or(stored.ca),
             cert: expand_home(&global.cert)?.or(stored.cert),
             key_file: expand_home(&global.key_file)?.or(stored.key_file),
+            token_file: expand_home(&global.token_file)?.or(stored.token_file),
             security_key: expand_home(&global.security_key)?
                 .or(stored.security_key)
                 .or_else(|| home::resolve_against_home_or_base(Path::new(""), "~/.ssh/claviger")),
@@ -90,6 +93,17 @@ impl CliSettings {
 
     pub fn certificate_path(&self) -> Result<PathBuf, Failure> {
         require_path(&self.cert, "--tls-cert", "CLAVIGER_CERT", "cert")
+    }
+
+    /// None for a caller with a certificate. Fails if there are both: which identity acts must not be a guess.
+    pub fn token_path(&self) -> Result<Option<&Path>, Failure> {
+        if self.token_file.is_some() && (self.cert.is_some() || self.key_file.is_some()) {
+            return Err(Failure::new("both a certificate and a token are configured").with_reason("config").with_next_step(
+                "remove one: --token-file, CLAVIGER_TOKEN_FILE or `token_file`; or --tls-cert and --tls-key, CLAVIGER_CERT and \
+                 CLAVIGER_KEY_FILE, or `cert` and `key_file`. --config /dev/null ignores the configuration file",
+            ));
+        }
+        Ok(self.token_file.as_deref())
     }
 
     /// None only without a home folder.
@@ -123,15 +137,23 @@ impl CliSettings {
             }
             bad => bad.into(),
         })?;
+        let ca = require_path(&self.ca, "--tls-ca", "CLAVIGER_CA", "ca")?;
+        let deadline = self.deadline_ms.map(Duration::from_millis).or(default_deadline);
+        if let Some(token_file) = self.token_path()? {
+            let mut config = TokenConfig::new(endpoints, ca, token_file);
+            (config.domain, config.deadline) = (self.domain.clone(), deadline.unwrap_or(config.deadline));
+            let next = "check --token-file and --tls-ca, or CLAVIGER_TOKEN_FILE and CLAVIGER_CA";
+            return Client::with_token(&config).map_err(|error| Failure::from(error).with_next_step(next));
+        }
         let files = Files {
-            ca: require_path(&self.ca, "--tls-ca", "CLAVIGER_CA", "ca")?,
+            ca,
             cert: self.certificate_path()?,
             key: require_path(&self.key_file, "--tls-key", "CLAVIGER_KEY_FILE", "key_file")?,
         };
         crate::cert::warn_if_expiring(&files.cert);
         let mut config = Config::new(endpoints, files);
         config.domain = self.domain.clone();
-        config.deadline = self.deadline_ms.map(Duration::from_millis).or(default_deadline).unwrap_or(config.deadline);
+        config.deadline = deadline.unwrap_or(config.deadline);
         let security_key = self.security_key.clone();
         Ok(Client::new(&config)?.with_security_key(move |call| sign::show_and_sign_call(security_key.as_deref(), call)))
     }
@@ -207,8 +229,8 @@ fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
     let text = files::read_text(path, CONFIG_BYTES_MAX)?;
     let mut stored: CliConfigFile = toml::from_str(&text).map_err(|e| toml_error_with_location(path, &text, &e))?;
     let folder = path.parent().unwrap_or(Path::new(""));
-    for file in [&mut stored.ca, &mut stored.cert, &mut stored.key_file, &mut stored.security_key].into_iter().flatten()
-    {
+    let CliConfigFile { ca, cert, key_file, token_file, security_key, .. } = &mut stored;
+    for file in [ca, cert, key_file, token_file, security_key].into_iter().flatten() {
         let homeless = || files::file_error(path, format!("{}: {NO_HOME_MESSAGE}", file.display()));
         *file = home::resolve_against_home_or_base(folder, &file.to_string_lossy()).ok_or_else(homeless)?;
     }

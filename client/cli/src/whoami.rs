@@ -1,4 +1,4 @@
-//! `claviger whoami`: the identity in the caller's certificate, and its rights in the cluster.
+//! `claviger whoami`: the identity of the caller's certificate or token, and its rights in the cluster.
 
 use crate::cert;
 use crate::failure::Failure;
@@ -8,10 +8,12 @@ use crate::settings::CliSettings;
 use crate::x509;
 use claviger_client::{Client, Error};
 use serde_json::{Value, json};
+use std::path::Path;
 
 pub const EXAMPLES: &str = "\
 Shows your certificate, from --tls-cert, CLAVIGER_CERT or the configuration file, and asks the cluster for your \
-roles and rights, with the pattern that gives each. Without an address it asks no node.
+roles and rights, with the pattern that gives each. Without an address it asks no node. With a token, the cluster \
+names the identity.
 
 Examples:
   claviger whoami
@@ -19,6 +21,9 @@ Examples:
 
 /// Shows the certificate even if the cluster cannot be asked, or refuses the certificate. The error follows below it.
 pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
+    if let Some(file) = settings.token_path()? {
+        return describe_token_holder(&settings.new_client()?, file).await;
+    }
     let file = settings.certificate_path()?;
     let facts = x509::read_certificates(&file)?.swap_remove(0);
     let (mut json, mut text) = (
@@ -50,6 +55,16 @@ pub async fn run(settings: &CliSettings) -> Result<CommandReport, Failure> {
         Err(error) => format!("roles        {error}"),
     };
     Ok(CommandReport::new(json, text))
+}
+
+async fn describe_token_holder(client: &Client, file: &Path) -> Result<CommandReport, Failure> {
+    let found = RightsWithPatterns::of_caller(&client.caller().await?);
+    let (file, identity) = (file.display().to_string(), &found.own.grantee);
+    let json = json!({
+        "token_file": file, "identity": identity, "role": (!found.own.rights.is_empty()).then(|| found.own.to_json()),
+        "patterns": found.patterns.iter().map(GranteeRights::to_json).collect::<Vec<_>>(),
+    });
+    Ok(CommandReport::new(json, format!("token        {file}\nidentity     {identity}\n{}", describe_rights(&found))))
 }
 
 async fn fetch_own_rights(client: &Client) -> Result<RightsWithPatterns, Error> {

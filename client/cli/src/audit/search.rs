@@ -5,14 +5,16 @@ use super::logs::{MergedLogs, format_nodes};
 use super::record_format::{CSV_HEADER, audit_record_csv, audit_record_json, audit_record_line};
 use super::scope::tenant_to_read;
 use crate::clock;
+use crate::credential::issuer::fetch_all_if_supported;
 use crate::display::{format_timestamp, pluralize};
 use crate::failure::Failure;
 use crate::key::is_key_missing;
 use crate::output::{CommandReport, OutputFormat, Printer, warn, write_stdout_ignoring_broken_pipe};
+use crate::role::OwnRights;
 use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::Args;
-use claviger_client::v1;
+use claviger_client::{Client, v1};
 use claviger_core::policy::Operation;
 use claviger_core::spiffe::{Grantee, SpiffeId};
 use claviger_core::time::UnixMs;
@@ -22,6 +24,8 @@ use std::collections::BTreeSet;
 pub const EXAMPLES: &str = "\
 Asks every node in --addr, and shows the records that match all options, in the order of time. The log holds hashes \
 of names. They are shown as names as long as the cluster knows the key or the role.
+
+Calls with a token are under the identity of its credential. With --output json, their `key_hash` tells credentials apart.
 
 TIME is a date (2026-12-01), a date with a time (2026-12-01T08:00:00Z), or how long ago: 30m, 12h, 7d, 4w. An \
 OPERATION is the name of a call, such as Encrypt or RotateKey; `decrypt` and `encrypt` stand for all calls that \
@@ -46,6 +50,10 @@ pub const RIGHTS_OPERATIONS: [Operation; 5] = [
     Operation::AllowCertificate,
 ];
 
+/// Calls that change who may act as an identity. Without `SetIssuerKeys`, which a refresher calls each minute.
+pub const CREDENTIAL_OPERATIONS: [Operation; 4] =
+    [Operation::CreateCredential, Operation::DeleteCredential, Operation::SetIssuer, Operation::DeleteIssuer];
+
 /// What is looked for.
 #[derive(Args, Default)]
 pub struct SearchArgs {
@@ -61,7 +69,7 @@ pub struct SearchArgs {
     /// Calls of this kind; may be repeated.
     #[arg(long = "operation", value_name = "OPERATION")]
     pub operations: Vec<String>,
-    /// Calls that change who may do what.
+    /// Calls that change who may do what: roles, grants, denials, credentials and issuers.
     #[arg(long, conflicts_with = "operations")]
     pub rights: bool,
     /// Calls that were refused.
@@ -79,9 +87,12 @@ pub struct SearchArgs {
 }
 
 pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
-    let search = build_search(args, settings, clock::now())?;
+    let mut search = build_search(args, settings, clock::now())?;
     let client = settings.new_client()?;
     let tenant = tenant_to_read(&client, settings).await?;
+    if args.rights && tenant.is_none() && may_know_credential_operations(&client).await {
+        search.operations.extend(CREDENTIAL_OPERATIONS.map(|call| call.as_str().to_owned()));
+    }
     let in_tenant = tenant.as_ref().map(|tenant| format!(", only the tenant {tenant}")).unwrap_or_default();
     let mut logs = MergedLogs::search_in_tenant(&client, search.clone(), tenant.clone()).await?;
     let mut counts = args.by.map(CallCounts::new);
@@ -118,6 +129,12 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Re
     let gaps = logs.find_gaps().await;
     gaps.retired.iter().for_each(|sentence| warn(sentence));
     gaps.check_complete().map(|()| CommandReport::silent())
+}
+
+/// Earlier releases refuse a search for calls that they do not know.
+async fn may_know_credential_operations(client: &Client) -> bool {
+    let Ok(caller) = OwnRights::fetch(client).await else { return false };
+    caller.may_read_cluster() && matches!(fetch_all_if_supported(client, &caller).await, Ok(Some(_)))
 }
 
 pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> Result<v1::AuditSearch, Failure> {

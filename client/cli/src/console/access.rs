@@ -1,7 +1,8 @@
-//! Who may do what: calls that wait for custodians, roles, security keys and denied certificates.
+//! Who may do what: calls that wait for custodians, roles, credentials, security keys and denied certificates.
 
 use super::layout::{command_list, link, row_with_command, section_or_error, table_or_empty_note};
 use crate::approval::{ApprovalRequestList, policy_text};
+use crate::credential::{self, issuer};
 use crate::display::{format_key_hash, format_timestamp_seconds, join_short_names, shell_quote};
 use crate::failure::Failure;
 use crate::role::{self, GranteeRights, OwnRights};
@@ -31,6 +32,9 @@ pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
             (section_or_error(Some("Calls that wait for custodians"), approvals_section(client).await))
         }
         (section_or_error(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all, tenant)), Err)))
+        @if is_central && caller.has_grant_calls() {
+            (section_or_error(Some("Credentials"), credentials_section(client).await))
+        }
         @if is_central {
             (section_or_error(Some("Security keys"), security_keys_section(client, &all).await))
             (section_or_error(Some("Denied certificates"), denied_certificates_section(client).await))
@@ -88,6 +92,25 @@ fn role_table(roles: &[GranteeRights], tenant: Option<Segment>) -> Markup {
         (table_or_empty_note("Patterns, and identities with links to their calls", &["identity", "roles", "keys", "to take all away"], rows, ""))
         (command_list(&[("Give a right", "claviger role grant URI KEY=encrypt,decrypt".into())]))
     }
+}
+
+async fn credentials_section(client: &Client) -> Result<Markup, Failure> {
+    let (credentials, issuers) = (credential::fetch_all(client).await?.0, client.list_issuers().await?.issuers);
+    let credentials = credentials.iter().map(|one| {
+        row_with_command(
+            credential::credential_row(one),
+            format!("claviger credential delete {}", shell_quote(&one.id)),
+        )
+    });
+    let issuers = issuers.iter().map(|one| {
+        row_with_command(issuer::issuer_row(one), format!("claviger issuer delete {}", shell_quote(&one.name)))
+    });
+    let with_command = |columns: &[&'static str]| [columns, &["to delete it"]].concat();
+    Ok(html! {
+        (table_or_empty_note("Access keys, and subjects of JWTs", &with_command(&credential::COLUMNS), credentials, "There is no credential."))
+        (table_or_empty_note("Issuers of JWTs", &with_command(&issuer::COLUMNS), issuers, "There is no issuer of JWTs."))
+        (command_list(&[("Create an access key", "claviger credential create URI -o FILE".into())]))
+    })
 }
 
 async fn security_keys_section(client: &Client, roles: &[GranteeRights]) -> Result<Markup, Failure> {

@@ -1,6 +1,7 @@
 //! `claviger snapshot decrypt`: decrypts with a snapshot and the shares of enough custodians, without a cluster. Keys
 //! stay in memory.
 
+use crate::ciphertext::unwrap_aws_blob;
 use crate::crypt::CIPHERTEXT_BYTES_MAX;
 use crate::custody::custodian_files::{decrypt_and_verify_share_file, read_private_key_file};
 use crate::failure::Failure;
@@ -162,6 +163,7 @@ fn decrypt_file(
     (&mut file).take(STREAM_HEADER_BYTES as u64).read_to_end(&mut head).map_err(read_error)?;
     if Suite::detect(&head) != Some(Suite::Stream) {
         file.take(CIPHERTEXT_BYTES_MAX as u64).read_to_end(&mut head).map_err(read_error)?;
+        unwrap_aws_blob(&mut head);
         let ciphertext = Ciphertext::parse(&head).map_err(foreign)?;
         let material = find_key_material(opened, path, ciphertext.header())?;
         let key = MessageKey::for_decryption(&material, ciphertext.header()).map_err(|_| undecryptable())?;

@@ -30,7 +30,7 @@ fn roles_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ROLES.iter().map(|(kind, word)| count(&|role| role.has_role(*kind), &word.replace('_', " "))).collect();
     each.insert(1, count(&GranteeRights::is_tenant_administrator, "tenant administrator"));
     let finding = format!(
-        "The roles have {}. The key users include {} and {}. No administrator of the cluster can use a key; a tenant \
+        "The roles have {}. The key users include {} and {}. No administrator of the cluster can use a key under their own name; a tenant \
          administrator can give that right to any program.",
         join_short_names(&each),
         count(&GranteeRights::is_workload, "workload"),
@@ -119,7 +119,7 @@ fn rights_changes_evidence(facts: &ClusterFacts) -> EvidenceLine {
     )
     .with_status_and_finding(
         true,
-        format!("The logs hold {} of rights and security keys.", pluralize(all.len(), "change")),
+        format!("The logs hold {} of rights, credentials and security keys.", pluralize(all.len(), "change")),
     )
     .with_command(facts.audit_search_command_text("--rights"))
     .with_command(facts.audit_search_command_text(

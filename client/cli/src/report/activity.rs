@@ -1,6 +1,6 @@
 //! What the report keeps of the audit records of its period. It reads them once, oldest first.
 
-use crate::audit::search::RIGHTS_OPERATIONS;
+use crate::audit::search::{CREDENTIAL_OPERATIONS, RIGHTS_OPERATIONS};
 use crate::display::{is_refusal_outcome, to_unix_ms};
 use crate::role::resource_covers;
 use claviger_client::v1;
@@ -50,7 +50,8 @@ impl AuditActivity {
         if !self.callers.contains(&record.caller) {
             self.callers.insert(record.caller.clone());
         }
-        let mut changes = RIGHTS_OPERATIONS.iter().chain(&SECURITY_KEY_CHANGES).chain(&GRANT_CHANGES);
+        let mut changes =
+            RIGHTS_OPERATIONS.iter().chain(&SECURITY_KEY_CHANGES).chain(&GRANT_CHANGES).chain(&CREDENTIAL_OPERATIONS);
         if changes.any(|operation| operation.as_str() == record.operation) {
             self.changed_grantees.insert(record.resource_name.clone());
             self.rights.push(record.clone());

@@ -10,7 +10,7 @@ use crate::custody::transcripts;
 use crate::display::{to_timestamp, to_unix_ms};
 use crate::failure::Failure;
 use crate::role::{self, GranteeRights, OwnRights};
-use crate::{key, tenant};
+use crate::{credential, key, tenant};
 use claviger_client::{Client, v1};
 use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::time::UnixMs;
@@ -23,6 +23,10 @@ pub struct ClusterFacts {
     /// The members, without retired ones.
     pub members: Vec<v1::NodeStatus>,
     pub roles: Vec<GranteeRights>,
+    /// False below feature level 7.
+    pub has_credential_calls: bool,
+    pub credentials: Vec<v1::Credential>,
+    pub issuers: Vec<v1::Issuer>,
     pub security_keys: v1::ListSecurityKeysResponse,
     pub approvals: ApprovalRequestList,
     pub slots: Vec<v1::Slot>,
@@ -42,7 +46,10 @@ pub struct ClusterFacts {
 impl ClusterFacts {
     pub async fn gather(client: &Client, since: UnixMs, now: UnixMs) -> Result<ClusterFacts, Failure> {
         // First, so that a caller without the role is refused at once.
-        let (roles, _) = role::list_grantees(client, &OwnRights::fetch(client).await?, None).await?;
+        let caller = OwnRights::fetch(client).await?;
+        let (roles, _) = role::list_grantees(client, &caller, None).await?;
+        let issuers = credential::issuer::fetch_all_if_supported(client, &caller).await?;
+        let credentials = if issuers.is_some() { credential::fetch_all(client).await?.0 } else { Vec::new() };
         let seal = client.seal_status().await?;
         let mut members = client.newest_cluster_status().await?.nodes;
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);
@@ -75,6 +82,9 @@ impl ClusterFacts {
             seal,
             members,
             roles,
+            has_credential_calls: issuers.is_some(),
+            credentials,
+            issuers: issuers.unwrap_or_default(),
             security_keys,
             approvals,
             slots,

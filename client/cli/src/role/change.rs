@@ -4,6 +4,7 @@ use super::plan::{CallChoice, RightsCall, plan_calls};
 use super::read::{OwnRights, RightsWithPatterns};
 use super::rights::{GranteeRights, Right, RightSet, filter_rights, format_rights, tenants_of, to_proto_grants};
 use super::{describe_tenants, no_rights_error};
+use crate::credential::warn_of_remaining_credentials;
 use crate::display::shell_quote;
 use crate::failure::Failure;
 use crate::key::warn_about_missing_keys;
@@ -77,6 +78,9 @@ pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<
     let (client, caller, tenants) = connect_to_replace(grantee, &RightSet::new(), settings).await?;
     if tenants.is_none() && grantee.as_identity().is_some() {
         let revision = client.delete_role(&grantee.to_string()).await?.revision;
+        if caller.has_grant_calls() {
+            warn_of_remaining_credentials(&client, grantee).await;
+        }
         let json = json!({ "revision": revision, "still_granted": [] });
         return Ok(CommandReport::new(json, format!("{grantee} has no rights now")));
     }
@@ -93,6 +97,9 @@ pub async fn delete_rights(grantee: &Grantee, settings: &CliSettings) -> Result<
         None => Some(change.client.delete_role(&own.grantee).await?.revision),
         Some(_) => Some(change.make_calls(&RightSet::new()).await?),
     };
+    if revision.is_some() && change.tenants.is_none() {
+        warn_of_remaining_credentials(&change.client, grantee).await;
+    }
     // The user expects that no right is left, so all rights of the patterns are named.
     let of_patterns = patterns.iter().flat_map(|pattern| pattern.rights.iter().cloned()).collect();
     let still_granted =

@@ -49,11 +49,7 @@ impl OwnRights {
 
     /// None below feature level 7.
     pub fn with_patterns(&self) -> Option<RightsWithPatterns> {
-        let answer = self.answer.as_ref()?;
-        let all = answer.grantees.iter().map(GranteeRights::from_grants).collect();
-        let mut found = RightsWithPatterns::split(&answer.identity, all, answer.revision);
-        found.own.rights.extend(answer.kinds().map(Right::Role));
-        Some(found)
+        self.answer.as_ref().map(RightsWithPatterns::of_caller)
     }
 
     pub fn administered_tenants(&self) -> BTreeSet<String> {
@@ -98,6 +94,13 @@ pub struct RightsWithPatterns {
 }
 
 impl RightsWithPatterns {
+    pub fn of_caller(answer: &v1::GetCallerResponse) -> Self {
+        let all = answer.grantees.iter().map(GranteeRights::from_grants).collect();
+        let mut found = RightsWithPatterns::split(&answer.identity, all, answer.revision);
+        found.own.rights.extend(answer.kinds().map(Right::Role));
+        found
+    }
+
     fn split(grantee: &str, all: Vec<GranteeRights>, revision: u64) -> Self {
         let (mut own, patterns): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.grantee == grantee);
         RightsWithPatterns {

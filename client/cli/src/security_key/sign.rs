@@ -16,7 +16,7 @@ const LINE_CHARS_MAX: usize = 200;
 pub fn show_and_sign_call(key: Option<&Path>, call: &Unconfirmed) -> Result<Vec<u8>, String> {
     let operation = Operation::from_rpc_path(&call.rpc).ok_or("this release of claviger does not know the call")?;
     let fields = approval::format_request_body(operation, &call.request).map_err(|failure| failure.message)?;
-    let fields = fields + &approval::security_key_fingerprint_line(operation, &call.request);
+    let fields = fields + &approval::fingerprint_lines(operation, &call.request);
     let shown = fields.lines().filter(|line| !line.trim_start().starts_with("request_id:"));
     let shown: String = shown.flat_map(|line| "\n".chars().chain(line.chars().take(LINE_CHARS_MAX))).collect();
     warn(&format!("{} needs the PIN and a touch of your security key{shown}", operation.as_str()));

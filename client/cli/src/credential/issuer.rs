@@ -1,0 +1,263 @@
+//! `claviger issuer`: whose JWTs the cluster accepts, and their public keys.
+
+use super::{hint_if_not_found, key_set, parse_identity};
+use crate::display::{pluralize, quote_unless_plain};
+use crate::failure::Failure;
+use crate::output::{CommandReport, format_table, warn};
+use crate::period;
+use crate::role::OwnRights;
+use crate::settings::CliSettings;
+use clap::{Args, Subcommand};
+use claviger_client::{Client, Error, v1};
+use prost_types::Duration;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+pub const EXAMPLES: &str = "\
+An issuer signs JWTs: a Kubernetes cluster, a CI service, an OIDC provider or SPIRE. Its JWTs are accepted only for the subjects \
+that `claviger credential create --issuer` names. Nodes fetch nothing: you give them the issuer's public keys.
+
+Examples:
+  claviger issuer set prod --iss https://k8s.example.org --audience claviger --keys jwks.json
+  claviger issuer list
+  kubectl get --raw /openid/v1/jwks | claviger issuer refresh prod -";
+const SET_EXAMPLES: &str = "\
+Creates the issuer, or replaces all its settings: options that you leave out get their defaults. Only the stored keys stay without \
+--keys. The file is a JSON Web Key Set or a SPIFFE bundle.
+
+Without --refresher the keys are pinned, and JWTs fail when the issuer changes its key. A refresher replaces them without \
+approvals, so it can act as every subject of this issuer: guard its certificate accordingly.
+
+Custodians must approve the call, unless they have dropped that: give the same command again when they have.
+
+Examples:
+  claviger issuer set prod --iss https://k8s.example.org --audience claviger --keys jwks.json
+  claviger issuer set github --iss https://token.actions.githubusercontent.com \\
+      --audience claviger --subject-claim repository_id --max-age 1h \\
+      --refresher spiffe://example.org/claviger/service/jwks";
+const LIST_EXAMPLES: &str = "Examples:\n  claviger issuer list\n  claviger issuer list --output json";
+const DELETE_EXAMPLES: &str = "\
+Delete its subjects first: `claviger credential list` shows them.
+
+Examples:
+  claviger issuer delete prod";
+const REFRESH_EXAMPLES: &str = "\
+Run it each minute, with the certificate of the issuer's refresher. Keys that are not in the file are removed. If the set has not \
+changed, nothing is written.
+
+Examples:
+  claviger issuer refresh prod jwks.json
+  kubectl get --raw /openid/v1/jwks | claviger issuer refresh prod -";
+
+const LIST_HINT: &str = "`claviger issuer list` shows the issuers";
+
+/// What to do with issuers.
+#[derive(Subcommand)]
+pub enum IssuerVerb {
+    /// Create an issuer, or replace its settings.
+    #[command(after_help = SET_EXAMPLES)]
+    Set(IssuerSetArgs),
+    /// List the issuers, with the ids of their keys.
+    #[command(after_help = LIST_EXAMPLES)]
+    List,
+    /// Delete an issuer that has no subjects.
+    #[command(after_help = DELETE_EXAMPLES)]
+    Delete {
+        /// The issuer.
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Replace an issuer's public keys, as its refresher.
+    #[command(after_help = REFRESH_EXAMPLES)]
+    Refresh {
+        /// The issuer.
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// A JSON Web Key Set or a SPIFFE bundle; `-` is the standard input.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
+}
+
+/// The settings of an issuer.
+#[derive(Args)]
+pub struct IssuerSetArgs {
+    /// Your name for the issuer.
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// The claim `iss` of its JWTs, exactly [default: any or none, as in JWT-SVIDs].
+    #[arg(long, value_name = "URI", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    iss: Option<String>,
+    /// The claim `aud` must hold one of these; may be repeated, 8 at most.
+    #[arg(long = "audience", value_name = "TEXT", required = true)]
+    audiences: Vec<String>,
+    /// Its public keys; `-` is the standard input.
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
+    /// The claim that names the subject [default: sub].
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    subject_claim: Option<String>,
+    /// Refuse a JWT this long after it was issued: 30s, 10min, 2h or 7d [default: 25h].
+    #[arg(long, value_name = "TIME", value_parser = parse_max_age)]
+    max_age: Option<Duration>,
+    /// The identity that may replace the keys. It can act as every subject of this issuer.
+    #[arg(long, value_name = "URI")]
+    refresher: Option<String>,
+}
+
+/// A number alone would mean days, as elsewhere, but people would mean seconds.
+fn parse_max_age(text: &str) -> Result<Duration, String> {
+    let period = match text.strip_suffix("min") {
+        Some(minutes) => minutes.parse::<u32>().ok().map(|count| Duration { seconds: 60 * i64::from(count), nanos: 0 }),
+        None => period::parse(text).ok().filter(|_| text.ends_with(char::is_alphabetic)),
+    };
+    period.filter(|period| period.seconds > 0).ok_or_else(|| "wanted a time with its unit: 30s, 10min, 2h or 7d".into())
+}
+
+pub async fn run(verb: IssuerVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    match verb {
+        IssuerVerb::Set(args) => set(args, settings).await,
+        IssuerVerb::List => {
+            let v1::ListIssuersResponse { issuers, revision } = settings.new_client()?.list_issuers().await?;
+            let json = json!({ "issuers": issuers.iter().map(issuer_json).collect::<Vec<_>>(), "revision": revision });
+            Ok(CommandReport::new(json, format_table(&COLUMNS, &issuers.iter().map(issuer_row).collect::<Vec<_>>())))
+        }
+        IssuerVerb::Delete { name } => {
+            let deleted = settings.new_client()?.delete_issuer(&name).await;
+            let revision = deleted.map_err(|error| hint_if_not_found(error, LIST_HINT))?.revision;
+            Ok(CommandReport::new(json!({ "revision": revision }), format!("the issuer {name} is deleted")))
+        }
+        IssuerVerb::Refresh { name, file } => refresh(&name, &file, settings).await,
+    }
+}
+
+/// None if the cluster knows no credentials. Does not ask below feature level 7: that would leave a refusal in the audit log.
+pub async fn fetch_all_if_supported(client: &Client, caller: &OwnRights) -> Result<Option<Vec<v1::Issuer>>, Error> {
+    if !caller.has_grant_calls() {
+        return Ok(None);
+    }
+    match client.list_issuers().await {
+        Ok(answer) => Ok(Some(answer.issuers)),
+        // The request has no fields, so only the node's release can be the cause.
+        Err(Error::Refused { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let IssuerSetArgs { name, iss, audiences, keys, subject_claim, max_age, refresher } = args;
+    let refresher = refresher.map(|uri| parse_identity("--refresher", &uri)).transpose()?;
+    let client = settings.new_client()?;
+    let keys = match keys {
+        Some(file) => key_set::read(&file).await?,
+        None => String::new(),
+    };
+    let sent = v1::Issuer {
+        name,
+        iss: iss.unwrap_or_default(),
+        audiences,
+        subject_claim: subject_claim.unwrap_or_default(),
+        max_age,
+        refresher: refresher.map(|identity| identity.to_string()).unwrap_or_default(),
+        key_ids: Vec::new(),
+    };
+    let request = v1::SetIssuerRequest { issuer: Some(sent.clone()), keys, request_id: Default::default() };
+    let v1::SetIssuerResponse { skipped_keys, revision } = client.set_issuer(request).await?;
+    if skipped_keys > 0 {
+        warn(&describe_skipped_keys(skipped_keys));
+    }
+    // Only the stored issuer has the defaults and the ids of the keys.
+    let stored = client.list_issuers().await.map_err(|error| {
+        let failure = Failure::from(error);
+        Failure { message: format!("the issuer is set, but cannot be shown: {}", failure.message), ..failure }
+    })?;
+    let issuer = stored.issuers.into_iter().find(|one| one.name == sent.name).unwrap_or(sent);
+    let lines: Vec<String> =
+        COLUMNS.iter().zip(issuer_row(&issuer)).map(|(name, cell)| format!("{name:<14} {cell}")).collect();
+    let json = json!({ "issuer": issuer_json(&issuer), "skipped_keys": skipped_keys, "revision": revision });
+    Ok(CommandReport::new(json, format!("{}\n\n{}", lines.join("\n"), describe_refresher(&issuer))))
+}
+
+async fn refresh(name: &str, file: &Path, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let client = settings.new_client()?;
+    let answer = client.set_issuer_keys(name, &key_set::read(file).await?).await.map_err(Failure::from);
+    let v1::SetIssuerKeysResponse { changed, skipped_keys, revision } = answer.map_err(|failure| match &*failure.reason {
+        "denied" if !failure.message.contains("your certificate") => failure.with_next_step(
+            "check the issuer's name, and use the certificate of its refresher: `claviger issuer list` shows both; an administrator replaces keys \
+             with `claviger issuer set`",
+        ),
+        _ => failure,
+    })?;
+    let mut text = format!("the keys of {name} {}", if changed { "are replaced" } else { "have not changed" });
+    if skipped_keys > 0 {
+        text += &format!("; {}", describe_skipped_keys(skipped_keys));
+    }
+    Ok(CommandReport::new(json!({ "changed": changed, "skipped_keys": skipped_keys, "revision": revision }), text))
+}
+
+fn describe_skipped_keys(count: u32) -> String {
+    format!(
+        "skipped {} of the set: only RSA, P-256, P-384 and Ed25519 keys that sign JWTs are stored",
+        pluralize(count, "key")
+    )
+}
+
+fn describe_refresher(issuer: &v1::Issuer) -> String {
+    match issuer.refresher.as_str() {
+        "" => "The keys are pinned: when the issuer signs with a new key, its JWTs fail until `claviger issuer set` stores that.".into(),
+        refresher => format!(
+            "{} can replace the keys without approvals (`claviger issuer refresh`), and so act as every subject of this issuer.",
+            quote_unless_plain(refresher)
+        ),
+    }
+}
+
+/// For custodians: what the fields of the request mean.
+pub fn explain_request(request: &v1::SetIssuerRequest) -> String {
+    let keys = match request.keys.is_empty() {
+        true => "Stored keys stay.",
+        false => "Compare the keys with those that the issuer publishes: a requester could add a key of their own.",
+    };
+    format!(
+        "The holder of one of the issuer's private keys can act as each of its subjects, present and future. {keys} {}",
+        describe_refresher(&request.issuer.clone().unwrap_or_default())
+    )
+}
+
+/// Column names of [`issuer_row`].
+pub const COLUMNS: [&str; 7] = ["issuer", "iss", "audiences", "subject claim", "max age", "refresher", "keys"];
+
+pub fn issuer_row(issuer: &v1::Issuer) -> Vec<String> {
+    let join = |all: &[String]| all.iter().map(|one| quote_unless_plain(one)).collect::<Vec<_>>().join(", ");
+    vec![
+        issuer.name.clone(),
+        if issuer.iss.is_empty() { "any".into() } else { quote_unless_plain(&issuer.iss) },
+        join(&issuer.audiences),
+        quote_unless_plain(&issuer.subject_claim),
+        issuer.max_age.map(period::to_text).unwrap_or_default(),
+        if issuer.refresher.is_empty() { "none".into() } else { issuer.refresher.clone() },
+        if issuer.key_ids.is_empty() { "none yet".into() } else { join(&issuer.key_ids) },
+    ]
+}
+
+fn issuer_json(issuer: &v1::Issuer) -> Value {
+    let v1::Issuer { name, iss, audiences, subject_claim, max_age, refresher, key_ids } = issuer;
+    json!({
+        "name": name, "iss": iss, "audiences": audiences, "subject_claim": subject_claim,
+        "max_age_seconds": period::to_seconds(*max_age), "refresher": refresher, "key_ids": key_ids,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn max_age_needs_a_unit() {
+        assert_eq!(
+            ["30s", "10min", "2h", "7d"].map(|typed| parse_max_age(typed).unwrap().seconds),
+            [30, 600, 7_200, 604_800]
+        );
+        assert!(["300", "10m", "0s", "min", ""].iter().all(|typed| parse_max_age(typed).is_err()));
+    }
+}

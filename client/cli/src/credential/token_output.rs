@@ -1,0 +1,95 @@
+//! The file for a new access key. The cluster shows a secret only once, so the file is tried before the call.
+
+use crate::failure::Failure;
+use crate::files::{file_error, sync_parent_folder};
+use crate::output::warn;
+use claviger_client::SecretText;
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use tempfile::NamedTempFile;
+use zeroize::Zeroizing;
+
+/// More than a token needs: a full disk must show before the call.
+const RESERVED_BYTES: usize = 256;
+
+/// A hidden file with mode 0600 beside the final path. It is deleted if it is dropped.
+pub struct ReservedTokenFile {
+    path: PathBuf,
+    hidden: NamedTempFile,
+}
+
+impl ReservedTokenFile {
+    pub fn reserve(path: &Path) -> Result<Self, Failure> {
+        match path.symlink_metadata() {
+            Ok(_) => {
+                return Err(file_error(path, "exists already, and may hold an access key that is in use")
+                    .with_next_step("name a new file; nothing was created"));
+            }
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(file_error(path, error)),
+            Err(_) => {}
+        }
+        let is_folder = path.as_os_str().as_bytes().ends_with(b"/") || path.file_name().is_none();
+        let folder = path.parent().filter(|_| !is_folder).ok_or_else(|| file_error(path, "is not a file name"))?;
+        let unwritable = |error: std::io::Error| {
+            file_error(path, format!("cannot be written: {}", error.kind()))
+                .with_next_step("name another file; nothing was created")
+        };
+        let mut hidden = tempfile::Builder::new()
+            .prefix(".claviger-")
+            .tempfile_in(Path::new(".").join(folder))
+            .map_err(unwritable)?;
+        hidden.write_all(&[b'\n'; RESERVED_BYTES]).and_then(|()| hidden.as_file().sync_all()).map_err(unwritable)?;
+        Ok(ReservedTokenFile { path: path.into(), hidden })
+    }
+
+    /// Returns where the token is: still in the hidden file, if another file has taken the name in the meantime.
+    pub fn write(self, token: &SecretText) -> Result<PathBuf, Failure> {
+        self.write_line(&Zeroizing::new([token.expose(), "\n"].concat()))
+    }
+
+    fn write_line(self, line: &str) -> Result<PathBuf, Failure> {
+        let ReservedTokenFile { path, hidden } = self;
+        let file = hidden.as_file();
+        let written = file.write_all_at(line.as_bytes(), 0).and_then(|()| file.set_len(line.len() as u64));
+        written.and_then(|()| file.sync_all()).map_err(|error| file_error(&path, error))?;
+        let path = match hidden.persist_noclobber(&path) {
+            Ok(_) => path,
+            Err(refused) => {
+                warn(&file_error(&path, refused.error).message);
+                refused.file.keep().map_err(|lost| file_error(&path, lost.error))?.1
+            }
+        };
+        if let Err(error) = sync_parent_folder(&path) {
+            warn(&format!("{} may not survive a power cut: {error}", path.display()));
+        }
+        Ok(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn token_is_never_lost_and_replaces_no_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.key");
+        drop(ReservedTokenFile::reserve(&path).unwrap());
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "a refused call leaves nothing");
+
+        let [first, second] = [(); 2].map(|()| ReservedTokenFile::reserve(&path).unwrap());
+        assert_eq!(first.write_line("first\n").unwrap(), path);
+        let beside = second.write_line("second\n").unwrap();
+        for (file, line) in [(&path, "first\n"), (&beside, "second\n")] {
+            assert_eq!(fs::read_to_string(file).unwrap(), line);
+            assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+        }
+        for bad in ["app.key", "missing/app.key", "new/", "app.key/below", "."] {
+            assert!(ReservedTokenFile::reserve(&folder.path().join(bad)).is_err(), "{bad}");
+        }
+    }
+}
