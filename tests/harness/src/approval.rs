@@ -8,14 +8,13 @@ use crate::tool::Ran;
 
 /// The request id in the error message of a call that waits for approval.
 pub fn parse_approval_id(refused: &Ran) -> Result<String> {
-    let tokens = refused.stderr.split_whitespace();
-    let number = tokens.skip_while(|word| *word != "request").nth(1).unwrap_or_default().trim_end_matches(';');
-    let good = refused.code == 1 && number.len() == 32;
-    good.then(|| number.to_owned()).context(format!(
-        "no call waits for approval: {} {}",
-        refused.code,
-        refused.stderr.trim()
-    ))
+    let number = find_approval_id(&refused.stderr).filter(|_| refused.code == 1);
+    number.map(str::to_owned).context(format!("no call waits for approval: {} {}", refused.code, refused.stderr.trim()))
+}
+
+pub(crate) fn find_approval_id(message: &str) -> Option<&str> {
+    let number = message.split_whitespace().skip_while(|word| *word != "request").nth(1)?.trim_end_matches(';');
+    (number.len() == 32).then_some(number)
 }
 
 /// A custodian reviews a call, and then approves it. Returns the result of the approval.
@@ -27,13 +26,19 @@ pub fn approve_as_custodian(cluster: &ProcessCluster, who: &TestCustodian, numbe
     tool.run(&[&args[..], &["--yes"]].concat())
 }
 
+/// Has each of these custodians approve a call.
+pub fn approve_as_custodians(cluster: &ProcessCluster, who: &[TestCustodian], number: &str) -> Result<()> {
+    for custodian in who {
+        let signed = approve_as_custodian(cluster, custodian, number)?;
+        (signed.code == 0).then_some(()).context(format!("{} could not approve: {}", custodian.name, signed.stderr))?;
+    }
+    Ok(())
+}
+
 /// Runs a command that waits for approval, has these custodians approve it, and runs it again.
 pub fn run_with_approvals(cluster: &ProcessCluster, who: &[TestCustodian], args: &[&str]) -> Result<Ran> {
     let administrator = cluster.cli_as(&cluster.administrator);
     let number = parse_approval_id(&administrator.run(args)?)?;
-    for custodian in who {
-        let signed = approve_as_custodian(cluster, custodian, &number)?;
-        (signed.code == 0).then_some(()).context(format!("{} could not approve: {}", custodian.name, signed.stderr))?;
-    }
+    approve_as_custodians(cluster, who, &number)?;
     administrator.must(args)
 }

@@ -362,6 +362,7 @@ fn prepare_node(
         cluster: "demo".into(),
         data: home.join("data"),
         listen,
+        tokens: None,
         callers: (callers.cert_path(), callers.issue("node", &id.to_string())?),
         peers: (peers.cert_path(), peers.issue("node", &id.to_string())?),
         members: members.to_vec(),

@@ -4,8 +4,8 @@
 use crate::error::{ErrorContext, Result};
 use crate::pki::TestCredentials;
 use claviger_proto::v1::{
-    audit_client::AuditClient, cluster_client::ClusterClient, crypto_client::CryptoClient, keys_client::KeysClient,
-    roles_client::RolesClient, seal_client::SealClient,
+    audit_client::AuditClient, cluster_client::ClusterClient, credentials_client::CredentialsClient,
+    crypto_client::CryptoClient, keys_client::KeysClient, roles_client::RolesClient, seal_client::SealClient,
 };
 use std::net::SocketAddrV4;
 use std::path::Path;
@@ -61,6 +61,8 @@ impl NodeConnection {
         cluster: ClusterClient,
         /// Roles and denials.
         roles: RolesClient,
+        /// Access keys, issuers and logins.
+        credentials: CredentialsClient,
         /// The audit log.
         audit: AuditClient,
         /// Health checks (`grpc.health.v1`).

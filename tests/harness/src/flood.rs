@@ -20,13 +20,17 @@ use tokio_rustls::client::TlsStream;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Opens `count` TCP connections and sends nothing on them. Raises this process's limit of open files first.
-pub async fn open_silent_connections(node: SocketAddrV4, count: usize) -> Result<Vec<TcpStream>> {
+/// Raises this process's limit of open files, so that it can hold `count` connections.
+pub fn allow_open_files(count: usize) -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let wanted = Some(u64::try_from(count).unwrap_or(u64::MAX) + 1_000);
     let current = limit.current.max(wanted);
-    setrlimit(Resource::Nofile, Rlimit { current, maximum: limit.maximum.max(current) })
-        .context("limit of open files")?;
+    setrlimit(Resource::Nofile, Rlimit { current, maximum: limit.maximum.max(current) }).context("limit of open files")
+}
+
+/// Opens `count` TCP connections and sends nothing on them.
+pub async fn open_silent_connections(node: SocketAddrV4, count: usize) -> Result<Vec<TcpStream>> {
+    allow_open_files(count)?;
     let mut held = Vec::with_capacity(count);
     for _ in 0..count {
         held.push(TcpStream::connect(node).await.context("connect")?);
@@ -61,7 +65,7 @@ pub async fn open_unfinished_requests(
     who: &TestCredentials,
     count: usize,
 ) -> Result<TlsStream<TcpStream>> {
-    let mut tls = connect_tls(node, ca, who, b"h2").await?;
+    let mut tls = connect_tls(node, ca, Some(who), b"h2").await?;
     tls.write_all(&encode_unfinished_requests(node, count)?).await?;
     tls.flush().await?;
     Ok(tls)
@@ -117,7 +121,7 @@ impl CallFlood {
             write_frame(&mut bytes, HEADERS, END_HEADERS, stream, &headers);
             write_frame(&mut bytes, DATA, END_STREAM, stream, &message);
         }
-        let mut tls = connect_tls(node, ca, who, b"h2").await?;
+        let mut tls = connect_tls(node, ca, Some(who), b"h2").await?;
         tls.write_all(&bytes).await?;
         tls.flush().await?;
         Ok(CallFlood { tls })
@@ -144,24 +148,29 @@ impl CallFlood {
 /// Connects to node `to` with the peer certificate of node `as_if`, and sends nothing.
 pub async fn open_silent_peer_connection(to: &NodeSettings, as_if: &NodeSettings) -> Result<TlsStream<TcpStream>> {
     let (ca, who) = &as_if.peers;
-    connect_tls(to.listen.peers, ca, who, b"claviger-peer/1").await
+    connect_tls(to.listen.peers, ca, Some(who), b"claviger-peer/1").await
 }
 
-/// Opens a TLS connection with this ALPN protocol, and sends nothing.
+/// Opens a TLS connection with this ALPN protocol, and sends nothing. Without credentials, it presents no certificate.
 pub async fn connect_tls(
     node: SocketAddrV4,
     ca: &Path,
-    who: &TestCredentials,
+    who: Option<&TestCredentials>,
     protocol: &[u8],
 ) -> Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca).context(ca.display())?).context("authority")?;
-    let chain: Result<_, _> = CertificateDer::pem_file_iter(&who.cert).context("certificate")?.collect();
-    let chain = chain.context("certificate")?;
-    let key = PrivateKeyDer::from_pem_file(&who.key).context("key")?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().context("TLS")?;
-    let mut config = config.with_root_certificates(roots).with_client_auth_cert(chain, key).context("key")?;
+    let config = config.with_root_certificates(roots);
+    let mut config = match who {
+        None => config.with_no_client_auth(),
+        Some(who) => {
+            let chain: Result<_, _> = CertificateDer::pem_file_iter(&who.cert).context("certificate")?.collect();
+            let key = PrivateKeyDer::from_pem_file(&who.key).context("key")?;
+            config.with_client_auth_cert(chain.context("certificate")?, key).context("key")?
+        }
+    };
     config.alpn_protocols = vec![protocol.to_vec()];
     let stream = TcpStream::connect(node).await?;
     Ok(TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress((*node.ip()).into()), stream).await?)

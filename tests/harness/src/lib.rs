@@ -23,6 +23,8 @@ pub mod folder;
 pub mod forge;
 pub mod grants;
 pub mod hsm;
+pub mod http;
+pub mod issuer;
 pub mod load;
 pub mod memory;
 pub mod mesh;
@@ -38,6 +40,8 @@ pub mod recovery;
 pub mod regions;
 pub mod s3;
 pub mod security_key;
+pub mod token_caller;
+pub mod tokens;
 pub mod tool;
 
 pub use cluster::ProcessCluster;

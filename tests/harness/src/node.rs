@@ -7,6 +7,7 @@ use crate::folder::Folder;
 use crate::pki::{CertificateAuthority, TestCredentials};
 use crate::ports;
 use crate::process::{LOOK_EVERY, Process, send_signal};
+use crate::tokens::TokenAddresses;
 use crate::tool::{Tool, binary};
 use claviger_proto::v1::{GetSealStatusRequest, GetSealStatusResponse};
 use rustix::process::Signal;
@@ -47,6 +48,8 @@ pub struct NodeSettings {
     pub data: PathBuf,
     /// Where it listens.
     pub listen: ListenAddresses,
+    /// Where it listens for callers with tokens, if at all.
+    pub tokens: Option<TokenAddresses>,
     /// The authority and the node's certificate for callers.
     pub callers: (PathBuf, TestCredentials),
     /// The authority and the node's certificate for peers.
@@ -64,10 +67,11 @@ impl NodeSettings {
     pub fn to_toml(&self) -> String {
         let members: Vec<_> = self.members.iter().map(|(id, at)| format!("{id} = \"{at}\"\n")).collect();
         let NodeSettings { id, cluster, data, listen, founders, extra_toml, .. } = self;
+        let tokens = self.tokens.as_ref().map(TokenAddresses::to_toml).unwrap_or_default();
         format!(
             "[node]\nid = {id}\ncluster = {cluster:?}\nregion = \"here\"\ndata_dir = {data:?}\n\n\
              [listen]\nclients = \"{}\"\npeers = \"{}\"\nmetrics = \"{}\"\n\n{}\n{}\n\
-             [peers]\n{}\n[founders]\nadministrators = {founders:?}\n\n[unseal]\nkind = \"custodians\"\n\n{extra_toml}",
+             [peers]\n{}\n[founders]\nadministrators = {founders:?}\n\n[unseal]\nkind = \"custodians\"\n\n{tokens}{extra_toml}",
             listen.callers,
             listen.peers,
             listen.metrics,
@@ -136,6 +140,17 @@ impl NodeProcess {
     /// Where callers reach it.
     pub fn client_address(&self) -> SocketAddrV4 {
         self.settings.listen.callers
+    }
+
+    /// Adds the ports for tokens to its configuration. They open at its next start.
+    pub fn enable_token_ports(&mut self) -> Result<()> {
+        self.settings.tokens = Some(TokenAddresses::on_free_ports()?);
+        self.write_config()
+    }
+
+    /// Where callers with tokens reach it.
+    pub fn token_addresses(&self) -> Result<TokenAddresses> {
+        self.settings.tokens.context(format!("node {} has no ports for tokens", self.id()))
     }
 
     /// Its process id, while it runs.

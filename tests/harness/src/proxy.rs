@@ -99,7 +99,7 @@ fn tls_acceptor(server_credentials: &TestCredentials) -> Result<TlsAcceptor> {
 impl Upstream {
     async fn forward_connection(self, caller: TcpStream, acceptor: TlsAcceptor) {
         let (Ok(caller), Ok(node)) =
-            (acceptor.accept(caller).await, connect_tls(self.node, &self.ca, &self.who, b"h2").await)
+            (acceptor.accept(caller).await, connect_tls(self.node, &self.ca, Some(&self.who), b"h2").await)
         else {
             return;
         };

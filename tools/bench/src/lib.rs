@@ -41,7 +41,7 @@ pub enum BenchPart {
     Bulk,
     /// Signatures, RSA and key agreement, against the library alone.
     Algorithms,
-    /// An encryption through each protocol, against our own gRPC.
+    /// An encryption through each protocol, against our own gRPC; with tokens, against a certificate.
     Protocols,
     /// `claviger encrypt` of a large file, against `cp` and the cipher alone.
     File,

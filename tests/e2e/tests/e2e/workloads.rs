@@ -68,7 +68,7 @@ async fn connect_to_all_nodes(cluster: &ProcessCluster, who: &TestCredentials) -
 /// True if a node sends anything in answer. In TLS 1.3, a client learns only when it reads that it was refused.
 async fn gets_answer(cluster: &ProcessCluster, who: &TestCredentials, port: SocketAddrV4, request: &[u8]) -> bool {
     let protocol: &[u8] = if request == HTTP2_PREFACE { b"h2" } else { b"http/1.1" };
-    let mut tls = flood::connect_tls(port, &cluster.callers.cert_path(), who, protocol).await.unwrap();
+    let mut tls = flood::connect_tls(port, &cluster.callers.cert_path(), Some(who), protocol).await.unwrap();
     let exchange = async { tls.write_all(request).await.is_ok() && tls.read_u8().await.is_ok() };
     tokio::time::timeout(SETTLED_WITHIN, exchange).await.expect("the node neither answers nor closes")
 }
