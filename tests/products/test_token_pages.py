@@ -1,0 +1,109 @@
+"""Runs docs/tokens*.md as they stand, and the commands of the refreshers in deploy/: with OpenBao, kubectl and the real kube-apiserver."""
+
+import base64
+import json
+import re
+import time
+from pathlib import Path
+
+import requests
+from conftest import TOP, free_port, needs, run, running
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
+
+
+def run_page(folder: Path, name: str, after: str, env: dict[str, str] | None = None) -> str:
+    """Runs "Try it", the page, and then `after`, in one shell. Its Python and HCL blocks are in `$BLOCKS`."""
+    text = (TOP / "docs/tokens.md").read_text() + (TOP / "docs" / name).read_text() + f"\n```sh\n{after}\n```\n"
+    for port in "8443", "7004":
+        text = text.replace(f"127.0.0.1:{port}", f"127.0.0.1:{free_port()}")
+    text = text.replace("clavigerd dev ", f"clavigerd dev --listen 127.0.0.1:{free_port()} ")
+    for language, code in re.findall(r"```(python|hcl)\n(.*?)```", text, re.S):
+        (folder / f"block.{language}").write_text(code)
+    (folder / "page.md").write_text(text)
+    return run(TOP / "docs/tour.sh", folder / "page.md", env={"BLOCKS": str(folder), "TOP": str(TOP)} | (env or {}))
+
+
+# A development node keeps no authority, so its program stands in for the refresher.
+REFRESH_AS_APP = """
+claviger issuer set {name} --audience claviger --refresher spiffe://dev.claviger/claviger/service/app
+. dev/env-app
+"""
+
+
+def test_access_keys_and_the_agent(tmp_path: Path) -> None:
+    out = run_page(tmp_path, "tokens-access-keys.md", """
+        VAULT_TOKEN=$token bao write shop/encrypt/orders plaintext=AA== && false
+        claviger credential create $app -o app.key
+        cut -d_ -f2 app.key > role-id; cut -d_ -f3 app.key > secret-id
+        bao agent -config "$BLOCKS/block.hcl" -exit-after-auth
+        VAULT_TOKEN=$(cat token) bao write shop/encrypt/orders plaintext=AA==""")
+    assert out.count("vault:v1:") == 3
+
+
+def test_grpc_with_the_command_line_and_grpcio(tmp_path: Path) -> None:
+    ask = 'print("grpcio:", channel.unary_unary("/claviger.v1.Roles/GetCaller")(b"", timeout=20))'
+    out = run_page(tmp_path, "tokens-grpc.md", f"""
+        {{ echo 'import grpc; from pathlib import Path'; cat "$BLOCKS/block.python"; echo '{ask}'; }} | /usr/bin/python3 -""")
+    assert "\nhello\n" in out and re.search("grpcio: .*example.org/claviger/service/app", out)
+
+
+def test_ci_job_and_the_systemd_refresher(tmp_path: Path) -> None:
+    def encode(data: bytes) -> str:
+        return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+    key, port, now = rsa.generate_private_key(65537, 2048), free_port(), int(time.time())
+    iss = f"http://127.0.0.1:{port}"
+    for name, kid in ("jwks", "first"), ("next", "second"):
+        jwk = dict(kty="RSA", kid=kid, e="AQAB", n=encode(key.public_key().public_numbers().n.to_bytes(256, "big")))
+        (tmp_path / name).write_text(json.dumps(dict(keys=[jwk])))
+    (tmp_path / ".well-known").mkdir()
+    (tmp_path / ".well-known/openid-configuration").write_text(json.dumps(dict(jwks_uri=f"{iss}/jwks")))
+    claims = dict(iss=iss, aud="claviger", iat=now, exp=now + 300, sub="repo:a/b", repository_id="123456789", environment="release")
+    signed = ".".join(encode(json.dumps(part).encode()) for part in (dict(alg="RS256", kid="first"), claims))
+    jwt = f"{signed}.{encode(key.sign(signed.encode(), padding.PKCS1v15(), hashes.SHA256()))}"
+    # `jq -r` ends the job's token with a line break.
+    (tmp_path / "start").write_text(f'cd() {{ builtin cd "$@"; echo {jwt} > job.jwt; }}\n')
+    unit = re.search("^ExecStart=(.*)", (TOP / "deploy/claviger-issuer@.service").read_text(), re.M)
+    refresh = unit[1].replace("%i", "ci").replace("%%", "%").replace("$$", "$")
+    server = "/usr/bin/python3", "-m", "http.server", "--bind", "127.0.0.1", port
+    with running(tmp_path / "issuer.log", lambda: requests.get(f"{iss}/jwks").ok, *server):
+        out = run_page(tmp_path, "tokens-ci.md", REFRESH_AS_APP.format(name="ci") + f"""
+            FETCH='curl --fail {iss}/missing' {refresh} || echo "the fetch has failed"
+            FETCH='curl --fail {iss}/next' {refresh}""", dict(ISS=iss, BASH_ENV=str(tmp_path / "start")))
+    assert out.count("vault:v1:") == 2 and "the fetch has failed\nthe keys of ci are replaced" in out
+
+
+def test_service_account_and_the_cronjob(tmp_path: Path) -> None:
+    needs("kube-apiserver")
+    needs("kubectl")
+    port, (etcd, peers) = free_port(), (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    (tmp_path / "tokens").write_text("test,test,1,system:masters\n")
+    run("openssl", "genrsa", "-out", tmp_path / "accounts.key")
+    env = dict(KUBECONFIG=str(tmp_path / "kubeconfig"))
+    (tmp_path / "kubeconfig").write_text(json.dumps({
+        "apiVersion": "v1", "kind": "Config", "current-context": "test",
+        "clusters": [dict(name="test", cluster={"server": f"https://127.0.0.1:{port}", "certificate-authority": "apiserver.crt"})],
+        "users": [dict(name="test", user=dict(token="test"))], "contexts": [dict(name="test", context=dict(cluster="test", user="test"))],
+    }))
+    cronjob = TOP / "deploy/kubernetes/issuer-refresh.yml"
+    fetch = re.search(r"\n( +\{ printf.*?/jwks\n)", cronjob.read_text(), re.S)[1]
+    fetch = fetch.replace("/keys/", "").replace("kubernetes.default.svc", f"127.0.0.1:{port}")
+    with running(
+        tmp_path / "etcd.log", lambda: requests.get(f"{etcd}/health").ok, "etcd",
+        f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", f"--listen-peer-urls={peers}",
+    ), running(
+        tmp_path / "apiserver.log", lambda: run("kubectl", "get", "--raw", "/readyz", env=env, cwd=tmp_path),
+        "kube-apiserver", f"--etcd-servers={etcd}", "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
+        "--endpoint-reconciler-type=none", f"--secure-port={port}", f"--cert-dir={tmp_path}", "--authorization-mode=RBAC",
+        "--token-auth-file=tokens", "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
+        "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
+        "--service-cluster-ip-range=10.0.0.0/24",
+    ):
+        for command in "create namespace shop", "create serviceaccount app --namespace shop", f"create -f {cronjob}":
+            run("kubectl", *command.split(), env=env, cwd=tmp_path)
+        out = run_page(tmp_path, "tokens-kubernetes.md", REFRESH_AS_APP.format(name="prod") + f"""
+            kubectl create token app --namespace shop | tr -d '\\n' > token; cp "$BLOCKS/apiserver.crt" ca.crt; rm jwks.json
+            {fetch}
+            claviger issuer refresh prod jwks.json""", env)
+    assert out.count("vault:v1:") == 1 and "the keys of prod have not changed" in out
