@@ -3,6 +3,7 @@
 
 mod chunks;
 mod pipeline;
+mod retry;
 
 pub use chunks::{ChunkConnection, ChunkEvent, ChunkStreamRequest};
 pub use pipeline::{PipelineConnection, PipelineItemResult};
@@ -207,10 +208,9 @@ where
     F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>>,
 {
     let first_record = process.node.next_audit_record_number();
-    let (service, certificate) = (process.node.service(), Some(&*principal.der));
-    let ctx = match principal.address {
-        Some(address) => service.begin_request_from_address(certificate, address, operation),
-        None => service.begin_request_for_certificate(certificate, operation),
+    let ctx = match principal.begin_request(process.node.service(), operation).await {
+        Ok(ctx) => ctx,
+        Err(error) => return (cluster.trace.next_unique_timestamp(), Err(error)),
     };
     let answer = match ctx.authenticated() {
         Ok(ctx) => handler(process.clone(), ctx).await,

@@ -45,13 +45,16 @@ pub async fn run_approval_workload(sim: Arc<Simulation>) {
     }
 }
 
-/// Makes `AllowCertificate` require approvals. Returns true if that was acknowledged before the load ended.
+/// Makes `AllowCertificate` and new credentials require approvals. Returns true if that was acknowledged before the load
+/// ended.
 async fn require_approvals_to_allow_certificate(sim: &Arc<Simulation>, prng: &Prng) -> bool {
     while !sim.is_load_over() {
         tokio::time::sleep(Duration::from_millis(prng.in_range(1_000..20_000))).await;
-        if try_set_policy(sim, prng, random_node(sim, prng), APPROVALS_REQUIRED, vec![Operation::AllowCertificate])
-            .await
-        {
+        let (node, mut operations) = (random_node(sim, prng), vec![Operation::AllowCertificate]);
+        if sim.plan.tokens && sim.cluster.nodes_that_support_teams().contains(&node) {
+            operations.extend([Operation::CreateCredential, Operation::SetIssuer]);
+        }
+        if try_set_policy(sim, prng, node, APPROVALS_REQUIRED, operations).await {
             sim.trace.log_and_keep_for_report(0, "approval policy set");
             return true;
         }
@@ -70,7 +73,9 @@ pub async fn check_add_grants_waits_like_set_role(sim: &Arc<Simulation>) -> Opti
     let mut is_policy_set = false;
     // Two custodians cannot give two approvals, and a policy that already requires two cannot be loosened.
     for approvals in [APPROVALS_REQUIRED, 1].repeat(4) {
-        let operations = vec![Operation::AllowCertificate, Operation::SetRole, Operation::DeleteRole];
+        // An upgrade may have added the last two to the policy, and to drop them would need approvals.
+        use Operation::{AllowCertificate, CreateCredential, DeleteRole, SetIssuer, SetRole};
+        let operations = vec![AllowCertificate, SetRole, DeleteRole, CreateCredential, SetIssuer];
         is_policy_set = is_policy_set || try_set_policy(sim, &prng, *prng.pick(&nodes)?, approvals, operations).await;
     }
     let (tenant, administrator) = (TENANTS[0], tenant_administrator(sim, TENANTS[0]));

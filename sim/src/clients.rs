@@ -512,7 +512,7 @@ async fn execute_key_change_on_node(
     }
 }
 
-fn single_label_with_number(label: u32) -> Labels {
+pub(crate) fn single_label_with_number(label: u32) -> Labels {
     Labels::from([("n".parse().expect("a name"), label.to_string().parse().expect("digits are a name"))])
 }
 
@@ -522,7 +522,7 @@ fn encryption_context(context_value: Option<&str>) -> EncryptionContext {
     })
 }
 
-fn attempt_if_received<T>(result: &CallResult<T>) -> Option<NodeAttempt> {
+pub(crate) fn attempt_if_received<T>(result: &CallResult<T>) -> Option<NodeAttempt> {
     let received = result.received?;
     Some(NodeAttempt { node: result.node, received, responded: result.responded, served: result.served })
 }

@@ -8,10 +8,14 @@ use claviger_core::crypto::{SigningKey, key_encoding, sign};
 use claviger_core::custody::consent::Consent;
 use claviger_core::custody::share::Share;
 use claviger_core::drbg::Fresh;
+use claviger_core::error::Error;
 use claviger_core::member_list::CustodianKeys;
 use claviger_core::name::{Digest, Identity, NodeId};
+use claviger_core::policy::Operation;
 use claviger_core::secret::Secret;
 use claviger_core::spiffe::SpiffeId;
+use claviger_server::service::{RequestContext, Service};
+use claviger_server::{ClientConnection, PresentedCredential};
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, SanType};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +23,7 @@ use std::sync::Arc;
 /// The trust domain.
 const DOMAIN: &str = "sim";
 
-/// A caller with a certificate.
+/// A caller with a certificate, or with a token.
 #[derive(Clone)]
 pub struct SimPrincipal {
     /// The URI in the certificate.
@@ -28,6 +32,8 @@ pub struct SimPrincipal {
     pub address: Option<IpAddr>,
     /// The certificate, in DER.
     pub der: Arc<[u8]>,
+    /// An access key or a login token, which it presents in place of the certificate.
+    token: Option<Arc<[u8]>>,
 }
 
 impl SimPrincipal {
@@ -39,7 +45,7 @@ impl SimPrincipal {
     /// A caller with any SPIFFE ID, such as a workload.
     pub fn from_uri(seed: u64, uri: &str) -> SimPrincipal {
         let der = self_signed_certificate(&derive_seed(seed, uri), uri);
-        SimPrincipal { id: uri.parse().expect("a SPIFFE ID"), address: None, der }
+        SimPrincipal { id: uri.parse().expect("a SPIFFE ID"), address: None, der, token: None }
     }
 
     /// Gives the caller an address of its own. It may then call only nodes that support teams, because others do not
@@ -47,6 +53,27 @@ impl SimPrincipal {
     pub fn with_address(self) -> SimPrincipal {
         let [a, b, c, ..] = derive_seed(0, &self.id.to_string());
         SimPrincipal { address: Some([10, a, b, c].into()), ..self }
+    }
+
+    /// The same caller with a token. It has an address, like every caller of a port for tokens.
+    pub fn with_token(&self, token: &[u8]) -> SimPrincipal {
+        SimPrincipal { token: Some(token.into()), ..self.clone().with_address() }
+    }
+
+    /// Begins a request, as a listener does.
+    ///
+    /// # Errors
+    /// If the node refuses the token, or cannot check it. The service writes no audit record then.
+    pub async fn begin_request(&self, service: &Arc<Service>, operation: Operation) -> Result<RequestContext, Error> {
+        Ok(match (self.address, &self.token) {
+            (None, _) => service.begin_request_for_certificate(Some(&self.der), operation),
+            (Some(address), None) => service.begin_request_from_address(Some(&self.der), address, operation),
+            (Some(address), Some(token)) => {
+                let stranger = ClientConnection::for_stranger(address);
+                let connection = service.authenticate(&stranger, PresentedCredential::Token(token)).await?;
+                service.begin_request_on_connection(&connection, operation)
+            }
+        })
     }
 
     /// The identity of a caller that is not a workload.

@@ -40,4 +40,5 @@ pub mod simulation;
 mod snapshot_restore;
 pub mod swarm;
 mod teams;
+mod tokens;
 pub mod trace;

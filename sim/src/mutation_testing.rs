@@ -72,6 +72,7 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         Mutant::LeapIgnored => has(&[FaultKind::BadTimeSource]),
         // A cluster that upgrades may never reach the feature level of teams.
         _ if needs_teams(mutant) => plan.teams && !plan.upgrade,
+        Mutant::CredentialNotWatched => plan.tokens && !plan.upgrade,
         _ => true,
     }
 }

@@ -203,6 +203,8 @@ pub struct RunPlan {
     pub upgrade: bool,
     /// Whether two teams administer tenants of their own, and the audit logs are collected.
     pub teams: bool,
+    /// Whether a program calls with tokens, while its credentials are created and deleted.
+    pub tokens: bool,
     /// How operators, custodians and the attacker behave.
     pub actors: ActorOptions,
     /// How long load and faults last.
@@ -246,6 +248,7 @@ impl RunPlan {
             drift_ppm_max: *prng.pick(&[0, 200, 20_000]).expect("not empty"),
             upgrade: Prng::new(seed, "upgrade").is_true_once_in(3),
             teams: Prng::new(seed, "tenants").is_true_once_in(3),
+            tokens: Prng::new(seed, "tokens").is_true_once_in(3),
             actors: draw_actor_options(&prng),
             length: DEFAULT_LENGTH,
             faults: Vec::new(),
@@ -336,6 +339,7 @@ impl RunPlan {
             network_fault_once_in: 0,
             upgrade: false,
             teams: false,
+            tokens: false,
             disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,
             actors,

@@ -34,6 +34,7 @@ use crate::share_verification::run_share_verification_workload;
 use crate::simulation::{InvariantCheckers, RunStats, Simulation};
 use crate::snapshot_restore::{maybe_destroy_all_and_restore_snapshot, maybe_save_one_snapshot_during_load};
 use crate::teams::{TENANTS, run_team_workload};
+use crate::tokens::run_token_workload;
 use crate::trace::{Trace, TraceEvent};
 use claviger_core::mutants::Mutant;
 use claviger_core::name::NodeId;
@@ -188,6 +189,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
         plan = plan.without_faults(options.interrupt.is_some_and(|interrupt| interrupt.change.needs_hsms()));
     }
     plan.teams &= options.mutant.or(options.control_for).is_none_or(needs_teams);
+    plan.tokens &= options.mutant.or(options.control_for).is_none_or(|mutant| mutant == Mutant::CredentialNotWatched);
     plan.length = options.length.unwrap_or(plan.length);
     let file = options.trace_file.as_ref().map(|path| std::fs::File::create(path).expect("a file can be made there"));
     let trace = Arc::new(Trace::new(options.seed, file));
@@ -306,6 +308,9 @@ impl SimRunner {
         if sim.plan.teams {
             workloads.extend([0, 1].map(|team| tokio::spawn(run_team_workload(sim.clone(), team))));
             workloads.extend([None, Some(TENANTS[0])].map(|of| tokio::spawn(run_audit_feed_workload(sim.clone(), of))));
+        }
+        if sim.plan.tokens {
+            workloads.push(tokio::spawn(run_token_workload(sim.clone())));
         }
         let membership = tokio::spawn(run_membership_workload(sim.clone()));
         let injector = tokio::spawn(inject_faults(sim.clone(), skipped_faults));

@@ -12,10 +12,10 @@ use crate::invariants::tenants::{GrantedRight, TenantChecker};
 use crate::prng::{Prng, derive_seed};
 use crate::simulation::Simulation;
 use claviger_core::crypto::private::SignInput;
-use claviger_core::decide::{CallerRoles, GrantChange, IdempotencyKey};
+use claviger_core::decide::{CallerRoles, GrantChange};
 use claviger_core::error::Error;
 use claviger_core::key::{Algorithm, KeyRecord, Labels};
-use claviger_core::name::{KeyName, NodeId, RequestId, Segment};
+use claviger_core::name::{KeyName, NodeId, Segment};
 use claviger_core::policy::{GrantUse, Operation, RoleKind, RoleSet};
 use claviger_env::disk::BoxFuture;
 use claviger_server::service::{
@@ -190,19 +190,8 @@ impl Team {
         F: for<'v> FnOnce(SimProcess, &'v RequestContext, OptionalIdempotencyKey) -> BoxFuture<'v, Result<T, Error>>,
         F: Clone + Send + 'static,
     {
-        let idempotency_key = Some(IdempotencyKey::new(RequestId(self.prng.bytes()), b"a team's change"));
-        while !self.sim.is_load_over() {
-            let (handler, key) = (handler.clone(), idempotency_key.clone());
-            let result = self.call_random_node(principal, operation, move |process, ctx| handler(process, ctx, key));
-            if let Some(answer) = result.await.and_then(|result| result.answer) {
-                self.checker.check_own_change_not_denied(operation, answer.as_ref().err());
-                if answer.is_ok() {
-                    return answer.ok();
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(self.prng.in_range(200..2_000))).await;
-        }
-        None
+        let check = |error: Option<&Error>| self.checker.check_own_change_not_denied(operation, error);
+        self.new_call(principal, operation).retry_until_acknowledged(&self.sim, handler, check).await
     }
 
     /// The pod signs with the primary version, or asks for one of the three newest.

@@ -157,7 +157,7 @@ async fn open_stream_and_check_audit<A: StreamStart>(
     pieces: PieceStream<A>,
 ) -> Result<ChunkStream<A::Processor, PieceStream<A>>, Error> {
     let (first_record, service) = (process.node.next_audit_record_number(), process.node.service());
-    let ctx = service.begin_request_for_certificate(Some(&principal.der), operation);
+    let ctx = principal.begin_request(service, operation).await?;
     let answer = match ctx.authenticated() {
         Ok(ctx) => service.open_chunk_stream(ctx, pieces).await,
         Err(error) => Err(error),

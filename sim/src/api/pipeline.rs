@@ -91,7 +91,7 @@ async fn open_pipeline_and_check_audit(
     principal: &SimPrincipal,
 ) -> Result<PipelinePermit, Error> {
     let (first_record, service) = (process.node.next_audit_record_number(), process.node.service());
-    let ctx = service.begin_request_for_certificate(Some(&principal.der), Operation::Pipeline);
+    let ctx = principal.begin_request(service, Operation::Pipeline).await?;
     let answer = match ctx.authenticated() {
         Ok(ctx) => service.authorize_pipeline(ctx, ()).await,
         Err(error) => Err(error),

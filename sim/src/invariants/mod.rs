@@ -44,7 +44,7 @@ pub enum Invariant {
     Decryptable,
     /// No two messages share salt and nonce.
     UniqueNonces,
-    /// A key or right stops working once its revocation is acknowledged, within the three bounds in `revocation.rs`.
+    /// A key, right or credential stops working once its revocation is acknowledged, within the three bounds in `revocation.rs`.
     /// A right that several grants cover ends with the last of them.
     Revocation,
     /// A tenant administrator changes and reads nothing of another tenant, and no acknowledged grant is lost.

@@ -1,10 +1,13 @@
-//! Checks that a key or right stops working once its revocation is acknowledged. There are three cases:
+//! Checks that a key, right or credential stops working once its revocation is acknowledged. There are three cases:
 //! (a) A request that arrives afterwards is refused.
 //! (b) A request that arrived before is served only while its read index is fresh.
 //! (c) A request that allows stale reads may be served for that much longer.
+//!
+//! Also, no call with a credential reads or makes a revision later than that of the credential's deletion.
 
 use super::{Invariant, Violations};
 use crate::history::{ClientOperation, ClientOutcome, HistoryEntry, NodeAttempt, Timestamp};
+use claviger_core::policy::Operation;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +31,20 @@ pub struct RightsChange {
     pub left: Timestamp,
 }
 
-/// Checks every attempt to use a key, at the end of a run.
+/// A call, or an item of a stream, that came with a token.
+#[derive(Clone, Copy, Debug)]
+pub struct TokenUse {
+    /// Where and when it was made, and whether it succeeded.
+    pub attempt: NodeAttempt,
+    /// What was asked for.
+    pub operation: Operation,
+    /// The staleness that the caller accepts.
+    pub stale: Duration,
+    /// The revision in the answer, or 0 if the caller got none.
+    pub revision: u64,
+}
+
+/// Checks every attempt to use a key at the end of a run, and the uses of a credential after its deletion.
 pub struct RevocationChecker {
     violations: Arc<Violations>,
     counts: Mutex<[u64; 3]>,
@@ -93,6 +109,25 @@ impl RevocationChecker {
             let windows: Vec<&RevokedWindow> =
                 of_key.chain(rights.get(&(entry.client, entry.key)).into_iter().flatten()).collect();
             entry.attempts.iter().for_each(|attempt| self.check_attempt_refused_if_revoked(entry, attempt, &windows));
+        }
+    }
+
+    /// Checks all uses of a credential. Its deletion made `revision`, and was acknowledged at `acknowledged`.
+    pub fn check_no_use_after_deletion(&self, uses: &[TokenUse], acknowledged: Timestamp, revision: u64) {
+        let window = RevokedWindow { acknowledged, until: None, what: "deleted" };
+        for used in uses {
+            let Some(responded) = used.attempt.responded else { continue };
+            let case = window.revocation_case_of_attempt(used.attempt.received, responded, used.stale);
+            // A change that was committed before the deletion may be answered at any time.
+            let case = case.filter(|case| *case != RevocationCase::Before || used.operation != Operation::UpdateKey);
+            if case.is_some() || used.revision > revision {
+                self.violations.report_unless(Invariant::Revocation, !used.attempt.served, || {
+                    format!(
+                        "a credential was deleted at {:?}, in revision {revision}, but served: {used:?}",
+                        acknowledged.at
+                    )
+                });
+            }
         }
     }
 
@@ -352,6 +387,30 @@ mod tests {
         );
         let lost = history_entry(1_000, None, ClientOperation::Disable, ClientOutcome::Unknown);
         assert_eq!(count_violations_and_checked_cases(&[lost, used], &[]), (0, [0; 3]), "an unacknowledged disable");
+    }
+
+    #[test]
+    fn deleted_credential_serves_only_calls_that_were_under_way_before_its_revision() {
+        use Operation::{Encrypt, UpdateKey};
+        for (operation, received, responded, stale_ms, revision, violations) in [
+            (Encrypt, 1_005, 1_020, 0, 49, 0),
+            (Encrypt, 1_011, 1_012, 0, 49, 1),
+            (Encrypt, 1_005, 3_311, 0, 49, 1),
+            (Encrypt, 1_659, 1_662, 500, 49, 0),
+            (Encrypt, 1_661, 1_662, 500, 49, 1),
+            (UpdateKey, 1_005, 9_000, 0, 49, 0),
+            (UpdateKey, 1_005, 1_020, 0, 51, 1),
+            (UpdateKey, 1_011, 1_020, 0, 0, 1),
+        ] {
+            let attempt = history_entry_of_encrypt(received, responded, 0, true).attempts[0];
+            let used = TokenUse { attempt, operation, stale: Duration::from_millis(stale_ms), revision };
+            let refused = TokenUse { attempt: NodeAttempt { served: false, ..attempt }, revision: 0, ..used };
+            let found = run_with_empty_violations(|all| {
+                RevocationChecker::new(all.clone()).check_no_use_after_deletion(&[used, refused], timestamp(1_010), 50);
+                all.to_vec().len()
+            });
+            assert_eq!(found, violations, "{used:?}");
+        }
     }
 
     #[test]
