@@ -59,9 +59,18 @@ pub enum DaemonVerb {
         /// Also serve Vault's Transit API, on this address, such as 127.0.0.1:8200.
         #[arg(long, value_name = "ADDR")]
         transit: Option<SocketAddr>,
-        /// Also serve the API of Google Cloud KMS, on the address for callers.
+        /// Also serve the API of Google Cloud KMS, on the addresses for gRPC.
         #[arg(long)]
         google: bool,
+        /// Also serve Vault's Transit API to callers with tokens, on this address, such as 127.0.0.1:8443.
+        #[arg(long, value_name = "ADDR")]
+        token_transit: Option<SocketAddr>,
+        /// Also serve gRPC to callers with tokens, on this address, such as 127.0.0.1:7004.
+        #[arg(long, value_name = "ADDR")]
+        token_grpc: Option<SocketAddr>,
+        /// Also serve the API of AWS KMS, on this address, such as 127.0.0.1:8444.
+        #[arg(long, value_name = "ADDR")]
+        token_aws: Option<SocketAddr>,
     },
     /// Print the version.
     Version,

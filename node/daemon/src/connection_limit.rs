@@ -1,9 +1,10 @@
-//! Limits connections on one listener, or requests: in all, and for each certificate key. So a flood with one
-//! certificate leaves room for an administrator who must seal the node.
+//! Limits connections on one listener, or requests: in all, and for each certificate key or credential. So a flood
+//! with one leaves room for an administrator who must seal the node.
 //!
 //! Connections can last for ever, so one key gets at most half of those that all other keys leave free. Each further
 //! certificate that floods a listener halves the rest, but never takes all of it.
 
+use crate::traffic::{GaugeGuard, ListenerMetrics};
 use claviger_core::name::Digest;
 use parking_lot::Mutex;
 use std::{
@@ -36,10 +37,12 @@ pub enum LimitReached {
 
 impl LimitReached {
     /// The reason, for the log.
-    pub fn as_str(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             LimitReached::Total => "limits.connections is reached",
-            LimitReached::PerKey => "this certificate has half of the connections that limits.connections leaves free",
+            LimitReached::PerKey => {
+                "this certificate or credential has half of the connections that limits.connections leaves free"
+            }
         }
     }
 }
@@ -50,6 +53,12 @@ pub struct ConnectionPermit {
     key: Digest,
 }
 
+/// Counts one connection, under the limit and in the metrics, until it is dropped.
+pub struct ConnectionSlot {
+    _permit: ConnectionPermit,
+    _counted: GaugeGuard,
+}
+
 impl ConnectionLimit {
     /// One key gets half of what others leave free.
     pub fn new(total_max: usize) -> Arc<ConnectionLimit> {
@@ -58,6 +67,18 @@ impl ConnectionLimit {
 
     pub fn with_per_key_max(total_max: usize, per_key_max: usize) -> Arc<ConnectionLimit> {
         Arc::new(ConnectionLimit { total_max, per_key_max: Some(per_key_max), taken: Mutex::default() })
+    }
+
+    /// Room for a connection of the holder of that key. A refusal is counted and logged.
+    pub fn try_acquire_slot(self: &Arc<Self>, key: Digest, traffic: &ListenerMetrics) -> Option<ConnectionSlot> {
+        match self.try_acquire(key) {
+            Ok(permit) => Some(ConnectionSlot { _permit: permit, _counted: GaugeGuard::new(&traffic.connections) }),
+            Err(reached) => {
+                traffic.connections_refused.inc();
+                tracing::warn!("a connection was refused: {}", reached.as_str());
+                None
+            }
+        }
     }
 
     /// Takes a permit for the holder of that key.

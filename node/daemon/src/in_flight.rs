@@ -21,7 +21,7 @@ use tonic::Status;
 
 /// Health checks and seal requests have limits of their own: an administrator must be able to inspect and seal a
 /// flooded node. A health watch can last as long as its caller likes.
-const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
+pub const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
 const SEAL_PATH_PREFIX: &str = "/claviger.v1.Seal/";
 /// The maximum number of requests in flight under [`SEAL_PATH_PREFIX`], in all and for one certificate.
 const SEAL_MAX: usize = 1_024;
@@ -136,7 +136,7 @@ where
     }
 }
 
-fn too_many_requests_response() -> Response {
+pub fn too_many_requests_response() -> Response {
     Status::resource_exhausted("this node is handling too many requests; try again").into_http()
 }
 

@@ -8,6 +8,7 @@ pub mod args;
 mod body_limit;
 mod clock;
 mod config;
+mod connection;
 mod connection_limit;
 mod data_folder;
 mod dev;
@@ -20,6 +21,7 @@ mod hardening;
 mod identity_file;
 mod in_flight;
 mod listen;
+mod listeners;
 mod logs;
 mod metrics_server;
 mod network;
@@ -30,6 +32,7 @@ mod pin;
 mod process_metrics;
 mod protocols;
 mod removal;
+mod strangers;
 mod tls;
 mod traffic;
 mod wiring;
@@ -40,8 +43,8 @@ use claviger_env::clock::Clock;
 use claviger_host::home;
 use claviger_rocks::OpenFailed;
 use claviger_server::{NodeExit, NodeStartFailed};
-pub use config::Protocols;
 use config::{DaemonConfig, UnsealSection};
+pub use config::{Protocols, TokenPorts};
 use data_folder::FolderGone;
 use pin::PinSource;
 use std::{error::Error, fmt::Write, net::SocketAddr, path::Path, sync::Arc};
@@ -98,7 +101,7 @@ pub fn run_dev_node(
     short_periods: bool,
     protocols: config::Protocols,
 ) -> CommandResult {
-    if !protocols.kmip.iter().chain(&protocols.transit).all(|address| address.ip().is_loopback()) {
+    if !protocols.addresses().all(|address| address.ip().is_loopback()) {
         return Err("a development node listens on a loopback address only".into());
     }
     hardening::harden_process()?;
@@ -181,7 +184,7 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
         let warning = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the authority of the nodes";
         writeln!(text, "# tls.clients: {warning}")?;
     }
-    for (section, expires_at) in configs.expiries {
+    for (section, expires_at) in &configs.expiries {
         writeln!(text, "# {section}: the certificate expires at {expires_at}")?;
     }
     writeln!(text, "# {}: good", file.display())?;

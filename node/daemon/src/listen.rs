@@ -1,15 +1,16 @@
 //! Accepts connections. Strangers get a limited number of short TLS handshakes, and only connections with a proven
-//! certificate reach gRPC. A further handshake evicts the oldest one, so a flood of half-open connections cannot block
-//! a good one.
+//! certificate go on; at a port for tokens, a handshake lasts until the first good token. A further handshake evicts the
+//! oldest one, so a flood of half-open connections cannot block a good one.
 
 use crate::{
     config::LimitsSection,
-    connection_limit::{ConnectionLimit, ConnectionPermit},
+    connection::{AcceptedConnection, Proof, ProvenCertificate},
+    connection_limit::ConnectionLimit,
     evict_oldest::EvictOldest,
     in_flight::InFlightLimit,
+    strangers::AdmissionWatch,
     tls::{ExpiryWarnings, ListenerKind, LiveTls, ProvenChain},
-    traffic::{GaugeGuard, ListenerMetrics},
-    write_coalescer::WriteCoalescer,
+    traffic::ListenerMetrics,
 };
 use bytes::Bytes;
 use claviger_core::name::Digest;
@@ -28,13 +29,11 @@ use std::{
     future::{Ready, ready},
     io,
     net::{IpAddr, SocketAddr},
-    pin::Pin,
     sync::{Arc, Once},
     task::{Context, Poll},
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpSocket, TcpStream},
     sync::{mpsc, watch},
     task::JoinHandle,
@@ -42,14 +41,8 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
-use tonic::{
-    service::Routes,
-    transport::{Server, server::Connected},
-};
+use tonic::{service::Routes, transport::Server};
 
-/// A connection lives at least this long, in milliseconds, so that its caller learns why calls are refused. This does
-/// not apply if its certificate expires or loses its authority.
-const CLOSE_GRACE_MS: u64 = 5_000;
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
 /// Connections that the system holds for us before we accept them.
 const BACKLOG: u32 = 4_096;
@@ -64,6 +57,8 @@ pub const NO_ALPN: &[u8] = b"";
 /// HTTP/2 windows, in bytes: of one stream, of a connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// Read from a connection before its first good token: enough for the longest headers, and some calls beside them.
+const STRANGER_HTTP2_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of all headers of one request.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// A silent connection gets a ping after this time, and is dropped if it does not answer; in milliseconds.
@@ -83,7 +78,7 @@ pub async fn wait_for_stop(mut stop: StopSignal) {
 pub type CloseReasonFn<I> = dyn Fn(&I) -> Option<&'static str> + Send + Sync;
 
 /// Builds, from the leaf certificate in DER and the client's address, the value that handlers find in a request's
-/// extensions. None refuses the connection.
+/// extensions. None refuses the connection. At a port for tokens the certificate is empty.
 pub type AdmitFn<I> = dyn Fn(Bytes, IpAddr) -> Option<I> + Send + Sync;
 
 /// Settings of a listener. `I` is what gRPC handlers learn about the certificate of a connection.
@@ -99,7 +94,7 @@ pub struct ListenerConfig<I> {
     pub audit_refusals_in: Option<Arc<Service>>,
     pub admit: Box<AdmitFn<I>>,
     /// Decides whether to close a connection. Not called in its first moments, so that callers learn why their calls
-    /// are refused.
+    /// are refused. At a port for tokens it gets the caller of the first good token.
     pub close_reason: Box<CloseReasonFn<I>>,
     /// Whether other responses are about to be written. A small write then waits, and is sent together with them.
     pub more_follows: Box<dyn Fn() -> bool + Send + Sync>,
@@ -139,21 +134,10 @@ pub async fn serve_grpc<I>(
 where
     I: Clone + Send + Sync + Unpin + 'static,
 {
-    let streams = listener_config.limits.streams_per_connection;
-    // No grace period: with one, tonic 0.14.9 never sends GOAWAY. Calls and streams under way go on.
-    let server = match listener_config.limits.connection_age_seconds {
-        0 => Server::builder(),
-        seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
-    };
+    let server = configure_grpc_server(&listener_config.limits);
     let (connections, accepting) = spawn_tls_accept_loop(listener, listener_config, stop.clone());
     let incoming = ReceiverStream::new(connections).map(Ok::<_, io::Error>);
     let served = server
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(streams)
-        .http2_max_header_list_size(HEADERS_BYTES_MAX)
-        .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
-        .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_ANSWER_MS_MAX)))
         .layer(in_flight)
         .layer(tower::layer::layer_fn(GrpcOnly))
         .add_routes(routes)
@@ -163,14 +147,30 @@ where
     served
 }
 
-/// Accepts connections until `stop`. Returns those with a proven certificate, and the task that accepts them.
-pub fn spawn_tls_accept_loop<I: Send + 'static>(
+/// A gRPC server with the limits and timeouts of every connection.
+pub fn configure_grpc_server(limits: &LimitsSection) -> Server {
+    // No grace period: with one, tonic 0.14.9 never sends GOAWAY. Calls and streams under way go on.
+    let server = match limits.connection_age_seconds {
+        0 => Server::builder(),
+        seconds => Server::builder().max_connection_age(Duration::from_secs(seconds)),
+    };
+    server
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(limits.streams_per_connection)
+        .http2_max_header_list_size(HEADERS_BYTES_MAX)
+        .http2_keepalive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
+        .http2_keepalive_timeout(Some(Duration::from_millis(KEEP_ALIVE_ANSWER_MS_MAX)))
+}
+
+/// Accepts connections until `stop`. Returns those that have passed their handshake, and the task that accepts them.
+pub fn spawn_tls_accept_loop<I: Send + Sync + 'static>(
     listener: TcpListener,
     listener_config: ListenerConfig<I>,
     stop: StopSignal,
-) -> (mpsc::Receiver<VerifiedConnection<I>>, JoinHandle<()>) {
-    let (verified_tx, connections) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
-    (connections, tokio::spawn(run_accept_loop(listener, Arc::new(listener_config), verified_tx, stop)))
+) -> (mpsc::Receiver<AcceptedConnection<I>>, JoinHandle<()>) {
+    let (accepted_tx, connections) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
+    (connections, tokio::spawn(run_accept_loop(listener, Arc::new(listener_config), accepted_tx, stop)))
 }
 
 pub type Request = tonic::codegen::http::Request<tonic::body::Body>;
@@ -179,7 +179,7 @@ pub type Response = tonic::codegen::http::Response<tonic::body::Body>;
 /// Answers requests that are not gRPC with status 415, as gRPC's specification asks. gRPC's own errors have status 200,
 /// which an HTTP client takes for success.
 #[derive(Clone)]
-struct GrpcOnly<S>(S);
+pub struct GrpcOnly<S>(pub S);
 
 impl<S: tower::Service<Request, Response = Response>> tower::Service<Request> for GrpcOnly<S> {
     type Response = Response;
@@ -191,7 +191,8 @@ impl<S: tower::Service<Request, Response = Response>> tower::Service<Request> fo
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        const ADVICE: &str = "this port serves only gRPC; Vault's HTTP API is at the address in [transit] listen\n";
+        const ADVICE: &str =
+            "this port serves only gRPC; Vault's HTTP API is at the address in [transit] or [tokens]\n";
         if request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
             return Either::Left(self.0.call(request));
         }
@@ -203,10 +204,10 @@ impl<S: tower::Service<Request, Response = Response>> tower::Service<Request> fo
     }
 }
 
-async fn run_accept_loop<I: Send + 'static>(
+async fn run_accept_loop<I: Send + Sync + 'static>(
     listener: TcpListener,
     listener_config: Arc<ListenerConfig<I>>,
-    verified_tx: mpsc::Sender<VerifiedConnection<I>>,
+    accepted_tx: mpsc::Sender<AcceptedConnection<I>>,
     stop: StopSignal,
 ) {
     let connection_limit = ConnectionLimit::new(listener_config.limits.connections);
@@ -220,7 +221,7 @@ async fn run_accept_loop<I: Send + 'static>(
             () = handshakes.reap_finished_task() => {}
             next = listener.accept() => match next {
                 Ok((stream, from)) => {
-                    let work = handshake_and_admit(stream, from.ip(), listener_config.clone(), connection_limit.clone(), warnings.clone(), verified_tx.clone());
+                    let work = handshake_and_admit(stream, from.ip(), listener_config.clone(), connection_limit.clone(), warnings.clone(), accepted_tx.clone());
                     handshakes.spawn_evicting_oldest(listener_config.limits.handshakes, work);
                 }
                 Err(e) if is_per_connection_error(&e) => {}
@@ -246,7 +247,7 @@ async fn handshake_and_admit<I>(
     listener_config: Arc<ListenerConfig<I>>,
     connection_limit: Arc<ConnectionLimit>,
     warnings: Arc<ExpiryWarnings>,
-    verified_tx: mpsc::Sender<VerifiedConnection<I>>,
+    accepted_tx: mpsc::Sender<AcceptedConnection<I>>,
 ) {
     if listener_config.only_while_healthy.as_ref().is_some_and(|service| service.check_health().is_err()) {
         return;
@@ -263,27 +264,31 @@ async fn handshake_and_admit<I>(
     if stream.get_ref().1.alpn_protocol().unwrap_or(NO_ALPN) != listener_config.protocol {
         return;
     }
+    if port.is_for_tokens() {
+        // HTTP/1.1 reads a body only when it is asked for. HTTP/2 would read as much as its windows allow.
+        let read_bytes_max = if listener_config.protocol == HTTP2 { STRANGER_HTTP2_BYTES_MAX } else { usize::MAX };
+        let (watch, slot) = AdmissionWatch::new(connection_limit, listener_config.traffic.clone(), read_bytes_max);
+        let Some(info) = (listener_config.admit)(Bytes::new(), address) else { return };
+        let connection = AcceptedConnection::new(stream, listener_config, info, Proof::Token(watch));
+        // While this task lasts, the connection counts as a handshake under way.
+        if accepted_tx.send(connection).await.is_ok() && slot.hold().await {
+            handshake.mark_succeeded();
+        }
+        return;
+    }
     let Some((leaf, cert_info)) = peer_leaf_certificate(&stream) else { return };
     if warnings.warn_if_due_for_renewal(&cert_info, listener_config.clock.now()) {
         listener_config.traffic.handshakes_expiring.inc();
     }
-    let permit = match connection_limit.try_acquire(Digest(cert_info.key_hash.0)) {
-        Ok(permit) => permit,
-        Err(reached) => {
-            handshake.mark_succeeded();
-            listener_config.traffic.connections_refused.inc();
-            tracing::warn!("a connection was refused: {}", reached.as_str());
-            return;
-        }
+    let Some(slot) = connection_limit.try_acquire_slot(Digest(cert_info.key_hash.0), &listener_config.traffic) else {
+        return handshake.mark_succeeded();
     };
+    let Some(info) = (listener_config.admit)(leaf, address) else { return };
+    handshake.mark_succeeded();
     let chain = ProvenChain::new(stream.get_ref().1, tls.clone(), port, generation);
-    if let Some(connection) =
-        VerifiedConnection::new(stream, listener_config, permit, (leaf, chain, address), cert_info.expires_at)
-    {
-        handshake.mark_succeeded();
-        // The send fails only if gRPC has stopped.
-        let _ = verified_tx.send(connection).await;
-    }
+    let proven = ProvenCertificate { chain, expires_at: cert_info.expires_at, since: Instant::now(), _slot: slot };
+    // The send fails only if the listener has stopped.
+    let _ = accepted_tx.send(AcceptedConnection::new(stream, listener_config, info, Proof::Certificate(proven))).await;
 }
 
 /// A client that shows no certificate, such as a port scanner or a load balancer's probe, gets no record.
@@ -321,118 +326,13 @@ fn log_tls_incompatibility(error: &io::Error) {
         SupportedVersionsExtensionRequired | Tls12NotOfferedOrEnabled => {
             (&LOGGED[0], "it has no TLS 1.3; for KMIP you can set [kmip] tls12 = true")
         }
-        NoSignatureSchemesInCommon => {
-            (&LOGGED[1], "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients]")
-        }
+        NoSignatureSchemesInCommon => (
+            &LOGGED[1],
+            "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens]",
+        ),
         _ => return,
     };
     once.call_once(|| tracing::warn!("a client could not connect: {advice}"));
-}
-
-/// A connection with a proven certificate. It ends when the certificate expires, or its authority is removed.
-pub struct VerifiedConnection<I> {
-    stream: TlsStream<TcpStream>,
-    coalescer: WriteCoalescer,
-    info: I,
-    chain: ProvenChain,
-    expires_at: UnixMs,
-    since: Instant,
-    listener_config: Arc<ListenerConfig<I>>,
-    _permit: ConnectionPermit,
-    _counted: GaugeGuard,
-}
-
-impl<I> VerifiedConnection<I> {
-    fn new(
-        stream: TlsStream<TcpStream>,
-        listener_config: Arc<ListenerConfig<I>>,
-        permit: ConnectionPermit,
-        (leaf, chain, address): (Bytes, ProvenChain, IpAddr),
-        expires_at: UnixMs,
-    ) -> Option<VerifiedConnection<I>> {
-        let info = (listener_config.admit)(leaf, address)?;
-        let counted = GaugeGuard::new(&listener_config.traffic.connections);
-        let since = Instant::now();
-        Some(VerifiedConnection {
-            stream,
-            coalescer: WriteCoalescer::default(),
-            info,
-            chain,
-            expires_at,
-            since,
-            listener_config,
-            _permit: permit,
-            _counted: counted,
-        })
-    }
-
-    pub fn peer_info(&self) -> &I {
-        &self.info
-    }
-
-    /// Why the connection must be closed now, if it must.
-    fn close_reason(&self) -> Option<&'static str> {
-        if self.listener_config.clock.now() > self.expires_at {
-            return Some("the certificate of this connection has expired");
-        }
-        if !self.chain.is_still_trusted() {
-            return Some("the authority of this connection's certificate is no longer trusted");
-        }
-        if self.since.elapsed() <= Duration::from_millis(CLOSE_GRACE_MS) {
-            return None;
-        }
-        (self.listener_config.close_reason)(&self.info)
-    }
-
-    fn should_delay_write(&mut self, cx: &mut Context<'_>, bytes: usize) -> bool {
-        self.coalescer.should_delay(cx, bytes, &*self.listener_config.more_follows)
-    }
-}
-
-impl<I: Clone + Send + Sync + 'static> Connected for VerifiedConnection<I> {
-    type ConnectInfo = I;
-    fn connect_info(&self) -> I {
-        self.info.clone()
-    }
-}
-
-impl<I: Unpin> AsyncRead for VerifiedConnection<I> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if let Some(reason) = self.close_reason() {
-            return Poll::Ready(Err(io::Error::other(reason)));
-        }
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl<I: Unpin> AsyncWrite for VerifiedConnection<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        if self.should_delay_write(cx, buf.len()) {
-            return Poll::Pending;
-        }
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        if let [only] = bufs
-            && self.should_delay_write(cx, only.len())
-        {
-            return Poll::Pending;
-        }
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     clock::MachineClock,
+    connection::CLOSE_GRACE_MS,
     tls::{
         LiveTls,
         test_certs::{CertificateSpec, IssuedCertificate, TestAuthority, set_up_node_folder},
@@ -10,6 +11,7 @@ use crate::{
 };
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 use tempfile::TempDir;

@@ -20,12 +20,21 @@ fn main() -> ExitCode {
         DaemonVerb::HsmKey { config, pin_file } => {
             clavigerd::generate_hsm_key(&config, pin_file.as_deref()).and_then(|text| print_to_stdout(&text))
         }
-        DaemonVerb::Dev { data, listen, short_periods, kmip, transit, google } => clavigerd::run_dev_node(
-            &data,
+        DaemonVerb::Dev {
+            data,
             listen,
             short_periods,
-            clavigerd::Protocols { kmip, kmip_tls12: false, transit, google },
-        ),
+            kmip,
+            transit,
+            google,
+            token_transit,
+            token_grpc,
+            token_aws,
+        } => {
+            let tokens = clavigerd::TokenPorts { transit: token_transit, grpc: token_grpc, aws: token_aws };
+            let protocols = clavigerd::Protocols { kmip, kmip_tls12: false, transit, google, tokens };
+            clavigerd::run_dev_node(&data, listen, short_periods, protocols)
+        }
         DaemonVerb::Version => print_to_stdout(&format!("clavigerd {}\n", claviger_version::VERSION)),
     };
     match result {

@@ -2,8 +2,9 @@
 //! proven.
 
 use crate::{
+    connection::AcceptedConnection,
     in_flight::{InFlightLimit, RequestPermit},
-    listen::{ListenerConfig, StopSignal, VerifiedConnection, spawn_tls_accept_loop, wait_for_stop},
+    listen::{ListenerConfig, StopSignal, spawn_tls_accept_loop, wait_for_stop},
     peer_framing::{self, FrameReader},
 };
 use bytes::{Bytes, BytesMut};
@@ -80,7 +81,7 @@ struct PeerHandler {
 
 impl PeerHandler {
     /// Ends with the connection, or after a stop as soon as everything is answered.
-    async fn serve_connection(self, connection: VerifiedConnection<PeerCertificate>) {
+    async fn serve_connection(self, connection: AcceptedConnection<PeerCertificate>) {
         let from = *connection.peer_info();
         let (requests, mut out) = peer_framing::split_into_frame_reader_and_writer(connection);
         let (answers, mut answered) = mpsc::channel(peer_framing::QUEUED_MESSAGES_MAX);
@@ -98,7 +99,7 @@ impl PeerHandler {
     async fn read_and_handle_requests(
         &self,
         from: PeerCertificate,
-        mut requests: FrameReader<VerifiedConnection<PeerCertificate>>,
+        mut requests: FrameReader<AcceptedConnection<PeerCertificate>>,
         answers: mpsc::Sender<QueuedReply>,
         progress: &WriteProgress,
     ) -> io::Result<()> {

@@ -14,11 +14,12 @@ struct ListenerLabel {
 /// The metrics of one listener. Clones share them.
 #[derive(Clone, Default)]
 pub struct ListenerMetrics {
-    /// Open connections with a proven certificate.
+    /// Open connections with a proven certificate, or a good token.
     pub connections: Gauge,
     /// Proven connections that were closed at once because there were too many.
     pub connections_refused: Counter,
-    /// Failed handshakes: certificate refused, timeout, or evicted by newer ones.
+    /// Failed handshakes: certificate refused, timeout, or evicted by newer ones. At a port for tokens, a handshake
+    /// lasts until the first good token.
     pub handshakes_failed: Counter,
     /// Handshakes with a certificate that is due for renewal.
     pub handshakes_expiring: Counter,
@@ -34,8 +35,10 @@ impl ListenerMetrics {
         r: &mut Registry,
         names: [&'static str; N],
     ) -> [ListenerMetrics; N] {
-        let connections = register_family(r, "connections_open", "Open connections with an accepted certificate");
-        let help = "Connections with an accepted certificate that were closed at once, because of limits.connections";
+        let connections =
+            register_family(r, "connections_open", "Open connections with an accepted certificate or token");
+        let help =
+            "Connections with an accepted certificate or token that were closed at once, because of limits.connections";
         let connections_refused = register_family(r, "connections_refused", help);
         let help = "Failed TLS handshakes: certificate not accepted, too slow, or displaced by newer ones";
         let handshakes_failed = register_family(r, "handshakes_failed", help);
@@ -76,7 +79,7 @@ pub struct HandshakeGuard {
 }
 
 impl HandshakeGuard {
-    /// The certificate is proven.
+    /// The certificate is proven, or a stranger has shown a token or has left in time.
     pub fn mark_succeeded(mut self) {
         self.done = true;
     }

@@ -2,48 +2,29 @@
 
 use crate::{
     clock::MachineClock,
-    config::{DaemonConfig, HsmSection, LimitsSection, UnsealSection},
+    config::{DaemonConfig, HsmSection, UnsealSection},
     data_folder::{self, FolderGone},
     dev::DevFolder,
     entropy::MachineEntropy,
     hardening, identity_file,
-    in_flight::InFlightLimit,
-    listen::{self, ListenerConfig, StopSignal},
-    metrics_server,
+    listeners::{DRAIN_MS_MAX, RunningListeners, Sockets},
     network::PeerNetwork,
-    peer, peer_framing,
     pin::{self, PinSource},
-    process_metrics, protocols,
-    tls::{self, ListenerKind, LiveTls, parse_peer_certificate},
-    traffic::ListenerMetrics,
+    tls::{self, LiveTls},
 };
 use claviger_core::crypto::SigningKey;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::ticket::JoinTicket;
 use claviger_env::disk::Disk;
-use claviger_env::network::{Network, PeerCertificate};
+use claviger_env::network::Network;
 use claviger_pkcs11::Pkcs11Hsm;
 use claviger_rocks::RocksDisk;
-use claviger_server::{ClientConnection, LedgerEnv, LedgerTimings, Node, NodeConfig, NodeHsm};
+use claviger_server::{LedgerEnv, LedgerTimings, Node, NodeConfig, NodeHsm};
 use rustls::crypto::aws_lc_rs;
 use sd_notify::NotifyState;
-use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
-use tokio::{
-    net::TcpListener,
-    signal::unix::{Signal, SignalKind, signal},
-    sync::watch,
-    task::JoinHandle,
-    time::timeout,
-};
+use std::{error::Error, sync::Arc, time::Duration};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::service::Routes;
-
-/// Longest wait for requests of callers when the node stops, in milliseconds.
-const DRAIN_MS_MAX: u64 = 5_000;
-/// Longest wait until the node has handed over its leadership and sealed itself, in milliseconds.
-const SHUTDOWN_MS_MAX: u64 = 15_000;
-/// Requests of peers under way, in all and with one certificate: one peer leaves room for the votes of others.
-const PEER_REQUESTS_MAX: usize = 4_096;
-const PEER_REQUESTS_PER_KEY_MAX: usize = 512;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -86,29 +67,6 @@ pub fn build_runtime_and_run_node(
     // Tasks that wait for a disk or a peer must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_millis(DRAIN_MS_MAX));
     result
-}
-
-/// The sockets, bound before the data folder is touched.
-struct Sockets {
-    clients: TcpListener,
-    peers: TcpListener,
-    metrics: TcpListener,
-    kmip: Option<TcpListener>,
-    transit: Option<TcpListener>,
-}
-
-impl Sockets {
-    fn bind(config: &DaemonConfig) -> std::io::Result<Sockets> {
-        let listen = &config.listen;
-        let (clients, peers) = (listen::bind(listen.clients)?, listen::bind(listen.peers)?);
-        let [kmip, transit] =
-            [config.protocols.kmip, config.protocols.transit].map(|at| at.map(listen::bind).transpose());
-        Ok(Sockets { clients, peers, metrics: listen::bind(listen.metrics)?, kmip: kmip?, transit: transit? })
-    }
-
-    fn client_peer_and_metrics_addresses(&self) -> std::io::Result<[SocketAddr; 3]> {
-        Ok([self.clients.local_addr()?, self.peers.local_addr()?, self.metrics.local_addr()?])
-    }
 }
 
 async fn run_node(
@@ -271,176 +229,8 @@ impl ShutdownSignals {
     }
 }
 
-/// The listeners. Callers are stopped first, while peers can still take over.
-struct RunningListeners {
-    callers: (watch::Sender<bool>, Vec<ListenerTask>),
-    peers: (watch::Sender<bool>, Vec<ListenerTask>),
-    others: Vec<JoinHandle<()>>,
-}
-
-impl RunningListeners {
-    fn start(
-        config: &DaemonConfig,
-        node: &Arc<Node>,
-        tls: &Arc<LiveTls>,
-        disk: Arc<RocksDisk>,
-        sockets: Sockets,
-        hooks: Hooks,
-    ) -> RunningListeners {
-        let (stop_callers, callers_stopped) = watch::channel(false);
-        let (stop_peers, peers_stopped) = watch::channel(false);
-        let [of_callers, of_peers, of_kmip, of_transit] = node.metrics().with_prefixed_registry(|r| {
-            ListenerMetrics::register_for_each_listener(r, ["clients", "peers", "kmip", "transit"])
-        });
-        let mut routes = (hooks.routes)(node.routes(), node);
-        if config.protocols.google {
-            routes = claviger_google::add_routes(routes, node.service().clone());
-        }
-        let mut callers = vec![spawn_grpc_listener(
-            sockets.clients,
-            (node, routes),
-            tls,
-            (config.limits, of_callers),
-            callers_stopped.clone(),
-        )];
-        if let Some(socket) = sockets.kmip {
-            tracing::info!(address = socket.local_addr().ok().map(display), "serving KMIP");
-            let (tls, service) = (tls.clone(), node.service().clone());
-            let mut listener = caller_listener_config(node, tls, ListenerKind::Kmip, (config.limits, of_kmip));
-            // A KMIP client tries its next server only when it cannot connect.
-            listener.only_while_healthy = Some(service.clone());
-            callers.push(tokio::spawn(protocols::accept_and_serve_connections(
-                socket,
-                listener,
-                service,
-                callers_stopped.clone(),
-                protocols::kmip::serve_connection,
-            )));
-        }
-        if let Some(socket) = sockets.transit {
-            tracing::info!(address = socket.local_addr().ok().map(display), "serving Transit");
-            let (tls, service) = (tls.clone(), node.service().clone());
-            let listener = caller_listener_config(node, tls, ListenerKind::Transit, (config.limits, of_transit));
-            callers.push(tokio::spawn(protocols::accept_and_serve_connections(
-                socket,
-                listener,
-                service,
-                callers_stopped,
-                protocols::transit::serve_connection,
-            )));
-        }
-        let peers = spawn_peer_listener(sockets.peers, node, tls, (config.limits, of_peers), peers_stopped.clone());
-        let page = process_metrics::metrics_renderer(node.clone(), tls.clone(), disk);
-        let mut others = vec![tokio::spawn(metrics_server::serve(sockets.metrics, page, peers_stopped))];
-        others.extend(sd_notify::watchdog_enabled().map(|within| tokio::spawn(run_watchdog_pings(within / 2))));
-        RunningListeners { callers: (stop_callers, callers), peers: (stop_peers, vec![peers]), others }
-    }
-
-    async fn stop_callers_node_then_peers(self, node: &Node) {
-        node.end_streams();
-        stop_listeners("callers", self.callers).await;
-        if timeout(Duration::from_millis(SHUTDOWN_MS_MAX), node.stop()).await.is_err() {
-            tracing::warn!("the node did not finish its work in time, and ends anyway");
-        }
-        stop_listeners("peers", self.peers).await;
-        self.others.iter().for_each(JoinHandle::abort);
-        tracing::info!("node has stopped");
-    }
-}
-
-async fn stop_listeners(who: &str, (stop, tasks): (watch::Sender<bool>, Vec<ListenerTask>)) {
-    stop.send_replace(true);
-    let deadline = tokio::time::Instant::now() + Duration::from_millis(DRAIN_MS_MAX);
-    for task in tasks {
-        match tokio::time::timeout_at(deadline, task).await {
-            Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(e))) => tracing::warn!(who, error = %e, "a listener failed"),
-            Ok(Err(e)) => tracing::warn!(who, error = %e, "a listener failed"),
-            Err(_) => tracing::info!(who, "some requests were not finished in time, and were cut off"),
-        }
-    }
-}
-
-type ListenerTask = JoinHandle<Result<(), tonic::transport::Error>>;
-
-type LimitsAndMetrics = (LimitsSection, ListenerMetrics);
-
-fn spawn_grpc_listener(
-    listener: TcpListener,
-    (node, routes): (&Arc<Node>, Routes),
-    tls: &Arc<LiveTls>,
-    (limits, traffic): LimitsAndMetrics,
-    stop: StopSignal,
-) -> ListenerTask {
-    let (tls, answering) = (tls.clone(), node.clone());
-    let in_flight = InFlightLimit::new(limits.requests_in_flight, traffic.clone());
-    let listener_config = ListenerConfig {
-        protocol: listen::HTTP2,
-        more_follows: Box::new(move || answering.has_pending_responses()),
-        ..caller_listener_config(node, tls, ListenerKind::Clients, (limits, traffic))
-    };
-    tokio::spawn(listen::serve_grpc(listener, listener_config, routes, in_flight, stop))
-}
-
-/// What the listeners of all protocols for callers have in common.
-fn caller_listener_config(
-    node: &Arc<Node>,
-    tls: Arc<LiveTls>,
-    port: ListenerKind,
-    (limits, traffic): LimitsAndMetrics,
-) -> ListenerConfig<ClientConnection> {
-    let roles = node.clone();
-    ListenerConfig {
-        tls,
-        port,
-        protocol: listen::NO_ALPN,
-        only_while_healthy: None,
-        audit_refusals_in: Some(node.service().clone()),
-        admit: Box::new(|leaf, address| Some(ClientConnection::from_certificate_and_address(&leaf, address))),
-        close_reason: Box::new(move |caller| match caller.send_tracker().is_client_stalled() {
-            true => Some("the client does not read its answers"),
-            false => roles.is_certificate_denied(caller).then_some("the certificate of this connection is denied"),
-        }),
-        more_follows: Box::new(|| false),
-        clock: Arc::new(MachineClock),
-        limits,
-        traffic,
-    }
-}
-
-fn spawn_peer_listener(
-    listener: TcpListener,
-    node: &Arc<Node>,
-    tls: &Arc<LiveTls>,
-    (limits, traffic): LimitsAndMetrics,
-    stop: StopSignal,
-) -> ListenerTask {
-    let in_flight = InFlightLimit::with_per_key_max(PEER_REQUESTS_MAX, PEER_REQUESTS_PER_KEY_MAX, traffic.clone());
-    let (tls, domain, members) = (tls.clone(), tls.configs().domain.clone(), node.clone());
-    let listener_config = ListenerConfig {
-        tls,
-        port: ListenerKind::Peers,
-        protocol: peer_framing::PROTOCOL,
-        only_while_healthy: None,
-        audit_refusals_in: None,
-        admit: Box::new(move |leaf, _| parse_peer_certificate(&leaf, &domain).ok()),
-        close_reason: Box::new(move |peer: &PeerCertificate| {
-            members.is_key_of_retired_member(&peer.key).then_some("the node of this connection has left the cluster")
-        }),
-        more_follows: Box::new(|| false),
-        clock: Arc::new(MachineClock),
-        limits,
-        traffic,
-    };
-    let node = node.peer_listener();
-    tokio::spawn(async move {
-        peer::serve_peer_connections(listener, listener_config, node, in_flight, stop).await;
-        Ok(())
-    })
-}
-
 /// Tells systemd's watchdog that the runtime still runs tasks.
-async fn run_watchdog_pings(every: Duration) {
+pub async fn run_watchdog_pings(every: Duration) {
     let mut beat = tokio::time::interval(every);
     loop {
         beat.tick().await;

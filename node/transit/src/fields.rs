@@ -92,12 +92,7 @@ impl RequestFields {
 
     /// Seconds, or a text such as `720h`.
     pub fn take_duration_ms(&mut self, name: &'static str) -> FieldResult<Option<u64>> {
-        self.take_and_parse_scalar(name, "must be seconds, or a time such as 720h or 30d", |text| {
-            match text.parse::<u64>() {
-                Ok(seconds) => seconds.checked_mul(1_000),
-                Err(_) => humantime::parse_duration(text).ok()?.as_millis().try_into().ok(),
-            }
-        })
+        self.take_and_parse_scalar(name, "must be seconds, or a time such as 720h or 30d", parse_duration_ms)
     }
 
     /// Refuses these unsupported fields, unless they are false, 0 or empty: clients also send them like that.
@@ -132,6 +127,14 @@ fn looks_like_field_name(name: &str) -> bool {
     let is_snake_case = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     let letters = name.replace(['_', '-', ' '], "").to_ascii_lowercase();
     name.len() <= 32 && (is_snake_case || ["context", "associateddata", "additionaldata", "aad"].contains(&&*letters))
+}
+
+/// Seconds, or a text such as `720h`.
+pub fn parse_duration_ms(text: &str) -> Option<u64> {
+    match text.parse::<u64>() {
+        Ok(seconds) => seconds.checked_mul(1_000),
+        Err(_) => humantime::parse_duration(text).ok()?.as_millis().try_into().ok(),
+    }
 }
 
 /// The spellings of Go's `strconv.ParseBool`.

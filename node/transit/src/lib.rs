@@ -1,6 +1,6 @@
 //! claviger-transit: translates the HTTP API of Vault's Transit engine into calls of the service. The mount is the tenant.
 //!
-//! Must not contain: sockets, TLS, rights, states of keys, tokens.
+//! Must not contain: sockets, TLS, rights, states of keys, the checking of tokens.
 
 mod crypto;
 mod fields;
@@ -14,8 +14,11 @@ mod random;
 mod reply;
 mod signatures;
 mod system;
+mod tokens;
 
 pub use reply::TransitReply;
+pub use system::{StatusRoute, report_status};
+pub use tokens::{LOGIN_BYTES_MAX, StrangerRoute, authenticate_login};
 
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::{KeyName, Segment};
@@ -34,6 +37,8 @@ pub struct TransitRequest<'a> {
     pub path: &'a str,
     pub query: &'a str,
     pub body: &'a [u8],
+    /// The token that has authenticated this request, if that was one in a header.
+    pub token: Option<&'a [u8]>,
 }
 
 /// `session` must be that of this request alone: see [`Session::for_request`].
@@ -62,6 +67,7 @@ pub async fn audit_refusal(session: &Session, method: &str, path: &str, refusal:
 fn intended_operation(method: &str, path: &str) -> Option<Operation> {
     let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     Some(match (method, path.strip_prefix(&["v1"])?) {
+        (_, ["auth", .., mount, "login"]) if *mount != "cert" => Operation::Login,
         (_, ["sys" | "auth", ..]) => return None,
         (_, [_, "sign" | "hmac", ..]) => Operation::Sign,
         (_, [_, "verify", ..]) => Operation::Verify,
@@ -98,12 +104,15 @@ async fn dispatch_by_method_and_path(
     };
     let path: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
     match (method, path.strip_prefix(&["v1"]).unwrap_or_default()) {
-        ("GET", ["sys", "health"]) => Ok(system::health(session)),
-        ("GET", ["sys", "seal-status"]) => Ok(system::seal_status(session)),
-        ("GET", ["sys", "leader"]) => Ok(system::fixed_no_ha_leader_reply()),
+        ("GET", ["sys", "health"]) => Ok(report_status(session, StatusRoute::Health)),
+        ("GET", ["sys", "seal-status"]) => Ok(report_status(session, StatusRoute::SealStatus)),
+        ("GET", ["sys", "leader"]) => Ok(report_status(session, StatusRoute::Leader)),
         ("GET", ["sys", "mounts"]) => system::list_mounts(session).await,
         ("POST", ["sys", "mounts", mount]) => {
             system::check_mount_is_usable(session, parse_segment("the mount", mount)?, fields).await
+        }
+        (_, ["auth", rest @ ..]) if session.connection.credential().is_some() => {
+            Box::pin(tokens::handle(session, (method, rest), request.token, fields)).await
         }
         ("GET" | "POST", ["auth", "token", "lookup-self"]) => system::describe_caller_as_token(session),
         ("POST", ["auth", "cert", "login"] | ["auth", "token", "create" | "renew-self"]) => {

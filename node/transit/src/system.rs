@@ -1,5 +1,5 @@
-//! The routes that clients call before they use a key: health, seal status, mounts, and a token. The certificate names
-//! the caller, so the token is a fixed string that proves nothing.
+//! The routes that clients call before they use a key: health, seal status, mounts, and a token. At the port for
+//! certificates, that token is a fixed string that proves nothing; `tokens` has the real ones.
 
 use crate::PAGES_MAX;
 use crate::fields::RequestFields;
@@ -16,7 +16,34 @@ use serde_json::{Map, Value, json};
 const VERSION: &str = "1.14.0+claviger";
 const TOKEN: &str = "certificate";
 
-pub fn seal_status(session: &Session) -> TransitReply {
+/// The routes under `sys/` that report the state of this node.
+#[derive(Clone, Copy)]
+pub enum StatusRoute {
+    Health,
+    SealStatus,
+    Leader,
+}
+
+impl StatusRoute {
+    pub(crate) fn from_name(name: &str) -> Option<StatusRoute> {
+        match name {
+            "health" => Some(StatusRoute::Health),
+            "seal-status" => Some(StatusRoute::SealStatus),
+            "leader" => Some(StatusRoute::Leader),
+            _ => None,
+        }
+    }
+}
+
+pub fn report_status(session: &Session, route: StatusRoute) -> TransitReply {
+    match route {
+        StatusRoute::Health => health(session),
+        StatusRoute::SealStatus => seal_status(session),
+        StatusRoute::Leader => fixed_no_ha_leader_reply(),
+    }
+}
+
+fn seal_status(session: &Session) -> TransitReply {
     let seal = session.current_seal_state();
     let json = json!({
         "type": "claviger", "initialized": seal != NodeSealState::Uninitialized, "sealed": seal != NodeSealState::Open,
@@ -25,7 +52,7 @@ pub fn seal_status(session: &Session) -> TransitReply {
     TransitReply::new(200, json)
 }
 
-pub fn health(session: &Session) -> TransitReply {
+fn health(session: &Session) -> TransitReply {
     let status = match session.service.check_health().is_ok() {
         true => 200,
         false if session.current_seal_state() == NodeSealState::Uninitialized => 501,
@@ -35,7 +62,7 @@ pub fn health(session: &Session) -> TransitReply {
 }
 
 /// Every open node answers calls itself, so clients need not look for an active one.
-pub fn fixed_no_ha_leader_reply() -> TransitReply {
+fn fixed_no_ha_leader_reply() -> TransitReply {
     TransitReply::new(200, json!({ "ha_enabled": false, "is_self": false, "leader_address": "" }))
 }
 

@@ -1,6 +1,6 @@
 //! Prints the effective configuration as a file. It contains the names of secret files, never their contents.
 
-use super::{DaemonConfig, LogFormat, TlsFiles, UnsealSection};
+use super::{DaemonConfig, LogFormat, TlsFiles, TokenPorts, UnsealSection};
 use std::fmt;
 
 impl fmt::Display for DaemonConfig {
@@ -18,6 +18,17 @@ impl fmt::Display for DaemonConfig {
         }
         if let Some(address) = self.protocols.transit {
             writeln!(f, "[transit]\nlisten = \"{address}\"\n")?;
+        }
+        let tokens = self.protocols.tokens;
+        if tokens != TokenPorts::default() {
+            writeln!(f, "[tokens]")?;
+            for (key, address) in [("transit", tokens.transit), ("grpc", tokens.grpc), ("aws", tokens.aws)] {
+                address.iter().try_for_each(|address| writeln!(f, "{key} = \"{address}\""))?;
+            }
+            writeln!(f)?;
+        }
+        if let Some(files) = &self.tls_tokens {
+            writeln!(f, "[tls.tokens]\ncert = {:?}\nkey = {:?}\n", files.cert, files.key)?;
         }
         write_tls_section(f, "tls.clients", &self.tls_clients)?;
         write_tls_section(f, "tls.peers", &self.tls_peers)?;

@@ -38,6 +38,8 @@ pub struct DaemonConfig {
     pub protocols: Protocols,
     pub tls_clients: TlsFiles,
     pub tls_peers: TlsFiles,
+    /// What the ports for tokens show. None: the certificate of `tls_clients`.
+    pub tls_tokens: Option<CertificateFiles>,
     /// For each trust domain, a PEM file of authorities that count only for its workloads.
     pub tls_workloads: BTreeMap<String, PathBuf>,
     /// Addresses (`host:port`) of all nodes in the cluster, including this one.
@@ -87,8 +89,31 @@ pub struct Protocols {
     /// Whether KMIP clients may use TLS 1.2.
     pub kmip_tls12: bool,
     pub transit: Option<SocketAddr>,
-    /// Whether the callers' listener also serves Google Cloud KMS.
+    /// Whether the gRPC listeners also serve Google Cloud KMS.
     pub google: bool,
+    pub tokens: TokenPorts,
+}
+
+impl Protocols {
+    /// The addresses of the listeners that are on.
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        [self.kmip, self.transit, self.tokens.transit, self.tokens.grpc, self.tokens.aws].into_iter().flatten()
+    }
+}
+
+/// `[tokens]`: the listeners for callers with tokens, which never ask for a certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TokenPorts {
+    pub transit: Option<SocketAddr>,
+    pub grpc: Option<SocketAddr>,
+    pub aws: Option<SocketAddr>,
+}
+
+/// `[tls.tokens]`: PEM files, from any authority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateFiles {
+    pub cert: PathBuf,
+    pub key: PathBuf,
 }
 
 /// `[tls.clients]`, `[tls.peers]`: PEM files.
@@ -229,6 +254,7 @@ impl DaemonConfig {
             let (node, listen) = (read_node_section(&mut r), read_listen_section(&mut r));
             let protocols = read_protocols(&mut r, listen.as_ref());
             let (tls_clients, tls_peers) = (read_tls_files(&mut r, "tls.clients"), read_tls_files(&mut r, "tls.peers"));
+            let tls_tokens = read_token_certificate(&mut r, protocols.as_ref());
             let (peers, administrators) =
                 (read_peer_addresses(&mut r, node.as_ref().map(|n| n.id)), read_administrators(&mut r));
             let (unseal, by_peers, hsm) =
@@ -244,6 +270,7 @@ impl DaemonConfig {
                 protocols: protocols?,
                 tls_clients: tls_clients?,
                 tls_peers: tls_peers?,
+                tls_tokens: tls_tokens?,
                 tls_workloads,
                 peers: peers?,
                 administrators: administrators?,
@@ -313,15 +340,35 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
 fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Option<Protocols> {
     let mut taken: BTreeSet<SocketAddr> =
         listen.iter().flat_map(|listen| [listen.clients, listen.peers, listen.metrics]).collect();
-    let [kmip, transit] = ["kmip", "transit"].map(|section| {
-        let address = r.read_optional_address(section, "listen")?;
+    let settings =
+        [("kmip", "listen"), ("transit", "listen"), ("tokens", "transit"), ("tokens", "grpc"), ("tokens", "aws")];
+    let [kmip, transit, token_transit, grpc, aws] = settings.map(|(section, key)| {
+        let address = r.read_optional_address(section, key)?;
         if address.is_some_and(|address| address.port() != 0 && !taken.insert(address)) {
-            r.reject_value(section, "listen", "another listener of this node has that address");
+            r.reject_value(section, key, "another listener of this node has that address");
         }
         Some(address)
     });
     let (kmip_tls12, google) = (r.read_bool("kmip", "tls12", false), r.read_bool("listen", "google", false));
-    Some(Protocols { kmip: kmip?, kmip_tls12: kmip_tls12?, transit: transit?, google: google? })
+    let tokens = TokenPorts { transit: token_transit?, grpc: grpc?, aws: aws? };
+    Some(Protocols { kmip: kmip?, kmip_tls12: kmip_tls12?, transit: transit?, google: google?, tokens })
+}
+
+/// The outer `None`: a setting is wrong. The inner one: the section is absent.
+fn read_token_certificate(r: &mut ConfigReader, protocols: Option<&Protocols>) -> Option<Option<CertificateFiles>> {
+    const SECTION: &str = "tls.tokens";
+    r.require_absent(SECTION, "ca", "the ports for tokens never ask for a client's certificate; remove this");
+    if !r.declare_keys_and_check_if_any_set(SECTION, &["cert", "key"]) {
+        return Some(None);
+    }
+    if protocols.is_some_and(|protocols| protocols.tokens == TokenPorts::default()) {
+        r.reject_section(
+            SECTION,
+            "no port shows this certificate; set transit, grpc or aws under [tokens], or remove it",
+        );
+    }
+    let (cert, key) = (r.read_path(SECTION, "cert"), r.read_path(SECTION, "key"));
+    Some(Some(CertificateFiles { cert: cert?, key: key? }))
 }
 
 fn read_tls_files(r: &mut ConfigReader, section: &'static str) -> Option<TlsFiles> {

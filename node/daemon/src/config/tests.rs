@@ -131,6 +131,27 @@ fn trust_domain_of_workloads_may_be_quoted_or_not() {
 }
 
 #[test]
+fn ports_for_tokens_are_off_unless_set_and_may_have_their_own_certificate() {
+    let with = |lines: &str| parse_config(&format!("{GOOD}{lines}"), &[]);
+    assert_eq!(with("[tokens]\n[tls.tokens]\n").unwrap().protocols.addresses().count(), 0);
+    let (port, files) = ("[tokens]\naws = \"0.0.0.0:8444\"\n", "[tls.tokens]\ncert = \"a.pem\"\nkey = \"a.key\"\n");
+    let config = with(&format!("{port}grpc = \"[::]:7004\"\n{files}")).unwrap();
+    assert_eq!(config.protocols.addresses().map(|address| address.port()).collect::<Vec<_>>(), [7004, 8444]);
+    assert_eq!(config.tls_tokens.as_ref().unwrap().cert, Path::new("/etc/a.pem"));
+    assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
+    for (lines, wanted) in [
+        (format!("{port}transit = \"0.0.0.0:8444\""), "/etc/d.toml:21: tokens.aws: another listener of this node has"),
+        (format!("{port}grpc = 7004"), "/etc/d.toml:22: tokens.grpc: wanted an IP address and a port"),
+        (format!("{port}[tls.tokens]\ncert = \"a.pem\""), "/etc/d.toml:22: tls.tokens.key: missing"),
+        (format!("{port}{files}ca = \"ca.pem\""), "/etc/d.toml:25: tls.tokens.ca: the ports for tokens never ask"),
+        (files.to_owned(), "/etc/d.toml:20: tls.tokens: no port shows this certificate"),
+    ] {
+        let message = with(&lines).unwrap_err();
+        assert!(message.starts_with(wanted) && !message.contains('\n'), "{message}");
+    }
+}
+
+#[test]
 fn refuses_more_context_names_than_a_record_holds() {
     for names in ["a,b,c,d,e,f,g,h,i", &"a".repeat(129), "a,,b"] {
         let message = parse_config(GOOD, &[("CLAVIGERD_AUDIT_CONTEXT", names)]).unwrap_err();

@@ -1,10 +1,11 @@
 //! One KMIP connection: a request, its response, and the next.
 
+use super::CallerStream;
 use crate::in_flight::InFlightLimit;
-use crate::listen::{StopSignal, VerifiedConnection, wait_for_stop};
+use crate::listen::{StopSignal, wait_for_stop};
 use claviger_core::policy::NodeSealState;
 use claviger_kmip::{KmipFailure, ttlv::HEAD_BYTES};
-use claviger_server::{ClientConnection, Session};
+use claviger_server::Session;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -14,19 +15,14 @@ use tokio::time::timeout;
 /// silent as long as it likes.
 const MESSAGE_WAIT: Duration = Duration::from_secs(30);
 
-pub async fn serve_connection(
-    mut stream: VerifiedConnection<ClientConnection>,
-    session: Session,
-    in_flight: InFlightLimit,
-    stop: StopSignal,
-) {
+pub async fn serve_connection(mut stream: CallerStream, session: Session, in_flight: InFlightLimit, stop: StopSignal) {
     // An error only means that the connection has ended.
     let _ = answer_requests(&mut stream, &session, &in_flight, stop).await;
     super::drain_and_close(stream).await;
 }
 
 async fn answer_requests(
-    stream: &mut VerifiedConnection<ClientConnection>,
+    stream: &mut CallerStream,
     session: &Session,
     in_flight: &InFlightLimit,
     stop: StopSignal,
@@ -72,7 +68,7 @@ async fn read_request(from: &mut (impl AsyncRead + Unpin), first: u8) -> Result<
 }
 
 /// In one write: libkmip reads the body from one TLS record.
-async fn write_response(stream: &mut VerifiedConnection<ClientConnection>, response: &[u8]) -> io::Result<()> {
+async fn write_response(stream: &mut CallerStream, response: &[u8]) -> io::Result<()> {
     timeout(MESSAGE_WAIT, stream.write_all(response)).await??;
     timeout(MESSAGE_WAIT, stream.flush()).await?
 }

@@ -1,10 +1,18 @@
-//! The listeners for KMIP and Transit. They accept the same certificates as the callers' listener, and each has limits of the same size.
+//! The listeners for KMIP, for Transit, and for callers with tokens. Each has limits of its own, of the same size as
+//! those of the callers' listener.
 
+pub mod aws;
+mod bearer;
+mod http1;
 pub mod kmip;
+mod token_expiry;
+pub mod token_grpc;
 pub mod transit;
 
+use crate::connection::AcceptedConnection;
 use crate::in_flight::InFlightLimit;
-use crate::listen::{self, ListenerConfig, StopSignal, VerifiedConnection};
+use crate::listen::{self, ListenerConfig, StopSignal, wait_for_stop};
+use crate::strangers::Admission;
 use claviger_server::service::Service;
 use claviger_server::{ClientConnection, Session};
 use std::sync::Arc;
@@ -14,19 +22,23 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
+const TOO_MANY_CONNECTIONS: &str = "this node has too many connections, in all or with this credential; try again";
 
-/// Runs `serve_connection` for each connection until `stop`; then lets requests under way finish.
+pub type CallerStream = AcceptedConnection<ClientConnection>;
+
+/// Runs `serve_connection` for each connection until `stop`; then lets requests under way finish. At a port for tokens,
+/// its session is that of a stranger.
 pub async fn accept_and_serve_connections<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     config: ListenerConfig<ClientConnection>,
     service: Arc<Service>,
     stop: StopSignal,
-    serve_connection: fn(VerifiedConnection<ClientConnection>, Session, InFlightLimit, StopSignal) -> F,
+    serve_connection: impl Fn(CallerStream, Session, InFlightLimit, StopSignal) -> F,
 ) -> Result<(), tonic::transport::Error> {
     let in_flight = InFlightLimit::new(config.limits.requests_in_flight, config.traffic.clone());
-    let ((mut verified_rx, _accepting), mut tasks) =
+    let ((mut accepted_rx, _accepting), mut tasks) =
         (listen::spawn_tls_accept_loop(listener, config, stop.clone()), JoinSet::new());
-    while let Some(stream) = verified_rx.recv().await {
+    while let Some(stream) = accepted_rx.recv().await {
         while tasks.try_join_next().is_some() {}
         let session = Session::new(service.clone(), stream.peer_info().clone());
         tasks.spawn(serve_connection(stream, session, in_flight.clone(), stop.clone()));
@@ -35,8 +47,16 @@ pub async fn accept_and_serve_connections<F: Future<Output = ()> + Send + 'stati
     Ok(())
 }
 
+async fn wait_for_stop_or_leaving(stop: StopSignal, admission: &Admission<ClientConnection>) {
+    tokio::select! {
+        biased;
+        () = wait_for_stop(stop) => {}
+        () = admission.wait_until_leaving() => {}
+    }
+}
+
 /// Reads what the client still sends: closing with unread bytes resets the connection, and the client could lose the last response.
-async fn drain_and_close(mut stream: VerifiedConnection<ClientConnection>) {
+async fn drain_and_close(mut stream: CallerStream) {
     let drained = async {
         stream.shutdown().await?;
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await

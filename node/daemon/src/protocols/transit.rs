@@ -1,115 +1,139 @@
-//! One Transit connection: HTTP/1.1.
+//! The requests of one Transit connection, at the port for certificates or at that for tokens.
 
-use crate::body_limit::{BodyLimit, ByteReservation, SHORT_BYTES};
+use super::CallerStream;
+use super::bearer::{authenticate, check_feature_level, find_token};
+use super::http1::{BodyError, HttpConnection, HttpResult, find_request_id, read_body};
 use crate::in_flight::InFlightLimit;
-use crate::listen::{StopSignal, VerifiedConnection, wait_for_stop};
-use bytes::Bytes;
-use claviger_core::audit::OutcomeCode;
-use claviger_core::error::InvalidRequestKind;
-use claviger_server::{ClientConnection, REQUEST_ID_HEADER, Session};
-use claviger_transit::{BODY_BYTES_MAX, TransitReply};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Body, Incoming};
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use crate::listen::StopSignal;
+use claviger_core::name::Digest;
+use claviger_server::{ClientConnection, Session};
+use claviger_transit::{BODY_BYTES_MAX, LOGIN_BYTES_MAX, StrangerRoute, TransitReply, TransitRequest};
+use http_body_util::Full;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::http::request::Parts;
 use std::sync::Arc;
-use std::time::Duration;
-use tonic::{Code, Status};
+use tonic::body::Body;
 
 const OVERLOADED: u16 = 429;
-const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Also ends idle connections. Longer than the 90 s for which Go's clients keep one, so that they close it first.
-const HEAD_WAIT: Duration = Duration::from_secs(120);
 
-pub async fn serve_connection(
-    mut stream: VerifiedConnection<ClientConnection>,
-    session: Session,
-    in_flight: InFlightLimit,
-    stop: StopSignal,
-) {
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_WAIT).max_buf_size(HEAD_BYTES_MAX);
-    let served = {
-        let answer = service_fn(|request| handle_request(request, &session, &in_flight));
-        let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(&mut stream), answer));
-        tokio::select! {
-            served = &mut connection => served,
-            () = wait_for_stop(stop) => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
-        }
-    };
-    // Hyper has refused what is not HTTP. Any other error only means that the connection has ended.
-    if served.is_err_and(|error| error.is_parse()) {
-        session.audit_refusal_unless_recorded(None, OutcomeCode::Refused(InvalidRequestKind::BadRequest)).await;
-    }
-    super::drain_and_close(stream).await;
+pub async fn serve_connection(stream: CallerStream, session: Session, in_flight: InFlightLimit, stop: StopSignal) {
+    let connection = HttpConnection { session, in_flight, admission: stream.admission() };
+    connection.serve(stream, stop, |request| handle_request(request, &connection)).await;
 }
 
-/// A response that counts towards the limits on long messages until it is sent.
-struct UnsentBody(String, #[expect(dead_code, reason = "counts until it is dropped")] ByteReservation);
-
-impl AsRef<[u8]> for UnsentBody {
-    fn as_ref(&self) -> &[u8] {
-        self.0.as_bytes()
+async fn handle_request(request: Request<Incoming>, connection: &HttpConnection) -> HttpResult {
+    let (head, body) = request.into_parts();
+    let (mut body, mut token) = (Body::new(body), None);
+    let mut session = connection.session.for_request(find_request_id(&head.headers));
+    if let Some(admission) = &connection.admission {
+        let caller = match StrangerRoute::of(head.method.as_str(), head.uri.path()) {
+            Some(StrangerRoute::Status(route)) => {
+                let reply = match check_feature_level(&session).await {
+                    Ok(()) => claviger_transit::report_status(&session, route),
+                    Err(error) => error.into(),
+                };
+                return respond(connection, session.connection.key_hash(), reply, false);
+            }
+            // Its header may hold the token that has just expired.
+            Some(StrangerRoute::Login) => Box::pin(authenticate_login(connection, &session, &mut body)).await,
+            None => {
+                let found = find_token(&head.headers);
+                token = found.ok();
+                authenticate(&session, found).await.map_err(TransitReply::from)
+            }
+        };
+        match caller {
+            Ok(caller) if admission.admit(caller.key_hash(), &caller) => {
+                session = Session::new(session.service, caller).for_request(find_request_id(&head.headers));
+            }
+            Ok(_) => return respond(connection, session.connection.key_hash(), too_many_connections_reply(), true),
+            Err(refusal) => {
+                let refusal = audit_unless_retryable(&session, &head, refusal).await;
+                return respond(connection, session.connection.key_hash(), refusal, true);
+            }
+        }
     }
+    let key = session.connection.key_hash();
+    let reply = match connection.in_flight.try_acquire(key) {
+        Some(_permit) => read_body_and_dispatch(connection, &session, &head, body, token).await,
+        None => overloaded_reply(),
+    };
+    respond(connection, key, reply, false)
+}
+
+/// Checks the credential in a login's body, and puts the body back.
+async fn authenticate_login(
+    connection: &HttpConnection,
+    stranger: &Session,
+    body: &mut Body,
+) -> Result<ClientConnection, TransitReply> {
+    let counted = Arc::new(connection.in_flight.new_byte_reservation(stranger.connection.key_hash()));
+    let read = read_body(std::mem::take(body), LOGIN_BYTES_MAX, counted).await;
+    let bytes = read.map_err(|error| unread_body_reply(error, "the body of a login has more than 32 KiB"))?;
+    *body = Body::new(Full::new(bytes.clone()));
+    claviger_transit::authenticate_login(stranger, &bytes).await
+}
+
+async fn read_body_and_dispatch(
+    connection: &HttpConnection,
+    session: &Session,
+    head: &Parts,
+    body: Body,
+    token: Option<&[u8]>,
+) -> TransitReply {
+    let counted = Arc::new(connection.in_flight.new_byte_reservation(session.connection.key_hash()));
+    let read = match check_headers(&head.headers) {
+        Ok(()) => read_body(body, BODY_BYTES_MAX, counted.clone())
+            .await
+            .map_err(|error| unread_body_reply(error, "the body has more than 4 MiB")),
+        Err(refusal) => Err(refusal),
+    };
+    match read {
+        Ok(body) => {
+            let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
+            claviger_transit::handle_request(session, &TransitRequest { method, path, query, body: &body, token }).await
+        }
+        Err(refusal) => audit_unless_retryable(session, head, refusal).await,
+    }
+}
+
+/// As at the other listeners, a request over a limit has a counter, but no audit record. Nor has one whose token this
+/// node could not check: it would be recorded as unauthenticated.
+async fn audit_unless_retryable(session: &Session, head: &Parts, refusal: TransitReply) -> TransitReply {
+    match refusal.status {
+        OVERLOADED | 500.. => refusal,
+        _ => claviger_transit::audit_refusal(session, head.method.as_str(), head.uri.path(), refusal).await,
+    }
+}
+
+fn respond(connection: &HttpConnection, key: Digest, reply: TransitReply, must_close: bool) -> HttpResult {
+    let (status, body) = match connection.count_response_body(key, reply.body()) {
+        Some(body) => (reply.status, body),
+        None => (OVERLOADED, overloaded_reply().body().into()),
+    };
+    let json = HeaderValue::from_static("application/json");
+    connection.begin_response(status, must_close).header(CONTENT_TYPE, json).body(body)
 }
 
 fn overloaded_reply() -> TransitReply {
     TransitReply::error(OVERLOADED, "this node is handling too many requests; try again")
 }
 
-async fn handle_request(
-    request: Request<Incoming>,
-    session: &Session,
-    in_flight: &InFlightLimit,
-) -> hyper::http::Result<Response<Full<Bytes>>> {
-    let key = session.connection.key_hash();
-    let reply = match in_flight.try_acquire(key) {
-        Some(_permit) => read_body_and_dispatch(request, session, Arc::new(in_flight.new_byte_reservation(key))).await,
-        None => overloaded_reply(),
-    };
-    let (mut status, mut body, counted) = (reply.status, reply.body(), in_flight.new_byte_reservation(key));
-    if body.len() > SHORT_BYTES && !counted.grow_to_and_check_fit(body.len()) {
-        (status, body) = (overloaded_reply().status, overloaded_reply().body());
-    }
-    let response =
-        Response::builder().status(status).header(CONTENT_TYPE, "application/json").header(CACHE_CONTROL, "no-store");
-    response.body(Full::new(Bytes::from_owner(UnsentBody(body, counted))))
+fn too_many_connections_reply() -> TransitReply {
+    TransitReply::error(OVERLOADED, super::TOO_MANY_CONNECTIONS)
 }
 
-async fn read_body_and_dispatch(
-    request: Request<Incoming>,
-    session: &Session,
-    counted: Arc<ByteReservation>,
-) -> TransitReply {
-    let (head, body) = request.into_parts();
-    let session = session.for_request(head.headers.get(REQUEST_ID_HEADER).map(HeaderValue::as_bytes));
-    let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
-    match check_headers_and_read_body(&head.headers, body, counted.clone()).await {
-        Ok(body) => {
-            let request = claviger_transit::TransitRequest { method, path, query, body: &body };
-            claviger_transit::handle_request(&session, &request).await
-        }
-        // As at the other listeners, a request over a limit has a counter, but no audit record.
-        Err(refusal) if refusal.status == OVERLOADED => refusal,
-        Err(refusal) => claviger_transit::audit_refusal(&session, method, path, refusal).await,
+fn unread_body_reply(error: BodyError, too_long: &str) -> TransitReply {
+    match error {
+        BodyError::TooLong => TransitReply::error(413, too_long),
+        BodyError::Overloaded => overloaded_reply(),
+        BodyError::CutOff => TransitReply::error(400, "the body was cut off, or did not arrive in time"),
     }
 }
 
-async fn check_headers_and_read_body(
-    headers: &HeaderMap,
-    body: Incoming,
-    counted: Arc<ByteReservation>,
-) -> Result<Bytes, TransitReply> {
-    let too_long = || TransitReply::error(413, "the body has more than 4 MiB");
-    if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
-        return Err(too_long());
-    }
+fn check_headers(headers: &HeaderMap) -> Result<(), TransitReply> {
     // Without this refusal, the client would pass the answer on, believing that it holds only a token.
     if headers.get("x-vault-wrap-ttl").is_some_and(|time| !time.is_empty() && time != "0") {
         return Err(TransitReply::error(400, "response wrapping is not supported"));
@@ -121,11 +145,5 @@ async fn check_headers_and_read_body(
                       and give each team a mount of its own, as in /v1/TENANT/encrypt/KEY";
         return Err(TransitReply::error(400, advice));
     }
-    let body = Limited::new(BodyLimit::new(tonic::body::Body::new(body), counted), BODY_BYTES_MAX);
-    match body.collect().await.map_err(|error| error.downcast_ref().map(Status::code)) {
-        Ok(body) => Ok(body.to_bytes()),
-        Err(None) => Err(too_long()),
-        Err(Some(Code::ResourceExhausted)) => Err(overloaded_reply()),
-        Err(Some(_)) => Err(TransitReply::error(400, "the body was cut off, or did not arrive in time")),
-    }
+    Ok(())
 }

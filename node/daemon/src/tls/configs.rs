@@ -24,11 +24,14 @@ use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{NoServerSessionStorage, danger::ClientCertVerifier},
+    server::{NoClientAuth, NoServerSessionStorage, danger::ClientCertVerifier},
     version::{TLS12, TLS13},
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// A listener of the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,16 @@ pub enum ListenerKind {
     Kmip,
     Transit,
     Peers,
+    TokenGrpc,
+    /// Transit or AWS KMS, with tokens.
+    TokenHttp,
+}
+
+impl ListenerKind {
+    /// Such a listener never asks for a certificate.
+    pub fn is_for_tokens(self) -> bool {
+        matches!(self, ListenerKind::TokenGrpc | ListenerKind::TokenHttp)
+    }
 }
 
 /// All TLS settings, from one reading of the files.
@@ -45,6 +58,8 @@ pub struct TlsConfigs {
     pub clients: Arc<ServerConfig>,
     pub kmip: Arc<ServerConfig>,
     pub transit: Arc<ServerConfig>,
+    pub token_grpc: Arc<ServerConfig>,
+    pub token_http: Arc<ServerConfig>,
     /// For the peers' listener.
     pub peers: Arc<ServerConfig>,
     /// For calls to peers.
@@ -54,7 +69,7 @@ pub struct TlsConfigs {
     /// The trust domain of our peers.
     pub domain: Segment,
     /// When each certificate expires, by its setting in the configuration. For authorities: when the first one expires.
-    pub expiries: [(&'static str, UnixMs); 4],
+    pub expiries: Vec<(&'static str, UnixMs)>,
     callers_verifier: Arc<dyn ClientCertVerifier>,
     peers_verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -67,8 +82,8 @@ impl TlsConfigs {
     /// not of this node.
     pub fn load(config: &DaemonConfig, now: UnixMs) -> Result<TlsConfigs, KeyFileError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let clients = NodeCertificateAndKey::load(&config.tls_clients, now)?;
-        let peers = NodeCertificateAndKey::load(&config.tls_peers, now)?;
+        let clients = NodeCertificateAndKey::load(&config.tls_clients.cert, &config.tls_clients.key, now)?;
+        let peers = NodeCertificateAndKey::load(&config.tls_peers.cert, &config.tls_peers.key, now)?;
         clients.check_node_id_and_get_trust_domain(&config.tls_clients.cert, config.node.id)?;
         let domain = peers.check_node_id_and_get_trust_domain(&config.tls_peers.cert, config.node.id)?;
         let identity = parse_peer_certificate(&peers.chain[0], &domain)
@@ -76,27 +91,38 @@ impl TlsConfigs {
         let callers = RefusalLoggingVerifier::new(CallerVerifier::load(config, &provider)?, "tls.clients");
         let nodes = peers.build_peer_verifier(&config.tls_peers, &provider, &domain, now)?;
         let logging_nodes_verifier = RefusalLoggingVerifier::new(nodes.clone(), "tls.peers");
-        let expiries = [
+        let mut expiries = vec![
             ("tls.clients", clients.cert_info.expires_at),
             ("tls.clients.ca", read_earliest_expiry(&config.tls_clients.ca)?),
             ("tls.peers", peers.cert_info.expires_at),
             ("tls.peers.ca", read_earliest_expiry(&config.tls_peers.ca)?),
         ];
-        let for_callers = |protocol, tls12| {
-            clients.clone().into_server_config(&config.tls_clients, &provider, callers.clone(), protocol, tls12)
+        let tokens = config.tls_tokens.as_ref().map(|files| NodeCertificateAndKey::load(&files.cert, &files.key, now));
+        let tokens = tokens.transpose()?;
+        expiries.extend(tokens.as_ref().map(|tokens| ("tls.tokens", tokens.cert_info.expires_at)));
+        let for_callers =
+            |protocol, tls12| clients.clone().into_server_config(&provider, callers.clone(), protocol, tls12);
+        let for_tokens = |protocol| {
+            tokens.as_ref().unwrap_or(&clients).clone().into_server_config(
+                &provider,
+                Arc::new(NoClientAuth),
+                protocol,
+                false,
+            )
         };
         Ok(TlsConfigs {
             clients: for_callers(listen::HTTP2, false)?,
             kmip: for_callers(listen::NO_ALPN, config.protocols.kmip_tls12)?,
             transit: for_callers(listen::NO_ALPN, false)?,
+            token_grpc: for_tokens(listen::HTTP2)?,
+            token_http: for_tokens(listen::NO_ALPN)?,
             peers: peers.clone().into_server_config(
-                &config.tls_peers,
                 &provider,
                 logging_nodes_verifier.clone(),
                 peer_framing::PROTOCOL,
                 false,
             )?,
-            dial: peers.into_client_config(&config.tls_peers, &provider, nodes)?,
+            dial: peers.into_client_config(&provider, nodes)?,
             identity,
             domain,
             expiries,
@@ -112,6 +138,8 @@ impl TlsConfigs {
             ListenerKind::Kmip => &self.kmip,
             ListenerKind::Transit => &self.transit,
             ListenerKind::Peers => &self.peers,
+            ListenerKind::TokenGrpc => &self.token_grpc,
+            ListenerKind::TokenHttp => &self.token_http,
         })
     }
 
@@ -120,6 +148,7 @@ impl TlsConfigs {
         let verifier = match port {
             ListenerKind::Clients | ListenerKind::Kmip | ListenerKind::Transit => &self.callers_verifier,
             ListenerKind::Peers => &self.peers_verifier,
+            ListenerKind::TokenGrpc | ListenerKind::TokenHttp => return false,
         };
         chain.split_first().is_some_and(|(leaf, rest)| verifier.verify_client_cert(leaf, rest, UnixTime::now()).is_ok())
     }
@@ -139,17 +168,19 @@ struct NodeCertificateAndKey {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     cert_info: LeafCertificate,
+    cert_file: PathBuf,
+    key_file: PathBuf,
 }
 
 impl NodeCertificateAndKey {
-    fn load(files: &TlsFiles, now: UnixMs) -> Result<NodeCertificateAndKey, KeyFileError> {
-        let (chain, key) = (read_certificate_chain(&files.cert)?, read_private_key(&files.key)?);
+    fn load(cert_file: &Path, key_file: &Path, now: UnixMs) -> Result<NodeCertificateAndKey, KeyFileError> {
+        let (chain, key) = (read_certificate_chain(cert_file)?, read_private_key(key_file)?);
         let cert_info = parse_leaf_certificate(&chain[0])
-            .ok_or_else(|| file_error(&files.cert, "holds no certificate that can be read"))?;
+            .ok_or_else(|| file_error(cert_file, "holds no certificate that can be read"))?;
         if cert_info.expires_at < now {
-            return Err(file_error(&files.cert, format!("expired at {}; renew it", cert_info.expires_at)));
+            return Err(file_error(cert_file, format!("expired at {}; renew it", cert_info.expires_at)));
         }
-        Ok(NodeCertificateAndKey { chain, key, cert_info })
+        Ok(NodeCertificateAndKey { chain, key, cert_info, cert_file: cert_file.into(), key_file: key_file.into() })
     }
 
     fn clone(&self) -> NodeCertificateAndKey {
@@ -157,6 +188,8 @@ impl NodeCertificateAndKey {
             chain: self.chain.clone(),
             key: self.key.clone_key(),
             cert_info: self.cert_info.clone(),
+            cert_file: self.cert_file.clone(),
+            key_file: self.key_file.clone(),
         }
     }
 
@@ -190,7 +223,6 @@ impl NodeCertificateAndKey {
 
     fn into_server_config(
         self,
-        files: &TlsFiles,
         provider: &Arc<CryptoProvider>,
         verifier: Arc<dyn ClientCertVerifier>,
         protocol: &[u8],
@@ -198,9 +230,10 @@ impl NodeCertificateAndKey {
     ) -> Result<Arc<ServerConfig>, KeyFileError> {
         let versions: &[_] = if tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
-        let builder = builder.map_err(|e| file_error(&files.cert, e.to_string()))?.with_client_cert_verifier(verifier);
+        let builder =
+            builder.map_err(|e| file_error(&self.cert_file, e.to_string()))?.with_client_cert_verifier(verifier);
         let config = builder.with_single_cert(self.chain, self.key);
-        let mut config = config.map_err(|e| file_error(&files.key, key_mismatch_message(&files.cert, &e)))?;
+        let mut config = config.map_err(|e| file_error(&self.key_file, key_mismatch_message(&self.cert_file, &e)))?;
         config.alpn_protocols.extend((protocol != listen::NO_ALPN).then(|| protocol.to_vec()));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -209,16 +242,15 @@ impl NodeCertificateAndKey {
 
     fn into_client_config(
         self,
-        files: &TlsFiles,
         provider: &Arc<CryptoProvider>,
         verifier: Arc<dyn ServerCertVerifier>,
     ) -> Result<Arc<ClientConfig>, KeyFileError> {
         let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
-        let builder = builder.map_err(|e| file_error(&files.cert, e.to_string()))?;
+        let builder = builder.map_err(|e| file_error(&self.cert_file, e.to_string()))?;
         // rustls calls every custom verifier `dangerous`. Ours checks more than the default one.
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let config = builder.with_client_auth_cert(self.chain, self.key);
-        let mut config = config.map_err(|e| file_error(&files.key, key_mismatch_message(&files.cert, &e)))?;
+        let mut config = config.map_err(|e| file_error(&self.key_file, key_mismatch_message(&self.cert_file, &e)))?;
         config.alpn_protocols = vec![peer_framing::PROTOCOL.to_vec()];
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))

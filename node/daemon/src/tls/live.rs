@@ -54,11 +54,11 @@ impl LiveTls {
     }
 
     /// Seconds until each certificate expires, by its setting in the configuration; negative afterwards.
-    pub fn seconds_until_expiry(&self) -> [(&'static str, i64); 4] {
+    pub fn seconds_until_expiry(&self) -> Vec<(&'static str, i64)> {
         let now = self.clock.now();
         let left =
             |at: UnixMs| i64::try_from(at.0).unwrap_or(i64::MAX) / 1_000 - i64::try_from(now.0 / 1_000).unwrap_or(0);
-        self.current.load().expiries.map(|(section, at)| (section, left(at)))
+        self.current.load().expiries.iter().map(|(section, at)| (*section, left(*at))).collect()
     }
 
     /// Reads the files again. If that fails, the old TLS configs stay in use.
@@ -118,8 +118,9 @@ impl LiveTls {
 
     /// Inode, change time and size of each file: one of them differs after a change.
     fn file_stamps(&self) -> Vec<Option<(u64, i64, i64, u64)>> {
-        let DaemonConfig { tls_clients, tls_peers, tls_workloads, .. } = &self.config;
+        let DaemonConfig { tls_clients, tls_peers, tls_tokens, tls_workloads, .. } = &self.config;
         let files = [tls_clients, tls_peers].into_iter().flat_map(|t| [&t.ca, &t.cert, &t.key]);
+        let files = files.chain(tls_tokens.iter().flat_map(|t| [&t.cert, &t.key]));
         files.chain(tls_workloads.values()).map(|f| file_stamp(f)).collect()
     }
 }

@@ -1,4 +1,5 @@
-//! TLS 1.3 with certificates at both ends: reading files and certificates, verifying peers, and reloading TLS configs.
+//! TLS 1.3: reading files and certificates, verifying peers, and reloading. Except at the ports for tokens, both ends
+//! have certificates.
 //!
 //! Sessions are never resumed: a resumed session would skip the check of the certificate.
 

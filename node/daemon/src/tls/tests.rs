@@ -142,7 +142,8 @@ fn a_bad_renewal_keeps_the_old_configs_and_a_good_one_replaces_them() {
     let first = live.configs();
     let left = live.seconds_until_expiry();
     assert!(left.iter().all(|(_, seconds)| *seconds > 86_400), "{left:?}");
-    assert_eq!(left.map(|(place, _)| place), ["tls.clients", "tls.clients.ca", "tls.peers", "tls.peers.ca"]);
+    let places: Vec<_> = left.into_iter().map(|(place, _)| place).collect();
+    assert_eq!(places, ["tls.clients", "tls.clients.ca", "tls.peers", "tls.peers.ca"]);
 
     write_private_file(&folder.path().join("server.pem"), "torn");
     assert!(live.reload().is_err());

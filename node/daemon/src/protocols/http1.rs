@@ -1,0 +1,132 @@
+//! One HTTP/1.1 connection, for Transit and for AWS KMS: its requests, their bodies, and its end.
+
+use super::CallerStream;
+use crate::body_limit::{BodyLimit, ByteReservation, SHORT_BYTES};
+use crate::in_flight::InFlightLimit;
+use crate::listen::{StopSignal, wait_for_stop};
+use crate::strangers::Admission;
+use bytes::Bytes;
+use claviger_core::audit::OutcomeCode;
+use claviger_core::error::InvalidRequestKind;
+use claviger_core::name::Digest;
+use claviger_server::{ClientConnection, REQUEST_ID_HEADER, Session};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderMap, HeaderValue};
+use hyper::http::response::Builder;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Code, Status};
+
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// Also ends idle connections. Longer than the 90 s for which Go's clients keep one, so that they close it first.
+const HEAD_WAIT: Duration = Duration::from_secs(120);
+
+pub type HttpResult = hyper::http::Result<Response<Full<Bytes>>>;
+
+/// What the requests of one connection share.
+pub struct HttpConnection {
+    /// At a port for tokens: that of a stranger, also after a good token.
+    pub session: Session,
+    pub in_flight: InFlightLimit,
+    /// None at a port for certificates.
+    pub admission: Option<Arc<Admission<ClientConnection>>>,
+}
+
+/// Why a request's body was not read.
+pub enum BodyError {
+    TooLong,
+    Overloaded,
+    CutOff,
+}
+
+impl HttpConnection {
+    /// Answers requests until the client leaves, must leave, or `stop`.
+    pub async fn serve<F>(&self, mut stream: CallerStream, stop: StopSignal, answer: impl Fn(Request<Incoming>) -> F)
+    where
+        F: Future<Output = HttpResult>,
+    {
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEAD_WAIT).max_buf_size(HEAD_BYTES_MAX);
+        let served = {
+            let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(&mut stream), service_fn(answer)));
+            tokio::select! {
+                biased;
+                served = &mut connection => served,
+                () = self.wait_for_end(stop) => {
+                    connection.as_mut().graceful_shutdown();
+                    connection.await
+                }
+            }
+        };
+        // Hyper has refused what is not HTTP. Any other error only means that the connection has ended.
+        if served.is_err_and(|error| error.is_parse()) {
+            self.session
+                .audit_refusal_unless_recorded(None, OutcomeCode::Refused(InvalidRequestKind::BadRequest))
+                .await;
+        }
+        super::drain_and_close(stream).await;
+    }
+
+    async fn wait_for_end(&self, stop: StopSignal) {
+        match &self.admission {
+            Some(admission) => super::wait_for_stop_or_leaving(stop, admission).await,
+            None => wait_for_stop(stop).await,
+        }
+    }
+
+    /// The head of a response. A stranger gets one answer for each connection, so that it does not send its next
+    /// request just when its time ends.
+    pub fn begin_response(&self, status: u16, must_close: bool) -> Builder {
+        let response = Response::builder().status(status).header(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        match must_close || self.admission.as_ref().is_some_and(|admission| admission.caller().is_none()) {
+            true => response.header(CONNECTION, HeaderValue::from_static("close")),
+            false => response,
+        }
+    }
+
+    /// The body of a response to the holder of `key`. A long one counts towards the limits on long messages until it is
+    /// sent: None if they have no room.
+    pub fn count_response_body(&self, key: Digest, body: String) -> Option<Full<Bytes>> {
+        if body.len() <= SHORT_BYTES {
+            return Some(body.into());
+        }
+        let counted = self.in_flight.new_byte_reservation(key);
+        counted.grow_to_and_check_fit(body.len()).then(|| Full::new(Bytes::from_owner(UnsentBody(body, counted))))
+    }
+}
+
+/// Reads a request's body. A long one counts in `counted`.
+pub async fn read_body(
+    body: tonic::body::Body,
+    bytes_max: usize,
+    counted: Arc<ByteReservation>,
+) -> Result<Bytes, BodyError> {
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(BodyError::TooLong);
+    }
+    let body = Limited::new(BodyLimit::new(body, counted), bytes_max);
+    match body.collect().await.map_err(|error| error.downcast_ref().map(Status::code)) {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(None) => Err(BodyError::TooLong),
+        Err(Some(Code::ResourceExhausted)) => Err(BodyError::Overloaded),
+        Err(Some(_)) => Err(BodyError::CutOff),
+    }
+}
+
+/// The id that a client has given its request for the audit log.
+pub fn find_request_id(headers: &HeaderMap) -> Option<&[u8]> {
+    headers.get(REQUEST_ID_HEADER).map(HeaderValue::as_bytes)
+}
+
+struct UnsentBody(String, #[expect(dead_code, reason = "counts until it is dropped")] ByteReservation);
+
+impl AsRef<[u8]> for UnsentBody {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}

@@ -1,0 +1,229 @@
+//! The standing of a connection at a port for tokens. It is a *stranger* until its first good token: it then counts as a
+//! handshake under way, so it is evicted like one, and takes nothing from the limits of other callers. With that token
+//! it is *admitted*, and counts under the token's credential.
+
+use crate::{
+    connection_limit::{ConnectionLimit, ConnectionSlot},
+    traffic::ListenerMetrics,
+};
+use claviger_core::name::Digest;
+use futures_util::task::AtomicWaker;
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+    task::Context,
+    time::Duration,
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+/// How long a connection may stay a stranger after its handshake.
+pub const STRANGER_TIME_MAX: Duration = Duration::from_secs(10);
+/// A stranger that was told to leave has this time to read its answers.
+const STRANGER_LEAVE_TIME: Duration = Duration::from_secs(1);
+/// The same for an admitted connection, on which a proxy may have calls of other callers under way.
+const ADMITTED_LEAVE_TIME: Duration = Duration::from_secs(5);
+/// How often an admitted connection's credential is looked up. Each request is authenticated by itself, so this only
+/// frees the connection.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Shared by a connection and its requests. `I` describes a caller.
+pub struct Admission<I> {
+    admitted: OnceLock<(I, ConnectionSlot)>,
+    /// Wakes the connection when it is admitted.
+    reader: AtomicWaker,
+    leaving: CancellationToken,
+    limit: Arc<ConnectionLimit>,
+    traffic: ListenerMetrics,
+}
+
+impl<I: Clone> Admission<I> {
+    /// Notes that a request had a good token of the credential `key`. False if the connection is a stranger, and the
+    /// limit on connections has no room for it.
+    pub fn admit(&self, key: Digest, caller: &I) -> bool {
+        if self.admitted.get().is_none() {
+            let Some(slot) = self.limit.try_acquire_slot(key, &self.traffic) else { return self.caller().is_some() };
+            // The error means that another request of this connection was first.
+            let _ = self.admitted.set((caller.clone(), slot));
+            self.reader.wake();
+        }
+        true
+    }
+}
+
+impl<I> Admission<I> {
+    /// The caller of the first good token. None for a stranger.
+    pub fn caller(&self) -> Option<&I> {
+        self.admitted.get().map(|(caller, _)| caller)
+    }
+
+    /// Closes the connection once its requests under way are answered.
+    pub fn tell_to_leave(&self) {
+        self.leaving.cancel();
+    }
+
+    /// Completes after [`Admission::tell_to_leave`], or when the connection has ended.
+    pub async fn wait_until_leaving(&self) {
+        self.leaving.cancelled().await;
+    }
+}
+
+/// The socket's side of an [`Admission`]: decides whether the connection may go on.
+pub struct AdmissionWatch<I> {
+    pub admission: Arc<Admission<I>>,
+    /// Until the connection is admitted. The other end is in its [`StrangerSlot`].
+    slot: Option<oneshot::Sender<()>>,
+    /// Bytes that are still read while it is a stranger. Further ones stay in the socket.
+    read_bytes_left: usize,
+    checked_at: Instant,
+    /// Since when and why an admitted connection must close.
+    closing: Option<(Instant, &'static str)>,
+}
+
+/// A stranger's place among the handshakes of a listener. Dropping it closes the connection, unless that is admitted.
+pub struct StrangerSlot {
+    released: oneshot::Receiver<()>,
+    leaving: CancellationToken,
+}
+
+impl StrangerSlot {
+    /// Holds the place until the connection is admitted or has ended. False if its time ran out first.
+    pub async fn hold(mut self) -> bool {
+        tokio::select! {
+            biased;
+            _ = &mut self.released => return true,
+            _ = timeout(STRANGER_TIME_MAX - STRANGER_LEAVE_TIME, self.leaving.cancelled()) => self.leaving.cancel(),
+        }
+        timeout(STRANGER_LEAVE_TIME, self.released).await.is_ok()
+    }
+}
+
+impl<I> AdmissionWatch<I> {
+    /// For a new connection, of which at most about `read_bytes_max` are read before it is admitted.
+    pub fn new(limit: Arc<ConnectionLimit>, traffic: ListenerMetrics, read_bytes_max: usize) -> (Self, StrangerSlot) {
+        let ((slot, released), leaving) = (oneshot::channel(), CancellationToken::new());
+        let (admitted, reader) = (OnceLock::new(), AtomicWaker::new());
+        let watch = AdmissionWatch {
+            admission: Arc::new(Admission { admitted, reader, leaving: leaving.clone(), limit, traffic }),
+            slot: Some(slot),
+            read_bytes_left: read_bytes_max,
+            checked_at: Instant::now(),
+            closing: None,
+        };
+        (watch, StrangerSlot { released, leaving })
+    }
+
+    /// Fails if this is a stranger that has lost its place. Otherwise `cx` is woken when it does, or is admitted.
+    pub fn check_not_evicted(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        let Some(slot) = &mut self.slot else { return Ok(()) };
+        self.admission.reader.register(cx.waker());
+        if self.admission.caller().is_some() {
+            self.slot = None;
+        } else if slot.poll_closed(cx).is_ready() {
+            return Err(io::Error::other("the connection has shown no good token in time"));
+        }
+        Ok(())
+    }
+
+    /// False while a stranger has sent too much.
+    pub fn may_read(&self) -> bool {
+        self.slot.is_none() || self.read_bytes_left > 0
+    }
+
+    pub fn count_read_bytes(&mut self, bytes: usize) {
+        self.read_bytes_left = self.read_bytes_left.saturating_sub(bytes);
+    }
+
+    /// Why an admitted connection must be cut off now. It is first told to leave, when `reason_for` its caller has one.
+    pub fn close_reason(&mut self, reason_for: impl FnOnce(&I) -> Option<&'static str>) -> Option<&'static str> {
+        let (caller, now) = (self.admission.caller()?, Instant::now());
+        if self.closing.is_none() && now - self.checked_at >= CHECK_EVERY {
+            self.checked_at = now;
+            self.closing = Some((now, reason_for(caller)?));
+            self.admission.tell_to_leave();
+        }
+        self.closing.filter(|(since, _)| now - *since > ADMITTED_LEAVE_TIME).map(|(_, reason)| reason)
+    }
+}
+
+impl<I> Drop for AdmissionWatch<I> {
+    fn drop(&mut self) {
+        self.admission.tell_to_leave();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::future::poll_fn;
+    use std::task::Poll;
+    use tokio::time::advance;
+
+    const KEY: Digest = Digest([1; 32]);
+
+    fn new_stranger(limit: &Arc<ConnectionLimit>) -> (AdmissionWatch<()>, StrangerSlot) {
+        AdmissionWatch::new(limit.clone(), ListenerMetrics::default(), 100)
+    }
+
+    async fn is_evicted(watch: &mut AdmissionWatch<()>) -> bool {
+        poll_fn(|cx| Poll::Ready(watch.check_not_evicted(cx).is_err())).await
+    }
+
+    fn is_leaving(watch: &AdmissionWatch<()>) -> bool {
+        watch.admission.wait_until_leaving().now_or_never().is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stranger_is_cut_off_after_ten_seconds_or_one_second_after_a_refusal() {
+        for (is_refused, time) in [(false, STRANGER_TIME_MAX), (true, STRANGER_LEAVE_TIME)] {
+            let ((mut watch, slot), began) = (new_stranger(&ConnectionLimit::new(2)), Instant::now());
+            if is_refused {
+                watch.admission.tell_to_leave();
+            }
+            assert!(!is_evicted(&mut watch).await);
+            assert!(!slot.hold().await);
+            assert_eq!(began.elapsed(), time);
+            assert!(is_leaving(&watch) && is_evicted(&mut watch).await);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn admission_frees_the_place_and_lifts_the_limit_on_reading() {
+        let (mut watch, slot) = new_stranger(&ConnectionLimit::new(2));
+        watch.count_read_bytes(99);
+        assert!(watch.may_read());
+        watch.count_read_bytes(2);
+        assert!(!watch.may_read());
+        assert!(watch.admission.admit(KEY, &()));
+        assert!(!is_evicted(&mut watch).await && watch.may_read());
+        assert!(slot.hold().await);
+        assert!(!is_evicted(&mut watch).await && !is_leaving(&watch));
+    }
+
+    #[tokio::test]
+    async fn only_admitted_connections_count_under_the_limit() {
+        let limit = ConnectionLimit::new(2);
+        let [first, second, third] = [(); 3].map(|()| new_stranger(&limit).0);
+        assert!(first.admission.admit(KEY, &()) && first.admission.admit(KEY, &()));
+        assert!(!second.admission.admit(KEY, &()), "one credential gets half");
+        assert!(third.admission.admit(Digest([2; 32]), &()));
+        drop(first);
+        assert!(second.admission.admit(KEY, &()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_of_a_deleted_credential_is_told_to_leave_and_then_cut_off() {
+        let (mut watch, _slot) = new_stranger(&ConnectionLimit::new(2));
+        assert!(watch.admission.admit(KEY, &()));
+        advance(CHECK_EVERY).await;
+        assert_eq!((watch.close_reason(|()| None), is_leaving(&watch)), (None, false));
+        advance(CHECK_EVERY).await;
+        assert_eq!((watch.close_reason(|()| Some("deleted")), is_leaving(&watch)), (None, true));
+        advance(ADMITTED_LEAVE_TIME + CHECK_EVERY).await;
+        assert_eq!(watch.close_reason(|()| None), Some("deleted"));
+    }
+}

@@ -1,0 +1,187 @@
+//! The routes under `auth/` at the port for tokens: logins, and calls on the caller's own token.
+//!
+//! Nothing about a token is stored. So a renewal cannot extend one, and a revocation cannot end one.
+
+use crate::fields::{RequestFields, parse_duration_ms};
+use crate::reply::{RouteResult, TransitReply};
+use crate::system::StatusRoute;
+use claviger_core::error::InvalidRequest::{self, BadField, BadRequest};
+use claviger_core::policy::TokenRefused;
+use claviger_core::time::UnixMs;
+use claviger_server::{ClientConnection, PresentedCredential, Session, call};
+use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
+
+pub const LOGIN_BYTES_MAX: usize = 32 << 10;
+/// A mount that ends with `ttl-10m` shortens the life of its tokens. Unlike a field, a mount can be set in every client.
+const TTL_MOUNT_PREFIX: &str = "ttl-";
+
+/// A request that needs no token in its header.
+pub enum StrangerRoute {
+    Status(StatusRoute),
+    Login,
+}
+
+impl StrangerRoute {
+    pub fn of(method: &str, path: &str) -> Option<StrangerRoute> {
+        let mut parts = path.split('/').filter(|part| !part.is_empty());
+        match (method, parts.next()?, parts.next()?, parts.next()?, parts.next_back()) {
+            ("GET" | "HEAD", "v1", "sys", name, None) => StatusRoute::from_name(name).map(StrangerRoute::Status),
+            ("POST" | "PUT", "v1", "auth", _, Some("login")) => Some(StrangerRoute::Login),
+            _ => None,
+        }
+    }
+}
+
+/// The stranger's connection, with the caller that the body of a login names.
+pub async fn authenticate_login(stranger: &Session, body: &[u8]) -> Result<ClientConnection, TransitReply> {
+    let mut fields = RequestFields::parse(body)?;
+    let (jwt, id, secret) = (fields.take_text("jwt")?, fields.take_text("role_id")?, fields.take_text("secret_id")?);
+    // Clients send files as they are, with their last line break.
+    let [jwt, id, secret] =
+        [&jwt, &id, &secret].map(|text| text.as_deref().map(str::trim).filter(|text| !text.is_empty()));
+    let presented = match (jwt, id, secret) {
+        (Some(jwt), None, None) => PresentedCredential::Token(jwt.as_bytes()),
+        (None, Some(id), Some(secret)) => PresentedCredential::KeyPair { id, secret },
+        _ => return Err(BadRequest("a login with either jwt, or role_id and secret_id").into()),
+    };
+    Ok(stranger.service.authenticate(&stranger.connection, presented).await?)
+}
+
+/// `path`: what follows `auth`. `token`: that of the request's header; None for a login.
+pub async fn handle(
+    session: &Session,
+    (method, path): (&str, &[&str]),
+    token: Option<&[u8]>,
+    fields: &mut RequestFields,
+) -> RouteResult {
+    match (method, path, token.map(String::from_utf8_lossy)) {
+        ("POST", [.., mount, "login"], _) => {
+            for checked in ["jwt", "role_id", "secret_id"] {
+                fields.take(checked);
+            }
+            let of_mount = mount.strip_prefix(TTL_MOUNT_PREFIX).map(|ttl| {
+                parse_duration_ms(ttl)
+                    .filter(|ms| *ms > 0)
+                    .ok_or(BadField("the mount", "must end with a time, as in ttl-10m"))
+            });
+            let limits = [of_mount.transpose()?, take_ttl_ms(fields, "ttl")?];
+            issue_login_token(session, &limits).await
+        }
+        ("POST", ["token", "create"], _) => {
+            refuse_restrictions_of_child(fields)?;
+            let parent = session.connection.token_expires_at().map(|end| end.ms_since(session.now()));
+            // A login token lives a second at least.
+            if parent.is_some_and(|ms| ms < 1_000) {
+                return Err(TokenRefused::Expired.into());
+            }
+            let [ttl, lease, max] = ["ttl", "lease", "explicit_max_ttl"].map(|name| take_ttl_ms(fields, name));
+            issue_login_token(session, &[parent, ttl?, lease?, max?]).await
+        }
+        ("GET" | "POST", ["token", "lookup-self"], Some(token)) => look_up_own_token(session, &token).await,
+        ("POST", ["token", "renew-self"], Some(token)) => {
+            let (wanted_ms, end) = (take_ttl_ms(fields, "increment")?, session.connection.token_expires_at());
+            confirm_caller(session).await?;
+            let is_short = wanted_ms.zip(end).is_some_and(|(ms, end)| ms > end.ms_since(session.now()));
+            let warning = is_short.then(|| "a renewal does not extend a token: log in again before it ends".to_owned());
+            Ok(reply_with_token(session, &token, end)?.with_warning(warning))
+        }
+        ("POST", ["token", "revoke-self"], _) => Ok(TransitReply::empty()),
+        _ => Err(TransitReply::error(
+            404,
+            "unsupported path or method: of auth, Claviger serves MOUNT/login, token/create, token/lookup-self, \
+             token/renew-self and token/revoke-self; `claviger credential` manages credentials",
+        )),
+    }
+}
+
+/// In Vault, 0 means the default.
+fn take_ttl_ms(fields: &mut RequestFields, name: &'static str) -> Result<Option<u64>, InvalidRequest> {
+    Ok(fields.take_duration_ms(name)?.filter(|ms| *ms > 0))
+}
+
+/// A child has all rights of its parent, so a caller must not believe that it has made a weaker token.
+fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), InvalidRequest> {
+    if fields.take("policies").is_some_and(|policies| policies != json!([]) && policies != "") {
+        return Err(BadField("policies", "is not supported: a token has all rights of its identity"));
+    }
+    if take_ttl_ms(fields, "period")?.is_some() {
+        return Err(BadField("period", "is not supported: a renewal does not extend a token"));
+    }
+    // There is no default policy, and no token lives longer through a renewal.
+    fields.take_bool("no_default_policy")?;
+    fields.take_bool("renewable")?;
+    if fields.take_word("type")?.is_some_and(|kind| !matches!(kind.as_str(), "service" | "batch")) {
+        return Err(BadField("type", "must be service or batch"));
+    }
+    fields.refuse_unsupported_if_set(&["num_uses", "no_parent", "id", "entity_alias"])
+}
+
+/// The token lives no longer than any of `limits_ms`.
+async fn issue_login_token(session: &Session, limits_ms: &[Option<u64>]) -> RouteResult {
+    let lifetime_ms = limits_ms.iter().flatten().min().copied();
+    let login = call!(session, Login, |service, ctx| service.login(ctx, lifetime_ms).await)?;
+    reply_with_token(session, &String::from_utf8_lossy(login.token.expose()), Some(login.expires))
+}
+
+/// The token was checked only in this node's own view, and without the identity's roles.
+async fn confirm_caller(session: &Session) -> Result<(), TransitReply> {
+    call!(session, GetCaller, |service, ctx| service.get_caller(ctx, ()).await)?;
+    Ok(())
+}
+
+async fn look_up_own_token(session: &Session, token: &str) -> RouteResult {
+    confirm_caller(session).await?;
+    let end = session.connection.token_expires_at();
+    let format = |end: UnixMs| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(end.0)).to_string();
+    Ok(TransitReply::with_data(json!({
+        "id": token, "accessor": credential_id(session), "display_name": session.caller()?.id().to_string(),
+        "policies": [], "ttl": seconds_left(session, end), "expire_time": end.map(format), "renewable": end.is_some(),
+        "num_uses": 0, "type": "service",
+    })))
+}
+
+/// Spring Vault replaces only tokens that are `renewable`: it logs in again when a renewal leaves little time.
+fn reply_with_token(session: &Session, token: &str, end: Option<UnixMs>) -> RouteResult {
+    let mut reply = TransitReply::with_data(Value::Null);
+    reply.json["auth"] = json!({
+        "client_token": token, "accessor": credential_id(session), "policies": [], "token_policies": [],
+        "metadata": { "identity": session.caller()?.id().to_string() },
+        "lease_duration": seconds_left(session, end), "renewable": end.is_some(),
+    });
+    Ok(reply)
+}
+
+fn credential_id(session: &Session) -> String {
+    session.connection.credential().map(|credential| credential.id.to_string()).unwrap_or_default()
+}
+
+/// 0 only for a token that never ends, as Vault's clients read it.
+fn seconds_left(session: &Session, end: Option<UnixMs>) -> u64 {
+    end.map_or(0, |end| (end.ms_since(session.now()) / 1_000).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strangers_reach_only_the_status_and_logins() {
+        let is_login =
+            |method, path| StrangerRoute::of(method, path).map(|route| matches!(route, StrangerRoute::Login));
+        assert_eq!(is_login("GET", "/v1/sys/health"), Some(false));
+        assert_eq!(is_login("PUT", "/v1/auth/approle/login"), Some(true));
+        assert_eq!(is_login("POST", "/v1//auth/k8s/prod/login/"), Some(true));
+        for (method, path) in [
+            ("GET", "/v1/sys/mounts"),
+            ("GET", "/v1/sys/health/more"),
+            ("POST", "/v1/sys/health"),
+            ("GET", "/v1/auth/approle/login"),
+            ("POST", "/v1/auth/login"),
+            ("POST", "/v1/auth/token/create"),
+            ("POST", "/v1/transit/encrypt/login"),
+        ] {
+            assert_eq!(is_login(method, path), None, "{method} {path}");
+        }
+    }
+}
