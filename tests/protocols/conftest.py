@@ -1,5 +1,6 @@
 """A real node with every protocol on loopback, for each file of tests. `make test-protocols` puts programs and clients on the paths."""
 
+import base64
 import contextlib
 import json
 import os
@@ -12,6 +13,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
 
 APP = "spiffe://dev.claviger/claviger/service/app"
 TOP = Path(__file__).parents[2]
@@ -45,6 +48,12 @@ def needs(program: str) -> None:
         (pytest.fail if os.environ.get("CI") else pytest.skip)(f"{program} is not installed")
 
 
+def needs_isolation() -> None:
+    """Cloud clients may ignore their endpoint setting, so they run only where `isolate` has made a network namespace."""
+    if not os.environ.get("CLAVIGER_TEST_ISOLATED"):
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("cloud clients run only under tests/protocols/isolate")
+
+
 @contextlib.contextmanager
 def running(
     log: Path, ready: Callable[[], object], *command: object, env: dict[str, str] | None = None
@@ -71,6 +80,8 @@ class Node:
     def __init__(self, folder: Path):
         self.folder = folder
         self.grpc, self.kmip, self.transit = free_port(), free_port(), free_port()
+        self.token_transit, self.token_grpc, self.token_aws = free_port(), free_port(), free_port()
+        self.token_url, self.aws_url = f"https://127.0.0.1:{self.token_transit}", f"https://127.0.0.1:{self.token_aws}"
         self.tls = folder / "node/tls"
         self.ca, self.cert, self.key = (str(self.tls / name) for name in ("callers-ca.pem", "app.pem", "app.key"))
         self.url = f"https://127.0.0.1:{self.transit}"
@@ -79,6 +90,8 @@ class Node:
         usual = (
             "dev", "--data", "node", "--listen", f"127.0.0.1:{self.grpc}",
             "--kmip", f"127.0.0.1:{self.kmip}", "--transit", f"127.0.0.1:{self.transit}", "--google",
+            "--token-transit", f"127.0.0.1:{self.token_transit}", "--token-grpc", f"127.0.0.1:{self.token_grpc}",
+            "--token-aws", f"127.0.0.1:{self.token_aws}",
         )
         return running(self.folder / "node.log", lambda: self.admin("role", "list"), "clavigerd", *(command or usual))
 
@@ -97,6 +110,10 @@ class Node:
     def audit(self, *words: object) -> str:
         return run("claviger", "audit", "search", *words, env=self.variables("me"))
 
+    def access_key(self, identity: str = APP, *flags: object) -> dict:
+        """With `id`, `secret`, `token`, `key_hash` and `aws_account`."""
+        return self.admin("credential", "create", identity, *flags)
+
     def allow_objects(self, *rights: str) -> None:
         self.admin("role", "set", APP, *(word for right in rights for word in ("--objects", right)))
 
@@ -108,6 +125,57 @@ class Node:
         if who:
             context.load_cert_chain(self.tls / f"{who}.pem", self.tls / f"{who}.key")
         return context.wrap_socket(socket.create_connection(("127.0.0.1", port), 20), server_hostname="127.0.0.1")
+
+
+def base64url(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+class JwtIssuer:
+    """An issuer that the node knows, with one key and the audience `claviger`. `flags` go to `claviger issuer set`."""
+
+    def __init__(self, node: Node, name: str, *flags: object, algorithm: str = "ES256", iss: str | None = None):
+        """`iss`: by default a URL with the name; empty for none."""
+        self.node, self.name, self.algorithm = node, name, algorithm
+        self.iss = f"https://{name}.example.org" if iss is None else iss
+        self.keys_file = node.folder / f"{name}.jwks.json"
+        self.replace_key()
+        flags = *flags, *(("--iss", self.iss) if self.iss else ())
+        node.admin("issuer", "set", name, "--audience", "claviger", "--keys", self.keys_file, *flags)
+
+    def replace_key(self) -> None:
+        """Signs with a new key from now on, and writes it to `keys_file`. The node does not know it yet."""
+        if self.algorithm == "RS256":
+            self.key = rsa.generate_private_key(65537, 2048)
+            jwk = dict(kty="RSA", n=base64url(self.key.public_key().public_numbers().n.to_bytes(256)), e="AQAB")
+        elif self.algorithm == "ES256":
+            self.key = ec.generate_private_key(ec.SECP256R1())
+            point = self.key.public_key().public_numbers()
+            jwk = dict(kty="EC", crv="P-256", x=base64url(point.x.to_bytes(32)), y=base64url(point.y.to_bytes(32)))
+        else:
+            self.key = ed25519.Ed25519PrivateKey.generate()
+            jwk = dict(kty="OKP", crv="Ed25519", x=base64url(self.key.public_key().public_bytes_raw()))
+        self.jwk = jwk | dict(kid=os.urandom(8).hex(), use="sig")
+        self.keys_file.write_text(json.dumps(dict(keys=[self.jwk])))
+
+    def subject(self, value: str, identity: str = APP, *flags: object) -> dict:
+        return self.node.admin("credential", "create", identity, "--issuer", self.name, "--subject", value, *flags)
+
+    def sign(self, header: dict[str, object] | None = None, **claims: object) -> str:
+        """A JWT that lives for ten minutes. None leaves a member out."""
+        now = int(time.time())
+        header = dict(alg=self.algorithm, kid=self.jwk["kid"], typ="JWT") | (header or {})
+        claims = dict(iss=self.iss or None, aud="claviger", iat=now, exp=now + 600) | claims
+        parts = ({name: value for name, value in part.items() if value is not None} for part in (header, claims))
+        message = ".".join(base64url(json.dumps(part).encode()) for part in parts).encode()
+        if self.algorithm == "RS256":
+            signature = self.key.sign(message, padding.PKCS1v15(), hashes.SHA256())
+        elif self.algorithm == "ES256":
+            numbers = utils.decode_dss_signature(self.key.sign(message, ec.ECDSA(hashes.SHA256())))
+            signature = b"".join(number.to_bytes(32) for number in numbers)
+        else:
+            signature = self.key.sign(message)
+        return f"{message.decode()}.{base64url(signature)}"
 
 
 @pytest.fixture(scope="module")

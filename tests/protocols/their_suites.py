@@ -20,8 +20,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items[:] = [item for item in items if not any(fnmatch(item.nodeid, f"*::{pattern}") for pattern in patterns)]
     if Path.cwd().name == "hvac":
         suite, mounts, env = items[0].cls, iter(range(len(items))), os.environ
-        suite.client = hvac.Client(cert=(env["CLAVIGER_CERT"], env["CLAVIGER_KEY_FILE"]), verify=env["CLAVIGER_CA"])
-        suite.setUp = lambda test: setattr(test, "TEST_MOUNT_POINT", f"hvac{next(mounts)}")
+        cert = None if "VAULT_TOKEN" in env else (env["CLAVIGER_CERT"], env["CLAVIGER_KEY_FILE"])
+        suite.client = hvac.Client(cert=cert, verify=env["CLAVIGER_CA"])
+        suite.setUp = lambda test: setattr(test, "TEST_MOUNT_POINT", f"{env['MOUNT_PREFIX']}{next(mounts)}")
         suite.tearDown = lambda test: None
 
 

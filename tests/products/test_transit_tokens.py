@@ -1,0 +1,95 @@
+"""sops, cosign, and OpenBao's seal and agent with only a token. The settings are those of their pages in docs/."""
+
+import re
+from pathlib import Path
+
+import hvac
+import pytest
+import requests
+from conftest import APP, TOP, Node, free_port, needs, run, running
+
+
+def read_block(node: Node, page: str, heading: str, language: str) -> str:
+    text = (TOP / f"docs/protocols/{page}.md").read_text().split(f"## {heading}\n")[1]
+    block = re.search(rf"```{language}\n(.*?)```", text, re.S)[1]
+    block = re.sub(r"(/etc/openbao/)?ca\.crt", node.ca, block)
+    return block.replace("claviger.example.org:8443", f"127.0.0.1:{node.token_transit}")
+
+
+@pytest.fixture(scope="module")
+def key(node: Node) -> dict:
+    node.admin("role", "grant", APP, "tenants/transit/keys/release=manage,sign,verify")
+    for name in ("tenants/sops/keys/production", "tenants/openbao/keys/unseal"):
+        node.admin("key", "create", name)
+        node.admin("role", "grant", APP, f"{name}=encrypt,decrypt")
+    return node.access_key(APP, "--expires", "never")
+
+
+def test_sops(node: Node, key: dict, tmp_path: Path):
+    needs("sops")
+    (tmp_path / "deploy.token").write_text(key["token"] + "\n")
+    (tmp_path / "secrets.yaml").write_text("password: first try\n")
+    lines, env = read_block(node, "sops", "With a token", "sh"), dict(HOME=str(tmp_path))
+    assert run("bash", "-euc", lines, env=env, cwd=tmp_path) == "password: first try\n"
+    assert " try" not in (tmp_path / "secrets.yaml").read_text()
+
+    addresses = ",".join(f"{url}/v1/sops/keys/production" for url in (node.url, node.token_url))
+    env |= dict(VAULT_CACERT=node.ca)
+    token, certificate = dict(VAULT_TOKEN=key["token"]), dict(VAULT_CLIENT_CERT=node.cert, VAULT_CLIENT_KEY=node.key)
+    (tmp_path / "both.yaml").write_text("a: b\n")
+    run("sops", "encrypt", "--in-place", "--hc-vault-transit", addresses, "both.yaml", env=env | token | certificate, cwd=tmp_path)
+    for proof in (token, certificate):
+        assert run("sops", "decrypt", "both.yaml", env=env | proof | dict(VAULT_MAX_RETRIES="0"), cwd=tmp_path) == "a: b\n"
+
+
+def test_cosign(node: Node, key: dict, tmp_path: Path):
+    needs("cosign")
+    (tmp_path / "app.tar").write_text("release 1.0")
+    blocks = re.findall(r"```sh\n(.*?)```", (TOP / "docs/protocols/cosign.md").read_text(), re.S)
+    (commands,) = (block for block in blocks if block.startswith("cosign generate-key-pair --kms hashivault:"))
+    # Nothing but the node may be asked: the proxy's port is closed.
+    env = dict(HOME=str(tmp_path), VAULT_ADDR=node.token_url, VAULT_CACERT=node.ca, HTTPS_PROXY=f"http://127.0.0.1:{free_port()}")
+    run("bash", "-euc", commands, env=env | dict(VAULT_TOKEN=key["token"]), cwd=tmp_path)
+    assert (tmp_path / "app.sig").read_text()
+
+
+def test_openbao_unseals_itself(node: Node, key: dict, tmp_path: Path):
+    address, peers = (f"127.0.0.1:{free_port()}" for _ in range(2))
+    (tmp_path / "bao.hcl").write_text(f"""{read_block(node, "openbao", "With a token", "hcl")}
+        api_addr = "http://{address}"
+        cluster_addr = "https://{peers}"
+        storage "raft" {{
+          path = "."
+          performance_multiplier = 1
+        }}
+        listener "tcp" {{
+          address = "{address}"
+          cluster_address = "{peers}"
+          tls_disable = true
+        }}
+    """)
+    health = lambda: requests.get(f"http://{address}/v1/sys/health").status_code
+    env = dict(HOME=str(tmp_path), VAULT_TOKEN=key["token"])
+    server = lambda status: running(tmp_path / "bao.log", lambda: health() == status, "bao", "server", "-config=bao.hcl", env=env)
+    with server(501):
+        made = requests.put(f"http://{address}/v1/sys/init", json=dict(recovery_shares=1, recovery_threshold=1))
+        assert made.ok, made.text
+    with server(200):
+        assert requests.get(f"http://{address}/v1/sys/mounts", headers={"X-Vault-Token": made.json()["root_token"]}).ok
+
+
+def test_openbaos_agent_logs_in_again_through_three_expiries(node: Node, key: dict, tmp_path: Path):
+    (tmp_path / "agent.hcl").write_text(read_block(node, "openbao", "The agent", "hcl").replace("ttl-10m", "ttl-3s"))
+    (tmp_path / "role_id").write_text(key["id"] + "\n")
+    (tmp_path / "secret_id").write_text(key["secret"] + "\n")
+    is_valid = lambda token: hvac.Client(node.token_url, token=token, verify=node.ca).is_authenticated()
+    tokens: list[str] = []
+
+    def has_outlived_three_tokens() -> bool:
+        token = (tmp_path / "token").read_text()
+        if token not in tokens and is_valid(token):
+            tokens.append(token)
+        return len(tokens) > 3 and not any(map(is_valid, tokens[:3])) and is_valid(token)
+
+    with running(tmp_path / "agent.log", has_outlived_three_tokens, "bao", "agent", "-config=agent.hcl", env=dict(HOME=str(tmp_path))):
+        assert "renewed auth token" in (tmp_path / "agent.log").read_text()

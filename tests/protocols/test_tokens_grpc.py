@@ -1,0 +1,115 @@
+"""The gRPC port for tokens, with grpcio and Google's client."""
+
+import queue
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import grpc
+import pytest
+from conftest import APP, JwtIssuer, Node, needs_isolation
+from google.cloud.kms import KeyManagementServiceClient
+from google.protobuf.wrappers_pb2 import BytesValue
+
+
+def encode_field(number: int, value: bytes) -> bytes:
+    return bytes([number << 3 | 2]) + BytesValue(value=value).SerializeToString()[1:]
+
+
+ENCRYPT = encode_field(1, b"tenants/default/keys/k") + encode_field(2, b"text")
+SERVING, NOT_SERVING = b"\x08\x01", b"\x08\x02"
+
+
+def open_channel(node: Node, *calls: grpc.CallCredentials) -> grpc.Channel:
+    """With a connection of its own."""
+    tls = grpc.ssl_channel_credentials(Path(node.ca).read_bytes())
+    credentials = grpc.composite_channel_credentials(tls, *calls) if calls else tls
+    return grpc.secure_channel(f"127.0.0.1:{node.token_grpc}", credentials, [("grpc.use_local_subchannel_pool", 1)])
+
+
+def bearer(token: str) -> list[tuple[str, str]]:
+    return [("authorization", f"Bearer {token}")] if token else []
+
+
+def call(channel: grpc.Channel, token: str, rpc: str = "Crypto/Encrypt", request: bytes = ENCRYPT) -> bytes:
+    return channel.unary_unary(f"/claviger.v1.{rpc}")(request, metadata=bearer(token), timeout=20)
+
+
+def check_health(channel: grpc.Channel) -> bytes:
+    return channel.unary_unary("/grpc.health.v1.Health/Check")(encode_field(1, b"claviger.v1.Crypto"), timeout=20)
+
+
+class Pipeline:
+    """A stream that stays open."""
+
+    def __init__(self, channel: grpc.Channel, token: str):
+        self.requests: queue.Queue[bytes | None] = queue.Queue()
+        rpc = channel.stream_stream("/claviger.v1.Crypto/Pipeline")
+        self.answers = rpc(iter(self.requests.get, None), metadata=bearer(token), timeout=60)
+
+    def encrypt(self) -> bytes:
+        self.requests.put(encode_field(2, ENCRYPT))
+        return next(self.answers)
+
+
+@pytest.fixture(scope="module")
+def token(node: Node) -> str:
+    node.admin("key", "create", "k")
+    return node.access_key()["token"]
+
+
+@pytest.fixture
+def channel(node: Node) -> Iterator[grpc.Channel]:
+    with open_channel(node) as one:
+        yield one
+
+
+def test_a_token_reaches_keys_and_nothing_of_the_cluster(channel: grpc.Channel, token: str):
+    # The first message of a connection may be longer than what a stranger may send.
+    batch = b"".join(encode_field(1, ENCRYPT + encode_field(2, bytes(60_000))) for _ in range(30))
+    with pytest.raises(grpc.RpcError, match="UNAUTHENTICATED"):
+        call(channel, "", "Crypto/BatchEncrypt", batch)
+    assert len(call(channel, token, "Crypto/BatchEncrypt", batch)) > 30 * 60_000
+    assert APP.encode() in call(channel, token, "Roles/GetCaller", b"")
+    assert call(channel, BytesValue.FromString(call(channel, token, "Credentials/Login", b"")).value.decode())
+    for rpc, code in {"Seal/Seal": "UNIMPLEMENTED", "Audit/TailAudit": "UNIMPLEMENTED", "Roles/ListRoles": "PERMISSION_DENIED"}.items():
+        with pytest.raises(grpc.RpcError, match=code):
+            call(channel, token, rpc, b"")
+
+
+def test_a_refused_call_does_not_end_the_stream_of_another_caller(channel: grpc.Channel, token: str):
+    assert check_health(channel) == SERVING
+    pipeline = Pipeline(channel, token)
+    assert pipeline.encrypt()
+    for bad, reason in (("", "has none"), ("garbage", "not an access key"), (token[:-8] + "A" * 8, "not valid")):
+        with pytest.raises(grpc.RpcError, match=f"(?s)UNAUTHENTICATED.*{reason}"):
+            call(channel, bad)
+        assert call(channel, token) and b"unauthenticated" not in pipeline.encrypt()
+
+
+def test_a_stream_ends_when_its_token_expires(node: Node, channel: grpc.Channel, token: str):
+    issuer = JwtIssuer(node, "brief")
+    issuer.subject("job")
+    # The leeway for clocks is 60 s.
+    jwt = issuer.sign(sub="job", exp=time.time() - 56)
+    pipeline = Pipeline(channel, jwt)
+    assert pipeline.encrypt()
+    with pytest.raises(grpc.RpcError, match="(?s)UNAUTHENTICATED.*has expired"):
+        next(pipeline.answers)
+    assert call(channel, token)
+
+
+def test_a_stream_stops_working_when_its_credential_is_deleted(node: Node, channel: grpc.Channel, token: str):
+    made = node.access_key()
+    pipeline = Pipeline(channel, made["token"])
+    assert b"unauthenticated" not in pipeline.encrypt()
+    node.admin("credential", "delete", made["id"])
+    assert b"unauthenticated" in pipeline.encrypt()
+
+
+def test_googles_client_with_a_token(node: Node, token: str):
+    needs_isolation()
+    with open_channel(node, grpc.access_token_call_credentials(token)) as channel:
+        client = KeyManagementServiceClient(transport=KeyManagementServiceClient.get_transport_class("grpc")(channel=channel))
+        name = "projects/default/locations/global/keyRings/default/cryptoKeys/k"
+        assert client.decrypt(name=name, ciphertext=client.encrypt(name=name, plaintext=b"text").ciphertext).plaintext == b"text"
