@@ -4,8 +4,8 @@ use crate::reply::{ErrorCode, Refusal};
 
 pub fn refuse_call(call: &str) -> Refusal {
     let advice = match call {
-        "CreateKey" => "use `claviger key create NAME`, and call the key alias/NAME",
-        "CreateAlias" | "UpdateAlias" | "DeleteAlias" => "alias/NAME is always the key of `claviger key create NAME`",
+        "CreateKey" => "use `claviger key create tenants/TENANT/keys/NAME`, and call the key alias/NAME",
+        "CreateAlias" | "UpdateAlias" | "DeleteAlias" => "alias/NAME is always the key NAME; see `claviger key create`",
         "ListAliases" => "alias/NAME is always the key NAME; use ListKeys or `claviger key list`",
         "DisableKey" => "use `claviger key disable KEY`",
         "EnableKey" => "an administrator must run `claviger key enable KEY`",
