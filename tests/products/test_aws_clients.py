@@ -1,0 +1,141 @@
+"""Clients of AWS KMS that are too large for CI, against a node that is set up by the lines of docs/protocols/aws.md."""
+
+import base64
+import json
+import sys
+from pathlib import Path
+
+import boto3
+import pytest
+from aws_caller import isolated
+from botocore.client import BaseClient
+from conftest import JwtIssuer, free_port, run, running
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from manual import PRODUCTS, Cluster, cluster
+from s3 import ACCESS_KEY, SECRET_KEY, S3Client
+
+PAGE, SOURCES, BUILT = "protocols/aws", Path(__file__).parent / "aws", PRODUCTS / "aws"
+ORDERS = "tenants/acme/keys/orders"
+DATA, CONTEXT = b"order 17", {"table": "größe <&>"}
+WAYS = ["With an access key", "With a JWT"]
+
+
+@pytest.fixture
+def way() -> str:
+    return WAYS[0]
+
+
+@pytest.fixture
+def env(cluster: Cluster, way: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    """What the page exports. This process has it too."""
+    cluster.config += cluster.read_block(PAGE, "Turn it on", "toml")
+    cluster.restart()
+    cluster.shell("".join(cluster.read_blocks(PAGE, "Turn it on", "sh")))
+    if way == "With a JWT":
+        (cluster.folder / "token").write_text(JwtIssuer(cluster, "prod").sign(sub="system:serviceaccount:shop:app"))
+    cluster.shell(cluster.read_block(PAGE, way, "sh").replace("/var/run/secrets/claviger", str(cluster.folder)))
+    for name, value in cluster.exported.items():
+        monkeypatch.setenv(name, value)
+    return cluster.product_variables() | dict(AWS_EC2_METADATA_DISABLED="true")
+
+
+@pytest.fixture
+def kms(env: dict[str, str]) -> BaseClient:
+    return boto3.Session().client("kms")
+
+
+def build_command(cluster: Cluster, language: str) -> list[object]:
+    if language == "Go":
+        return [BUILT / "go-client"]
+    run("keytool", "-importcert", "-noprompt", "-file", cluster.ca, "-keystore", "trust.p12", "-storepass", "made-up", cwd=cluster.folder)
+    trust = f"-Djavax.net.ssl.trustStore={cluster.folder}/trust.p12", "-Djavax.net.ssl.trustStorePassword=made-up"
+    return ["java", *trust, "-cp", f"{BUILT}/java/*", SOURCES / "java/Main.java"]
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("language", ["Go", "Java"])
+def test_an_sdk_and_boto3_read_each_others_results(cluster: Cluster, env: dict[str, str], kms: BaseClient, language: str):
+    blob = kms.encrypt(KeyId="orders", Plaintext=DATA, EncryptionContext=CONTEXT)["CiphertextBlob"]
+    made = json.loads(run(*build_command(cluster, language), base64.b64encode(blob).decode(), env=env))
+    blob, data_key, wrapped, signature = (base64.b64decode(made[name]) for name in ("blob", "data_key", "wrapped", "signature"))
+    assert kms.decrypt(CiphertextBlob=blob, EncryptionContext=CONTEXT)["Plaintext"] == DATA
+    assert kms.decrypt(CiphertextBlob=wrapped)["Plaintext"] == data_key
+    serialization.load_der_public_key(kms.get_public_key(KeyId="release")["PublicKey"]).verify(signature, DATA, ec.ECDSA(hashes.SHA256()))
+    described = kms.describe_key(KeyId="release")["KeyMetadata"]
+    assert (made["account"], made["created"], made["keys"]) == (described["AWSAccountId"], described["CreationDate"].timestamp(), 2)
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_encryption_sdk_for_node_reads_what_that_for_python_wrote(
+    cluster: Cluster, env: dict[str, str], kms: BaseClient, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.syspath_prepend(BUILT / "python")
+    import aws_encryption_sdk
+
+    cluster.admin("key", "create", "tenants/acme/keys/spare")
+    # The first key makes the data key, and the second one, under another region's name, encrypts it.
+    first, second = (kms.describe_key(KeyId=name)["KeyMetadata"]["Arn"] for name in ("orders", "spare"))
+    arns = [first, second.replace("eu-west-1", "us-east-2")]
+    provider = aws_encryption_sdk.StrictAwsKmsMasterKeyProvider(key_ids=arns)
+    message, _ = aws_encryption_sdk.EncryptionSDKClient().encrypt(source=DATA * 10_000, key_provider=provider, encryption_context=CONTEXT)
+    (cluster.folder / "message").write_bytes(message)
+    cluster.admin("key", "rotate", ORDERS)
+    env |= dict(NODE_PATH=f"{BUILT}/node/node_modules", NODE_EXTRA_CA_CERTS=cluster.ca)
+    for arn in arns:
+        assert run("node", SOURCES / "node/decrypt.js", arn, cluster.folder / "message", env=env).encode() == DATA * 10_000
+
+
+def test_tink_encrypts_with_an_envelope(kms: BaseClient):
+    import tink
+    from tink import aead
+    from tink.integration import awskms
+
+    aead.register()
+    uri = "aws-kms://" + kms.describe_key(KeyId="orders")["KeyMetadata"]["Arn"]
+    remote = awskms.new_client(boto3_client=kms).get_aead(uri)
+    for cipher in (remote, aead.KmsEnvelopeAead(aead.aead_key_templates.AES256_GCM, remote)):
+        ciphertext = cipher.encrypt(DATA, bytes(4000))
+        assert cipher.decrypt(ciphertext, bytes(4000)) == DATA
+        with pytest.raises(tink.TinkError):
+            cipher.decrypt(ciphertext, b"other")
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_aws_command_encrypts_and_decrypts(cluster: Cluster, env: dict[str, str]):
+    (cluster.folder / "note.txt").write_bytes(DATA)
+    script = f'aws() {{ {sys.executable} -S -m awscli "$@"; }}\n' + cluster.read_block(PAGE, "The aws command", "sh")
+    env["PYTHONPATH"] = str(PRODUCTS / "python")
+    assert run("bash", "-euo", "pipefail", "-c", script, env=env, cwd=cluster.folder).encode() == DATA
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_opentofu_encrypts_its_state_and_opens_it_after_a_rotation(cluster: Cluster, env: dict[str, str]):
+    tofu = lambda verb, *words: run("tofu", verb, "-no-color", *words, env=env | dict(CHECKPOINT_DISABLE="1"), cwd=cluster.folder)
+    (cluster.folder / "main.tf").write_text(cluster.read_block(PAGE, "OpenTofu", "hcl") + 'output "word" { value = "first-secret" }\n')
+    tofu("init")
+    tofu("apply", "-auto-approve")
+    assert "first-secret" not in (cluster.folder / "terraform.tfstate").read_text()
+    cluster.admin("key", "rotate", ORDERS)
+    assert tofu("output", "-raw", "word") == "first-secret"
+    cluster.admin("key", "disable", ORDERS)
+    with pytest.raises(AssertionError, match="DisabledException"):
+        tofu("output", "-raw", "word")
+
+
+def test_seaweedfs_opens_objects_until_their_key_is_disabled(cluster: Cluster, env: dict[str, str]):
+    user = dict(name="user", credentials=[dict(accessKey=ACCESS_KEY, secretKey=SECRET_KEY)], actions=["Admin"])
+    (cluster.folder / "s3.json").write_text(json.dumps(json.loads(cluster.read_block(PAGE, "SeaweedFS", "json")) | dict(identities=[user])))
+    (cluster.folder / "volumes").mkdir()
+    port = free_port()
+    s3 = S3Client(cluster, port)
+    command = (
+        "weed", "server", "-dir=volumes", "-ip=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=32",
+        "-s3", "-s3.config=s3.json", f"-s3.port={port}", f"-s3.port.grpc={free_port()}",
+    )
+    with running(cluster.folder / "weed.log", lambda: s3.run("aws s3 mb s3://photos"), *command, env=env):
+        s3.upload_photo("aws s3 cp cat.jpg s3://photos/ --sse aws:kms --sse-kms-key-id orders")
+        s3.check_photo()
+        cluster.admin("key", "disable", ORDERS)
+        with pytest.raises(AssertionError, match="GetObject operation|IncompleteRead"):
+            s3.check_photo()

@@ -1,0 +1,65 @@
+"""A program's view of the port for AWS KMS: its environment, and boto3."""
+
+import os
+from collections.abc import Callable, Iterator
+
+import boto3
+import pytest
+from botocore.client import BaseClient
+from botocore.config import Config
+from botocore.exceptions import ClientError
+from conftest import APP, Node, needs_isolation
+
+RIGHTS = "encrypt,decrypt,sign,verify"
+# No retries, and no checks in the client: the node must refuse.
+CONFIG = Config(retries=dict(total_max_attempts=1), parameter_validation=False)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def isolated() -> Iterator[None]:
+    """A client that ignores its endpoint calls Amazon, so none runs where it could. Also hides the tester's own credentials."""
+    needs_isolation()
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            patch.delenv(name)
+        for name in ("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"):
+            patch.setenv(name, os.devnull)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        yield
+
+
+def endpoint_variables(node: Node) -> dict[str, str]:
+    return dict(
+        AWS_ENDPOINT_URL_KMS=node.aws_url, AWS_ENDPOINT_URL_STS=node.aws_url, AWS_CA_BUNDLE=node.ca,
+        AWS_REGION="eu-west-1", AWS_DEFAULT_REGION="eu-west-1", AWS_EC2_METADATA_DISABLED="true",
+    )
+
+
+class AwsCaller:
+    """An access key for `tenant`, whose identity may use all keys there."""
+
+    def __init__(self, node: Node, tenant: str = "acme", identity: str = APP, *flags: str):
+        node.admin("role", "grant", identity, f"tenants/{tenant}/keys/*={RIGHTS}")
+        made = node.access_key(identity, "--tenant", tenant, *flags)
+        self.node, self.tenant, self.id, self.secret, self.account = node, tenant, made["id"], made["secret"], made["aws_account"]
+        self.key_hash: str = made["key_hash"]
+        self.kms = self.connect("kms")
+
+    def connect(self, service: str, **other: str) -> BaseClient:
+        settings = dict(aws_access_key_id=self.id, aws_secret_access_key=self.secret, region_name="eu-west-1") | other
+        return boto3.client(service, endpoint_url=self.node.aws_url, verify=self.node.ca, config=CONFIG, **settings)
+
+    def create_key(self, name: str, algorithm: str = "aes_256_gcm", *flags: str) -> str:
+        """Returns our name of the key."""
+        self.node.admin("key", "create", f"tenants/{self.tenant}/keys/{name}", "--algorithm", algorithm, *flags)
+        return f"tenants/{self.tenant}/keys/{name}"
+
+    def arn(self, name: str) -> str:
+        return f"arn:aws:kms:eu-west-1:{self.account}:key/{name}"
+
+
+def refusal(call: Callable[..., object], **fields: object) -> str:
+    """The error of a call that must fail, as `TYPE: MESSAGE`."""
+    with pytest.raises(ClientError) as raised:
+        call(**fields)
+    return "{Code}: {Message}".format(**raised.value.response["Error"])
