@@ -1,0 +1,85 @@
+"""OpenTofu: its state encryption and Vault's provider, with the lines of docs/protocols/opentofu.md and terraform.md."""
+
+import pytest
+from conftest import run
+from manual import PRODUCTS, Cluster, cluster
+
+PLUGINS = PRODUCTS / "conda/plugins"
+KEY, RESOURCE = "tenants/acme/keys/orders", "vault_transit_secret_backend_key.orders"
+
+
+def tofu(cluster: Cluster, verb: str, *words: str) -> str:
+    return run("tofu", verb, "-no-color", *words, env=cluster.product_variables() | dict(CHECKPOINT_DISABLE="1"), cwd=cluster.folder)
+
+
+def follow_page(cluster: Cluster, page: str, title: str, way: str, name: str) -> None:
+    if way == "With a certificate":
+        cluster.issue_certificate(name)
+    else:
+        cluster.turn_on_tokens()
+    for file, heading in (("main.tf", title), ("way.tf", way)):
+        cluster.shell(cluster.read_block(page, heading, "sh"))
+        (cluster.folder / file).write_text("".join(cluster.read_blocks(page, heading, "hcl")))
+
+
+@pytest.mark.parametrize("way", ["With a certificate", "With a token"])
+def test_state_and_plan_are_encrypted_and_open_after_a_rotation(cluster: Cluster, way: str):
+    follow_page(cluster, "protocols/opentofu", "OpenTofu's state encryption", way, "tofu")
+    (cluster.folder / "word.tf").write_text('variable "word" {}\noutput "word" { value = var.word }\n')
+    tofu(cluster, "init")
+    tofu(cluster, "apply", "-auto-approve", "-var", "word=first-secret")
+    assert "first-secret" not in (cluster.folder / "terraform.tfstate").read_text()
+    cluster.admin("key", "rotate", "tenants/tofu/keys/state")
+    tofu(cluster, "plan", "-out", "plan", "-var", "word=second-secret")
+    assert "encrypted_data" in (cluster.folder / "plan").read_text()
+    tofu(cluster, "apply", "plan")
+    assert tofu(cluster, "output", "-raw", "word") == "second-secret"
+    cluster.admin("key", "disable", "tenants/tofu/keys/state", "--version", "2")
+    with pytest.raises(AssertionError, match="disabled"):
+        tofu(cluster, "output", "-raw", "word")
+
+
+def create_key(cluster: Cluster, way: str) -> None:
+    follow_page(cluster, "protocols/terraform", "Terraform", way, "terraform")
+    source = next(PLUGINS.glob("*/hashicorp/vault")).relative_to(PLUGINS)
+    (cluster.folder / "source.tf").write_text(f'terraform {{\n required_providers {{\n vault = {{ source = "{source}" }}\n }}\n}}\n')
+    tofu(cluster, "init", f"-plugin-dir={PLUGINS}")
+    tofu(cluster, "apply", "-auto-approve")
+
+
+def add_settings(cluster: Cluster, *settings: str) -> None:
+    main = cluster.folder / "main.tf"
+    main.write_text(main.read_text().replace("}", "\n".join([*settings, "}"])))
+    tofu(cluster, "apply", "-auto-approve")
+
+
+def list_states(cluster: Cluster) -> list[str]:
+    return [version["state"] for version in cluster.admin("key", "get", KEY)["key"]["versions"]]
+
+
+@pytest.mark.parametrize("way", ["With a certificate", "With a token", "With AppRole"])
+def test_the_provider_creates_changes_imports_and_destroys_a_key(cluster: Cluster, way: str):
+    create_key(cluster, way)
+    tofu(cluster, "plan", "-detailed-exitcode")
+    cluster.admin("key", "rotate", KEY)
+    add_settings(cluster, "min_decryption_version = 2", "deletion_allowed = true")
+    (cluster.folder / "terraform.tfstate").unlink()
+    tofu(cluster, "import", RESOURCE, "acme/keys/orders")
+    tofu(cluster, "plan", "-detailed-exitcode")
+    tofu(cluster, "destroy", "-auto-approve")
+    assert list_states(cluster) == ["destroy_scheduled"] * 2
+
+
+@pytest.mark.parametrize("remedy, states", [
+    (f"claviger key restore {KEY} --all; claviger key enable {KEY} --version 1", ["enabled"]),
+    (f"claviger key rotate {KEY}", ["destroy_scheduled", "enabled"]),
+], ids=["restore", "rotate"])
+def test_the_provider_adopts_a_key_that_it_has_failed_to_replace(cluster: Cluster, remedy: str, states: list[str]):
+    create_key(cluster, "With a certificate")
+    add_settings(cluster, "deletion_allowed = true")
+    with pytest.raises(AssertionError, match="error creating"):
+        tofu(cluster, "apply", "-auto-approve", f"-replace={RESOURCE}")
+    cluster.shell(remedy)
+    tofu(cluster, "apply", "-auto-approve")
+    tofu(cluster, "plan", "-detailed-exitcode")
+    assert list_states(cluster) == states
