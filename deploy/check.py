@@ -198,6 +198,8 @@ def main(promtool):
     check_syntax(promtool, "deploy/grafana/claviger.json", queries)
     check_compose("deploy/docker/compose.yml", files["deploy/docker/compose.yml"])
     check_kubernetes("deploy/kubernetes/node.yml", files["deploy/kubernetes/node.yml"], files["deploy/kubernetes/cluster.yml"])
+    refresher = files["deploy/kubernetes/issuer-refresh.yml"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]
+    check_variables("deploy/kubernetes/issuer-refresh.yml", [variable["name"] for variable in refresher["env"]])
 
     for mistake in mistakes:
         print(mistake, file=sys.stderr)

@@ -54,7 +54,7 @@ make_root() {
   cp -r "$tree/bin" "$root/usr"
   cp -r "$tree"/*.md "$tree"/LICENSES-of-libraries.txt "$tree"/{client,docs,deploy,proto,sim,tests} "$doc"
   ln -s deploy "$doc/examples"
-  install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/{clavigerd,claviger-backup,claviger-audit}.service
+  install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/{clavigerd,claviger-backup,claviger-audit}.service deploy/claviger-issuer@.{service,timer}
   install -D -m 644 deploy/package/sysusers.conf "$root/usr/lib/sysusers.d/claviger.conf"
   install -D -m 644 deploy/package/tmpfiles.conf "$root/usr/lib/tmpfiles.d/claviger.conf"
   install -D -m 644 deploy/package/needrestart.conf "$root/etc/needrestart/conf.d/claviger.conf"

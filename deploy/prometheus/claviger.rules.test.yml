@@ -631,3 +631,40 @@ tests:
         eval_time: 25h
         exp_samples:
           - value: 1
+
+  - name: an issuer is stale only if no node has had a refresh
+    interval: 1m
+    input_series:
+      - { series: 'claviger_issuer_refresh_timestamp_seconds{job="claviger", cluster="acme", instance="node-1", issuer="prod"}', values: "0+0x40" }
+      - { series: 'claviger_issuer_refresh_timestamp_seconds{job="claviger", cluster="acme", instance="node-2", issuer="prod"}', values: "0+60x40" }
+      - { series: 'claviger_issuer_refresh_timestamp_seconds{job="claviger", cluster="acme", instance="node-1", issuer="ci"}', values: "0+0x40" }
+    alert_rule_test:
+      - alertname: ClavigerIssuerKeysStale
+        eval_time: 19m
+        exp_alerts: []
+      - alertname: ClavigerIssuerKeysStale
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: claviger, cluster: acme, issuer: ci }
+            exp_annotations:
+              summary: "The keys of Claviger's issuer ci were last refreshed 30m 0s ago"
+              description: >-
+                Its JWTs will fail when it changes its key, and keys that it has withdrawn still work. Read the log of its timer
+                (`journalctl -u 'claviger-issuer@*'`) or of its CronJob. `claviger issuer list` names its refresher.
+
+  - name: a credential fires once for its cluster, two weeks before it expires
+    interval: 1m
+    input_series:
+      - { series: 'claviger_credential_expiry_timestamp_seconds{job="claviger", cluster="acme", instance="node-1"}', values: "871200+0x120" }
+      - { series: 'claviger_credential_expiry_timestamp_seconds{job="claviger", cluster="acme", instance="node-2"}', values: "871200+0x120" }
+      - { series: 'claviger_credential_expiry_timestamp_seconds{job="claviger", cluster="other", instance="node-1"}', values: "1296000+0x120" }
+    alert_rule_test:
+      - alertname: ClavigerCredentialExpiring
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: { severity: warning, job: claviger, cluster: acme }
+            exp_annotations:
+              summary: "A credential of Claviger that is in use expires in 10d 0h 0m 0s"
+              description: >-
+                `claviger credential list` shows which. Create a second one, which custodians must approve, deploy it, and delete the
+                first. The alert also ends when the credential has expired.

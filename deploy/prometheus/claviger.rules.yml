@@ -652,3 +652,27 @@ groups:
           description: >-
             They take room, and replaced shares still open them. `journalctl -u claviger-backup` says why. If the bucket forbids
             deletion on purpose, leave out --keep, --keep-daily and --old-shares.
+
+  - name: claviger-credentials
+    rules:
+      - alert: ClavigerIssuerKeysStale
+        # A refresher reaches one node each minute, so the newest counts.
+        expr: time() - max by (job, cluster, issuer) (claviger_issuer_refresh_timestamp_seconds) > 15 * 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The keys of Claviger's issuer {{ $labels.issuer }} were last refreshed {{ $value | humanizeDuration }} ago"
+          description: >-
+            Its JWTs will fail when it changes its key, and keys that it has withdrawn still work. Read the log of its timer
+            (`journalctl -u 'claviger-issuer@*'`) or of its CronJob. `claviger issuer list` names its refresher.
+      - alert: ClavigerCredentialExpiring
+        expr: min by (job, cluster) (claviger_credential_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "A credential of Claviger that is in use expires in {{ $value | humanizeDuration }}"
+          description: >-
+            `claviger credential list` shows which. Create a second one, which custodians must approve, deploy it, and delete the
+            first. The alert also ends when the credential has expired.

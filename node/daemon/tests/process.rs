@@ -113,6 +113,8 @@ fn assert_metrics_match_docs(scrape: &str) {
         "claviger_raft_peer_lag_seconds",
         "claviger_hsm_up",
         "claviger_share_proven_time_seconds",
+        "claviger_credential_expiry_timestamp_seconds",
+        "claviger_issuer_refresh_timestamp_seconds",
     ];
     let exported: BTreeSet<_> =
         scrape.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(series_name_and_type).collect();

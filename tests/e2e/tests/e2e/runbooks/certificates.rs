@@ -1,10 +1,11 @@
-//! The runbooks on certificates.
+//! The runbooks on certificates and tokens.
 
 use super::runbook_shell::RunbookShell;
 use claviger_harness::fixture::{
     TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service,
 };
 use claviger_harness::pki::{TestCredentials, identity_uri, path};
+use claviger_harness::tokens::create_access_key;
 use claviger_harness::{attempts, load};
 use std::fs;
 
@@ -75,5 +76,18 @@ fn leaked_certificate_is_denied_and_its_owner_gets_a_new_key() {
         shell.follow_runbook("certificate-leaked").await;
         decrypt_as(&shell.cluster, 2, &stolen, TEST_KEY, &sealed).await.expect_err("it is denied");
         check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
+    });
+}
+
+#[test]
+fn leaked_token_loses_its_credential() {
+    block_on_test_with_timeout(async {
+        let (shell, owner) =
+            (RunbookShell::start_with_open_cluster("runbook-token").await, identity_uri("service", "billing"));
+        shell.cluster.wait_for_newest_feature_level().await.unwrap();
+        let id = create_access_key(&shell.cluster, &owner).await.unwrap().id;
+        let mut shell = shell.with_variable("ID", &id).with_variable("OWNER", owner);
+        shell.follow_runbook("token-leaked").await;
+        assert!(!shell.tool_for_person("auditor").must(&["credential", "list"]).unwrap().text().contains(&id));
     });
 }
