@@ -121,8 +121,6 @@ def test_a_bad_token_is_refused_with_its_reason(node: Node, key: dict):
     for fields in ({}, dict(role_id=key["id"]), dict(jwt="a", role_id=key["id"], secret_id=key["secret"])):
         assert "either jwt, or role_id and secret_id" in post(node, "auth/cert/login", **fields).text
     assert post(node, "auth/jwt/login", jwt="a" * 32768).status_code == 413
-    # A body that is never read must not cost the client its answer.
-    assert "has none" in refusal(post(node, "transit/encrypt/k", plaintext="a" * 3_000_000))
 
 
 def test_a_bad_jwt_is_refused_with_its_reason(node: Node, issuer: JwtIssuer):

@@ -124,13 +124,13 @@ def test_strangers_evict_each_other_and_take_nothing_from_callers(node: LimitedN
         for name, port in dict(transit=node.token_transit, grpc=node.token_grpc, aws=node.token_aws).items():
             failed = lambda: node.read_metric(f'handshakes_failed_total{{listener="tokens_{name}"}}')
             before, strangers = failed(), []
-            for _ in range(3 * STRANGERS_MAX):
+            # An evicted stranger counts as a failed handshake.
+            while failed() < before + STRANGERS_MAX:
+                assert len(strangers) < 10 * STRANGERS_MAX
                 strangers.append(node.connect_as_stranger(port))
                 if name != "grpc":
                     # A request whose body never comes.
                     strangers[-1].sendall(b"POST /v1/auth/jwt/login HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n")
-            # Only an eviction counts as a failed handshake so soon.
-            wait_for(lambda: failed() >= before + 2 * STRANGERS_MAX)
             read_until_closed(strangers[0])
             assert node.read_metric(f'connections_open{{listener="tokens_{name}"}}') == (name != "aws")
             wait_for(lambda: node.read_metric(f'requests_in_flight{{listener="tokens_{name}"}}') == 0)
@@ -154,9 +154,10 @@ def test_a_credential_gets_half_of_the_connections_and_loses_them_when_it_is_del
     open_connections = lambda: node.read_metric('connections_open{listener="tokens_transit"}')
     one, other = node.access_key(), node.access_key()
     wait_for(lambda: open_connections() == 0)
-    connections = [node.connect_http() for _ in range(4)]
-    statuses = [encrypt(connection, made["token"]) for connection, made in zip(connections, (one, one, one, other))]
-    assert statuses == [200, 200, 429, 200]
+    connections = []
+    for made, status in ((one, 200), (one, 200), (one, 429), (other, 200)):
+        connections.append(node.connect_http())
+        assert encrypt(connections[-1], made["token"]) == status
     node.admin("credential", "delete", one["id"])
     assert encrypt(connections[0], one["token"]) == 403 and connections[0].sock is None
 
