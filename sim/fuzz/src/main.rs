@@ -18,7 +18,7 @@ fuzz_target!(
 );
 
 /// All targets, each with its crate's seeds.
-fn all_targets() -> [(&'static [FuzzTarget], Vec<Vec<u8>>); 7] {
+fn all_targets() -> [(&'static [FuzzTarget], Vec<Vec<u8>>); 8] {
     [
         (claviger_core::fuzz::TARGETS, claviger_core::fuzz::seeds()),
         (claviger_ledger::fuzz::TARGETS, claviger_ledger::fuzz::seeds()),
@@ -26,6 +26,7 @@ fn all_targets() -> [(&'static [FuzzTarget], Vec<Vec<u8>>); 7] {
         (claviger_kmip::fuzz::TARGETS, claviger_kmip::fuzz::seeds()),
         (claviger_transit::fuzz::TARGETS, claviger_transit::fuzz::seeds()),
         (claviger_google::fuzz::TARGETS, claviger_google::fuzz::seeds()),
+        (claviger_aws::fuzz::TARGETS, claviger_aws::fuzz::seeds()),
         (clavigerd::fuzz::TARGETS, clavigerd::fuzz::seeds()),
     ]
 }
