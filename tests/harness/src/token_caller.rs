@@ -7,9 +7,12 @@ use crate::http::{HttpConnection, aws_encrypt_request, transit_encrypt_request};
 use crate::tokens::{CreatedCredential, TokenPort, connect_to_token_port, with_token};
 use claviger_proto::v1::EncryptRequest;
 use std::error::Error;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tonic::Code;
 
 const PLAINTEXT: &[u8] = b"with a token";
+
+static CALLS: AtomicU64 = AtomicU64::new(0);
 
 /// What a node answered, in the same words for all protocols.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,17 +48,17 @@ impl TokenCaller {
         })
     }
 
-    /// Encrypts with `key`, a full name in the tenant `default`. Fails only if the node did not answer.
+    /// Encrypts with `key`, a full name in the tenant `default`. Fails only if the node did not answer. Each call has
+    /// its own `x-request-id`, so that the audit log does not merge equal calls.
     pub async fn encrypt(&mut self, key: &str, access_key: &CreatedCredential) -> Result<TokenAnswer> {
-        let (status, body) = match self {
-            TokenCaller::Grpc(connection) => return encrypt_through_grpc(connection, key, &access_key.token()).await,
-            TokenCaller::Transit(connection) => {
-                connection.exchange(&transit_encrypt_request(key, PLAINTEXT, Some(&access_key.token()))).await?
-            }
-            TokenCaller::Aws(connection) => {
-                connection.exchange(&aws_encrypt_request(key, PLAINTEXT, access_key)).await?
-            }
+        let (token, id) = (access_key.token(), CALLS.fetch_add(1, Ordering::Relaxed));
+        let (connection, request) = match self {
+            TokenCaller::Grpc(connection) => return encrypt_through_grpc(connection, key, &token, id).await,
+            TokenCaller::Transit(connection) => (connection, transit_encrypt_request(key, PLAINTEXT, Some(&token))),
+            TokenCaller::Aws(connection) => (connection, aws_encrypt_request(key, PLAINTEXT, access_key)),
         };
+        let request = request.replacen("\r\n", &format!("\r\nx-request-id: {id}\r\n"), 1);
+        let (status, body) = connection.exchange(&request).await?;
         Ok(match status {
             200 => TokenAnswer::Served,
             400 if body.contains("InvalidSignatureException") => TokenAnswer::Unauthenticated,
@@ -66,9 +69,11 @@ impl TokenCaller {
     }
 }
 
-async fn encrypt_through_grpc(connection: &NodeConnection, key: &str, token: &str) -> Result<TokenAnswer> {
+async fn encrypt_through_grpc(connection: &NodeConnection, key: &str, token: &str, id: u64) -> Result<TokenAnswer> {
     let request = EncryptRequest { name: key.into(), plaintext: PLAINTEXT.into(), ..Default::default() };
-    let Err(status) = connection.crypto().encrypt(with_token(request, token)?).await else {
+    let mut request = with_token(request, token)?;
+    request.metadata_mut().insert("x-request-id", id.into());
+    let Err(status) = connection.crypto().encrypt(request).await else {
         return Ok(TokenAnswer::Served);
     };
     match status.code() {

@@ -33,6 +33,7 @@ mod seals;
 mod security_keys;
 mod snapshots;
 mod status;
+mod strangers;
 mod teams;
 mod tour;
 mod upgrade;

@@ -1,11 +1,14 @@
-//! Searches a node's memory as root: the keys are there while the node is open, and gone when it is sealed.
+//! Searches a node's memory as root: keys and the secrets of credentials are there while the node is open, and gone when
+//! it is sealed.
 
 use claviger_harness::canaries::{MemoryCanaries, MemoryCanary, derive_canaries};
 use claviger_harness::ceremony::decrypt_share_file;
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, encrypt_as_service, ensure_key};
 use claviger_harness::memory::find_values_in_process_memory;
-use claviger_harness::pki::path;
+use claviger_harness::pki::{identity_uri, path};
+use claviger_harness::token_caller::{TokenAnswer, encrypt_at_all_token_ports};
+use claviger_harness::tokens::{create_access_key, start_open_with_token_ports};
 use claviger_proto::v1::SealState;
 use std::io::Write;
 
@@ -92,14 +95,21 @@ fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
         return;
     }
     block_on_test_with_timeout(async {
-        let cluster = ProcessCluster::start_open(3, "memory").await.unwrap();
+        let cluster = start_open_with_token_ports(3, "memory").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
         let snapshot = cluster.folder.join("state.snapshot");
         cluster.cli_as(&cluster.operator).must(&["operator", "snapshot", "save", "--out", path(&snapshot)]).unwrap();
-        let MemoryCanaries { unsealing, held } = derive_canaries(&cluster, &snapshot, TEST_KEY).unwrap();
+        let MemoryCanaries { unsealing, mut held } = derive_canaries(&cluster, &snapshot, TEST_KEY).unwrap();
+        let access_key = create_access_key(&cluster, &identity_uri("service", "billing")).await.unwrap();
+        held.push(MemoryCanary {
+            name: "a credential's secret",
+            bytes: *access_key.secret.as_bytes().last_chunk().unwrap(),
+        });
         let all: Vec<&MemoryCanary> = held.iter().chain([&unsealing]).collect();
         for node in 1..=3 {
             encrypt_as_service(&cluster, node, TEST_KEY, b"so that its key is there").await.unwrap();
+            let answers = encrypt_at_all_token_ports(&cluster, node, TEST_KEY, &access_key).await.unwrap();
+            assert_eq!(answers, [const { TokenAnswer::Served }; 3]);
             let open = find_canaries_in_node_memory(&cluster, node, &all);
             let names: Vec<_> = open.iter().map(|(name, _)| *name).collect();
             let meant: Vec<_> = held.iter().map(|canary| canary.name).collect();

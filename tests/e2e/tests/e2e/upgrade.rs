@@ -1,5 +1,6 @@
 //! A rolling upgrade from the real programs of 0.2.0, under load. `make test-upgrade` builds them, and runs this test.
 
+use claviger_harness::approval::{parse_approval_id, run_with_approvals};
 use claviger_harness::audit_log::{verify_audit_log_in_folder, verify_audit_log_of_node};
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::connection::error_code_and_reason;
@@ -9,7 +10,9 @@ use claviger_harness::fixture::{
 use claviger_harness::grants::TenantGrants;
 use claviger_harness::load::{self, LoadWorker};
 use claviger_harness::mesh::{MeshAuthority, MeshProduct};
-use claviger_harness::pki::{DOMAIN, TestCredentials, identity_uri};
+use claviger_harness::pki::{DOMAIN, TestCredentials, identity_uri, path};
+use claviger_harness::token_caller::{TokenAnswer, encrypt_at_all_token_ports};
+use claviger_harness::tokens::{CreatedCredential, TokenAddresses};
 use claviger_harness::tool::{Tool, binary};
 use claviger_proto::v1::{EncryptRequest, NodeStatus, Right, SealState};
 use std::path::{Path, PathBuf};
@@ -54,6 +57,8 @@ impl Upgrade {
         cluster.start_open_and_grant_roles().await.unwrap();
         cluster.wait_for_feature_level(OLD_LEVEL).await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
+        let policy = ["approval", "policy", "--approvals", "2", "--operation", "CreateJoinTicket"];
+        cluster.cli_as(&cluster.administrator).must(&policy).unwrap();
         let mesh = MeshAuthority::create(MeshProduct::Spire, DOMAIN).unwrap();
         let workloads_toml = mesh.write_root_and_get_toml(&cluster.folder.join("mesh-ca.pem")).unwrap();
         let pod = mesh.issue(&[POD], &cluster.folder.join("pod")).unwrap();
@@ -78,9 +83,11 @@ impl Upgrade {
         }
         let node = self.cluster.node_mut(id).unwrap();
         node.stop_gracefully(STOP_WITHIN).unwrap();
-        (node.program, node.settings.extra_toml) = match release {
-            Release::Old => (self.old_clavigerd.clone(), String::new()),
-            Release::New => ("clavigerd".into(), self.workloads_toml.clone()),
+        (node.program, node.settings.extra_toml, node.settings.tokens) = match release {
+            Release::Old => (self.old_clavigerd.clone(), String::new(), None),
+            Release::New => {
+                ("clavigerd".into(), self.workloads_toml.clone(), Some(TokenAddresses::on_free_ports().unwrap()))
+            }
         };
         node.write_config().unwrap();
         self.cluster.start_stopped_node(id).await.unwrap();
@@ -107,6 +114,10 @@ impl Upgrade {
             assert!(refused.message().contains(NEEDS_UPGRADE), "{refused:?}");
         }
 
+        let unknown = CreatedCredential { id: format!("CLAV{}", "A".repeat(16)), secret: "A".repeat(40) };
+        let answers = encrypt_at_all_token_ports(cluster, id, TEST_KEY, &unknown).await.unwrap();
+        assert_eq!(answers, [const { TokenAnswer::Unavailable }; 3]);
+
         let address = cluster.node(id).unwrap().client_address().to_string();
         let tool = self.new_cli_as(&cluster.administrator).with("CLAVIGER_ADDR", &address);
         let new_rights = [
@@ -119,6 +130,10 @@ impl Upgrade {
         for [grantee, right] in new_rights {
             let refused = tool.run(&["role", "grant", grantee, right]).unwrap();
             assert!(refused.code == 1 && refused.stderr.contains(NEEDS_UPGRADE), "{grantee} {right}: {refused:?}");
+        }
+        for args in [&["credential", "create", &batch][..], &["credential", "list"], &["issuer", "list"]] {
+            let refused = tool.run(args).unwrap();
+            assert!(refused.code == 1 && refused.stderr.contains(NEEDS_UPGRADE), "{args:?}: {refused:?}");
         }
         tool.must(&["role", "grant", &batch, "witness=encrypt"]).unwrap();
         tool.must(&["role", "revoke", &batch, "witness=encrypt"]).unwrap();
@@ -166,6 +181,38 @@ impl Upgrade {
         }
         assert!(old.must(&["role", "list"]).unwrap().text().contains(NAMESPACE));
     }
+
+    /// The policy of 0.2.0 could not list credentials. The upgrade must have added them.
+    async fn assert_credential_waits_for_approvals_and_works(&self) {
+        let cluster = &self.cluster;
+        let (old, new) = (cluster.cli_as(&cluster.administrator), self.new_cli_as(&cluster.administrator));
+        let billing = identity_uri("service", "billing");
+        let create = ["--output", "json", "credential", "create", &billing, "--tenant", "default"];
+        let policy = old.must(&["approval", "policy"]).unwrap().text();
+        assert!(
+            ["CreateJoinTicket", "CreateCredential", "SetIssuer"].iter().all(|call| policy.contains(call)),
+            "{policy}"
+        );
+        let ticket = cluster.folder.join("node-4.ticket");
+        run_with_approvals(cluster, &cluster.custodians[..2], &["operator", "join", "4", "--ticket", path(&ticket)])
+            .unwrap();
+        assert!(old.must(&["approval", "list"]).unwrap().text().contains("CreateJoinTicket"));
+
+        let approval_id = parse_approval_id(&new.run(&create).unwrap()).unwrap();
+        // From here on, custodians need the new release.
+        assert!(old.run(&["approval", "list"]).unwrap().stderr.contains("this release of claviger cannot read a call"));
+        for custodian in &cluster.custodians[..2] {
+            let sign = ["approval", "sign", &approval_id, "--identity", path(&custodian.private), "--yes"];
+            self.new_cli_as(&custodian.credentials).must(&sign).unwrap();
+        }
+        let created = new.must(&create).unwrap().json().unwrap();
+        let [id, secret] = ["id", "secret"].map(|field| created[field].as_str().unwrap().to_owned());
+        let access_key = CreatedCredential { id, secret };
+        for node in &cluster.nodes {
+            let answers = encrypt_at_all_token_ports(cluster, node.id(), TEST_KEY, &access_key).await.unwrap();
+            assert_eq!(answers, [const { TokenAnswer::Served }; 3]);
+        }
+    }
 }
 
 #[test]
@@ -195,6 +242,7 @@ fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no
             assert_eq!(plaintext, b"from 0.2.0");
         }
         upgrade.assert_old_cli_keeps_new_rights().await;
+        upgrade.assert_credential_waits_for_approvals_and_works().await;
         let first_record = auditor.must(&["audit", "search", "--operation", "Initialize"]).unwrap().text();
         assert!(first_record.contains(&identity_uri("operator", "root")), "{first_record}");
 
