@@ -203,13 +203,13 @@ fn take_stream<T>(slot: &Mutex<Option<T>>) -> Result<T, io::Error> {
 
 async fn connect_tcp_and_tls(
     endpoint: &Endpoint,
-    tls: Arc<rustls::ClientConfig>,
+    mut tls: Arc<rustls::ClientConfig>,
 ) -> Result<TlsStream<TcpStream>, ConnectFailed> {
     let unreachable = |e: io::Error| ConnectFailed::Unreachable(e.to_string());
     let tcp = TcpStream::connect(endpoint.authority()).await.map_err(unreachable)?;
     tcp.set_nodelay(true).map_err(unreachable)?;
     let name = server_name(endpoint.authority());
-    let (tls, recorder) = CertificateRequestRecorder::attach(&tls);
+    let recorder = CertificateRequestRecorder::attach(&mut tls);
     let stream = TlsConnector::from(tls)
         .connect(name, tcp)
         .await
@@ -217,7 +217,10 @@ async fn connect_tcp_and_tls(
     if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
         return Err(ConnectFailed::Handshake("the other side does not speak HTTP/2".into()));
     }
-    recorder.check_kind_of_port().map_err(|wrong| ConnectFailed::Handshake(wrong.into()))?;
+    if recorder.was_asked() {
+        let reason = "this port requires a certificate; tokens work only at the port in `[tokens] grpc`";
+        return Err(ConnectFailed::Handshake(reason.into()));
+    }
     Ok(stream)
 }
 

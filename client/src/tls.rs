@@ -10,7 +10,7 @@ use claviger_host::pem_file;
 use claviger_host::private_file::is_accessible_to_other_users;
 use claviger_host::x509::CertificateFields;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -122,42 +122,35 @@ pub(crate) fn load_credentials(files: &TlsFiles, domain: Option<&str>) -> Result
     Ok(ClientCredentials { config: Arc::new(config), identity, own, read })
 }
 
-/// Notes whether a node asks for a certificate in one handshake. Its port for certificates always does, that for tokens never.
-#[derive(Debug)]
+/// Notes whether a node asks a caller with a token for a certificate. Its port for certificates always does, that for tokens never.
+#[derive(Debug, Default)]
 pub(crate) struct CertificateRequestRecorder {
-    own: Arc<dyn ResolvesClientCert>,
     was_asked: AtomicBool,
 }
 
 impl CertificateRequestRecorder {
-    /// The configuration for one handshake, and its recorder.
-    pub(crate) fn attach(config: &ClientConfig) -> (Arc<ClientConfig>, Arc<Self>) {
-        let own = config.client_auth_cert_resolver.clone();
-        let recorder = Arc::new(CertificateRequestRecorder { own, was_asked: AtomicBool::new(false) });
-        let mut config = config.clone();
-        config.client_auth_cert_resolver = recorder.clone();
-        config.resumption = Resumption::disabled(); // a resumed handshake never asks
-        (Arc::new(config), recorder)
+    /// Changes the configuration of one handshake, unless it has a certificate.
+    pub(crate) fn attach(config: &mut Arc<ClientConfig>) -> Arc<Self> {
+        let recorder = Arc::new(CertificateRequestRecorder::default());
+        if !config.client_auth_cert_resolver.has_certs() {
+            Arc::make_mut(config).client_auth_cert_resolver = recorder.clone();
+        }
+        recorder
     }
 
-    /// Call it after the handshake.
-    pub(crate) fn check_kind_of_port(&self) -> Result<(), &'static str> {
-        match (self.own.has_certs(), self.was_asked.load(Ordering::Relaxed)) {
-            (false, true) => Err("this port requires a certificate; tokens work only at the port in `[tokens] grpc`"),
-            (true, false) => Err("this port takes only tokens; certificates work at the node's port for clients"),
-            (true, true) | (false, false) => Ok(()),
-        }
+    pub(crate) fn was_asked(&self) -> bool {
+        self.was_asked.load(Ordering::Relaxed)
     }
 }
 
 impl ResolvesClientCert for CertificateRequestRecorder {
-    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+    fn resolve(&self, _issuers: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.was_asked.store(true, Ordering::Relaxed);
-        self.own.resolve(issuers, schemes)
+        None
     }
 
     fn has_certs(&self) -> bool {
-        self.own.has_certs()
+        false
     }
 }
 

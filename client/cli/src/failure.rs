@@ -3,7 +3,7 @@
 use crate::clock;
 use crate::output::OutputFormat;
 use claviger_client::{ConfigError, Error, StreamError, Tried, Why};
-use claviger_core::policy::{Operation, describe_required_right};
+use claviger_core::policy::{Operation, TokenRefused, describe_required_right};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -111,6 +111,17 @@ impl From<Error> for Failure {
             Error::Refused { reason, .. } => refusal_with_next_step(message, &reason),
             Error::Denied { .. } if message.contains("needs a certificate") => Failure::new(message)
                 .with_next_step("use --tls-cert and --tls-key in place of the token, and the nodes' ports for clients in --addr"),
+            Error::Denied { .. } if message.contains(TokenRefused::Missing.message()) => {
+                Failure::new(message).with_next_step(WRONG_PORT_HINT)
+            }
+            Error::Denied { .. } if message.contains("has denied the credential") => Failure::new(message)
+                .with_next_step("get another credential; if this one was denied by mistake, an administrator runs `claviger role allow KEY_HASH`"),
+            Error::Denied { .. } if message.contains(TokenRefused::Invalid.message()) => Failure::new(message).with_next_step(
+                "check the token's file. An administrator sees in `claviger credential list` and `claviger issuer list` what the cluster knows",
+            ),
+            Error::Denied { .. } if ["the token", "the JWT", "a JWT", "the credential"].iter().any(|part| message.contains(part)) => {
+                Failure::new(message)
+            }
             Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).with_next_step(
                 "get another one from an authority that the nodes trust, or correct the clock that is wrong; `claviger \
                  cert show FILE` shows what this one says",
