@@ -7,6 +7,7 @@ mod audit_search;
 mod audit_unusual;
 mod certificates;
 mod console;
+mod credentials;
 mod custody;
 mod demo;
 mod dev;

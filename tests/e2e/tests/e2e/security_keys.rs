@@ -111,6 +111,8 @@ async fn dangerous_calls_need_pin_and_touch() {
         "tenant set acme --keys 9",
         &format!("role grant {app} invoices=decrypt"),
         &format!("role delete {app}"),
+        &format!("credential create {app}"),
+        &format!("issuer set ci --audience claviger --refresher {app}"),
         &format!("role allow {hash}"),
         &format!("operator join 4 --ticket {}", cluster.folder.join("ticket").display()),
         "operator rotate-barrier",

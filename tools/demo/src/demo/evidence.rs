@@ -74,6 +74,8 @@ fn expected_report_lines(keys: usize) -> Vec<(&'static str, &'static str, &'stat
         ("unused_roles", "shown", "identity", vec![]),
         ("rights_changes", "shown", "by change", given.map(|change| format!("{root} {change}")).into()),
         ("second_factor", "missing", "administrator security_key", vec![format!("{root} none")]),
+        ("credentials", "shown", "credential", vec![]),
+        ("issuers", "shown", "issuer", vec![]),
         ("split_root_key", "shown", "", vec![]),
         ("custodian_duties", "shown", "who", vec![CUSTODIANS.join(", "), opened.clone(), opened]),
         ("shares_verified", "missing", "custodian", CUSTODIANS.map(custodian).into()),
