@@ -3,6 +3,7 @@
 use crate::call::{Client, RetryPolicy};
 use crate::error::{AttemptFailure, Error};
 use crate::revision::HasRevision;
+use crate::token_file::remove_deadline;
 use claviger_proto::v1::{self, audit_client::AuditClient};
 use tonic::{Response, Streaming, transport::Channel};
 
@@ -68,8 +69,7 @@ impl Client {
     pub async fn tail_audit(&self, last: u32, follow: bool) -> Result<AuditTail, Error> {
         let request = v1::TailAuditRequest { last, follow, search: None };
         let send = |channel: Channel, request: tonic::Request<v1::TailAuditRequest>| async move {
-            let without_deadline = request.into_inner();
-            Ok(AuditClient::new(channel).tail_audit(without_deadline).await?.map(AuditTail))
+            Ok(AuditClient::new(channel).tail_audit(remove_deadline(request)).await?.map(AuditTail))
         };
         self.call_with_failover(RetryPolicy::Always, request, send).await
     }
@@ -100,8 +100,7 @@ impl Client {
     /// The deadline applies only to opening the stream, which can then stay open for any time.
     pub async fn read_audit(&self, request: v1::ReadAuditRequest) -> Result<AuditFeed, Error> {
         let send = |channel: Channel, request: tonic::Request<v1::ReadAuditRequest>| async move {
-            let without_deadline = request.into_inner();
-            Ok(AuditClient::new(channel).read_audit(without_deadline).await?.map(AuditFeed))
+            Ok(AuditClient::new(channel).read_audit(remove_deadline(request)).await?.map(AuditFeed))
         };
         self.call_with_failover(RetryPolicy::Sequential, request, send).await
     }

@@ -3,6 +3,7 @@
 use crate::call::{Client, RetryPolicy};
 use crate::error::{AttemptFailure, Error};
 use crate::revision::HasRevision;
+use crate::token_file::remove_deadline;
 use bytes::Bytes;
 use claviger_proto::v1::{self, cluster_client::ClusterClient};
 use std::io;
@@ -39,7 +40,7 @@ impl Client {
     /// The deadline applies only to opening the stream, which can then take any time.
     pub async fn save_snapshot(&self) -> Result<SnapshotPieces, Error> {
         let send = |channel: Channel, request: tonic::Request<v1::SaveSnapshotRequest>| async move {
-            Ok(ClusterClient::new(channel).save_snapshot(request.into_inner()).await?.map(SnapshotPieces))
+            Ok(ClusterClient::new(channel).save_snapshot(remove_deadline(request)).await?.map(SnapshotPieces))
         };
         self.call_with_failover(RetryPolicy::Always, v1::SaveSnapshotRequest {}, send).await
     }

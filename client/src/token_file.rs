@@ -39,6 +39,11 @@ pub(crate) fn new_request_with_token_of<T, U>(like: &Request<T>, message: U) -> 
     request
 }
 
+/// For a stream of answers, which may stay open for any time.
+pub(crate) fn remove_deadline<T>(request: Request<T>) -> Request<T> {
+    new_request_with_token_of(&request, ()).map(|()| request.into_inner())
+}
+
 pub(crate) struct TokenFile {
     path: PathBuf,
     /// The last good token, and when the file was last tried.

@@ -26,7 +26,8 @@ def run_page(folder: Path, name: str, after: str, env: dict[str, str] | None = N
 
 # A development node keeps no authority, so its program stands in for the refresher.
 REFRESH_AS_APP = """
-claviger issuer set {name} --audience claviger --refresher spiffe://dev.claviger/claviger/service/app
+claviger issuer set {name} --replace --keys jwks.json --subject-claim {claim} --audience claviger \\
+    --refresher spiffe://dev.claviger/claviger/service/app
 . dev/env-app
 """
 
@@ -68,7 +69,7 @@ def test_ci_job_and_the_systemd_refresher(tmp_path: Path) -> None:
     refresh = unit[1].replace("%i", "ci").replace("%%", "%").replace("$$", "$")
     server = "/usr/bin/python3", "-m", "http.server", "--bind", "127.0.0.1", port
     with running(tmp_path / "issuer.log", lambda: requests.get(f"{iss}/jwks").ok, *server):
-        out = run_page(tmp_path, "tokens-ci.md", REFRESH_AS_APP.format(name="ci") + f"""
+        out = run_page(tmp_path, "tokens-ci.md", REFRESH_AS_APP.format(name="ci", claim="repository_id") + f"""
             FETCH='curl --fail {iss}/missing' {refresh} || echo "the fetch has failed"
             FETCH='curl --fail {iss}/next' {refresh}""", dict(ISS=iss, BASH_ENV=str(tmp_path / "start")))
     assert out.count("vault:v1:") == 2 and "the fetch has failed\nthe keys of ci are replaced" in out
@@ -102,7 +103,7 @@ def test_service_account_and_the_cronjob(tmp_path: Path) -> None:
     ):
         for command in "create namespace shop", "create serviceaccount app --namespace shop", f"create -f {cronjob}":
             run("kubectl", *command.split(), env=env, cwd=tmp_path)
-        out = run_page(tmp_path, "tokens-kubernetes.md", REFRESH_AS_APP.format(name="prod") + f"""
+        out = run_page(tmp_path, "tokens-kubernetes.md", REFRESH_AS_APP.format(name="prod", claim="sub") + f"""
             kubectl create token app --namespace shop | tr -d '\\n' > token; cp "$BLOCKS/apiserver.crt" ca.crt; rm jwks.json
             {fetch}
             claviger issuer refresh prod jwks.json""", env)

@@ -4,12 +4,14 @@ mod request_text;
 
 pub use request_text::{fingerprint_lines, format_request_body};
 
+use crate::credential;
 use crate::custody::cluster_proof::VerifiedCluster;
 use crate::custody::custodian_files;
 use crate::custody::rollback_check::RollbackArgs;
 use crate::display::{format_expiry, format_timestamp, parse_spoken_id, pluralize};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, format_table};
+use crate::role::OwnRights;
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
@@ -18,6 +20,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::name::{KeyHash, RequestId, Signature};
 use claviger_core::policy::Operation;
 use claviger_core::time::UnixMs;
+use prost::Message;
 use request_text::consequences_note;
 use serde_json::json;
 use std::cmp::Reverse;
@@ -61,8 +64,8 @@ administrator's only if it is listed. Calls that stop something (sealing, denyin
 wait. New shares and recoveries always need the custodians' signatures. When you add CreateJoinTicket, join tickets \
 that were written before are revoked.
 
-CreateCredential and SetIssuer let an administrator use keys, so they stay in the policy unless you name them with --without, or \
-give --none. They also wait whenever SetRole does.
+CreateCredential and SetIssuer let an administrator use keys, so they stay in the policy, and join one that was empty, unless you \
+name them with --without, or give --none. They also wait whenever SetRole does.
 
 You cannot approve a call that was made with your own name, so leave enough other custodians. A command with several \
 steps waits once for each listed step. With RetireMember, list SetMemberRole, too: else a node stops voting before \
@@ -138,7 +141,7 @@ pub struct PolicyArgs {
     /// A call that needs approvals, such as SetRole; may be repeated.
     #[arg(long = "operation", value_name = "OPERATION", value_parser = parse_operation, requires = "approvals")]
     operations: Vec<Operation>,
-    /// Remove CreateCredential or SetIssuer from the policy, in which they otherwise stay; may be repeated.
+    /// Leave CreateCredential or SetIssuer out of the policy, which otherwise keeps or gets them; may be repeated.
     #[arg(long, value_name = "OPERATION", value_parser = parse_kept_operation, requires = "approvals")]
     without: Vec<Operation>,
     /// No call needs approvals any more.
@@ -177,7 +180,8 @@ pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> R
                 (true, true) => "none".to_owned(),
                 (true, false) => "cannot be verified: the custodians have changed since".to_owned(),
             };
-            Ok(CommandReport::new(json, format!("{}\nsignatures   {signatures}", request.to_text()?)))
+            let text = request.to_text()? + &request.fetch_credential_line(settings).await?;
+            Ok(CommandReport::new(json, format!("{text}\nsignatures   {signatures}")))
         }
         ApprovalVerb::Sign(args) => show_or_sign_request(&args, settings, out).await,
         ApprovalVerb::Withdraw(call) => {
@@ -256,6 +260,18 @@ impl ParsedApprovalRequest {
         let next =
             || format!("\nThe call has all approvals. Tell {} to give the command again.", self.pending.requester);
         enough.then(next).unwrap_or_default()
+    }
+
+    /// For `AllowCertificate`: what its hash stands for, if the caller may list credentials.
+    async fn fetch_credential_line(&self, settings: &CliSettings) -> Result<String, Failure> {
+        if self.pending.operation != Operation::AllowCertificate {
+            return Ok(String::new());
+        }
+        let hash = v1::AllowCertificateRequest::decode(&self.pending.body[..]).unwrap_or_default().key_hash;
+        let all = credential::fetch_all_if_permitted(&settings.new_client()?).await;
+        Ok(all
+            .map(|all| format!("\nallows       {}", credential::describe_key_hash(Some(&all), &hash)))
+            .unwrap_or_default())
     }
 
     /// Shows the whole call, so that custodians know what they sign.
@@ -430,7 +446,7 @@ async fn show_or_sign_request(
         ));
     }
     // Fails if this release cannot show the whole call: custodians sign only what they can read.
-    let text = request.to_text()?;
+    let text = request.to_text()? + &request.fetch_credential_line(settings).await?;
     if !args.yes {
         let how = "nothing is signed yet. If all of this is right, give the command again with --yes";
         return Ok(CommandReport::new(
@@ -461,9 +477,10 @@ async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<Command
     let mut operations: Vec<String> = args.operations.iter().map(|operation| operation.as_str().to_owned()).collect();
     if !args.none {
         let before = client.approvals(Default::default()).await?.policy.unwrap_or_default().operations;
+        let adds_both = before.is_empty() && OwnRights::fetch(&client).await?.has_grant_calls();
         let unnamed =
             KEPT_OPERATIONS.iter().filter(|one| !args.operations.contains(one) && !args.without.contains(one));
-        operations.extend(unnamed.map(|one| one.as_str().to_owned()).filter(|name| before.contains(name)));
+        operations.extend(unnamed.map(|one| one.as_str().to_owned()).filter(|name| adds_both || before.contains(name)));
     }
     // The API requires a number even if the policy lists no calls.
     let policy = v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations };

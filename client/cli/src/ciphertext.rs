@@ -38,8 +38,8 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     }
     if head.starts_with(b"CLAW") {
         return Err(match split_blob(head) {
-            Some(_) => failure("is a CiphertextBlob of the AWS API").with_next_step(
-                "`claviger decrypt` takes it; to keep its form, encrypt it again with `aws kms re-encrypt`",
+            Some(_) => failure(
+                "is a CiphertextBlob of the AWS API: encrypt it again with AWS's ReEncrypt (`aws kms re-encrypt`)",
             ),
             None => failure("is a CiphertextBlob of the AWS API that is cut off, damaged, or of a newer release"),
         });
@@ -47,8 +47,8 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
     if let Some((_, what, next)) = FOREIGN_FORMATS.iter().find(|(magic, ..)| head.starts_with(magic)) {
         return Err(failure(&format!("is no ciphertext of Claviger, but {what}")).with_next_step(*next));
     }
-    let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
-    if text.starts_with(MAGIC_BASE64) {
+    let text = trim_text_start(head);
+    if is_base64_ciphertext(head) {
         return Err(failure("is a ciphertext as Base64 text").with_next_step("add --base64"));
     }
     let digits = text.strip_prefix(b"\\x").unwrap_or(text);
@@ -61,6 +61,15 @@ pub fn check_is_ciphertext(name: &str, head: &[u8]) -> Result<(), Failure> {
         return Err(failure(&format!("is no ciphertext of Claviger, but armored text: {kind}")));
     }
     Err(failure("is not what claviger encrypt made"))
+}
+
+/// Also true for a CiphertextBlob of the AWS API.
+pub fn is_base64_ciphertext(head: &[u8]) -> bool {
+    trim_text_start(head).starts_with(MAGIC_BASE64)
+}
+
+fn trim_text_start(head: &[u8]) -> &[u8] {
+    head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start()
 }
 
 /// If `head` is a CiphertextBlob of the AWS API, leaves only the ciphertext in it, and returns the key that the blob names.

@@ -10,8 +10,9 @@ use crate::failure::Failure;
 use crate::key::parse_name_value_pair;
 use crate::output::{CommandReport, OutputFormat, format_table, warn, write_all_to_stdout_or_fail};
 use crate::period;
-use crate::role::{OwnRights, RightsWithPatterns, warn_if_claviger_is_mistyped};
+use crate::role::{OwnRights, RightsWithPatterns, fetch_denied_certificates, warn_if_claviger_is_mistyped};
 use crate::settings::CliSettings;
+use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Error, NewCredential, SecretText, v1};
 use claviger_core::credential::CredentialId;
@@ -32,8 +33,8 @@ Examples:
   claviger credential delete CLAVMFRGGZDFMZTWQ2LK";
 const CREATE_EXAMPLES: &str = "\
 Without --issuer it makes an access key, and shows its secret only this once: in the file of -o, else on the standard output. \
-The token is claviger_ID_SECRET. AppRole and AWS clients take ID and SECRET apart. --tenant names the tenant in which AWS clients \
-find keys by their short names.
+The token is claviger_ID_SECRET. AppRole and AWS clients take ID and SECRET apart. Only the AWS API uses --tenant: its clients \
+find keys by their short names there. It neither gives nor limits rights.
 
 With --issuer, the JWTs of one subject stand for the identity, and there is no secret. Values match exactly.
 
@@ -47,7 +48,7 @@ Examples:
   claviger credential create spiffe://example.org/claviger/service/release \\
       --issuer github --subject 123456789 --claim environment=release";
 const LIST_EXAMPLES: &str = "\
-Shows no secrets. The last use is a day in UTC. Expired credentials are listed until you delete them. --tenant shows only the \
+Shows no secrets. The last use is a day in UTC. Expired and denied credentials are marked, and listed until you delete them. --tenant shows only the \
 credentials that were created with it.
 
 Examples:
@@ -55,7 +56,7 @@ Examples:
   claviger credential list --output json";
 const DELETE_EXAMPLES: &str = "\
 Ends the credential, its login tokens and its open streams at once, on every node. It needs no approvals, and cannot be undone. \
-To stop a credential only for a while, use `claviger role deny ID`.
+To stop a credential only for a while, use `claviger role deny ID`; custodians must approve the `role allow` that ends this.
 
 Examples:
   claviger credential delete CLAVMFRGGZDFMZTWQ2LK";
@@ -164,6 +165,9 @@ async fn create(args: &CredentialCreateArgs, settings: &CliSettings) -> Result<C
         Failure { message: format!("{id} was created, but {}", failure.message), next: Some(delete), ..failure }
     })?;
     warn_if_identity_has_no_rights(&client, identity).await;
+    if let Some(tenant) = settings.tenant_option() {
+        warn_if_tenant_is_empty(&client, &format!("tenants/{tenant}")).await;
+    }
     Ok(report)
 }
 
@@ -246,6 +250,25 @@ pub async fn warn_if_unknown(client: &Client, id: &CredentialId) {
     }
 }
 
+/// Best effort. Does not ask if that would leave a refusal in the audit log.
+pub async fn fetch_all_if_permitted(client: &Client) -> Option<Vec<v1::Credential>> {
+    OwnRights::fetch(client).await.ok().filter(|caller| caller.has_grant_calls() && caller.may_read_cluster())?;
+    Some(fetch_all(client).await.ok()?.0)
+}
+
+pub fn find_by_key_hash<'a>(all: Option<&'a [v1::Credential]>, key_hash: &[u8]) -> Option<&'a v1::Credential> {
+    all?.iter().find(|one| one.key_hash == key_hash)
+}
+
+/// What a denied key hash stands for. `all` is from [`fetch_all_if_permitted`].
+pub fn describe_key_hash(all: Option<&[v1::Credential]>, key_hash: &[u8]) -> String {
+    match find_by_key_hash(all, key_hash) {
+        Some(one) => format!("the credential {} of {}", one.id, one.identity),
+        None if all.is_some() => "a certificate, or a deleted credential".into(),
+        None => "a certificate or a credential".into(),
+    }
+}
+
 /// All credentials, by identity and age, and the revision of the last page.
 pub async fn fetch_all(client: &Client) -> Result<(Vec<v1::Credential>, u64), Error> {
     let (mut all, mut page_token) = (Vec::<v1::Credential>::new(), bytes::Bytes::new());
@@ -261,24 +284,38 @@ pub async fn fetch_all(client: &Client) -> Result<(Vec<v1::Credential>, u64), Er
 }
 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (mut all, revision) = fetch_all(&settings.new_client()?).await?;
+    let client = settings.new_client()?;
+    let ((mut all, revision), (denied, _)) = (fetch_all(&client).await?, fetch_denied_certificates(&client).await?);
     all.retain(|one| settings.tenant_option().is_none_or(|tenant| tenant.to_string() == one.tenant));
-    let json = json!({ "credentials": all.iter().map(credential_json).collect::<Vec<_>>(), "revision": revision });
-    Ok(CommandReport::new(json, format_table(&COLUMNS, &all.iter().map(credential_row).collect::<Vec<_>>())))
+    let as_json = |one: &v1::Credential| {
+        let mut json = credential_json(one);
+        json["denied"] = json!(is_denied(one, &denied));
+        json
+    };
+    let json = json!({ "credentials": all.iter().map(as_json).collect::<Vec<_>>(), "revision": revision });
+    let rows: Vec<_> = all.iter().map(|one| credential_row(one, &denied)).collect();
+    Ok(CommandReport::new(json, format_table(&COLUMNS, &rows)))
+}
+
+/// Never echoes the argument: it may be the whole token.
+pub fn parse_id(typed: &str) -> Result<CredentialId, Failure> {
+    typed.parse().map_err(|_| {
+        Failure::new("the id of a credential is CLAV and 16 capitals or digits")
+            .with_next_step("`claviger credential list` shows the ids; in a token, the id follows `claviger_`")
+    })
 }
 
 async fn delete(typed: &str, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    // Never echo the argument: it may be the whole token.
-    let id: CredentialId = typed.parse().map_err(|_| {
-        Failure::new("the id of a credential is CLAV and 16 capitals or digits")
-            .with_next_step("`claviger credential list` shows the ids; in a token, the id follows `claviger_`")
-    })?;
+    let id = parse_id(typed)?;
     let deleted = settings.new_client()?.delete_credential(&id.to_string()).await;
     let revision =
         deleted.map_err(|error| hint_if_not_found(error, "`claviger credential list` shows the ids"))?.revision;
     Ok(CommandReport::new(
-        json!({ "revision": revision }),
-        format!("{id} is deleted: every node refuses its tokens now"),
+        json!({ "key_hash": id.key_hash().to_string(), "revision": revision }),
+        format!(
+            "{id} is deleted: every node refuses its tokens now\nits key hash is {}; `claviger audit search --credential {id}` shows its calls",
+            id.key_hash()
+        ),
     ))
 }
 
@@ -299,6 +336,10 @@ pub fn has_expired(credential: &v1::Credential) -> bool {
     credential.expire_time.is_some_and(|end| to_unix_ms(Some(&end)) <= clock::now())
 }
 
+fn is_denied(credential: &v1::Credential, denied: &[v1::DeniedCertificate]) -> bool {
+    denied.iter().any(|one| one.key_hash == credential.key_hash)
+}
+
 /// The day, in UTC.
 fn last_use_date(credential: &v1::Credential) -> Option<String> {
     Some(format_timestamp(Some(&credential.last_use_time?)).split_once('T')?.0.to_owned())
@@ -307,8 +348,9 @@ fn last_use_date(credential: &v1::Credential) -> Option<String> {
 /// Column names of [`credential_row`].
 pub const COLUMNS: [&str; 6] = ["credential", "identity", "expires", "last use", "tenant", "accepts"];
 
-pub fn credential_row(credential: &v1::Credential) -> Vec<String> {
+pub fn credential_row(credential: &v1::Credential, denied: &[v1::DeniedCertificate]) -> Vec<String> {
     let expires = credential.expire_time.map_or("never".into(), |end| format_timestamp_seconds(Some(&end)));
+    let expires = if is_denied(credential, denied) { format!("{expires} (denied)") } else { expires };
     vec![
         credential.id.clone(),
         credential.identity.clone(),

@@ -59,6 +59,24 @@ impl Failure {
         }
     }
 
+    /// Replaces advice that a caller with a token cannot follow, or must not: a role gets all tokens of its identity refused.
+    #[must_use]
+    pub fn adapt_advice_to_token(self) -> Self {
+        let needs =
+            self.message.split_once("that needs ").map_or("", |(_, needs)| needs).replace("right `administer`", "role");
+        let next = match &*self.reason {
+            "denied" if needs.contains("role") && needs.contains("right ") => {
+                "ask for the right (`claviger role grant`), but not for a role or `administer`: those need a certificate"
+            }
+            "denied" if needs.contains("role") => {
+                "this needs a certificate, of another identity: all tokens of one with a role or `administer` are refused"
+            }
+            "sealed" | "no_quorum" => "name all nodes in --addr; if none can answer, tell the cluster's operators",
+            _ => return self,
+        };
+        self.with_next_step(next)
+    }
+
     /// Prints the error to standard error, also as JSON: scripts take the standard output for a result, such as a ciphertext.
     pub fn print(&self, format: OutputFormat) -> ExitCode {
         let Failure { message, reason, next, .. } = self;

@@ -123,11 +123,13 @@ fn run_command_and_print_result(cli: Cli) -> ExitCode {
     }
     let (out, purpose) = (Printer::new(settings.output), intended_operation::for_verb(&cli.verb));
     let result = dispatch(cli.verb, &settings, &out).and_then(|report| out.print(&report).map(|()| report.exit));
-    match (result, purpose) {
-        (Ok(exit), _) => ExitCode::from(exit),
-        (Err(failure), Some(purpose)) => failure.reword_denial_for_operation(purpose).print(settings.output),
-        (Err(failure), None) => failure.print(settings.output),
-    }
+    let failure = match (result, purpose) {
+        (Ok(exit), _) => return ExitCode::from(exit),
+        (Err(failure), Some(purpose)) => failure.reword_denial_for_operation(purpose),
+        (Err(failure), None) => failure,
+    };
+    let has_token = matches!(settings.token_path(), Ok(Some(_)));
+    if has_token { failure.adapt_advice_to_token() } else { failure }.print(settings.output)
 }
 
 /// A current-thread runtime is enough: a command waits for the network most of the time.

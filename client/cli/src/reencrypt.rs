@@ -21,7 +21,8 @@ rotation, so that old versions of a key are no longer needed, or to change the k
 The old ciphertext stays valid. With the same key and context the right `reencrypt` is enough; otherwise you need `decrypt` to the \
 old key, and `encrypt` to the new one.
 
-Ciphertexts of more than 64 KiB are refused: decrypt them and encrypt them again.
+Ciphertexts of more than 64 KiB are refused: decrypt them and encrypt them again. For a CiphertextBlob of the AWS API, use \
+AWS's ReEncrypt.
 
 --in-place replaces many files with few calls, each file whole or not at all. Files that cannot be re-encrypted are \
 named and left unchanged.

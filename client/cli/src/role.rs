@@ -10,7 +10,7 @@ pub use parse::warn_if_claviger_is_mistyped;
 pub use read::{OwnRights, RightsWithPatterns, fetch_role_or_empty, list_grantees};
 pub use rights::{GranteeRights, format_uses, resource_covers, tenants_of};
 
-use crate::credential::warn_if_unknown;
+use crate::credential::{self, warn_if_unknown};
 use crate::display::{format_key_hash, format_timestamp, format_timestamp_seconds, shell_quote};
 use crate::failure::Failure;
 use crate::files::file_error;
@@ -298,10 +298,14 @@ fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Ve
         return Ok((id.key_hash(), Vec::new()));
     }
     match (&args.key_hash, &args.file) {
+        (Some(text), _) if text.starts_with("claviger_") && !Path::new(text).is_file() => {
+            Err(Failure::new("give the id of the credential, not a whole token")
+                .with_next_step("the id is CLAV and 16 capitals or digits; in a token, it follows `claviger_`"))
+        }
         (Some(text), _) => text.parse().map(|hash| (hash, Vec::new())).map_err(|_| {
             // Echo the argument only if it names a file: it may be a secret that was pasted.
             let file = if Path::new(text).is_file() { shell_quote(text) } else { "CERTIFICATE".into() };
-            Failure::new("a key hash has 64 lowercase hexadecimal digits")
+            Failure::new("a key hash has 64 lowercase hexadecimal digits; the id of a credential is CLAV and 16 capitals or digits")
                 .with_next_step(format!("to name a certificate by its file: `claviger role {verb} --file {file}`"))
         }),
         (None, Some(file)) => {
@@ -378,16 +382,25 @@ pub async fn fetch_denied_certificates(client: &Client) -> Result<(Vec<v1::Denie
     Ok((certificates, revision))
 }
 
-pub fn denied_certificate_row(one: &v1::DeniedCertificate) -> [String; 3] {
-    [format_key_hash(&one.key_hash), format_timestamp_seconds(one.deny_time.as_ref()), one.denied_by.clone()]
+pub fn denied_certificate_row(one: &v1::DeniedCertificate, credentials: Option<&[v1::Credential]>) -> [String; 4] {
+    let what = credential::describe_key_hash(credentials, &one.key_hash);
+    [format_key_hash(&one.key_hash), format_timestamp_seconds(one.deny_time.as_ref()), one.denied_by.clone(), what]
 }
 
 async fn list_denied(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let (all, revision) = fetch_denied_certificates(&settings.new_client()?).await?;
+    let client = settings.new_client()?;
+    let (all, revision) = fetch_denied_certificates(&client).await?;
+    let credentials = if all.is_empty() { None } else { credential::fetch_all_if_permitted(&client).await };
+    let credentials = credentials.as_deref();
     let hashes: Vec<String> = all.iter().map(|one| format_key_hash(&one.key_hash)).collect();
-    let as_json = |one: &v1::DeniedCertificate| json!({ "key_hash": format_key_hash(&one.key_hash), "denied_by": one.denied_by, "deny_time": format_timestamp(one.deny_time.as_ref()) });
+    let as_json = |one: &v1::DeniedCertificate| {
+        json!({
+            "key_hash": format_key_hash(&one.key_hash), "denied_by": one.denied_by, "deny_time": format_timestamp(one.deny_time.as_ref()),
+            "credential": credential::find_by_key_hash(credentials, &one.key_hash).map(|found| &found.id),
+        })
+    };
     let certificates: Vec<_> = all.iter().map(as_json).collect();
-    let rows: Vec<Vec<String>> = all.iter().map(|one| denied_certificate_row(one).to_vec()).collect();
+    let rows: Vec<Vec<String>> = all.iter().map(|one| denied_certificate_row(one, credentials).to_vec()).collect();
     let json = json!({ "key_hashes": hashes, "certificates": certificates, "revision": revision });
-    Ok(CommandReport::new(json, format_table(&["refused key", "since", "denied by"], &rows)))
+    Ok(CommandReport::new(json, format_table(&["refused key", "since", "denied by", "stands for"], &rows)))
 }

@@ -100,6 +100,9 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
         Operation::SetIssuer => {
             return format!("\n({})", credential::issuer::explain_request(&Message::decode(body).unwrap_or_default()));
         }
+        Operation::AllowCertificate => {
+            "\n(key_hash may stand for a certificate or for a credential. `claviger role denied` names a credential to administrators and auditors.)"
+        }
         Operation::ImportKey => {
             "\n(The requester may know this key, and so read or forge what it protects. wrapped_key is only a fingerprint.)"
         }

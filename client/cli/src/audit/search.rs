@@ -5,7 +5,7 @@ use super::logs::{MergedLogs, format_nodes};
 use super::record_format::{CSV_HEADER, audit_record_csv, audit_record_json, audit_record_line};
 use super::scope::tenant_to_read;
 use crate::clock;
-use crate::credential::issuer::fetch_all_if_supported;
+use crate::credential::{self, issuer::fetch_all_if_supported};
 use crate::display::{format_timestamp, pluralize};
 use crate::failure::Failure;
 use crate::key::is_key_missing;
@@ -25,7 +25,8 @@ pub const EXAMPLES: &str = "\
 Asks every node in --addr, and shows the records that match all options, in the order of time. The log holds hashes \
 of names. They are shown as names as long as the cluster knows the key or the role.
 
-Calls with a token are under the identity of its credential. With --output json, their `key_hash` tells credentials apart.
+Calls with a token are under the identity of its credential. --credential tells credentials apart, also deleted ones; it is \
+quicker together with --caller.
 
 TIME is a date (2026-12-01), a date with a time (2026-12-01T08:00:00Z), or how long ago: 30m, 12h, 7d, 4w. An \
 OPERATION is the name of a call, such as Encrypt or RotateKey; `decrypt` and `encrypt` stand for all calls that \
@@ -66,6 +67,9 @@ pub struct SearchArgs {
     /// Calls of this identity.
     #[arg(long, value_name = "URI")]
     pub caller: Option<String>,
+    /// Calls with the tokens of this credential.
+    #[arg(long, value_name = "ID")]
+    pub credential: Option<String>,
     /// Calls of this kind; may be repeated.
     #[arg(long = "operation", value_name = "OPERATION")]
     pub operations: Vec<String>,
@@ -88,6 +92,9 @@ pub struct SearchArgs {
 
 pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let mut search = build_search(args, settings, clock::now())?;
+    let id = args.credential.as_deref().map(credential::parse_id).transpose()?;
+    let key_hash = id.as_ref().map(|id| id.key_hash().to_string());
+    let of_credential = id.map(|id| format!(", credential {id}")).unwrap_or_default();
     let client = settings.new_client()?;
     let tenant = tenant_to_read(&client, settings).await?;
     if args.rights && tenant.is_none() && may_know_credential_operations(&client).await {
@@ -101,6 +108,9 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Re
     }
     let mut found = 0_u64;
     while let Some(record) = logs.next_record().await {
+        if key_hash.as_ref().is_some_and(|hash| *hash != record.key_hash) {
+            continue;
+        }
         match (&mut counts, settings.output) {
             (Some(counts), _) => counts.add_record(&record),
             (None, OutputFormat::Csv) => {
@@ -116,7 +126,7 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Re
         write_stdout_ignoring_broken_pipe(counts.format(settings.output).as_bytes())?;
     }
     warn(&format!(
-        "found {found} of {}; searched {}{in_tenant}",
+        "found {found} of {}; searched {}{of_credential}{in_tenant}",
         pluralize(logs.scanned_count(), "record"),
         describe_search(&search, &logs.nodes)
     ));

@@ -96,9 +96,10 @@ fn role_table(roles: &[GranteeRights], tenant: Option<Segment>) -> Markup {
 
 async fn credentials_section(client: &Client) -> Result<Markup, Failure> {
     let (credentials, issuers) = (credential::fetch_all(client).await?.0, client.list_issuers().await?.issuers);
+    let (denied, _) = role::fetch_denied_certificates(client).await?;
     let credentials = credentials.iter().map(|one| {
         row_with_command(
-            credential::credential_row(one),
+            credential::credential_row(one, &denied),
             format!("claviger credential delete {}", shell_quote(&one.id)),
         )
     });
@@ -136,14 +137,15 @@ async fn security_keys_section(client: &Client, roles: &[GranteeRights]) -> Resu
 
 async fn denied_certificates_section(client: &Client) -> Result<Markup, Failure> {
     let (all, _) = role::fetch_denied_certificates(client).await?;
+    let credentials = if all.is_empty() { None } else { credential::fetch_all_if_permitted(client).await };
     let rows = all.iter().map(|one| {
         row_with_command(
-            role::denied_certificate_row(one),
+            role::denied_certificate_row(one, credentials.as_deref()),
             format!("claviger role allow {}", format_key_hash(&one.key_hash)),
         )
     });
     Ok(html! {
-        (table_or_empty_note("Hashes of their keys", &["key hash", "since", "denied by", "to accept it again"], rows, "No certificate is denied."))
+        (table_or_empty_note("Hashes of their keys", &["key hash", "since", "denied by", "stands for", "to accept it again"], rows, "No certificate is denied."))
         (command_list(&[("Deny one", "claviger role deny --file CERTIFICATE".into())]))
     })
 }

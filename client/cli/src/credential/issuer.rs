@@ -9,6 +9,8 @@ use crate::role::OwnRights;
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Error, v1};
+use claviger_core::credential::JWT_AGE_MS_DEFAULT;
+use claviger_core::policy::Operation;
 use prost_types::Duration;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -22,8 +24,11 @@ Examples:
   claviger issuer list
   kubectl get --raw /openid/v1/jwks | claviger issuer refresh prod -";
 const SET_EXAMPLES: &str = "\
-Creates the issuer, or replaces all its settings: options that you leave out get their defaults. Only the stored keys stay without \
---keys. The file is a JSON Web Key Set or a SPIFFE bundle.
+Creates the issuer, or replaces all its settings. So repeat every option that it has: only with --replace do those that you leave \
+out get their defaults. The subject claim cannot change while the issuer has subjects.
+
+--keys is a JSON Web Key Set or a SPIFFE bundle. Without it the stored keys stay, but you must give it when --iss changes, or a \
+refresher is replaced or removed.
 
 Without --refresher the keys are pinned, and JWTs fail when the issuer changes its key. A refresher replaces them without \
 approvals, so it can act as every subject of this issuer: guard its certificate accordingly.
@@ -50,6 +55,8 @@ Examples:
   kubectl get --raw /openid/v1/jwks | claviger issuer refresh prod -";
 
 const LIST_HINT: &str = "`claviger issuer list` shows the issuers";
+const SUBJECT_CLAIM_DEFAULT: &str = "sub";
+const MAX_AGE_DEFAULT: Duration = Duration { seconds: (JWT_AGE_MS_DEFAULT / 1_000).cast_signed(), nanos: 0 };
 
 /// What to do with issuers.
 #[derive(Subcommand)]
@@ -103,6 +110,9 @@ pub struct IssuerSetArgs {
     /// The identity that may replace the keys. It can act as every subject of this issuer.
     #[arg(long, value_name = "URI")]
     refresher: Option<String>,
+    /// Reset the stored settings whose options are left out.
+    #[arg(long)]
+    replace: bool,
 }
 
 /// A number alone would mean days, as elsewhere, but people would mean seconds.
@@ -145,7 +155,7 @@ pub async fn fetch_all_if_supported(client: &Client, caller: &OwnRights) -> Resu
 }
 
 async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let IssuerSetArgs { name, iss, audiences, keys, subject_claim, max_age, refresher } = args;
+    let IssuerSetArgs { name, iss, audiences, keys, subject_claim, max_age, refresher, replace } = args;
     let refresher = refresher.map(|uri| parse_identity("--refresher", &uri)).transpose()?;
     let client = settings.new_client()?;
     let keys = match keys {
@@ -161,6 +171,12 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
         refresher: refresher.map(|identity| identity.to_string()).unwrap_or_default(),
         key_ids: Vec::new(),
     };
+    if !replace {
+        let listed = client.list_issuers().await;
+        let all =
+            listed.map_err(|error| Failure::from(error).reword_denial_for_operation(Operation::SetIssuer))?.issuers;
+        all.iter().find(|one| one.name == sent.name).map_or(Ok(()), |stored| refuse_lost_settings(stored, &sent))?;
+    }
     let request = v1::SetIssuerRequest { issuer: Some(sent.clone()), keys, request_id: Default::default() };
     let v1::SetIssuerResponse { skipped_keys, revision } = client.set_issuer(request).await?;
     if skipped_keys > 0 {
@@ -176,6 +192,25 @@ async fn set(args: IssuerSetArgs, settings: &CliSettings) -> Result<CommandRepor
         COLUMNS.iter().zip(issuer_row(&issuer)).map(|(name, cell)| format!("{name:<14} {cell}")).collect();
     let json = json!({ "issuer": issuer_json(&issuer), "skipped_keys": skipped_keys, "revision": revision });
     Ok(CommandReport::new(json, format!("{}\n\n{}", lines.join("\n"), describe_refresher(&issuer))))
+}
+
+/// Fails if `sent` leaves out a setting that is not at its default.
+fn refuse_lost_settings(stored: &v1::Issuer, sent: &v1::Issuer) -> Result<(), Failure> {
+    let texts = [
+        ("--iss", &stored.iss, &sent.iss, ""),
+        ("--subject-claim", &stored.subject_claim, &sent.subject_claim, SUBJECT_CLAIM_DEFAULT),
+        ("--refresher", &stored.refresher, &sent.refresher, ""),
+    ];
+    let texts = texts.into_iter().filter(|(_, old, new, default)| new.is_empty() && old != default);
+    let mut lost: Vec<String> =
+        texts.map(|(option, old, ..)| format!("{option} {}", quote_unless_plain(old))).collect();
+    let max_age = stored.max_age.filter(|old| sent.max_age.is_none() && *old != MAX_AGE_DEFAULT);
+    lost.extend(max_age.map(|old| format!("--max-age {}s", old.seconds)));
+    if lost.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!("the issuer {} exists, and would lose these settings: {}", stored.name, lost.join(" ")))
+        .with_next_step("give these options too; or add --replace to reset them"))
 }
 
 async fn refresh(name: &str, file: &Path, settings: &CliSettings) -> Result<CommandReport, Failure> {
@@ -218,9 +253,17 @@ pub fn explain_request(request: &v1::SetIssuerRequest) -> String {
         true => "Stored keys stay.",
         false => "Compare the keys with those that the issuer publishes: a requester could add a key of their own.",
     };
+    let mut issuer = request.issuer.clone().unwrap_or_default();
+    issuer.max_age.get_or_insert(MAX_AGE_DEFAULT);
+    if issuer.subject_claim.is_empty() {
+        issuer.subject_claim = SUBJECT_CLAIM_DEFAULT.into();
+    }
+    let cells = COLUMNS.into_iter().zip(issuer_row(&issuer)).filter(|(name, _)| !["issuer", "keys"].contains(name));
     format!(
-        "The holder of one of the issuer's private keys can act as each of its subjects, present and future. {keys} {}",
-        describe_refresher(&request.issuer.clone().unwrap_or_default())
+        "This replaces all settings of an issuer with this name, if there is one. It will have {}. The holder of one of the \
+         issuer's private keys can act as each of its subjects, present and future. {keys} {}",
+        cells.map(|(name, cell)| format!("{name}: {cell}")).collect::<Vec<_>>().join("; "),
+        describe_refresher(&issuer)
     )
 }
 
@@ -235,7 +278,7 @@ pub fn issuer_row(issuer: &v1::Issuer) -> Vec<String> {
         join(&issuer.audiences),
         quote_unless_plain(&issuer.subject_claim),
         issuer.max_age.map(period::to_text).unwrap_or_default(),
-        if issuer.refresher.is_empty() { "none".into() } else { issuer.refresher.clone() },
+        if issuer.refresher.is_empty() { "none".into() } else { quote_unless_plain(&issuer.refresher) },
         if issuer.key_ids.is_empty() { "none yet".into() } else { join(&issuer.key_ids) },
     ]
 }
@@ -251,6 +294,21 @@ fn issuer_json(issuer: &v1::Issuer) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_settings_that_are_left_out_and_not_at_their_default_are_lost() {
+        let (bare, hour) = (v1::Issuer::default(), Duration { seconds: 3_600, nanos: 0 });
+        let plain = v1::Issuer { subject_claim: "sub".into(), max_age: Some(MAX_AGE_DEFAULT), ..bare.clone() };
+        let strict = v1::Issuer { subject_claim: "repo".into(), max_age: Some(hour), ..bare.clone() };
+        assert!(refuse_lost_settings(&plain, &bare).is_ok() && refuse_lost_settings(&strict, &plain).is_ok());
+        let message = refuse_lost_settings(&strict, &bare).unwrap_err().message;
+        assert!(message.ends_with(": --subject-claim repo --max-age 3600s"), "{message}");
+        let shown = explain_request(&v1::SetIssuerRequest::default());
+        assert!(
+            shown.contains("iss: any;") && shown.contains("claim: sub; max age: 25 hours; refresher: none"),
+            "{shown}"
+        );
+    }
 
     #[test]
     fn max_age_needs_a_unit() {

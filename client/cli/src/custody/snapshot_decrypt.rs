@@ -1,7 +1,7 @@
 //! `claviger snapshot decrypt`: decrypts with a snapshot and the shares of enough custodians, without a cluster. Keys
 //! stay in memory.
 
-use crate::ciphertext::unwrap_aws_blob;
+use crate::ciphertext::{is_base64_ciphertext, unwrap_aws_blob};
 use crate::crypt::CIPHERTEXT_BYTES_MAX;
 use crate::custody::custodian_files::{decrypt_and_verify_share_file, read_private_key_file};
 use crate::failure::Failure;
@@ -161,6 +161,11 @@ fn decrypt_file(
     let mut file = File::open(path).map_err(read_error)?;
     let mut head = Vec::new();
     (&mut file).take(STREAM_HEADER_BYTES as u64).read_to_end(&mut head).map_err(read_error)?;
+    if is_base64_ciphertext(&head) {
+        return Err(
+            file_error(path, "is a ciphertext as Base64 text").with_next_step("make it binary first: `base64 -d`")
+        );
+    }
     if Suite::detect(&head) != Some(Suite::Stream) {
         file.take(CIPHERTEXT_BYTES_MAX as u64).read_to_end(&mut head).map_err(read_error)?;
         unwrap_aws_blob(&mut head);

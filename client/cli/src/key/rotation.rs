@@ -14,6 +14,8 @@ pub const ROTATE_EXAMPLES: &str = "\
 Adds a version, which encrypts and signs from now on. Older versions still decrypt and verify, and sign with `claviger sign \
 --version`. A signing key with a next version (`claviger key prepare`) moves on to that one, and gets another next version.
 
+The AWS API stays with version 1 of an asymmetric or HMAC key: for its clients, create a new key instead.
+
 Examples:
   claviger key rotate invoices";
 pub const PREPARE_EXAMPLES: &str = "\

@@ -60,7 +60,7 @@ fn credentials_evidence(facts: &ClusterFacts) -> EvidenceLine {
     EvidenceLine::new("credentials", "Access keys expire, and no credential is unused", controls)
         .with_status_and_finding(lasting + unused == 0, finding)
         .with_command("claviger credential list")
-        .with_details_table(&credential::COLUMNS, all.iter().map(credential::credential_row))
+        .with_details_table(&credential::COLUMNS, all.iter().map(|one| credential::credential_row(one, &facts.denied)))
 }
 
 fn issuers_evidence(facts: &ClusterFacts) -> EvidenceLine {

@@ -26,6 +26,8 @@ pub struct ClusterFacts {
     /// False below feature level 7.
     pub has_credential_calls: bool,
     pub credentials: Vec<v1::Credential>,
+    /// Empty if there are no credentials.
+    pub denied: Vec<v1::DeniedCertificate>,
     pub issuers: Vec<v1::Issuer>,
     pub security_keys: v1::ListSecurityKeysResponse,
     pub approvals: ApprovalRequestList,
@@ -50,6 +52,7 @@ impl ClusterFacts {
         let (roles, _) = role::list_grantees(client, &caller, None).await?;
         let issuers = credential::issuer::fetch_all_if_supported(client, &caller).await?;
         let credentials = if issuers.is_some() { credential::fetch_all(client).await?.0 } else { Vec::new() };
+        let denied = if credentials.is_empty() { Vec::new() } else { role::fetch_denied_certificates(client).await?.0 };
         let seal = client.seal_status().await?;
         let mut members = client.newest_cluster_status().await?.nodes;
         members.retain(|node| node.wanted() != v1::MemberRole::Retired);
@@ -84,6 +87,7 @@ impl ClusterFacts {
             roles,
             has_credential_calls: issuers.is_some(),
             credentials,
+            denied,
             issuers: issuers.unwrap_or_default(),
             security_keys,
             approvals,

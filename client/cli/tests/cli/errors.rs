@@ -51,5 +51,7 @@ fn file_name_given_as_key_hash_suggests_the_file_option() {
     for verb in ["deny", "allow"] {
         let stderr = stderr_text(&home.run_cli(&[], &["role", verb, "caller.crt"]));
         assert!(stderr.contains(&format!("`claviger role {verb} --file caller.crt`")), "{stderr}");
+        let stderr = stderr_text(&home.run_cli(&[], &["role", verb, "claviger_CLAVMFRGGZDFMZTWQ2LK_hidden"]));
+        assert!(stderr.contains("not a whole token") && !stderr.contains("hidden"), "{stderr}");
     }
 }

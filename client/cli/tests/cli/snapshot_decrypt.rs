@@ -70,8 +70,10 @@ fn a_released_snapshot_decrypts_without_any_node() {
 #[test]
 fn refuses_too_few_shares_wrong_files_and_keys_newer_than_the_snapshot() {
     let released = ReleasedFiles::unpack();
+    fs::write(released.folder.join("text.b64"), "Q0xBVgEBAAA=\n").unwrap();
     for (snapshot, people, ciphertext, expected) in [
-        ("after.snapshot", &["ada"][..], "second.clav", "only 1 of the 2 shares that are needed"),
+        ("after.snapshot", &["ada", "dan"][..], "text.b64", "base64 -d"),
+        ("after.snapshot", &["ada"], "second.clav", "only 1 of the 2 shares that are needed"),
         ("after.snapshot", &["ada", "ada"], "second.clav", "given twice"),
         ("before.snapshot", &["ada", "dan"], "third.clav", "its key is not in this snapshot"),
         ("after.snapshot", &["ada", "dan"], "first.clav", "check the --context pairs"),

@@ -118,7 +118,10 @@ fn check_command_line_with_token(cluster: &ProcessCluster, file: &Path, app: &st
     let node = cluster.node(1).unwrap();
     let (for_certificates, for_tokens) = (node.settings.listen.callers, node.token_addresses().unwrap().grpc);
     let service = cluster.cli_as(&cluster.service);
-    assert_refused(&tool, "approval list", "needs a certificate");
+    assert_refused(&tool, &format!("reencrypt --key {TEST_KEY} --in-place {}", path(&blob)), "AWS's ReEncrypt");
+    for line in ["approval list", "audit tail", "credential list", "report"] {
+        assert_refused(&tool, line, "needs a certificate");
+    }
     assert_refused(&tool, &format!("whoami --addr {for_certificates}"), "this port requires a certificate");
     assert_refused(&service, &format!("key list --addr {for_tokens}"), "correct the ports in --addr");
     assert_refused(&service, &format!("key list --token-file {}", path(file)), "both a certificate and a token");
@@ -139,6 +142,8 @@ fn accept_jwts_after_a_refresh(cluster: &ProcessCluster, app: &str) -> (String, 
         "{shown}"
     );
     assert_eq!(stored["skipped_keys"], 1);
+    let bare = format!("issuer set prod --audience {AUDIENCE}");
+    assert_refused(&cluster.cli_as(&cluster.administrator), &bare, "would lose these settings: --iss");
     let (_, subject) = approve_and_run(cluster, &format!("credential create {app} --issuer prod --subject {SUBJECT}"));
 
     fs::write(&file, new.key_set()).unwrap();
@@ -170,6 +175,18 @@ fn check_policy_keeps_credentials_until_custodians_agree(cluster: &ProcessCluste
     .unwrap();
     let policy = run_for_text(&root, "approval policy");
     assert!(policy.contains("SetIssuer") && !policy.contains("CreateCredential"), "{policy}");
+    run_with_approvals(cluster, &cluster.custodians[..THRESHOLD], &split("approval policy --none")).unwrap();
+    let policy = run_for_text(&root, &format!("{line} --without CreateCredential"));
+    assert!(policy.contains("SetIssuer") && !policy.contains("CreateCredential"), "after an empty one: {policy}");
+}
+
+fn check_denied_credential_is_named(cluster: &ProcessCluster, id: &str) {
+    let root = cluster.cli_as(&cluster.administrator);
+    let listed = run_for_text(&root, "credential list");
+    assert!(listed.lines().all(|line| line.contains(id) == line.contains("(denied)")), "{listed}");
+    assert_eq!(run_for_json(&root, "role denied")["certificates"][0]["credential"], id);
+    let number = parse_approval_id(&root.run(&["role", "allow", id]).unwrap()).unwrap();
+    assert!(run_for_text(&root, &format!("approval show {number}")).contains(&format!("the credential {id}")));
 }
 
 #[test]
@@ -195,6 +212,7 @@ fn credentials_are_approved_work_everywhere_at_once_and_end_at_once() {
 
         run_for_text(&root, &format!("role deny {first}"));
         assert!(matches!(fixed[0].encrypt(TEST_KEY, "text", &[]).await, Err(Error::Denied { .. })));
+        check_denied_credential_is_named(&cluster, &first);
         run_with_approvals(&cluster, &cluster.custodians[..THRESHOLD], &["role", "allow", &first]).unwrap();
 
         let (mut streams, login) = (Vec::new(), fixed[0].login(None).await.unwrap());
@@ -208,7 +226,7 @@ fn credentials_are_approved_work_everywhere_at_once_and_end_at_once() {
         let logged_in = clients_with_token(&cluster, &login_file);
         logged_in[1].encrypt(TEST_KEY, "text", &[]).await.unwrap();
         swap_token(&link, "second", &format!("\u{feff}{jwt}\r\n"));
-        run_for_text(&root, &format!("credential delete {first}"));
+        let deleted = run_for_json(&root, &format!("credential delete {first}"));
         for stream in &mut streams {
             assert!(!encrypts_on_stream(stream).await);
         }
@@ -223,11 +241,17 @@ fn credentials_are_approved_work_everywhere_at_once_and_end_at_once() {
         let is_named = |call: &str| changes.lines().any(|line| line.contains(call) && line.contains(&first));
         assert!(is_named("CreateCredential") && is_named("DeleteCredential"), "{changes}");
 
+        let calls = run_for_text(&auditor, &format!("audit search --credential {first} --output json"));
+        let key_hash = deleted["key_hash"].as_str().unwrap();
+        assert!(calls.contains("Encrypt") && calls.lines().all(|line| line.contains(key_hash)), "{calls}");
+
         create_access_key(&cluster, &app).await.unwrap();
         let report = run_for_json(&auditor, "report");
         let line = report["lines"].as_array().unwrap().iter().find(|line| line["id"] == "credentials").unwrap();
         assert!(line["finding"].as_str().unwrap().contains("1 access key and 1 subject"), "{line}");
         assert!(line["finding"].as_str().unwrap().contains("An administrator alone can"), "{line}");
+        let mistyped = root.must(&["credential", "create", &app, "--tenant", "shpo"]).unwrap().stderr;
+        assert!(mistyped.contains("the tenant shpo has no keys"), "{mistyped}");
         assert!(root.must(&["role", "delete", &app]).unwrap().stderr.contains(&subject));
 
         // An identity that gets a role later loses the use of its tokens.
