@@ -65,11 +65,11 @@ def test_a_pod_logs_in_before_and_after_the_apiserver_changes_its_key(node: Node
             assert_refused(issue("other", "claviger"), "no credential for its subject")
         with apiserver("new.key", "old.key"):
             new = issue("app", "claviger")
-            assert_refused(new, "signing key is unknown")
+            assert_refused(new, "no issuer has its")
             refresh()
             log_in_and_encrypt(new)
             log_in_and_encrypt(old)
         with apiserver("new.key"):
             refresh()
     log_in_and_encrypt(new)
-    assert_refused(old, "signing key is unknown")
+    assert_refused(old, "no issuer has its")

@@ -152,13 +152,10 @@ impl Issuers {
         self.0.iter().find(|issuer| issuer.name == *name)
     }
 
-    /// The key that a JWT names. An issuer with this `iss` comes before one that takes any.
+    /// The key that a JWT names. At most one issuer has it.
     pub fn find_key(&self, iss: &str, key_id: &str) -> Option<(&Issuer, &IssuerKey)> {
-        let with_iss = |wanted: &str| {
-            let mut issuers = self.0.iter().filter(|issuer| issuer.iss == wanted);
-            issuers.find_map(|issuer| Some((issuer, issuer.find_key(key_id)?)))
-        };
-        with_iss(iss).or_else(|| with_iss(""))
+        let mut issuers = self.0.iter().filter(|issuer| issuer.iss.is_empty() || issuer.iss == iss);
+        issuers.find_map(|issuer| Some((issuer, issuer.find_key(key_id)?)))
     }
 
     /// Adds an issuer, or replaces the one with its name.
@@ -170,7 +167,8 @@ impl Issuers {
         }
         // Two Kubernetes clusters often have the same `iss`, so only the pair must be unique.
         let shares_key_id = |other: &Issuer| new.keys.iter().any(|key| other.find_key(&key.id).is_some());
-        if self.0.iter().any(|other| other.iss == new.iss && shares_key_id(other)) {
+        let shares_iss = |other: &Issuer| other.iss == new.iss || other.iss.is_empty() || new.iss.is_empty();
+        if self.0.iter().any(|other| shares_iss(other) && shares_key_id(other)) {
             return Err(InvalidRequest::FailedPrecondition(
                 "another issuer has the same `iss` and a key with the same `kid`: add the subjects to that issuer",
             ));

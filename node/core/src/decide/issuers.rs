@@ -11,7 +11,7 @@ use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::name::Segment;
-use crate::policy::{Action, DeleteIssuer, Permit, SetIssuer, SetIssuerKeys};
+use crate::policy::{DeleteIssuer, Permit, SetIssuer, SetIssuerKeys};
 use crate::record::RecordView;
 use crate::sealed_records::SealedRecords;
 use crate::txn::Precondition;
@@ -21,6 +21,9 @@ pub fn read_issuers(sealed_records: &SealedRecords<'_>, view: &dyn RecordView) -
 }
 
 /// An `issuer` without keys keeps those that are stored: its refresher may replace them while the call waits for approvals.
+///
+/// # Errors
+/// `FailedPrecondition` if keys would stay that no one vouches for any more, or if subjects would get another meaning.
 pub fn set_issuer(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetIssuer>,
@@ -30,10 +33,34 @@ pub fn set_issuer(
 ) -> Result<Decision<()>, Error> {
     txn_ctx.require_feature_level(FeatureLevel::CREDENTIALS)?;
     let (issuers, mut issuer) = (read_issuers(&txn_ctx.sealed_records(), txn_ctx.view)?, issuer.clone());
-    if let Some(stored) = issuers.find(&issuer.name).filter(|_| issuer.keys.is_empty()) {
-        issuer.keys.clone_from(&stored.keys);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    if let Some(stored) = issuers.find(&issuer.name) {
+        if stored.subject_claim != issuer.subject_claim {
+            let reason = "the subject claim cannot change while the issuer has subjects: give the present one, or delete their credentials first";
+            require_no_subjects(txn_ctx, &mut draft, &issuer.name, reason)?;
+        }
+        if issuer.keys.is_empty() {
+            if stored.iss != issuer.iss || (stored.refresher.is_some() && stored.refresher != issuer.refresher) {
+                let reason = "give the issuer's keys too: the stored ones do not stay when `iss` changes, or the refresher that brought them goes";
+                return Err(InvalidRequest::FailedPrecondition(reason).into());
+            }
+            issuer.keys.clone_from(&stored.keys);
+        }
     }
-    store_issuer(txn_ctx, &permit, (issuers, issuer), metadata, drbg)
+    store_issuer(draft, (issuers, issuer), metadata, drbg)
+}
+
+fn require_no_subjects(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    issuer: &Segment,
+    reason: &'static str,
+) -> Result<(), Error> {
+    draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
+    let all = list_credentials(txn_ctx, None, CREDENTIALS_MAX)?.credentials;
+    let has_subjects =
+        all.iter().filter_map(|(credential, _)| credential.subject.as_ref()).any(|subject| subject.issuer == *issuer);
+    if has_subjects { Err(InvalidRequest::FailedPrecondition(reason).into()) } else { Ok(()) }
 }
 
 /// The issuer whose keys this caller may replace.
@@ -57,18 +84,16 @@ pub fn set_issuer_keys(
 ) -> Result<Decision<()>, Error> {
     let issuers = read_issuers(&txn_ctx.sealed_records(), txn_ctx.view)?;
     let issuer = Issuer { keys: keys.to_vec(), ..issuer_of_refresher(&issuers, &permit, name)?.clone() };
-    store_issuer(txn_ctx, &permit, (issuers, issuer), metadata, drbg)
+    store_issuer(TxnDraft::from_permit(txn_ctx, &permit), (issuers, issuer), metadata, drbg)
 }
 
-fn store_issuer<A: Action>(
-    txn_ctx: &TxnContext<'_>,
-    permit: &Permit<A>,
+fn store_issuer(
+    mut draft: TxnDraft<'_, '_>,
     (mut issuers, issuer): (Issuers, Issuer),
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     issuers.upsert(issuer)?;
-    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
     draft.put_sealed(Issuers::record_key(), &issuers.to_bytes(), drbg);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
@@ -84,14 +109,10 @@ pub fn delete_issuer(
 ) -> Result<Decision<()>, Error> {
     let mut issuers = read_issuers(&txn_ctx.sealed_records(), txn_ctx.view)?;
     issuers.0.remove(issuers.0.iter().position(|issuer| issuer.name == *name).ok_or(InvalidRequest::NotFound)?);
-    let all = list_credentials(txn_ctx, None, CREDENTIALS_MAX)?.credentials;
-    if all.iter().filter_map(|(credential, _)| credential.subject.as_ref()).any(|subject| subject.issuer == *name) {
-        let reason =
-            "this issuer still has subjects: delete their credentials first, as `claviger credential list` shows them";
-        return Err(InvalidRequest::FailedPrecondition(reason).into());
-    }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
+    let reason =
+        "this issuer still has subjects: delete their credentials first, as `claviger credential list` shows them";
+    require_no_subjects(txn_ctx, &mut draft, name, reason)?;
     draft.put_sealed(Issuers::record_key(), &issuers.to_bytes(), drbg);
     keep_former_name(txn_ctx, &mut draft, subject::for_issuer(name), drbg);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))

@@ -130,7 +130,7 @@ impl TokenRefused {
             Self::Malformed => "the token is not an access key, a login token or a JWT",
             Self::UnsupportedJwt => "a JWT needs `kid` and `exp`, and must not have `crit`",
             Self::Invalid => {
-                "the token is not valid: its credential or signing key is unknown, or its secret or signature is wrong"
+                "the token is not valid: its credential is unknown, no issuer has its `iss` and `kid`, or its secret or signature is wrong"
             }
             Self::Expired => "the token has expired",
             Self::CredentialExpired => "the credential has expired; an administrator must create a new one",

@@ -62,7 +62,7 @@ impl AuditLog {
     }
 
     /// Charges the records to the caller's allowance. If that is used up, returns true and removes from the
-    /// rate-limited records all that the caller can vary at will, so that they can be merged. That includes the tenant.
+    /// rate-limited records all that the caller can vary at will, so that they can be merged. That includes the tenant, and for strangers the operation.
     pub(crate) fn charge_and_strip_if_over_rate_limit(&self, records: &mut [AuditRecord], now: Duration) -> bool {
         let Some(first) = records.first() else { return false };
         let key_hash = first.key_hash.filter(|_| first.caller.is_some());
@@ -74,6 +74,7 @@ impl AuditLog {
         }
         for record in &mut limited {
             (record.resource, record.destination, record.revision) = (None, None, 0);
+            record.operation = record.operation.filter(|_| key_hash.is_some());
             let address = record.details.address.filter(|_| key_hash.is_some());
             (record.key_hash, record.details) = (key_hash, CallDetails { address, ..CallDetails::default() });
         }

@@ -68,6 +68,9 @@ struct AcceptedJwt {
     validity: JwtValidity,
 }
 
+/// The end and the last use of each credential that has both, after the versions of those two collections.
+type CredentialExpiries = ([Version; 2], Vec<(UnixMs, CredentialUse)>);
+
 #[derive(Default)]
 pub(crate) struct CredentialCache {
     credentials: RwLock<BTreeMap<CredentialId, Arc<OpenedCredential>>>,
@@ -75,6 +78,7 @@ pub(crate) struct CredentialCache {
     /// By their SHA-256.
     jwts: RwLock<BTreeMap<Digest, AcceptedJwt>>,
     unstored_uses: Mutex<CredentialUses>,
+    pub expiries: Mutex<CredentialExpiries>,
 }
 
 impl CredentialCache {

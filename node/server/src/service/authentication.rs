@@ -60,7 +60,6 @@ impl Service {
             self.check_seal_state_permits_operation(Operation::Login).and(Err(sealed))
         })?;
         if view.feature_level() < FeatureLevel::CREDENTIALS {
-            self.feature_level_wanted.notify_one();
             return Err(InvalidRequest::NeedsUpgrade.into());
         }
         self.authenticator(&opened, view).verify(presented)

@@ -14,11 +14,13 @@ use claviger_core::name::Segment;
 use claviger_core::policy::{
     Cluster, CreateCredential, DeleteCredential, DeleteIssuer, ListCredentials, ListIssuers, SetIssuer, SetIssuerKeys,
 };
-use claviger_core::record::Version;
+use claviger_core::record::{Collection, RecordView, Table, TenantTag, Version};
 use claviger_core::secret::SecretBytes;
 
 /// The expiry of a credential is reported only if it was used within this time.
 const RECENT_USE_MS: u64 = 30 * DAY_MS;
+/// How long a repeated request gets the secret again. A repetition needs neither custodians nor a security key.
+const SECRET_REPEATED_MS_MAX: u64 = 600_000;
 
 pub struct CreatedCredential {
     pub credential: Credential,
@@ -47,7 +49,7 @@ impl ReplayableResult for CredentialId {
 }
 
 impl Service {
-    /// A repeated request gets the secret again, as long as the credential exists.
+    /// A request that is repeated within ten minutes gets the secret again. Its request id is kept out of the audit log for that reason.
     pub async fn create_credential(
         &self,
         ctx: &RequestContext,
@@ -58,9 +60,14 @@ impl Service {
             ctx,
             Cluster,
             idempotency_key,
-            |txn_ctx, permit, metadata, drbg| decide::create_credential(txn_ctx, permit, &new, metadata, drbg),
+            |txn_ctx, permit, metadata, drbg| {
+                let decision = decide::create_credential(txn_ctx, permit, &new, metadata, drbg)?;
+                ctx.set_audit_details(vec![subject::for_credential(&decision.outcome)]);
+                Ok(decision)
+            },
         );
-        let (id, revision): (CredentialId, _) = change.await?;
+        // A call that waits for approvals has created nothing.
+        let (id, revision) = change.await.inspect_err(|_| ctx.set_audit_details(Vec::new()))?;
         ctx.set_audit_details(vec![subject::for_credential(&id)]);
         if self.ledger.applied_position().revision < revision {
             ctx.await_freshness(ReadOptions::default()).await?;
@@ -69,6 +76,11 @@ impl Service {
         let (record, _) =
             decide::read_credential(&opened.sealed_record_reader(), &view, &id)?.ok_or(InvalidRequest::NotFound)?;
         let secret = record.credential.subject.is_none().then(|| record.secret.to_secret_bytes());
+        let age_ms = opened.txn_ctx(&view, self.env.clock.now()).display_time().ms_since(record.credential.created);
+        if secret.is_some() && age_ms > SECRET_REPEATED_MS_MAX {
+            let reason = "this request has created an access key over ten minutes ago, so its secret is not sent again: delete it, and create another";
+            return Err(InvalidRequest::FailedPrecondition(reason).into());
+        }
         Ok(CreatedCredential { credential: record.credential, secret, revision })
     }
 
@@ -179,12 +191,19 @@ impl Service {
         let (opened, view, now) = (self.seal.unsealed_keys()?, self.ledger.view(), self.env.clock.now());
         let issuers = self.authenticator(&opened, &view).open_issuers()?;
         let refreshed = issuers.0.iter().filter(|issuer| issuer.refresher.is_some());
-        let all = decide::list_credentials(&opened.txn_ctx(&view, now), None, CREDENTIALS_MAX)?.credentials;
-        let in_use =
-            all.iter().filter(|(_, used)| used.is_some_and(|day| now.ms_since(day.start_of_day()) <= RECENT_USE_MS));
+        let versions = [Table::Credential, Table::CredentialUse]
+            .map(|table| view.collection_version(&Collection { table, tenant: TenantTag::default() }));
+        // Reading all credentials at each scrape would hold up other calls.
+        let mut cached = opened.credentials.expiries.lock();
+        if cached.0 != versions {
+            let all = decide::list_credentials(&opened.txn_ctx(&view, now), None, CREDENTIALS_MAX)?.credentials;
+            *cached =
+                (versions, all.into_iter().filter_map(|(credential, used)| credential.expires.zip(used)).collect());
+        }
+        let in_use = cached.1.iter().filter(|(_, day)| now.ms_since(day.start_of_day()) <= RECENT_USE_MS);
         Ok(CredentialMetricsSample {
             refreshed_issuers: refreshed.map(|issuer| issuer.name.clone()).collect(),
-            next_expiry: in_use.filter_map(|(credential, _)| credential.expires).filter(|end| *end > now).min(),
+            next_expiry: in_use.map(|(end, _)| *end).filter(|end| *end > now).min(),
         })
     }
 }

@@ -335,7 +335,9 @@ impl RequestContext {
 
     /// Sets the id that is recorded if the caller sent no header `x-request-id`.
     pub(crate) fn set_audited_change_id(&self, idempotency_key: &OptionalIdempotencyKey) {
-        self.state.lock().change_id = idempotency_key.as_ref().map(|key| key.id);
+        // With the id of this call, a thief of the caller's certificate could repeat it and get the secret.
+        let is_public = self.operation != Operation::CreateCredential;
+        self.state.lock().change_id = idempotency_key.as_ref().map(|key| key.id).filter(|_| is_public);
     }
 
     /// Sets the items of a batch. Each is counted in an audit record, whatever the outcome of the call.

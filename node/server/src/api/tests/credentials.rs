@@ -158,12 +158,16 @@ fn token_does_nothing_that_needs_a_certificate() {
 }
 
 #[test]
-fn repeated_request_gets_the_same_secret() {
+fn repeated_request_gets_the_secret_for_ten_minutes_and_its_id_is_not_logged() {
     run_with_paused_clock(async {
         let node = TestNode::start_open_with_keys().await;
         let req = v1::CreateCredentialRequest { request_id: vec![7; 16].into(), ..Default::default() };
         let first = node.create_credential(req.clone()).await.unwrap();
-        assert_eq!((first.1.len(), &first), (40, &node.create_credential(req).await.unwrap()));
+        assert_eq!((first.1.len(), &first), (40, &node.create_credential(req.clone()).await.unwrap()));
+        let records = node.node.audit_records_from(1);
+        assert!(records.iter().all(|record| record.details.request_id.is_none()), "{records:?}");
+        runtime::sleep(Duration::from_secs(601)).await;
+        assert!(node.create_credential(req).await.unwrap_err().message().contains("not sent again"));
     });
 }
 

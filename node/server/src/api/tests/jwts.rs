@@ -240,3 +240,27 @@ fn subject_that_is_created_again_does_not_revive_its_login_tokens() {
         assert_eq!(node.authenticate(&jwt).await.err(), Some(TokenRefused::Invalid.into()));
     });
 }
+
+#[test]
+fn issuer_keeps_neither_the_keys_of_a_former_refresher_nor_subjects_of_another_claim() {
+    run_with_paused_clock(async {
+        let (node, key) = (TestNode::start_open_with_keys().await, TestKey::new("k"));
+        node.set_issuer("prod", &[key.jwk()]).await.unwrap();
+        node.create_subject().await.unwrap();
+        let listed = node.credentials_client().list_issuers(node.admin.request(Default::default())).await.unwrap();
+        let stored = v1::Issuer { key_ids: Vec::new(), ..listed.into_inner().issuers.remove(0) };
+        let set_without_keys = async |issuer| {
+            let req = v1::SetIssuerRequest { issuer: Some(issuer), ..Default::default() };
+            node.credentials_client().set_issuer(node.admin.request(req)).await
+        };
+        for (issuer, reason) in [
+            (v1::Issuer { refresher: String::new(), ..stored.clone() }, "keys too"),
+            (v1::Issuer { iss: String::new(), ..stored.clone() }, "keys too"),
+            (v1::Issuer { subject_claim: "env".into(), ..stored.clone() }, "subject claim cannot change"),
+        ] {
+            assert!(set_without_keys(issuer).await.unwrap_err().message().contains(reason), "{reason}");
+        }
+        set_without_keys(v1::Issuer { max_age: seconds(60), ..stored }).await.unwrap();
+        node.authenticate(&key.sign(json!({}), &node.good_claims())).await.unwrap();
+    });
+}

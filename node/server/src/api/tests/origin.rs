@@ -313,7 +313,7 @@ fn strangers_share_one_allowance_and_do_not_delay_other_callers() {
         let mut records = node.records_of(futures_util::future::join(strangers, caller)).await;
         records.retain(|record| record.caller.is_none());
         assert!(records.iter().all(|record| record.key_hash.is_none() && record.details == CallDetails::default()));
-        assert!(records.len() == 2 && records[0].count >= 4_000 && records[1].count == 50, "{records:?}");
+        assert!(records.len() == 1 && records[0].count >= 4_050 && records[0].operation.is_none(), "{records:?}");
     });
 }
 
