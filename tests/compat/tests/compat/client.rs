@@ -6,9 +6,10 @@
 use bytes::Bytes;
 use claviger_client::{
     AuditFeed, AuditTail, BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CIPHERTEXT_EXTRA_BYTES, Client, Config, ConfigError,
-    ConnectFailed, Each, Endpoint, Endpoints, Error, Files, NodeIdentity, PLAINTEXT_BYTES_MAX, Pipeline,
-    PipelineAnswer, PipelineAnswers, PipelineAsks, PipelineDone, Refusal, STREAM_HEADER_BYTES, SnapshotPieces,
-    StreamDone, StreamError, Tried, Unconfirmed, Why, jws_signature, v1,
+    ConnectFailed, Each, Endpoint, Endpoints, Error, Files, LoginToken, NewCredential, NodeIdentity,
+    PLAINTEXT_BYTES_MAX, Pipeline, PipelineAnswer, PipelineAnswers, PipelineAsks, PipelineDone, Refusal,
+    STREAM_HEADER_BYTES, SecretText, SnapshotPieces, StreamDone, StreamError, TokenConfig, Tried, Unconfirmed, Why,
+    jws_signature, v1,
 };
 use std::io;
 use std::path::PathBuf;
@@ -284,6 +285,25 @@ async fn use_calls_of_feature_level_7(client: &Client) -> Result<(), Error> {
     let _: v1::ListRestorableObjectsResponse =
         client.list_restorable_objects(v1::ListRestorableObjectsRequest::default()).await?;
     let _: v1::SetObjectQuotaResponse = client.set_object_quota(v1::SetObjectQuotaRequest::default()).await?;
+    Ok(())
+}
+
+async fn use_credentials(endpoints: Endpoints) -> Result<(), Error> {
+    let mut config: TokenConfig = TokenConfig::new(endpoints, "ca.pem", "app.key");
+    (config.deadline, config.connect, config.domain) = (Duration::from_secs(1), Duration::from_secs(1), None);
+    let _: (&Endpoints, &PathBuf, &PathBuf) = (&config.endpoints, &config.ca, &config.token_file);
+    let client: Client = Client::with_token(&config)?;
+    let new: NewCredential = client.create_credential(v1::CreateCredentialRequest::default()).await?;
+    let _: (Option<SecretText>, Option<SecretText>, v1::Credential, u64) =
+        (new.token(), new.secret, new.credential, new.revision);
+    let login: LoginToken = client.login(Duration::from_secs(60).try_into().ok()).await?;
+    let _: (&str, i64) = (login.token.expose(), login.expire_time.seconds);
+    let _: v1::DeleteCredentialResponse = client.delete_credential("id").await?;
+    let _: v1::ListCredentialsResponse = client.list_credentials(v1::ListCredentialsRequest::default()).await?;
+    let _: v1::SetIssuerResponse = client.set_issuer(v1::SetIssuerRequest::default()).await?;
+    let _: v1::DeleteIssuerResponse = client.delete_issuer("prod").await?;
+    let _: v1::ListIssuersResponse = client.list_issuers().await?;
+    let _: v1::SetIssuerKeysResponse = client.set_issuer_keys("prod", "{}").await?;
     Ok(())
 }
 

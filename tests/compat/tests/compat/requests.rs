@@ -35,6 +35,7 @@ with_all_fields! {
     ConsentToRecoveryRequest { mandate, consent }
     ConsentToResharingRequest { resharing, proof, consent, unproven, request_id }
     ContextPair { name, value }
+    CreateCredentialRequest { identity, tenant, subject, lifetime, never_expires, request_id }
     CreateJoinTicketRequest { node, good_for_seconds, request_id }
     CreateKeyRequest {
         name, algorithm, labels, request_id, rotation_period, destroy_scheduled_duration, deletion_protected, exportable
@@ -46,6 +47,8 @@ with_all_fields! {
     DecryptRequest { name, ciphertext, context, read, version }
     DecryptStreamRequest { part }
     DecryptStreamStart { name, context, header, min_revision }
+    DeleteCredentialRequest { id, request_id }
+    DeleteIssuerRequest { name, request_id }
     DeleteRoleRequest { identity, request_id, expected_revision }
     DenyCertificateRequest { key_hash, request_id }
     DestroyKeyVersionRequest { name, version, request_id, all_versions }
@@ -81,13 +84,16 @@ with_all_fields! {
     Grant { resource, rights }
     ImportKeyRequest { name, algorithm, labels, wrapping_key, wrapped_key, version_id, request_id }
     InitializeRequest { threshold, custodians, administrators, shares_may_be_unproven, few_spares, approvals }
+    Issuer { name, iss, audiences, subject_claim, max_age, refresher, key_ids }
     KeyGrant {
         key, encrypt, decrypt, sign, verify, manage, create_objects, use_objects, export_objects, destroy_objects
     }
     Labels { labels }
     ListApprovalsRequest { page_token }
+    ListCredentialsRequest { page_size, page_token }
     ListDeniedCertificatesRequest {}
     ListGrantsRequest { tenant, grantee, page_size, page_token }
+    ListIssuersRequest {}
     ListKeysRequest { parent, page_size, page_token, read }
     ListObjectsRequest { parent, page_size, page_token, named }
     ListRestorableObjectsRequest { parent, page_token }
@@ -97,6 +103,7 @@ with_all_fields! {
     ListSlotsRequest {}
     ListTenantsRequest { page_token }
     ListTranscriptsRequest {}
+    LoginRequest { lifetime }
     MacRawRequest { name, algorithm, data, expected }
     Object { name, kind, state, algorithm, length_bits, usage_mask, names, attributes, create_time, update_time }
     ObjectAttribute { name, value }
@@ -127,6 +134,8 @@ with_all_fields! {
     SealAllRequest {}
     SealNodeRequest {}
     SetApprovalPolicyRequest { policy, request_id }
+    SetIssuerKeysRequest { name, keys, request_id }
+    SetIssuerRequest { issuer, keys, request_id }
     SetMemberRoleRequest { node, role, in_place_of, request_id, nodes, in_place_of_nodes }
     SetObjectQuotaRequest { parent, objects_max, request_id }
     SetRoleRequest { role, request_id, expected_revision }
@@ -134,6 +143,7 @@ with_all_fields! {
     ShareSignature { index, signature, own_signature }
     SignRequest { name, data, digest, read }
     SignVersionRequest { name, data, digest, version, format, read }
+    Subject { issuer, value, claims }
     TailAuditRequest { last, follow, search }
     TransferLeaderRequest {}
     UpdateKeyRequest {

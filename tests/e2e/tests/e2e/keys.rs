@@ -255,6 +255,26 @@ fn grants_and_audit_records_of_teams_still_open() {
 }
 
 #[test]
+fn credentials_and_issuers_still_open() {
+    let (folder, port) =
+        (Folder::new("format-3-credentials").unwrap(), claviger_harness::ports::free().unwrap().to_string());
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-3/credentials.tar.gz""#);
+    let mut node = spawn_dev_node_with_options(&folder, &folder.join("node"), &["--token-grpc", &port]).unwrap();
+    wait_until_open_and_parse_banner(&folder, &mut node).unwrap();
+    let script = r#"
+        admin credential list --output json | jq --exit-status --slurpfile kept credentials.json '.credentials == $kept[0].credentials'
+        admin issuer list --output json | jq --exit-status --slurpfile kept issuers.json '.issuers == $kept[0].issuers'
+        admin audit search --operation DeleteCredential > deleted.txt
+        grep 'credential CLAV.*ns/gone/sa/job' deleted.txt
+        . node/env
+        for file in access.key job.jwt; do
+            CLAVIGER_ADDR=$port CLAVIGER_CERT= CLAVIGER_KEY_FILE= CLAVIGER_TOKEN_FILE=$file "$PROGRAM" decrypt -k tenants/shop/keys/orders order.clav | cmp - order.txt
+        done
+    "#;
+    run_bash_script_expecting_success(&folder, &format!("port={port}{script}"));
+}
+
+#[test]
 fn slow_rsa_decryption_delays_neither_raft_nor_other_calls() {
     block_on_test_with_timeout(async {
         let cluster =
