@@ -173,6 +173,7 @@ pub async fn connect_tls(
     };
     config.alpn_protocols = vec![protocol.to_vec()];
     let stream = TcpStream::connect(node).await?;
+    stream.set_nodelay(true)?;
     Ok(TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress((*node.ip()).into()), stream).await?)
 }
 
