@@ -1,0 +1,20 @@
+"""The client of Claviger, a replicated key store. Begin with `Client`, or with `AsyncClient` under asyncio."""
+
+from ._blocking import Client
+from ._client import AsyncClient, DataKey, Item
+from ._config import Config
+from ._errors import BrokenError, ConfigError, DeniedError, Error, RefusedError, UnavailableError
+
+__all__ = [
+    "AsyncClient",
+    "BrokenError",
+    "Client",
+    "Config",
+    "ConfigError",
+    "DataKey",
+    "DeniedError",
+    "Error",
+    "Item",
+    "RefusedError",
+    "UnavailableError",
+]

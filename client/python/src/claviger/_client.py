@@ -1,0 +1,332 @@
+"""The calls of the client. They are written once, as coroutines; `_blocking.py` runs them without an event loop."""
+
+import base64
+import copy
+import json
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any, TypeVar
+
+from google.protobuf.message import Message
+
+from ._cluster import Cluster
+from ._config import Config, StrPath
+from ._errors import BrokenError, Error, RefusedError, from_item_error
+from ._streams import ChunkCipher, Destination, Source, read_header, replace_on_success
+from ._transport import AsyncioTransport, Transport
+from .v1 import crypto_pb2 as crypto
+from .v1 import keys_pb2 as keys
+
+Context = Mapping[str, str] | None
+Response = TypeVar("Response", bound=Message)
+Self = TypeVar("Self", bound="AsyncClient")
+
+
+@dataclass(frozen=True)
+class DataKey:
+    """A key to encrypt with outside of the cluster. Keep `ciphertext` beside the data: `decrypt` opens it."""
+
+    plaintext: bytes = field(repr=False)
+    ciphertext: bytes
+    version: int
+
+
+@dataclass(frozen=True)
+class Item:
+    """One plaintext or ciphertext of a batch. Only `re_encrypt_batch` takes `destination` and `new_context`."""
+
+    name: str
+    data: bytes = field(repr=False)
+    context: Context = None
+    destination: str | None = None
+    new_context: Context = None
+
+
+class AsyncClient:
+    """A client for asyncio. Use it in one event loop, and close it with `async with` or `close`.
+
+    A key's `name` is `tenants/TENANT/keys/KEY`, or only `KEY` for the configured tenant. A `context` is authenticated
+    but not stored: decryption needs the same pairs. `version` 0 means the primary version.
+    """
+
+    _transport: Transport = AsyncioTransport()
+
+    def __init__(self, config: Config | None = None) -> None:
+        """Reads the files, but does not connect yet. Without `config` it uses the `CLAVIGER_*` variables."""
+        config = config or Config.from_env()
+        self._parent = "tenants/" + config.tenant.removeprefix("tenants/")
+        self._cluster = Cluster(config, self._transport)
+
+    async def __aenter__(self: Self) -> Self:
+        return self
+
+    async def __aexit__(self, *_exception: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes the connections. Requests that a node already has may still end."""
+        await self._cluster.close()
+
+    @property
+    def revision(self) -> int:
+        """The newest revision in any answer to this client."""
+        return self._cluster.revision
+
+    def at_least(self, revision: int) -> None:
+        """From now on every answer reflects at least `revision`, which another program has seen."""
+        if not 0 <= revision < 1 << 64:
+            raise RefusedError("a revision is an unsigned number of 64 bits", "bad_request")
+        self._cluster.observe(revision)
+
+    async def call(self, request: Message, response_type: type[Response]) -> Response:
+        """Makes any unary call of `claviger.v1`. It is repeated only if it is a read or has a field `request_id`."""
+        return await self._call(copy.deepcopy(request), response_type, is_slow=True)
+
+    async def encrypt(self, name: str, plaintext: bytes, context: Context = None) -> crypto.EncryptResponse:
+        """Encrypts up to 64 KiB under the key's primary version."""
+        request = crypto.EncryptRequest(name=self._full_name(name), plaintext=_bytes(plaintext))
+        return await self._call(_with_context(request, context), crypto.EncryptResponse)
+
+    async def decrypt(self, name: str, ciphertext: bytes, context: Context = None, *, version: int = 0) -> bytes:
+        """Returns the plaintext. Only RSA keys need `version`, because their ciphertexts do not name it."""
+        request = crypto.DecryptRequest(name=self._full_name(name), ciphertext=ciphertext, version=version)
+        return (await self._call(_with_context(request, context), crypto.DecryptResponse)).plaintext
+
+    async def re_encrypt(
+        self,
+        name: str,
+        ciphertext: bytes,
+        context: Context = None,
+        *,
+        destination: str | None = None,
+        new_context: Context = None,
+    ) -> crypto.ReEncryptResponse:
+        """Encrypts again, under the primary version of this key or `destination`. The plaintext stays in the node."""
+        request = self._re_encrypt_request(Item(name, ciphertext, context, destination, new_context))
+        return await self._call(request, crypto.ReEncryptResponse)
+
+    async def encrypt_batch(self, items: Iterable[Item]) -> list[crypto.EncryptResponse | Error]:
+        """Encrypts 1 to 100 items, of 3 MiB at most. An item that fails has its error in its place in the list."""
+        requests = [
+            _with_context(
+                crypto.EncryptRequest(name=self._full_name(item.name), plaintext=_bytes(item.data)), item.context
+            )
+            for item in map(_without_destination, items)
+        ]
+        return await self._call_batch(crypto.BatchEncryptRequest(requests=requests), crypto.BatchEncryptResponse)
+
+    async def decrypt_batch(self, items: Iterable[Item]) -> list[bytes | Error]:
+        """Decrypts as `encrypt_batch` encrypts."""
+        requests = [
+            _with_context(crypto.DecryptRequest(name=self._full_name(item.name), ciphertext=item.data), item.context)
+            for item in map(_without_destination, items)
+        ]
+        results = await self._call_batch(crypto.BatchDecryptRequest(requests=requests), crypto.BatchDecryptResponse)
+        return [result if isinstance(result, Error) else result.plaintext for result in results]
+
+    async def re_encrypt_batch(self, items: Iterable[Item]) -> list[crypto.ReEncryptResponse | Error]:
+        """Re-encrypts as `encrypt_batch` encrypts."""
+        request = crypto.BatchReEncryptRequest(requests=[self._re_encrypt_request(item) for item in items])
+        return await self._call_batch(request, crypto.BatchReEncryptResponse)
+
+    async def generate_data_key(self, name: str, context: Context = None, *, length: int = 32) -> DataKey:
+        """Makes a data key of 16 to 1,024 bytes."""
+        request = crypto.GenerateDataKeyRequest(name=self._full_name(name), length_bytes=length)
+        response = await self._call(_with_context(request, context), crypto.GenerateDataKeyResponse)
+        return DataKey(response.plaintext, response.ciphertext, response.version)
+
+    async def random_bytes(self, length: int) -> bytes:
+        """1 to 1,024 random bytes of a node."""
+        request = crypto.GenerateRandomBytesRequest(length_bytes=length)
+        return (await self._call(request, crypto.GenerateRandomBytesResponse)).data
+
+    async def sign(
+        self, name: str, data: bytes, *, version: int = 0, prehashed: bool = False, jws: bool = False
+    ) -> crypto.SignResponse:
+        """Signs up to 64 KiB, or computes their HMAC. Keep the answer's version beside the signature.
+
+        With `prehashed`, `data` is the digest, for ECDSA and RSA. With `jws`, an ECDSA signature is r and s, not DER.
+        """
+        fields: dict[str, Any] = {"name": self._full_name(name), "digest" if prehashed else "data": data}
+        if not (version or jws):  # clusters below feature level 7 have only this call
+            return await self._call(crypto.SignRequest(**fields), crypto.SignResponse)
+        form = crypto.SIGNATURE_FORMAT_JWS if jws else crypto.SIGNATURE_FORMAT_DER
+        return await self._call(crypto.SignVersionRequest(version=version, format=form, **fields), crypto.SignResponse)
+
+    async def sign_jwt(self, name: str, claims: Mapping[str, object]) -> str:
+        """A JWT with exactly these claims, signed by an asymmetric key. Its `kid` is one of `public_key_set`."""
+        request = keys.GetPublicKeySetRequest(name=self._full_name(name))
+        key_set = await self._call(request, keys.GetPublicKeySetResponse)
+        kid = f"{request.name}/versions/{key_set.primary_version}"
+        algorithm = next((key.get("alg") for key in json.loads(key_set.jwks)["keys"] if key["kid"] == kid), None)
+        if algorithm is None:
+            raise RefusedError(f"{kid} is not an enabled version of a key that signs JWTs", "bad_request")
+        parts = [{"alg": algorithm, "kid": kid, "typ": "JWT"}, dict(claims)]
+        data = ".".join(_base64url(json.dumps(part, separators=(",", ":"), allow_nan=False).encode()) for part in parts)
+        signed = await self.sign(name, data.encode(), version=key_set.primary_version, jws=True)
+        return f"{data}.{_base64url(signed.signature)}"
+
+    async def verify(
+        self, name: str, data: bytes, signature: bytes, *, version: int = 0, prehashed: bool = False
+    ) -> None:
+        """Raises `RefusedError` with the reason `bad_signature` unless `version` has made the signature or HMAC."""
+        fields: dict[str, Any] = {"name": self._full_name(name), "digest" if prehashed else "data": data}
+        await self._call(crypto.VerifyRequest(signature=signature, version=version, **fields), crypto.VerifyResponse)
+
+    async def public_key(self, name: str, *, version: int = 0) -> keys.GetPublicKeyResponse:
+        """The public key of a version, in the field `pem`."""
+        request = keys.GetPublicKeyRequest(name=self._full_name(name), version=version)
+        return await self._call(request, keys.GetPublicKeyResponse)
+
+    async def public_key_set(self, name: str) -> str:
+        """The public keys of the newest 16 versions that verify, as a JWK Set in JSON."""
+        request = keys.GetPublicKeySetRequest(name=self._full_name(name))
+        return (await self._call(request, keys.GetPublicKeySetResponse)).jwks
+
+    async def create_key(
+        self,
+        name: str,
+        algorithm: str = "AES_256_GCM",
+        *,
+        labels: Mapping[str, str] | None = None,
+        rotation_period: timedelta | None = None,
+        deletion_protected: bool = False,
+        request_id: bytes = b"",
+    ) -> keys.Key:
+        """Creates a key, such as `EC_SIGN_P256_SHA256`. With your own `request_id` of 16 bytes you can repeat this."""
+        algorithms = [known.removeprefix("ALGORITHM_") for known in keys.Algorithm.keys()]
+        if (algorithm := algorithm.removeprefix("ALGORITHM_")) not in algorithms:
+            raise RefusedError(f"{algorithm!r} is none of the algorithms {', '.join(algorithms[1:])}", "bad_request")
+        request = keys.CreateKeyRequest(
+            name=self._full_name(name),
+            algorithm=f"ALGORITHM_{algorithm}",
+            labels=labels,
+            deletion_protected=deletion_protected,
+            request_id=request_id,
+        )
+        if rotation_period is not None:
+            request.rotation_period.FromTimedelta(rotation_period)
+        return (await self._call(request, keys.CreateKeyResponse, is_slow="RSA" in algorithm)).key
+
+    async def get_key(self, name: str) -> keys.Key:
+        """One key, without its material."""
+        return (await self._call(keys.GetKeyRequest(name=self._full_name(name)), keys.GetKeyResponse)).key
+
+    async def list_keys(self, tenant: str | None = None) -> list[keys.Key]:
+        """All keys of a tenant that the caller may see. Each page is a call with a deadline of its own."""
+        parent = "tenants/" + tenant.removeprefix("tenants/") if tenant else self._parent
+        request = keys.ListKeysRequest(parent=parent, page_size=256)
+        found: list[keys.Key] = []
+        while True:
+            page = await self._call(request, keys.ListKeysResponse)
+            found.extend(page.keys)
+            if not page.next_page_token:
+                return found
+            request.page_token = page.next_page_token
+
+    async def rotate_key(self, name: str, *, request_id: bytes = b"") -> keys.Key:
+        """Adds a version, which encrypts or signs from now on. Older versions still decrypt and verify."""
+        request = keys.RotateKeyRequest(name=self._full_name(name), request_id=request_id)
+        return (await self._call(request, keys.RotateKeyResponse)).key
+
+    async def encrypt_stream(self, name: str, source: Source, destination: Destination, context: Context = None) -> int:
+        """Encrypts a blocking binary file of any size in this process, and returns the key's version."""
+        key: crypto.GenerateFileKeyResponse | crypto.GenerateMessageKeyResponse
+        try:
+            request = crypto.GenerateFileKeyRequest(name=self._full_name(name))
+            key = await self._call(_with_context(request, context), crypto.GenerateFileKeyResponse)
+        except RefusedError as error:
+            if error.reason != "unimplemented":
+                raise
+            older = crypto.GenerateMessageKeyRequest(name=self._full_name(name))  # for nodes of 0.2.0
+            key = await self._call(_with_context(older, context), crypto.GenerateMessageKeyResponse)
+        cipher = ChunkCipher(key.header, key.message_key, key.associated_data, encrypts=True)
+        await self._copy(cipher, source, destination)
+        return key.version
+
+    async def decrypt_stream(self, name: str, source: Source, destination: Destination, context: Context = None) -> int:
+        """Decrypts the output of `encrypt_stream`, and returns the key's version.
+
+        Everything that it writes is authentic, but only its return shows that nothing is missing at the end. Do not
+        use the output before that.
+        """
+        header = await self._transport.run(lambda: read_header(source))
+        request = crypto.OpenMessageKeyRequest(name=self._full_name(name), header=header)
+        key = await self._call(_with_context(request, context), crypto.OpenMessageKeyResponse)
+        await self._copy(ChunkCipher(header, key.message_key, key.associated_data, encrypts=False), source, destination)
+        return key.version
+
+    async def encrypt_file(self, name: str, source: StrPath, destination: StrPath, context: Context = None) -> int:
+        """As `encrypt_stream`, for paths. `destination` is created or replaced only if all went well."""
+        with open(source, "rb") as reader, replace_on_success(destination) as writer:
+            version = await self.encrypt_stream(name, reader, writer, context)
+            await self._transport.run(lambda: os.fsync(writer))
+        return version
+
+    async def decrypt_file(self, name: str, source: StrPath, destination: StrPath, context: Context = None) -> int:
+        """As `decrypt_stream`, for paths. `destination` is created or replaced only if the whole file is authentic."""
+        with open(source, "rb") as reader, replace_on_success(destination) as writer:
+            version = await self.decrypt_stream(name, reader, writer, context)
+            await self._transport.run(lambda: os.fsync(writer))
+        return version
+
+    async def _copy(self, cipher: ChunkCipher, source: Source, destination: Destination) -> None:
+        # In steps, so that a cancelled task stops soon.
+        while await self._transport.run(lambda: cipher.copy_some(source, destination)):
+            pass
+
+    async def _call(self, request: Message, response_type: type[Response], is_slow: bool = False) -> Response:
+        response: Response = await self._cluster.call(request, response_type, is_slow)
+        return response
+
+    async def _call_batch(self, request: Any, response_type: Any) -> list[Any]:
+        results = (await self._cluster.call(request, response_type)).results
+        if len(results) != len(request.requests) or not all(result.WhichOneof("outcome") for result in results):
+            raise BrokenError("this release of the client cannot read the node's answer", "broken")
+        return [from_item_error(result.error) if result.HasField("error") else result.response for result in results]
+
+    def _full_name(self, name: str) -> str:
+        return name if "/" in name else f"{self._parent}/keys/{name}"
+
+    def _re_encrypt_request(self, item: Item) -> crypto.ReEncryptRequest:
+        request = crypto.ReEncryptRequest(name=self._full_name(item.name), ciphertext=item.data)
+        if item.destination is not None:
+            request.destination = self._full_name(item.destination)
+        if item.new_context is not None:
+            request.new_context.SetInParent()  # an empty context differs from an absent one
+            for name, value in item.new_context.items():
+                request.new_context.pairs.add(name=name, value=_text(name, value))
+        return _with_context(request, item.context)
+
+
+def _with_context(request: Response, context: Context) -> Response:
+    if context:
+        for name, value in context.items():
+            request.context.add(name=name, value=_text(name, value))  # type: ignore[attr-defined]
+    return request
+
+
+def _text(name: str, value: object) -> str:
+    """protobuf would take None for an empty string, and so bind a ciphertext to no row at all."""
+    if not isinstance(value, str):
+        raise TypeError(f"the context's value for {name!r} must be a str, not {type(value).__name__}")
+    return value
+
+
+def _bytes(plaintext: object) -> bytes:
+    """protobuf would take None for no bytes, and so turn a NULL into an empty string."""
+    if not isinstance(plaintext, bytes | bytearray | memoryview):
+        raise TypeError(f"a plaintext must be bytes, not {type(plaintext).__name__}; encode text first")
+    return bytes(plaintext)
+
+
+def _without_destination(item: Item) -> Item:
+    if item.destination is not None or item.new_context is not None:
+        raise RefusedError("only re_encrypt_batch takes destination and new_context", "bad_request")
+    return item
+
+
+def _base64url(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()

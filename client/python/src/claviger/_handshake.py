@@ -1,0 +1,101 @@
+"""Checks a node in a TLS handshake of our own, before grpcio connects to it.
+
+grpcio cannot check the URI in a certificate, and does not say why a node refuses ours. The `ssl` module can do both.
+"""
+
+import re
+import socket
+import ssl
+from dataclasses import dataclass
+
+import grpc
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+from ._credentials import Certificates, alternative_names
+from ._errors import ConfigError, DeniedError, Error, UnavailableError
+
+CONNECT_SECONDS = 2.0
+RESPONSE_BYTES_MAX = 64 << 20
+# RFC 9113 §3.4, with an empty SETTINGS frame.
+_HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"
+
+
+@dataclass(frozen=True)
+class Target:
+    """A node that has passed the check, and the arguments of a gRPC channel to it."""
+
+    address: str
+    certificates: Certificates
+    server_name: str
+    uses_ed25519: bool
+
+    def channel_arguments(self) -> tuple[str, grpc.ChannelCredentials, list[tuple[str, str | int]]]:
+        files = self.certificates
+        options: list[tuple[str, str | int]] = [
+            ("grpc.ssl_target_name_override", self.server_name),
+            ("grpc.max_receive_message_length", RESPONSE_BYTES_MAX),
+            # A new channel must get a new connection, not the broken one or the backoff of an earlier channel.
+            ("grpc.use_local_subchannel_pool", 1),
+            ("grpc.enable_http_proxy", 0),
+        ]
+        return f"dns:///{self.address}", grpc.ssl_channel_credentials(files.ca, files.key, files.chain), options
+
+
+def check_node(address: str, certificates: Certificates, domain: str | None) -> Target:
+    """Raises an `Error` unless a node listens at `address` and accepts the caller's certificate."""
+    host, _, port = address.rpartition(":")
+    host = host.strip("[]")
+    try:
+        with (
+            socket.create_connection((host, int(port)), CONNECT_SECONDS) as tcp,
+            certificates.context.wrap_socket(tcp, server_hostname=host) as tls,
+        ):
+            theirs = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"")
+            name = _choose_server_name(host, theirs, domain, has_token=certificates.own is None)
+            # In TLS 1.3 a node judges our certificate after the handshake has ended for us. Its first bytes tell.
+            try:
+                tls.sendall(_HTTP2_PREFACE)
+            except OSError:
+                pass  # its alert can still be read
+            if not tls.recv(1024):
+                raise ConnectionError("it closed the connection")
+    except (OSError, ValueError) as cause:
+        raise _explain(cause, certificates.own) from None
+    return Target(address, certificates, name, isinstance(theirs.public_key(), Ed25519PublicKey))
+
+
+def _choose_server_name(host: str, theirs: x509.Certificate, domain: str | None, has_token: bool) -> str:
+    """The name that grpcio must find in the certificate. A node is known by its URI, so any of its names will do."""
+    uris = alternative_names(theirs, x509.UniformResourceIdentifier)
+    if not uris and has_token and domain is None:
+        return host  # an ordinary server's certificate, from `[tls.tokens]`
+    node = re.fullmatch("spiffe://([^/]+)/claviger/node/(0|[1-9][0-9]*)", uris[0]) if len(uris) == 1 else None
+    if not node:
+        raise UnavailableError("its certificate is not a node's", "unreachable")
+    if domain not in (None, node[1]):
+        raise UnavailableError("its certificate is of another trust domain", "unreachable")
+    hosts = alternative_names(theirs, x509.DNSName, x509.IPAddress)
+    if not hosts:
+        raise ConfigError(
+            "grpcio needs a DNS name or an IP address in the node's certificate: "
+            "an operator must issue it with `claviger cert issue --dns` or `--ip`"
+        )
+    return host if host in hosts else hosts[0].replace("*", "node")
+
+
+def _explain(cause: Exception, own: x509.Certificate | None) -> Error:
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        problem = f"its certificate is not from the configured CA, or is not valid now: {cause.verify_message}"
+        return UnavailableError(problem, "unreachable")
+    alert = str(getattr(cause, "reason", "")).partition("_ALERT_")[2].lower().replace("_", " ")
+    if alert == "certificate required" and not own:
+        problem = "this port requires a certificate; tokens work only at the port in `[tokens] grpc`"
+        return UnavailableError(problem, "unreachable")
+    if own and re.search("certificate|unknown ca|access denied|decrypt error", alert):
+        return DeniedError(
+            f"the node does not accept your certificate: {alert}; its issuer is {own.issuer.rfc4514_string()}, "
+            f"and it is valid from {own.not_valid_before_utc} to {own.not_valid_after_utc}",
+            "denied",
+        )
+    return UnavailableError(f"cannot connect: {cause}", "unreachable")

@@ -1,0 +1,193 @@
+from claviger.v1 import seal_pb2 as _seal_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+MEMBER_ROLE_LEARNER: MemberRole
+MEMBER_ROLE_RETIRED: MemberRole
+MEMBER_ROLE_UNSPECIFIED: MemberRole
+MEMBER_ROLE_VOTER: MemberRole
+
+class CreateJoinTicketRequest(_message.Message):
+    __slots__ = ["good_for_seconds", "node", "request_id"]
+    GOOD_FOR_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    good_for_seconds: int
+    node: int
+    request_id: bytes
+    def __init__(self, node: _Optional[int] = ..., good_for_seconds: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class CreateJoinTicketResponse(_message.Message):
+    __slots__ = ["expires_ms", "revision", "ticket"]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    expires_ms: int
+    revision: int
+    ticket: str
+    def __init__(self, ticket: _Optional[str] = ..., expires_ms: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class GetClusterStatusRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class GetClusterStatusResponse(_message.Message):
+    __slots__ = ["feature_level", "leader", "lineage", "moving", "node", "nodes", "revision", "roster_epoch", "term"]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    LINEAGE_FIELD_NUMBER: _ClassVar[int]
+    MOVING_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ROSTER_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    feature_level: int
+    leader: int
+    lineage: bytes
+    moving: bool
+    node: int
+    nodes: _containers.RepeatedCompositeFieldContainer[NodeStatus]
+    revision: int
+    roster_epoch: int
+    term: int
+    def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ...) -> None: ...
+
+class NodeStatus(_message.Message):
+    __slots__ = ["address", "applied_index", "commit", "disk", "feature_level", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "version", "votes", "wanted"]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    KEY_HASH_FIELD_NUMBER: _ClassVar[int]
+    LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
+    LINKS_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    MATCHED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    NOT_SERVING_REASON_FIELD_NUMBER: _ClassVar[int]
+    PID_FIELD_NUMBER: _ClassVar[int]
+    REACHABLE_FIELD_NUMBER: _ClassVar[int]
+    REFUSES_FIELD_NUMBER: _ClassVar[int]
+    RELOAD_FAILED_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    SEATED_FIELD_NUMBER: _ClassVar[int]
+    SERVING_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    VOTES_FIELD_NUMBER: _ClassVar[int]
+    WANTED_FIELD_NUMBER: _ClassVar[int]
+    address: str
+    applied_index: int
+    commit: str
+    disk: bytes
+    feature_level: int
+    key_hash: bytes
+    last_log_index: int
+    links: int
+    location: str
+    matched_index: int
+    node: int
+    not_serving_reason: str
+    pid: int
+    reachable: bool
+    refuses: bool
+    reload_failed: bool
+    revision: int
+    role: str
+    seated: bool
+    serving: bool
+    state: _seal_pb2.SealState
+    term: int
+    version: str
+    votes: bool
+    wanted: MemberRole
+    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., reachable: bool = ..., state: _Optional[_Union[_seal_pb2.SealState, str]] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., version: _Optional[str] = ..., pid: _Optional[int] = ..., wanted: _Optional[_Union[MemberRole, str]] = ..., seated: bool = ..., votes: bool = ..., matched_index: _Optional[int] = ..., key_hash: _Optional[bytes] = ..., disk: _Optional[bytes] = ..., links: _Optional[int] = ..., feature_level: _Optional[int] = ..., location: _Optional[str] = ..., refuses: bool = ..., commit: _Optional[str] = ..., reload_failed: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ...) -> None: ...
+
+class RestoreSnapshotRequest(_message.Message):
+    __slots__ = ["data"]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    def __init__(self, data: _Optional[bytes] = ...) -> None: ...
+
+class RestoreSnapshotResponse(_message.Message):
+    __slots__ = ["generation", "image", "lineage", "revision"]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    IMAGE_FIELD_NUMBER: _ClassVar[int]
+    LINEAGE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    generation: int
+    image: bytes
+    lineage: bytes
+    revision: int
+    def __init__(self, lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., revision: _Optional[int] = ..., image: _Optional[bytes] = ...) -> None: ...
+
+class RetireMemberRequest(_message.Message):
+    __slots__ = ["node", "request_id"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    request_id: bytes
+    def __init__(self, node: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class RetireMemberResponse(_message.Message):
+    __slots__ = ["revision", "roster_epoch", "unconfirmed"]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ROSTER_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    roster_epoch: int
+    unconfirmed: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, roster_epoch: _Optional[int] = ..., unconfirmed: _Optional[_Iterable[int]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class SaveSnapshotRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class SaveSnapshotResponse(_message.Message):
+    __slots__ = ["data"]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    def __init__(self, data: _Optional[bytes] = ...) -> None: ...
+
+class SetMemberRoleRequest(_message.Message):
+    __slots__ = ["in_place_of", "in_place_of_nodes", "node", "nodes", "request_id", "role"]
+    IN_PLACE_OF_FIELD_NUMBER: _ClassVar[int]
+    IN_PLACE_OF_NODES_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    in_place_of: int
+    in_place_of_nodes: _containers.RepeatedScalarFieldContainer[int]
+    node: int
+    nodes: _containers.RepeatedScalarFieldContainer[int]
+    request_id: bytes
+    role: MemberRole
+    def __init__(self, node: _Optional[int] = ..., role: _Optional[_Union[MemberRole, str]] = ..., in_place_of: _Optional[int] = ..., request_id: _Optional[bytes] = ..., nodes: _Optional[_Iterable[int]] = ..., in_place_of_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class SetMemberRoleResponse(_message.Message):
+    __slots__ = ["revision", "roster_epoch"]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ROSTER_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    roster_epoch: int
+    def __init__(self, roster_epoch: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class TransferLeaderRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class TransferLeaderResponse(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class MemberRole(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
