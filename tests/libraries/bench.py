@@ -1,0 +1,37 @@
+"""Runs the benchmarks of the Go and Python libraries against three nodes. Writes the ratios to the file given, and fails if one misses its aim."""
+
+import json
+import sys
+import tempfile
+from pathlib import Path
+
+from cluster import Cluster, run
+from drivers import HERE, build_go
+
+
+def measure(folder: Path) -> list[dict]:
+    commands = [[build_go("./bench", folder / "go-bench")], [sys.executable, HERE / "python_bench.py"]]
+    ratios = []
+    with Cluster(folder) as cluster:
+        cluster.admin("key", "create", "bench")
+        for command in commands:
+            lines = run(*command, env=cluster.variables()).splitlines()
+            assert lines, f"{command[-1]} measured nothing"
+            ratios += map(json.loads, lines)
+    return ratios
+
+
+def main() -> int:
+    with tempfile.TemporaryDirectory() as folder:
+        ratios = measure(Path(folder))
+    for ratio in ratios:
+        measured, aim = ratio["measured"], ratio["aim"]
+        ratio["met"] = measured <= aim if ratio["at_most"] else measured >= aim
+        bound = "at most" if ratio["at_most"] else "at least"
+        print(f"{'met' if ratio['met'] else 'MISSED':6} {measured:5.2f}  {bound:>8} {aim}  {ratio['name']}")
+    Path(sys.argv[1]).write_text(json.dumps(ratios, indent=2) + "\n")
+    return 0 if all(ratio["met"] for ratio in ratios) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

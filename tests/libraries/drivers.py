@@ -1,0 +1,89 @@
+"""Starts a library's driver, and speaks the protocol of README.md with it."""
+
+import json
+import os
+import re
+import select
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from cluster import ENVIRONMENT, TOP, WAIT_SECONDS, run
+
+LIBRARIES = ("rust", "go", "blocking", "asyncio")
+HERE = TOP / "tests/libraries"
+BYTES_FIELDS = ("plaintext", "ciphertext", "data", "signature")
+# Go finds its caches by these. `setup` has downloaded the modules.
+GO_ENVIRONMENT = {name: value for name, value in os.environ.items() if name.startswith("GO") or name in ("HOME", "XDG_CACHE_HOME")} | {
+    "GOPROXY": "off"
+}
+
+
+def build_go(package: str, program: Path) -> Path:
+    run("go", "build", "-o", program, package, env=GO_ENVIRONMENT, cwd=HERE / "go")
+    return program
+
+
+def prepare_driver(library: str, folder: Path) -> list[str]:
+    """Returns the driver's command."""
+    if library == "go":
+        return [str(build_go(".", folder / "go-driver"))]
+    if library == "rust":
+        program = shutil.which("library_driver")
+        assert program, "library_driver is not on the path: use `make test-libraries`"
+        return [program]
+    return [sys.executable, str(HERE / "python_driver.py"), library]
+
+
+def decode_bytes_fields(answer: dict[str, Any]) -> dict[str, Any]:
+    return {name: bytes.fromhex(value) if name in BYTES_FIELDS else value for name, value in answer.items()}
+
+
+def kind_and_reason(answer: dict[str, Any]) -> tuple[str, str]:
+    assert "error" in answer, "the call succeeded"
+    return answer["error"]["kind"], answer["error"]["reason"]
+
+
+class Driver:
+    """One process, and so one client. Requests and answers hold `bytes` where the protocol has hex."""
+
+    def __init__(self, command: list[str], variables: dict[str, str]) -> None:
+        self.process = subprocess.Popen(command, env=ENVIRONMENT | variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    def send(self, op: str, **fields: object) -> None:
+        line = json.dumps({"op": op, **fields}, default=lambda value: value.hex() if isinstance(value, bytes) else str(value))
+        self.process.stdin.write(line.encode() + b"\n")
+        self.process.stdin.flush()
+
+    def receive(self) -> dict[str, Any]:
+        assert select.select([self.process.stdout], [], [], WAIT_SECONDS)[0], f"no answer after {WAIT_SECONDS} s"
+        line = self.process.stdout.readline()
+        assert line, "the driver has ended"
+        return json.loads(line, object_hook=decode_bytes_fields)
+
+    def attempt(self, op: str, **fields: object) -> dict[str, Any]:
+        """The answer, which may be an error."""
+        self.send(op, **fields)
+        return self.receive()
+
+    def call(self, op: str, **fields: object) -> dict[str, Any]:
+        answer = self.attempt(op, **fields)
+        assert "error" not in answer, f"{op}: {answer}"
+        return answer
+
+    def fail(self, op: str, **fields: object) -> tuple[str, str]:
+        """The kind and the reason of the error that the call must end with."""
+        return kind_and_reason(self.attempt(op, **fields))
+
+    def peak_memory_bytes(self) -> int:
+        return 1024 * int(re.findall(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{self.process.pid}/status").read_text())[0])
+
+    def close(self) -> None:
+        """Fails if the library keeps its program from ending."""
+        try:
+            self.process.communicate(timeout=WAIT_SECONDS)
+        finally:
+            self.process.kill()
+        assert self.process.wait() == 0
