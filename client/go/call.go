@@ -1,0 +1,217 @@
+// One logical call: which node is asked next, when a second one is asked beside a silent one, and when to give up.
+
+package claviger
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// The first and the longest pause between two rounds through all nodes.
+	pauseMin = 20 * time.Millisecond
+	pauseMax = 250 * time.Millisecond
+	// The least time for one node while there are others to ask, but at most half of the whole time.
+	attemptMin = time.Second
+	// The time that each node after the first has to accept a connection. With five silent near nodes, a far one is dialed after 0.7 s.
+	nextDialDelay = 100 * time.Millisecond
+	// The least time from the start of a call until a far node gets a request that a near node still has.
+	farHedgeDelay = time.Second
+	// The call fails when nodes have reported a missing quorum for this long. The first of them had already waited for an election.
+	noQuorumMax = 2500 * time.Millisecond
+)
+
+// retryPolicy says whether a call may be sent twice.
+type retryPolicy int
+
+const (
+	onlyIfUnsent retryPolicy = iota // only if it is certain that no node has done anything
+	sequential                      // only after the previous attempt has ended
+	hedged                          // two nodes may have it at once
+)
+
+// causes are ordered by how much they say about the cluster: a node that answered knows more than one that did not.
+// The empty one stands for all others.
+var causes = []Reason{ErrUnreachable, ErrDeadline, "", ErrOverloaded, ErrNoQuorum, reasonNotFounded, ErrSealed}
+
+func rank(reason Reason) int {
+	if !slices.Contains(causes, reason) {
+		reason = ""
+	}
+	return slices.Index(causes, reason)
+}
+
+type pendingAttempt struct {
+	node    *node
+	beganAt time.Time
+	cancel  context.CancelFunc
+}
+
+type call struct {
+	ctx      context.Context
+	policy   retryPolicy
+	send     sendFunc
+	order    []*node
+	beganAt  time.Time
+	deadline time.Time
+
+	outcomes      chan outcome
+	pending       []pendingAttempt
+	round         []*node // the nodes that this round has not asked yet
+	isWorthRetry  bool    // a node of this round may be able to answer soon
+	noQuorumSince time.Time
+	cause         *Error // the one with the highest rank
+	localRefusal  *Error
+	lastFailures  map[*node]string
+}
+
+// run returns the first answer, or the error of the whole call. The first attempt runs on the caller's goroutine, which saves the
+// growth of a new stack; race gets a goroutine only if that attempt is slow.
+func (c *call) run(sendFirst sendFunc) (outcome, error) {
+	c.outcomes, c.round = make(chan outcome, len(c.order)), c.order[1:]
+	ctx := c.begin(c.order[0])
+	var result outcome
+	var err error
+	raced := make(chan struct{})
+	race := func() {
+		defer close(raced)
+		result, err = c.race()
+		for _, p := range c.pending {
+			p.cancel()
+		}
+	}
+	timer := time.AfterFunc(silenceMin, race)
+	c.outcomes <- c.order[0].attempt(ctx, c.policy == onlyIfUnsent, sendFirst)
+	if timer.Stop() {
+		race()
+	}
+	<-raced
+	return result, err
+}
+
+// begin limits the time for one node, so that a hanging one leaves time for the others.
+func (c *call) begin(n *node) context.Context {
+	now, deadline, whole := time.Now(), c.deadline, c.deadline.Sub(c.beganAt)
+	if share := now.Add(max(min(attemptMin, whole/2), whole/3)); c.policy != onlyIfUnsent && len(c.order) > 1 && share.Before(deadline) {
+		deadline = share
+	}
+	ctx, cancel := context.WithDeadline(c.ctx, deadline)
+	c.pending = append(c.pending, pendingAttempt{n, now, cancel})
+	return ctx
+}
+
+func (c *call) isPending(n *node) bool {
+	return slices.ContainsFunc(c.pending, func(p pendingAttempt) bool { return p.node == n })
+}
+
+func (c *call) race() (outcome, error) {
+	pause, pausedUntil := pauseMin, time.Time{}
+	for {
+		var wake <-chan time.Time
+		var canceled <-chan struct{}
+		if len(c.outcomes) == 0 {
+			hasTime := c.ctx.Err() == nil && time.Now().Before(c.deadline)
+			lacksQuorum := !c.noQuorumSince.IsZero() && time.Since(c.noQuorumSince) >= noQuorumMax
+			if len(c.round) == 0 && c.isWorthRetry && !lacksQuorum {
+				// The pause is random, so that clients that failed together do not repeat together.
+				c.round, c.isWorthRetry = slices.DeleteFunc(slices.Clone(c.order), c.isPending), false
+				pausedUntil, pause = time.Now().Add(min(pause/2+rand.N(pause/2), time.Until(c.deadline))), min(2*pause, pauseMax)
+			}
+			if hasTime && len(c.round) > 0 && (len(c.pending) == 0 || c.policy == hedged) {
+				wait := time.Until(latest(pausedUntil, c.hedgeAt()))
+				if wait <= 0 {
+					n := c.round[0]
+					ctx := c.begin(n)
+					c.round = c.round[1:]
+					go func() { c.outcomes <- n.attempt(ctx, c.policy == onlyIfUnsent, c.send) }()
+					continue
+				}
+				wake, canceled = time.After(wait), c.ctx.Done()
+			} else if len(c.pending) == 0 {
+				return outcome{}, c.giveUp()
+			}
+		}
+		select {
+		case <-wake:
+		case <-canceled:
+		case o := <-c.outcomes:
+			i := slices.IndexFunc(c.pending, func(p pendingAttempt) bool { return p.node == o.node })
+			c.pending[i].cancel()
+			c.pending = slices.Delete(c.pending, i, i+1)
+			if o.err == nil {
+				return o, nil
+			}
+			if err := c.recordFailure(o); err != nil {
+				return o, err
+			}
+		}
+	}
+}
+
+// hedgeAt returns when the next node is asked beside those that have not answered.
+func (c *call) hedgeAt() (at time.Time) {
+	for i, p := range c.pending {
+		silentAt, isConnected := p.node.silentAt(p.beganAt)
+		if !isConnected && i > 0 {
+			silentAt = p.beganAt.Add(nextDialDelay)
+		}
+		if isConnected && !p.node.isFar && c.round[0].isFar {
+			silentAt = latest(silentAt, c.beganAt.Add(farHedgeDelay))
+		}
+		at = latest(at, silentAt)
+	}
+	return at
+}
+
+// recordFailure returns an error if the failure ends the call.
+func (c *call) recordFailure(o outcome) error {
+	switch {
+	case c.ctx.Err() == context.Canceled:
+		return context.Canceled
+	case o.isLocal:
+		c.localRefusal = o.err
+		return nil
+	case o.err.Kind != ErrUnavailable:
+		return o.err
+	case c.policy == onlyIfUnsent && o.wasSent && o.err.Reason == ErrUnreachable:
+		return newError(codes.Unavailable, reasonUnknown, "the connection broke, and the call may or may not have been carried out")
+	case c.policy == onlyIfUnsent && o.wasSent:
+		return o.err
+	}
+	if c.cause == nil {
+		c.lastFailures = map[*node]string{}
+	}
+	if c.cause == nil || rank(o.err.Reason) >= rank(c.cause.Reason) {
+		c.cause = o.err
+	}
+	if o.err.Reason == ErrNoQuorum && c.noQuorumSince.IsZero() {
+		c.noQuorumSince = time.Now()
+	}
+	c.lastFailures[o.node] = o.err.Message
+	// Waiting is useless if every node is sealed, not initialized or unreachable.
+	c.isWorthRetry = c.isWorthRetry || o.wasSent || o.isBroken
+	return nil
+}
+
+func (c *call) giveUp() error {
+	switch {
+	case c.ctx.Err() == context.Canceled:
+		return context.Canceled
+	case c.localRefusal != nil && (c.cause == nil || rank(c.cause.Reason) <= rank(ErrDeadline)):
+		return c.localRefusal
+	}
+	var failures []string
+	for _, n := range c.order {
+		if message, ok := c.lastFailures[n]; ok {
+			failures = append(failures, n.address+": "+message)
+		}
+	}
+	err := *c.cause
+	err.Message, err.isLate = strings.Join(failures, "; "), !time.Now().Before(c.deadline)
+	return &err
+}

@@ -1,0 +1,104 @@
+// The client as the connection of generated stubs: it adds request_id and min_revision, and knows which calls may be repeated.
+
+package claviger
+
+import (
+	"context"
+	"crypto/rand"
+	"strings"
+
+	pb "example.org/claviger.git/client/go/clavigerv1"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+var _ grpc.ClientConnInterface = (*Client)(nil)
+
+// Invoke is for the stubs: clavigerv1.NewKeysClient(client) has the failover, deadline, revisions and errors of the client's own
+// methods. A change gets a request_id unless it has one. The caller's request is not modified.
+func (c *Client) Invoke(ctx context.Context, method string, args, reply any, options ...grpc.CallOption) error {
+	// An attempt that has lost a race may still read its request after this function has returned.
+	request, response := proto.Clone(args.(proto.Message)), reply.(proto.Message)
+	message := request.ProtoReflect()
+	if !message.IsValid() {
+		return newError(codes.InvalidArgument, reasonBadRequest, "the request is nil")
+	}
+	fields := message.Descriptor().Fields()
+	read, id := fields.ByName("read"), fields.ByName("request_id")
+	if read != nil {
+		freshness := message.Mutable(read).Message().Interface().(*pb.ReadOptions)
+		freshness.MinRevision = max(freshness.MinRevision, c.Revision())
+	}
+	if id != nil && !message.Has(id) {
+		random := make([]byte, 16)
+		rand.Read(random)
+		message.Set(id, protoreflect.ValueOfBytes(random))
+	}
+	policy := choosePolicy(method, request, read != nil || id != nil)
+	// Stubs pass one option. Others, such as grpc.Header, write to the caller's variables, so attempts must not overlap.
+	if len(options) > 1 {
+		policy = min(policy, sequential)
+	}
+	answer, err := c.callWithFailover(ctx, policy,
+		func(ctx context.Context, c *connection) (any, error) {
+			return response, c.conn.Invoke(ctx, method, request, response, options...)
+		},
+		func(ctx context.Context, c *connection) (any, error) {
+			own := response.ProtoReflect().Type().New().Interface()
+			return own, c.conn.Invoke(ctx, method, request, own, options...)
+		})
+	if err != nil {
+		if _, cause := proto.Marshal(request); cause != nil {
+			return newError(codes.InvalidArgument, reasonBadRequest, "names and contexts must be UTF-8: "+cause.Error())
+		}
+		return err
+	}
+	if answer != reply {
+		proto.Reset(response)
+		proto.Merge(response, answer.(proto.Message))
+	}
+	// A node reports its status without a quorum. That revision may be ahead of other nodes, so later reads must not wait for it.
+	if r, ok := reply.(interface{ GetRevision() uint64 }); ok && method != pb.Cluster_GetClusterStatus_FullMethodName {
+		c.AtLeast(r.GetRevision())
+	}
+	return nil
+}
+
+func choosePolicy(method string, request proto.Message, hasReadOptionsOrID bool) retryPolicy {
+	service, name, _ := strings.Cut(strings.TrimPrefix(method, "/claviger.v1."), "/")
+	isRead := strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List")
+	creation, _ := request.(*pb.CreateKeyRequest)
+	switch {
+	case !isRead && (service == "Seal" || service == "Cluster"):
+		return onlyIfUnsent // ceremonies, seals and changes of members or the leader
+	case !isRead && !hasReadOptionsOrID && service != "Crypto":
+		return onlyIfUnsent
+	case service == "Seal" || service == "Audit" || service == "Approvals":
+		return sequential
+	case creation != nil && strings.Contains(creation.Algorithm.String(), "RSA"):
+		return sequential // it takes seconds, which a second node would spend as well
+	}
+	return hedged
+}
+
+// NewStream is for the stubs. The stream stays with the first node that accepts a connection, has no deadline but that of its
+// context, and is not repeated. Its messages and errors are passed as they are.
+func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	open := func(attempt context.Context, c *connection) (any, error) {
+		headers, _ := metadata.FromOutgoingContext(attempt)
+		stream, err := c.conn.NewStream(metadata.NewOutgoingContext(ctx, headers), desc, method, options...)
+		if err == nil {
+			c.users.Add(1)
+			context.AfterFunc(stream.Context(), c.release)
+		}
+		return stream, err
+	}
+	stream, err := c.callWithFailover(ctx, sequential, open, open)
+	if err != nil {
+		return nil, err
+	}
+	return stream.(grpc.ClientStream), nil
+}

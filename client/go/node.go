@@ -1,0 +1,214 @@
+// One node: its connection, one attempt of a call on it, and how fast it answers.
+
+package claviger
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// A node counts as silent after twice the latency of its last answer, within these bounds. So a slow link is not taken for silence.
+	silenceMin = 300 * time.Millisecond
+	silenceMax = time.Second
+	// An older answer says nothing about the latency.
+	latencyKept = 3 * time.Second
+)
+
+type node struct {
+	address string
+	isFar   bool
+	closed  context.Context // ends when the client is closed
+	domain  string
+	tls     *reloading[tlsFiles]
+	token   *reloading[string] // nil if the caller has a certificate
+
+	mu         sync.Mutex
+	current    *connection
+	answeredAt time.Time
+	latency    time.Duration
+}
+
+// connection is shared by calls from the start of its dial. It closes when its node and all its calls have released it.
+type connection struct {
+	users  atomic.Int64
+	close  context.CancelFunc
+	dialed chan struct{} // closed when the fields below are set
+	files  *tlsFiles
+	conn   *grpc.ClientConn
+	err    *Error
+}
+
+func (c *connection) release() {
+	if c.users.Add(-1) == 0 {
+		c.close()
+	}
+}
+
+func (c *connection) isDialing() bool {
+	select {
+	case <-c.dialed:
+		return false
+	default:
+		return true
+	}
+}
+
+func (c *connection) isReady() bool {
+	return !c.isDialing() && c.err == nil && c.conn.GetState() == connectivity.Ready
+}
+
+// acquire returns the current connection, or starts a new one. The caller must release it.
+func (n *node) acquire(mustBeNew bool) *connection {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.current == nil || mustBeNew || !n.current.isDialing() && !n.current.isReady() {
+		if n.current != nil {
+			n.current.release()
+		}
+		ctx, cancel := context.WithCancel(n.closed)
+		c := &connection{close: cancel, dialed: make(chan struct{})}
+		c.users.Store(1)
+		n.current = c
+		go func() {
+			defer close(c.dialed)
+			c.files, _ = n.tls.get(0)
+			if c.conn, c.err = dial(ctx, n.address, c.files, n.domain); c.err == nil {
+				context.AfterFunc(ctx, func() { c.conn.Close() })
+			}
+		}()
+	}
+	n.current.users.Add(1)
+	return n.current
+}
+
+// forget makes the next call open a new connection. Calls that are under way keep this one.
+func (n *node) forget(c *connection) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.current == c {
+		n.current = nil
+		c.release()
+	}
+}
+
+// silentAt returns when a request that left at sentAt makes the node count as silent, unless it answers some call first.
+// A busy node keeps answering some calls, so overload does not multiply the load.
+func (n *node) silentAt(sentAt time.Time) (at time.Time, isConnected bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	patience := silenceMin
+	if sentAt.Sub(n.answeredAt) < latencyKept {
+		patience = min(max(2*n.latency, silenceMin), silenceMax)
+	}
+	return latest(sentAt, n.answeredAt).Add(patience), n.current != nil && n.current.isReady()
+}
+
+func latest(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// sendFunc sends a request once. The context carries the token and the attempt's deadline.
+type sendFunc func(context.Context, *connection) (answer any, err error)
+
+// outcome is the end of one attempt. An error that is not ErrUnavailable ends the call, unless isLocal is set.
+type outcome struct {
+	node     *node
+	answer   any
+	err      *Error
+	wasSent  bool // the node may have carried the call out
+	isBroken bool // the connection is lost; a new one may work
+	isLocal  bool // only this node refuses; another may not
+}
+
+func (n *node) attempt(ctx context.Context, needsNewConnection bool, send sendFunc) outcome {
+	c := n.acquire(needsNewConnection)
+	defer c.release()
+	if c.isDialing() {
+		select {
+		case <-c.dialed:
+		case <-ctx.Done():
+			return outcome{node: n, err: connectError(ctx.Err())}
+		}
+	}
+	if c.err != nil {
+		return outcome{node: n, err: c.err, isLocal: c.err.Kind == ErrDenied}
+	}
+	var token *string
+	if n.token != nil {
+		token, _ = n.token.get(tokenRereadAfter)
+		headers, _ := metadata.FromOutgoingContext(ctx)
+		headers = headers.Copy()
+		headers.Set("authorization", "Bearer "+*token)
+		ctx = metadata.NewOutgoingContext(ctx, headers)
+	}
+	sentAt := time.Now()
+	answer, err := send(ctx, c)
+	if err == nil {
+		now := time.Now()
+		n.mu.Lock()
+		n.answeredAt, n.latency = now, now.Sub(sentAt)
+		n.mu.Unlock()
+		return outcome{node: n, answer: answer}
+	}
+	failure := n.classify(ctx, c, token, status.Convert(err))
+	// A node closes the connection after a refused token.
+	if failure.isBroken || status.Code(err) == codes.Unauthenticated {
+		n.forget(c)
+	}
+	return failure
+}
+
+func (n *node) classify(ctx context.Context, c *connection, token *string, s *status.Status) outcome {
+	info := errorInfo(s)
+	o := outcome{node: n, err: newError(s.Code(), Reason(info.GetReason()), s.Message())}
+	o.err.status = s
+	deadline, _ := ctx.Deadline()
+	switch {
+	case o.err.Kind == ErrDenied:
+		if isReplaced, err := n.areCredentialsReplaced(c, token); isReplaced {
+			o.err, o.isBroken = newError(codes.Unavailable, "", o.err.Message), true
+		} else if err != nil {
+			o.err.Message += fmt.Sprintf("; these are earlier credentials, because their file cannot be used now (%v)", err)
+		}
+	case info != nil:
+		_, o.isLocal = info.Metadata["revision"] // the node never had a revision that the client has seen
+		o.wasSent = o.err.Reason != ErrSealed && o.err.Reason != reasonNotFounded && o.err.Reason != reasonLeaving
+	case s.Code() == codes.Unimplemented && token != nil:
+		o.err, o.isLocal = newError(codes.PermissionDenied, "denied", "this call needs a certificate, not a token"), true
+	case s.Code() == codes.Unimplemented:
+		o.err.Message, o.isLocal = cmp.Or(s.Message(), "the nodes that were asked do not know this call: upgrade them"), true
+	case s.Code() == codes.DeadlineExceeded || s.Code() == codes.Canceled:
+		// After a timeout the connection may hang together with its node. A canceled attempt says nothing about it.
+		o.err, o.wasSent = newError(codes.DeadlineExceeded, ErrDeadline, "the node did not answer in time"), true
+		o.isBroken = ctx.Err() != context.Canceled || time.Now().After(deadline)
+	case s.Code() == codes.Unavailable || o.err.Kind == ErrBroken && !c.isReady():
+		o.err, o.wasSent, o.isBroken = newError(codes.Unavailable, ErrUnreachable, "the connection broke"), true, true
+	default:
+		o.wasSent = true
+	}
+	return o
+}
+
+// areCredentialsReplaced is true if the files hold another token or certificate than the one that was denied.
+func (n *node) areCredentialsReplaced(c *connection, token *string) (bool, error) {
+	if token != nil {
+		newest, err := n.token.get(0)
+		return *newest != *token, err
+	}
+	newest, err := n.tls.get(0)
+	return !newest.own.Leaf.Equal(c.files.own.Leaf), err
+}

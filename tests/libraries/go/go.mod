@@ -1,0 +1,18 @@
+module example.org/claviger.git/tests/libraries/go
+
+go 1.26.0
+
+require (
+	example.org/claviger.git/client/go v0.0.0
+	google.golang.org/grpc v1.86.0
+)
+
+require (
+	golang.org/x/net v0.60.0 // indirect
+	golang.org/x/sys v0.48.0 // indirect
+	golang.org/x/text v0.42.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20261208174415-ec42e8b014cb // indirect
+	google.golang.org/protobuf v1.36.12 // indirect
+)
+
+replace example.org/claviger.git/client/go => ../../../client/go
