@@ -4,7 +4,7 @@ import base64
 import copy
 import json
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -277,9 +277,8 @@ class AsyncClient:
         while await self._transport.run(lambda: cipher.copy_some(source, destination)):
             pass
 
-    async def _call(self, request: Message, response_type: type[Response], is_slow: bool = False) -> Response:
-        response: Response = await self._cluster.call(request, response_type, is_slow)
-        return response
+    def _call(self, request: Message, response_type: type[Response], is_slow: bool = False) -> Awaitable[Response]:
+        return self._cluster.call(request, response_type, is_slow)
 
     async def _call_batch(self, request: Any, response_type: Any) -> list[Any]:
         results = (await self._cluster.call(request, response_type)).results

@@ -228,7 +228,7 @@ class Cluster:
                 return _Failure(error, True)
         if not is_of_this_node:
             raise error
-        if connection.target.uses_ed25519 and error.reason == "unreachable" and "handshake" in error.message.lower():
+        if connection.target.uses_ed25519 and not connection.answered_at and "failed to connect" in error.message:
             error = ConfigError(
                 "this build of grpcio does not support the node's Ed25519 certificate: an operator must make the "
                 "authority for callers with `claviger cert create-ca --algorithm p256`, and issue new certificates"
@@ -249,7 +249,7 @@ class Cluster:
             except Error as error:
                 return error
 
-        check_fork_support()
+        check_fork_support(any(connection and connection.calls for connection in self._inherited))
         with self._lock:
             if node.dial is None or node.dial.done():
                 node.dial = start_thread(check)

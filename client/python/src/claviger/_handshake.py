@@ -38,6 +38,11 @@ class Target:
             # A new channel must get a new connection, not the broken one or the backoff of an earlier channel.
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.enable_http_proxy", 0),
+            # With only one address, such as a load balancer's, pings end a dead connection before the deadline does.
+            ("grpc.keepalive_time_ms", 2000),
+            ("grpc.keepalive_timeout_ms", 2000),
+            ("grpc.http2.ping_timeout_ms", 2000),
+            ("grpc.http2.max_pings_without_data", 0),
         ]
         return f"dns:///{self.address}", grpc.ssl_channel_credentials(files.ca, files.key, files.chain), options
 

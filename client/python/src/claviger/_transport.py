@@ -25,8 +25,11 @@ T = TypeVar("T")
 _grpc_users: set[int] = set()  # the processes that have dialled a node: this one, and those that it was forked from
 
 
-def check_fork_support() -> None:
-    """Without its support for fork, grpcio hangs for ever in the child of a process that has used it."""
+def check_fork_support(was_forked_in_call: bool) -> None:
+    """Raises an error in a child process in which grpcio would hang for ever."""
+    # 1.60 hangs, and 1.86 is known to work.
+    if was_forked_in_call and [int(part) for part in grpc.__version__.split(".")[:2]] < [1, 86]:
+        raise ConfigError("this process was forked during a call: fork earlier, or use grpcio 1.86 or later")
     _grpc_users.add(os.getpid())
     if len(_grpc_users) > 1 and os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower() in ("0", "false", "no"):
         raise ConfigError(
