@@ -125,6 +125,25 @@ test-products: setup ## The same with large products: OpenTofu, Ceph, Spring, Ba
 	$(PROGRAMS)
 	$(PYTEST) -p conftest tests/products
 
+LIBRARY_TOOLS = $(abspath $(TARGET))/tools/libraries
+LIBRARY_ENV = PATH="$(LIBRARY_TOOLS)/python/bin:$(LIBRARY_TOOLS)/go/bin:$$PATH" PYTHONPATH="$(CURDIR)/client/python/src" PYTHONDONTWRITEBYTECODE=1
+LIBRARY_PYTEST = pytest -p no:cacheprovider --tb=short -ra
+
+.PHONY: check-libraries
+check-libraries: setup ## Lints, types and unit tests of the Go and Python libraries, and ruff on all Python; builds no Rust
+	set -e; export $(LIBRARY_ENV); for module in client/go tests/libraries/go; do \
+		(cd $$module; diff <(gofmt -l .) /dev/null; go vet ./...; staticcheck ./...; go test ./...); \
+	done
+	$(LIBRARY_ENV) ruff check --no-cache
+	cd client/python && $(LIBRARY_ENV) mypy --strict --cache-dir "$(LIBRARY_TOOLS)/mypy-cache"
+	$(LIBRARY_ENV) $(LIBRARY_PYTEST) --quiet client/python/tests
+
+.PHONY: test-libraries
+test-libraries: setup ## One list of cases for the Rust, Go and Python libraries, against three real nodes; not in CI (ONLY=word of a test's name)
+	$(PROGRAMS)
+	export $(LIBRARY_ENV); PATH="$(abspath $(TARGET))/ci:$(abspath $(TARGET))/ci/examples:$$PATH" \
+		tests/protocols/isolate timeout 1800 $(LIBRARY_PYTEST) -k "$(ONLY)" tests/libraries
+
 .PHONY: test-root
 test-root: setup ## Keys are in a node's memory while it is open, and gone when it is sealed (root; part of `make test` where that is root's)
 	$(PROGRAMS)
@@ -170,7 +189,7 @@ deploy-check: setup ## Alert rules and their tests, dashboard, compose file, she
 	$(PROMTOOL) test rules deploy/prometheus/*.test.yml
 	/usr/bin/python3 deploy/check.py $(PROMTOOL)
 	shellcheck .ci/run .ci/setup tools/{cargo,rocksdb-version} deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run \
-		tests/protocols/{setup,isolate} $(wildcard tests/products/setup tests/products/*/setup)
+		tests/protocols/{setup,isolate} tests/libraries/setup client/*/generate.sh $(wildcard tests/products/setup tests/products/*/setup)
 	deploy/rolling-restart.test.sh
 
 .PHONY: sim
@@ -241,11 +260,21 @@ powercut: setup ## The power goes under three real nodes, again and again (root;
 # The release profile: `ci` has assertions on, those of openraft among them. The foreign C and C++ has one
 # set of flags in both, and comes out of the compiler cache.
 BENCH_PROGRAMS = cargo build --workspace --release $(foreach program,clavigerd claviger claviger-baseline claviger-kms-plugin bench,--bin $(program))
+COMMA := ,
+BENCH_PARTS = $(subst $(COMMA), ,$(ONLY))
+RUST_BENCH_PARTS = $(filter-out libraries,$(BENCH_PARTS))
+RUST_BENCH = PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGET)/bench.json $(addprefix --only ,$(RUST_BENCH_PARTS)) \
+	$(if $(AGAINST),--against "$(AGAINST)")
+LIBRARY_BENCH = (export $(LIBRARY_ENV); PATH="$(abspath $(TARGET))/release:$$PATH" python tests/libraries/bench.py $(TARGET)/bench-libraries.json)
 
 .PHONY: bench
-bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth; not in the whole run: ONLY=teams, or ONLY=builds AGAINST=another clavigerd)
+bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth|libraries; not in the whole run: ONLY=teams, or ONLY=builds AGAINST=another clavigerd)
 	$(BENCH_PROGRAMS)
-	PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGET)/bench.json $(if $(ONLY),--only $(ONLY)) $(if $(AGAINST),--against "$(AGAINST)")
+	@# A missed floor in the first part does not hide the second.
+	status=0; \
+	$(if $(if $(ONLY),$(RUST_BENCH_PARTS),all),$(RUST_BENCH) || status=$$?;) \
+	$(if $(if $(ONLY),$(filter libraries,$(BENCH_PARTS)),all),$(LIBRARY_BENCH) || status=$$?;) \
+	exit $$status
 
 .PHONY: bench-scale
 bench-scale: setup ## A node with 100,000 and with a million keys, against one with 100: cost, memory, time to open
@@ -286,9 +315,9 @@ deny: setup ## Licences, bans and sources of the dependency tree
 
 # The simulator is compiled meanwhile, with what the other steps leave of the processors. If that fails, test-sim fails too.
 .PHONY: ci
-ci: setup ## Everything that must be green: lints, docs, licences, deploy files, tests, protocols, demo, simulator, planted bugs; as root the package and jepsen
+ci: setup ## Everything that must be green: lints, docs, licences, deploy files, libraries, tests, protocols, demo, simulator, planted bugs; as root the package and jepsen
 	nice -n 19 $(CARGO) test --no-run $(SIM_BUILD) --profile sim > /dev/null 2>&1 & trap 'jobs -pr | xargs -r kill' EXIT; \
-	for step in lint doc deny deploy-check test-workspace test-protocols $$([ "$$(id -u)" -ne 0 ] || echo package-check) demo \
+	for step in lint doc deny deploy-check check-libraries test-workspace test-protocols $$([ "$$(id -u)" -ne 0 ] || echo package-check) demo \
 		test-sim sim-some $$([ "$$(id -u)" -ne 0 ] || echo jepsen-some); do \
 		$(MAKE) --no-print-directory $$step || exit; \
 		echo "ci: $$step is green, after $$SECONDS s in all"; \
