@@ -129,10 +129,11 @@ LIBRARY_TOOLS = $(abspath $(TARGET))/tools/libraries
 LIBRARY_ENV = PATH="$(LIBRARY_TOOLS)/python/bin:$(LIBRARY_TOOLS)/go/bin:$$PATH" PYTHONPATH="$(CURDIR)/client/python/src" PYTHONDONTWRITEBYTECODE=1
 LIBRARY_PYTEST = pytest -p no:cacheprovider --tb=short -ra
 
+# -count=1, because Go's cache of test results does not notice changes outside of the module, such as those of the .proto files.
 .PHONY: check-libraries
 check-libraries: setup ## Lints, types and unit tests of the Go and Python libraries, and ruff on all Python; builds no Rust
 	set -e; export $(LIBRARY_ENV); for module in client/go tests/libraries/go; do \
-		(cd $$module; diff <(gofmt -l .) /dev/null; go vet ./...; staticcheck ./...; go test ./...); \
+		(cd $$module; diff <(gofmt -l .) /dev/null; go vet ./...; staticcheck ./...; go test -count=1 ./...); \
 	done
 	$(LIBRARY_ENV) ruff check --no-cache
 	cd client/python && $(LIBRARY_ENV) mypy --strict --cache-dir "$(LIBRARY_TOOLS)/mypy-cache"
