@@ -43,12 +43,19 @@ fn until_done(tool: &Tool, words: &[&str], within: Duration) -> Ran {
 /// What moves on by itself: the state's revision, and when a share was shown last.
 const MOVES_ON: [&str; 2] = ["revision", "proven_time"];
 
+/// Feature level 7 adds these calls, and no others, to the end of an approval policy.
+fn has_gained_credential_calls(then: &Value, now: &Value) -> bool {
+    let added = ["CreateCredential", "SetIssuer"].map(Value::from);
+    then.as_array().zip(now.as_array()).is_some_and(|(then, now)| *now == [&then[..], &added].concat())
+}
+
 /// Whether today's answer still says everything that the kept one says. There may be more in it.
 fn still_says(kept: &Value, today: &Value) -> bool {
     match (kept, today) {
         (Value::Object(kept), Value::Object(today)) => {
             let same = |name: &str, then: &Value, now: &Value| {
                 still_says(then, now)
+                    || (name == "operations" && has_gained_credential_calls(then, now))
                     || (MOVES_ON.contains(&name) && (then.as_u64(), then.as_str()) <= (now.as_u64(), now.as_str()))
             };
             kept.iter().all(|(name, then)| today.get(name).is_some_and(|now| same(name, then, now)))
