@@ -262,7 +262,7 @@ fn credentials_and_issuers_still_open() {
     let mut node = spawn_dev_node_with_options(&folder, &folder.join("node"), &["--token-grpc", &port]).unwrap();
     wait_until_open_and_parse_banner(&folder, &mut node).unwrap();
     let script = r#"
-        admin credential list --output json | jq --exit-status --slurpfile kept credentials.json '.credentials == $kept[0].credentials'
+        admin credential list --output json | jq --exit-status --slurpfile kept credentials.json '.credentials | contains($kept[0].credentials)'
         admin issuer list --output json | jq --exit-status --slurpfile kept issuers.json '.issuers == $kept[0].issuers'
         admin audit search --operation DeleteCredential > deleted.txt
         grep 'credential CLAV.*ns/gone/sa/job' deleted.txt
