@@ -16,10 +16,10 @@ const (
 	// The first and the longest pause between two rounds through all nodes.
 	pauseMin = 20 * time.Millisecond
 	pauseMax = 250 * time.Millisecond
+	// A node that has a request and answers no call for this long counts as silent, and the next one is asked beside it.
+	hedgeDelay = 300 * time.Millisecond
 	// The least time for one node while there are others to ask, but at most half of the whole time.
 	attemptMin = time.Second
-	// The time that each node after the first has to accept a connection. With five silent near nodes, a far one is dialed after 0.7 s.
-	nextDialDelay = 100 * time.Millisecond
 	// The least time from the start of a call until a far node gets a request that a near node still has.
 	farHedgeDelay = time.Second
 	// The call fails when nodes have reported a missing quorum for this long. The first of them had already waited for an election.
@@ -85,7 +85,7 @@ func (c *call) run(sendFirst sendFunc) (outcome, error) {
 			p.cancel()
 		}
 	}
-	timer := time.AfterFunc(silenceMin, race)
+	timer := time.AfterFunc(hedgeDelay, race)
 	c.outcomes <- c.order[0].attempt(ctx, c.policy == onlyIfUnsent, sendFirst)
 	if timer.Stop() {
 		race()
@@ -94,10 +94,11 @@ func (c *call) run(sendFirst sendFunc) (outcome, error) {
 	return result, err
 }
 
-// begin limits the time for one node, so that a hanging one leaves time for the others.
+// begin limits the time for one node, so that a hanging one leaves time for the others. A very short time is not divided:
+// its parts could be too short for every node.
 func (c *call) begin(n *node) context.Context {
 	now, deadline, whole := time.Now(), c.deadline, c.deadline.Sub(c.beganAt)
-	if share := now.Add(max(min(attemptMin, whole/2), whole/3)); c.policy != onlyIfUnsent && len(c.order) > 1 && share.Before(deadline) {
+	if share := now.Add(max(min(attemptMin, whole/2), whole/3, hedgeDelay)); c.policy != onlyIfUnsent && len(c.order) > 1 && share.Before(deadline) {
 		deadline = share
 	}
 	ctx, cancel := context.WithDeadline(c.ctx, deadline)
@@ -123,7 +124,7 @@ func (c *call) race() (outcome, error) {
 				pausedUntil, pause = time.Now().Add(min(pause/2+rand.N(pause/2), time.Until(c.deadline))), min(2*pause, pauseMax)
 			}
 			if hasTime && len(c.round) > 0 && (len(c.pending) == 0 || c.policy == hedged) {
-				wait := time.Until(latest(pausedUntil, c.hedgeAt()))
+				wait := max(time.Until(pausedUntil), c.timeUntilHedge())
 				if wait <= 0 {
 					n := c.round[0]
 					ctx := c.begin(n)
@@ -153,19 +154,16 @@ func (c *call) race() (outcome, error) {
 	}
 }
 
-// hedgeAt returns when the next node is asked beside those that have not answered.
-func (c *call) hedgeAt() (at time.Time) {
-	for i, p := range c.pending {
-		silentAt, isConnected := p.node.silentAt(p.beganAt)
-		if !isConnected && i > 0 {
-			silentAt = p.beganAt.Add(nextDialDelay)
+// timeUntilHedge returns the time until all pending nodes count as silent. A busy node keeps answering some calls, so overload
+// does not multiply the load.
+func (c *call) timeUntilHedge() (wait time.Duration) {
+	for _, p := range c.pending {
+		wait = max(wait, hedgeDelay-time.Since(p.beganAt), hedgeDelay-time.Since(p.node.lastAnswerAt()))
+		if !p.node.isFar && c.round[0].isFar {
+			wait = max(wait, farHedgeDelay-time.Since(c.beganAt))
 		}
-		if isConnected && !p.node.isFar && c.round[0].isFar {
-			silentAt = latest(silentAt, c.beganAt.Add(farHedgeDelay))
-		}
-		at = latest(at, silentAt)
 	}
-	return at
+	return wait
 }
 
 // recordFailure returns an error if the failure ends the call.

@@ -140,7 +140,9 @@ func (c *Client) callWithFailover(ctx context.Context, policy retryPolicy, sendF
 	first := (*order)[0]
 	result, err := (&call{ctx: ctx, policy: policy, send: send, order: *order, beganAt: now, deadline: deadline}).run(sendFirst)
 	switch {
-	case result.node == nil && errors.Is(err, ErrUnavailable) && c.order.Load() == order:
+	case err != nil && c.closed.Err() != nil:
+		return nil, configError("the client was closed during the call; a change may have been made")
+	case result.node == nil && errors.Is(err, ErrUnavailable) && c.order.Load() == order && !first.isAnswering():
 		// The next call begins with nodes that this one may have had no time to ask.
 		i := slices.IndexFunc(*order, func(n *node) bool { return n.isFar != first.isFar })
 		c.prefer((*order)[max(i, 1)%len(*order)])

@@ -168,13 +168,16 @@ func TestAStreamOutlivesTheReplacementOfItsConnection(t *testing.T) {
 	}
 }
 
+// answerWithoutFileKeys acts as a node of 0.2.0.
+func answerWithoutFileKeys(method string, stream grpc.ServerStream) error {
+	if method != pb.Crypto_GenerateMessageKey_FullMethodName {
+		return status.Error(codes.Unimplemented, "")
+	}
+	return stream.SendMsg(&pb.GenerateMessageKeyResponse{Header: testHeader, MessageKey: patternBytes(32), AssociatedData: patternBytes(32)})
+}
+
 func TestFilesAreEncryptedAtNodesWithoutFileKeys(t *testing.T) {
-	client := connect(t, serve(t, func(method string, stream grpc.ServerStream) error {
-		if method != pb.Crypto_GenerateMessageKey_FullMethodName {
-			return status.Error(codes.Unimplemented, "")
-		}
-		return stream.SendMsg(&pb.GenerateMessageKeyResponse{Header: testHeader, MessageKey: patternBytes(32), AssociatedData: patternBytes(32)})
-	}))
+	client := connect(t, serve(t, answerWithoutFileKeys))
 	sealed := must(io.ReadAll(must(client.NewEncryptingReader(t.Context(), "k", strings.NewReader("text"), nil))))
 	if !bytes.Equal(sealed[headerBytes:], sealChunks(t, []byte("text"))) {
 		t.Error("the ciphertext differs")
@@ -236,5 +239,94 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 		if strings.Contains(printed.String(), form) {
 			t.Errorf("the output has %q", form)
 		}
+	}
+}
+
+func TestFilesAreEncryptedWhileTheFirstUpgradedNodeIsSealed(t *testing.T) {
+	upgraded := serve(t, func(string, grpc.ServerStream) error { return refusal(codes.Unavailable, ErrSealed) })
+	client := connect(t, upgraded+";"+serve(t, answerWithoutFileKeys))
+	if _, err := client.NewEncryptingReader(t.Context(), "k", strings.NewReader("text"), nil); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestSmallFilesOfTheCommandLineAreDecrypted(t *testing.T) {
+	message := append([]byte("CLAV\x01\x01\x00\x00"), patternBytes(messageBytesMax-8)...)
+	client := connect(t, serve(t, func(method string, stream grpc.ServerStream) error {
+		var request pb.DecryptRequest
+		if stream.RecvMsg(&request); method != pb.Crypto_Decrypt_FullMethodName || !bytes.Equal(request.Ciphertext, message) || len(request.Context) != 1 {
+			return refusal(codes.InvalidArgument, "bad_request")
+		}
+		return stream.SendMsg(&pb.DecryptResponse{Plaintext: []byte("text")})
+	}))
+	ec := EncryptionContext{"id": "1"}
+	if plaintext := must(io.ReadAll(must(client.NewDecryptingReader(t.Context(), "k", bytes.NewReader(message), ec)))); string(plaintext) != "text" {
+		t.Errorf("%q", plaintext)
+	}
+	if _, err := client.NewDecryptingReader(t.Context(), "k", bytes.NewReader(append(message, 0)), ec); !errors.Is(err, ErrUndecryptable) {
+		t.Error(err)
+	}
+}
+
+func TestUsesOfObjectsShareAConnectionAndAreRepeated(t *testing.T) {
+	callers := make(chan string, 8)
+	client := connect(t, serve(t, func(_ string, stream grpc.ServerStream) error {
+		caller, _ := peer.FromContext(stream.Context())
+		if callers <- caller.Addr.String(); len(callers) == 1 {
+			return refusal(codes.ResourceExhausted, ErrOverloaded)
+		}
+		return stream.SendMsg(&pb.EncryptRawResponse{})
+	}))
+	if _, err := pb.NewObjectsClient(client).EncryptRaw(t.Context(), &pb.EncryptRawRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	if first, second := <-callers, <-callers; first != second {
+		t.Error("the second attempt took a new connection")
+	}
+}
+
+func TestANearlyExpiredContextDoesNotMoveTheClient(t *testing.T) {
+	handle := func(method string, stream grpc.ServerStream) error {
+		if method == pb.Keys_GetKey_FullMethodName {
+			<-stream.Context().Done()
+			return stream.Context().Err()
+		}
+		return stream.SendMsg(&pb.GenerateRandomBytesResponse{})
+	}
+	client := connect(t, serve(t, handle)+";"+serve(t, handle))
+	near := client.near[0]
+	callLate := func(answeredAt time.Time) {
+		near.mu.Lock()
+		near.answeredAt = answeredAt
+		near.mu.Unlock()
+		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		if _, err := client.GetKey(ctx, "k"); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatal(err)
+		}
+	}
+	// In the future, so that the answer is recent however slowly this test runs.
+	soon := time.Now().Add(time.Hour)
+	near.answeredAt = soon
+	must(client.GenerateRandomBytes(t.Context(), 1))
+	connection := near.current
+	if callLate(soon); near.current != connection || (*client.order.Load())[0] != near || client.far[0].current != nil {
+		t.Error("the client left a node that answers other calls")
+	}
+	if callLate(time.Time{}); (*client.order.Load())[0] == near {
+		t.Error("the client stays with a silent node")
+	}
+}
+
+func TestACallUnderWaySaysThatItsClientWasClosed(t *testing.T) {
+	arrived := make(chan struct{}, 1)
+	client := connect(t, serve(t, func(_ string, stream grpc.ServerStream) error {
+		arrived <- struct{}{}
+		<-stream.Context().Done()
+		return nil
+	}))
+	go func() { <-arrived; client.Close() }()
+	if _, err := client.GetKey(t.Context(), "k"); !errors.Is(err, ErrConfig) {
+		t.Error(err)
 	}
 }

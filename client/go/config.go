@@ -16,7 +16,6 @@ import (
 const (
 	defaultDeadline = 10 * time.Second
 	deadlineMsMax   = 600_000
-	addressesMax    = 64
 )
 
 // Config says where the nodes are and who calls them. It needs Addr, CAFile, and either CertFile with KeyFile or TokenFile.
@@ -96,9 +95,7 @@ func parseAddresses(text string) (addresses []string, near int, err error) {
 			if !isAddress(address) {
 				return nil, 0, configError("the address %q is not host:port: correct CLAVIGER_ADDR or Config.Addr", address)
 			}
-			if addresses = append(addresses, address); len(addresses) > addressesMax {
-				return nil, 0, configError("more than %d nodes are named", addressesMax)
-			}
+			addresses = append(addresses, address)
 		}
 		if region == 0 {
 			near = len(addresses)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
@@ -42,19 +43,27 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if len(options) > 1 {
 		policy = min(policy, sequential)
 	}
+	send := func(ctx context.Context, c *connection, into proto.Message) (any, error) {
+		err := c.conn.Invoke(ctx, method, request, into, options...)
+		// This counts as an answer, since an older call can replace this one. During an upgrade the newer nodes may all be sealed.
+		if method == pb.Crypto_GenerateFileKey_FullMethodName && status.Code(err) == codes.Unimplemented {
+			return nil, nil
+		}
+		return into, err
+	}
 	answer, err := c.callWithFailover(ctx, policy,
+		func(ctx context.Context, c *connection) (any, error) { return send(ctx, c, response) },
 		func(ctx context.Context, c *connection) (any, error) {
-			return response, c.conn.Invoke(ctx, method, request, response, options...)
-		},
-		func(ctx context.Context, c *connection) (any, error) {
-			own := response.ProtoReflect().Type().New().Interface()
-			return own, c.conn.Invoke(ctx, method, request, own, options...)
+			return send(ctx, c, response.ProtoReflect().New().Interface())
 		})
 	if err != nil {
 		if _, cause := proto.Marshal(request); cause != nil {
 			return newError(codes.InvalidArgument, reasonBadRequest, "names and contexts must be UTF-8: "+cause.Error())
 		}
 		return err
+	}
+	if answer == nil {
+		return newError(codes.Unimplemented, "", unknownCallMessage)
 	}
 	if answer != reply {
 		proto.Reset(response)
@@ -74,8 +83,8 @@ func choosePolicy(method string, request proto.Message, hasReadOptionsOrID bool)
 	switch {
 	case !isRead && (service == "Seal" || service == "Cluster"):
 		return onlyIfUnsent // ceremonies, seals and changes of members or the leader
-	case !isRead && !hasReadOptionsOrID && service != "Crypto":
-		return onlyIfUnsent
+	case !isRead && !hasReadOptionsOrID && service != "Crypto" && service != "Objects" && name != "Login":
+		return onlyIfUnsent // it may be a change without a request_id
 	case service == "Seal" || service == "Audit" || service == "Approvals":
 		return sequential
 	case creation != nil && strings.Contains(creation.Algorithm.String(), "RSA"):

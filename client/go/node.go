@@ -1,4 +1,4 @@
-// One node: its connection, one attempt of a call on it, and how fast it answers.
+// One node: its connection, and one attempt of a call on it.
 
 package claviger
 
@@ -17,13 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const (
-	// A node counts as silent after twice the latency of its last answer, within these bounds. So a slow link is not taken for silence.
-	silenceMin = 300 * time.Millisecond
-	silenceMax = time.Second
-	// An older answer says nothing about the latency.
-	latencyKept = 3 * time.Second
-)
+const unknownCallMessage = "the nodes that were asked do not know this call: upgrade them"
 
 type node struct {
 	address string
@@ -36,7 +30,6 @@ type node struct {
 	mu         sync.Mutex
 	current    *connection
 	answeredAt time.Time
-	latency    time.Duration
 }
 
 // connection is shared by calls from the start of its dial. It closes when its node and all its calls have released it.
@@ -102,24 +95,14 @@ func (n *node) forget(c *connection) {
 	}
 }
 
-// silentAt returns when a request that left at sentAt makes the node count as silent, unless it answers some call first.
-// A busy node keeps answering some calls, so overload does not multiply the load.
-func (n *node) silentAt(sentAt time.Time) (at time.Time, isConnected bool) {
+func (n *node) lastAnswerAt() time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	patience := silenceMin
-	if sentAt.Sub(n.answeredAt) < latencyKept {
-		patience = min(max(2*n.latency, silenceMin), silenceMax)
-	}
-	return latest(sentAt, n.answeredAt).Add(patience), n.current != nil && n.current.isReady()
+	return n.answeredAt
 }
 
-func latest(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
+// isAnswering tells a context with too little time from a node that hangs: only the second is a reason to leave the node.
+func (n *node) isAnswering() bool { return time.Since(n.lastAnswerAt()) < time.Second }
 
 // sendFunc sends a request once. The context carries the token and the attempt's deadline.
 type sendFunc func(context.Context, *connection) (answer any, err error)
@@ -155,12 +138,10 @@ func (n *node) attempt(ctx context.Context, needsNewConnection bool, send sendFu
 		headers.Set("authorization", "Bearer "+*token)
 		ctx = metadata.NewOutgoingContext(ctx, headers)
 	}
-	sentAt := time.Now()
 	answer, err := send(ctx, c)
 	if err == nil {
-		now := time.Now()
 		n.mu.Lock()
-		n.answeredAt, n.latency = now, now.Sub(sentAt)
+		n.answeredAt = time.Now()
 		n.mu.Unlock()
 		return outcome{node: n, answer: answer}
 	}
@@ -176,7 +157,6 @@ func (n *node) classify(ctx context.Context, c *connection, token *string, s *st
 	info := errorInfo(s)
 	o := outcome{node: n, err: newError(s.Code(), Reason(info.GetReason()), s.Message())}
 	o.err.status = s
-	deadline, _ := ctx.Deadline()
 	switch {
 	case o.err.Kind == ErrDenied:
 		if isReplaced, err := n.areCredentialsReplaced(c, token); isReplaced {
@@ -190,11 +170,11 @@ func (n *node) classify(ctx context.Context, c *connection, token *string, s *st
 	case s.Code() == codes.Unimplemented && token != nil:
 		o.err, o.isLocal = newError(codes.PermissionDenied, "denied", "this call needs a certificate, not a token"), true
 	case s.Code() == codes.Unimplemented:
-		o.err.Message, o.isLocal = cmp.Or(s.Message(), "the nodes that were asked do not know this call: upgrade them"), true
+		o.err.Message, o.isLocal = cmp.Or(s.Message(), unknownCallMessage), true
 	case s.Code() == codes.DeadlineExceeded || s.Code() == codes.Canceled:
 		// After a timeout the connection may hang together with its node. A canceled attempt says nothing about it.
 		o.err, o.wasSent = newError(codes.DeadlineExceeded, ErrDeadline, "the node did not answer in time"), true
-		o.isBroken = ctx.Err() != context.Canceled || time.Now().After(deadline)
+		o.isBroken = ctx.Err() != context.Canceled && !n.isAnswering()
 	case s.Code() == codes.Unavailable || o.err.Kind == ErrBroken && !c.isReady():
 		o.err, o.wasSent, o.isBroken = newError(codes.Unavailable, ErrUnreachable, "the connection broke"), true, true
 	default:

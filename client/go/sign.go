@@ -26,6 +26,7 @@ func (c *Client) Sign(ctx context.Context, key string, data []byte) (*pb.SignRes
 }
 
 // SignJWS is as [Client.Sign], with the form of signature that JWTs have (RFC 7518 section 3.4). Version 0 is the primary one.
+// [Client.Verify] does not take this form of an ECDSA signature: verify it with the key set.
 func (c *Client) SignJWS(ctx context.Context, key string, version uint32, data []byte) (*pb.SignResponse, error) {
 	return c.crypto.SignVersion(ctx, &pb.SignVersionRequest{
 		Name: c.fullKeyName(key), Version: version, Data: present(data), Format: pb.SignatureFormat_SIGNATURE_FORMAT_JWS,
@@ -102,6 +103,9 @@ func (c *Client) getSigningKey(ctx context.Context, key string, version uint32) 
 // NewSigner returns one version of an ECDSA, Ed25519 or RSA key for crypto/x509, crypto/tls and the like. Version 0 is the one
 // that is primary now; the signer keeps it after a rotation, since its public key must not change. The signer outlives ctx:
 // each signature is a call with the client's deadline.
+//
+// A key has one hash and one padding. For an RSA or P-384 key, name them in the SignatureAlgorithm of an x509 template, and in
+// the SupportedSignatureAlgorithms of a tls.Certificate. TLS 1.3 does not allow RSA keys for PKCS #1.
 func (c *Client) NewSigner(ctx context.Context, key string, version uint32) (crypto.Signer, error) {
 	response, scheme, err := c.getSigningKey(ctx, key, version)
 	if err != nil {
@@ -131,7 +135,8 @@ func (s *signer) Public() crypto.PublicKey { return s.public }
 func (s *signer) Sign(_ io.Reader, digest []byte, options crypto.SignerOpts) ([]byte, error) {
 	if !s.scheme.allows(options) {
 		return nil, newError(codes.InvalidArgument, reasonBadRequest, fmt.Sprintf(
-			"%s signs only as %s, but the options ask for another hash, padding, salt length or context", s.key, s.scheme.jwa))
+			"%s signs only as %s, but the options ask for another hash, padding, salt length or context: "+
+				"set SignatureAlgorithm in the x509 template, or SupportedSignatureAlgorithms in the tls.Certificate", s.key, s.scheme.jwa))
 	}
 	request := &pb.SignVersionRequest{Name: s.key, Version: s.version, Digest: digest}
 	if s.scheme.hash == 0 {

@@ -21,6 +21,10 @@ const (
 	headerBytes = 112
 	chunkBytes  = 65_536 // of plaintext, in every chunk but the last
 	tagBytes    = 16
+	// The longest output of Encrypt.
+	messageBytesMax = headerBytes + 65_536 + tagBytes
+	// Byte 5 of a header.
+	suiteMessage, suiteStream = 1, 2
 )
 
 // NewEncryptingReader returns the ciphertext of all of plaintext, in constant memory. A node gives a key for this one ciphertext;
@@ -42,7 +46,8 @@ func (c *Client) NewEncryptingReader(ctx context.Context, key string, plaintext 
 	return newChunkReader(ctx, plaintext, answer.GetHeader(), answer, true)
 }
 
-// NewDecryptingReader reads the header of ciphertext, and returns the plaintext, in constant memory.
+// NewDecryptingReader reads the header of ciphertext, and returns the plaintext, in constant memory. It also takes the output of
+// [Client.Encrypt], which "claviger encrypt" writes for files of up to 64 KiB.
 //
 // Every byte from the reader is authenticated, but only [io.EOF] says that nothing is missing: a damaged or cut ciphertext ends
 // with [ErrUndecryptable]. So read to the end before you act on the plaintext; write a file under another name, then rename it.
@@ -53,9 +58,12 @@ func (c *Client) NewDecryptingReader(ctx context.Context, key string, ciphertext
 	if err != nil {
 		return nil, err
 	}
-	if !isStreamHeader(header[:n]) {
+	if isHeader(header[:n], suiteMessage) {
+		return c.decryptMessage(ctx, key, io.MultiReader(bytes.NewReader(header), ciphertext), ec)
+	}
+	if !isHeader(header[:n], suiteStream) {
 		return nil, newError(codes.InvalidArgument, ErrUndecryptable,
-			"the input does not begin with the header of an encrypted stream: it is cut, the output of Encrypt, or of another format")
+			"the input does not begin with the header of a ciphertext: it is cut, in Base64, or of another format")
 	}
 	answer, err := c.crypto.OpenMessageKey(ctx, &pb.OpenMessageKeyRequest{Name: c.fullKeyName(key), Context: ec.pairs(), Header: header})
 	if err != nil {
@@ -64,9 +72,24 @@ func (c *Client) NewDecryptingReader(ctx context.Context, key string, ciphertext
 	return newChunkReader(ctx, ciphertext, header, answer, false)
 }
 
-func isStreamHeader(header []byte) bool {
-	return len(header) == headerBytes &&
-		(bytes.HasPrefix(header, []byte("CLAV\x01\x02\x00\x00")) || bytes.HasPrefix(header, []byte("CLAV\x02\x02\x00\x00")))
+func (c *Client) decryptMessage(ctx context.Context, key string, ciphertext io.Reader, ec EncryptionContext) (io.Reader, error) {
+	message, err := io.ReadAll(io.LimitReader(ciphertext, messageBytesMax+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(message) > messageBytesMax {
+		return nil, newError(codes.InvalidArgument, ErrUndecryptable, "the ciphertext is damaged: it is longer than its header allows")
+	}
+	plaintext, err := c.Decrypt(ctx, key, message, ec)
+	if err != nil {
+		return nil, err
+	}
+	return &chunkReader{unread: plaintext, err: io.EOF}, nil
+}
+
+// isHeader accepts the formats 1 and 2 without flags.
+func isHeader(h []byte, suite byte) bool {
+	return len(h) == headerBytes && string(h[:4]) == "CLAV" && (h[4] == 1 || h[4] == 2) && bytes.Equal(h[5:8], []byte{suite, 0, 0})
 }
 
 type messageKey interface {
@@ -91,7 +114,7 @@ type chunkReader struct {
 
 func newChunkReader(ctx context.Context, source io.Reader, header []byte, key messageKey, isSealing bool) (io.Reader, error) {
 	defer clear(key.GetMessageKey())
-	if !isStreamHeader(header) || len(key.GetMessageKey()) != 32 || len(key.GetAssociatedData()) != 32 {
+	if !isHeader(header, suiteStream) || len(key.GetMessageKey()) != 32 || len(key.GetAssociatedData()) != 32 {
 		return nil, unreadableAnswer()
 	}
 	block, err := aes.NewCipher(key.GetMessageKey())
