@@ -103,6 +103,27 @@ def test_a_source_without_data_yet_is_not_at_its_end() -> None:
         encrypt(NonBlocking())
 
 
+def test_only_a_raw_destination_has_taken_nothing_if_it_returns_none() -> None:
+    pieces: list[bytes] = []
+
+    class Response:
+        def write(self, data: Any, /) -> None:
+            pieces.append(data)
+
+    class NonBlocking(Response, io.RawIOBase):
+        pass
+
+    ChunkCipher(HEADER, KEY, AAD, encrypts=True).copy_some(io.BytesIO(b"x"), Response())
+    assert b"".join(pieces) == encrypt(io.BytesIO(b"x"))
+    with pytest.raises(TypeError, match="blocking binary file"):
+        ChunkCipher(HEADER, KEY, AAD, encrypts=True).copy_some(io.BytesIO(b"x"), NonBlocking())
+
+
+def test_a_missing_folder_is_named(tmp_path: Path) -> None:
+    with pytest.raises(FileNotFoundError, match="missing'$"), replace_on_success(tmp_path / "missing/file"):
+        pass
+
+
 def test_a_file_is_replaced_only_on_success(tmp_path: Path) -> None:
     path = tmp_path / "file"
     with replace_on_success(path) as file:

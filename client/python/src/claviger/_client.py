@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from ._cluster import Cluster
+from ._cluster import Cluster, find_method
 from ._config import Config, StrPath
 from ._errors import BrokenError, Error, RefusedError, from_item_error
 from ._streams import ChunkCipher, Destination, Source, read_header, replace_on_success
@@ -82,6 +82,8 @@ class AsyncClient:
 
     async def call(self, request: Message, response_type: type[Response]) -> Response:
         """Makes any unary call of `claviger.v1`. It is repeated only if it is a read or has a field `request_id`."""
+        if (expected := find_method(request.DESCRIPTOR).response_name) != response_type.DESCRIPTOR.full_name:
+            raise TypeError(f"the response to this request is {expected}")
         return await self._call(copy.deepcopy(request), response_type, is_slow=True)
 
     async def encrypt(self, name: str, plaintext: bytes, context: Context = None) -> crypto.EncryptResponse:
@@ -91,7 +93,7 @@ class AsyncClient:
 
     async def decrypt(self, name: str, ciphertext: bytes, context: Context = None, *, version: int = 0) -> bytes:
         """Returns the plaintext. Only RSA keys need `version`, because their ciphertexts do not name it."""
-        request = crypto.DecryptRequest(name=self._full_name(name), ciphertext=ciphertext, version=version)
+        request = crypto.DecryptRequest(name=self._full_name(name), ciphertext=_bytes(ciphertext), version=version)
         return (await self._call(_with_context(request, context), crypto.DecryptResponse)).plaintext
 
     async def re_encrypt(
@@ -120,7 +122,9 @@ class AsyncClient:
     async def decrypt_batch(self, items: Iterable[Item]) -> list[bytes | Error]:
         """Decrypts as `encrypt_batch` encrypts."""
         requests = [
-            _with_context(crypto.DecryptRequest(name=self._full_name(item.name), ciphertext=item.data), item.context)
+            _with_context(
+                crypto.DecryptRequest(name=self._full_name(item.name), ciphertext=_bytes(item.data)), item.context
+            )
             for item in map(_without_destination, items)
         ]
         results = await self._call_batch(crypto.BatchDecryptRequest(requests=requests), crypto.BatchDecryptResponse)
@@ -149,7 +153,7 @@ class AsyncClient:
 
         With `prehashed`, `data` is the digest, for ECDSA and RSA. With `jws`, an ECDSA signature is r and s, not DER.
         """
-        fields: dict[str, Any] = {"name": self._full_name(name), "digest" if prehashed else "data": data}
+        fields: dict[str, Any] = {"name": self._full_name(name), "digest" if prehashed else "data": _bytes(data)}
         if not (version or jws):  # clusters below feature level 7 have only this call
             return await self._call(crypto.SignRequest(**fields), crypto.SignResponse)
         form = crypto.SIGNATURE_FORMAT_JWS if jws else crypto.SIGNATURE_FORMAT_DER
@@ -172,8 +176,9 @@ class AsyncClient:
         self, name: str, data: bytes, signature: bytes, *, version: int = 0, prehashed: bool = False
     ) -> None:
         """Raises `RefusedError` with the reason `bad_signature` unless `version` has made the signature or HMAC."""
-        fields: dict[str, Any] = {"name": self._full_name(name), "digest" if prehashed else "data": data}
-        await self._call(crypto.VerifyRequest(signature=signature, version=version, **fields), crypto.VerifyResponse)
+        fields: dict[str, Any] = {"name": self._full_name(name), "digest" if prehashed else "data": _bytes(data)}
+        request = crypto.VerifyRequest(signature=_bytes(signature), version=version, **fields)
+        await self._call(request, crypto.VerifyResponse)
 
     async def public_key(self, name: str, *, version: int = 0) -> keys.GetPublicKeyResponse:
         """The public key of a version, in the field `pem`."""
@@ -290,7 +295,7 @@ class AsyncClient:
         return name if "/" in name else f"{self._parent}/keys/{name}"
 
     def _re_encrypt_request(self, item: Item) -> crypto.ReEncryptRequest:
-        request = crypto.ReEncryptRequest(name=self._full_name(item.name), ciphertext=item.data)
+        request = crypto.ReEncryptRequest(name=self._full_name(item.name), ciphertext=_bytes(item.data))
         if item.destination is not None:
             request.destination = self._full_name(item.destination)
         if item.new_context is not None:
@@ -314,11 +319,11 @@ def _text(name: str, value: object) -> str:
     return value
 
 
-def _bytes(plaintext: object) -> bytes:
-    """protobuf would take None for no bytes, and so turn a NULL into an empty string."""
-    if not isinstance(plaintext, bytes | bytearray | memoryview):
-        raise TypeError(f"a plaintext must be bytes, not {type(plaintext).__name__}; encode text first")
-    return bytes(plaintext)
+def _bytes(data: object) -> bytes:
+    """protobuf would take None for no bytes, and so encrypt or sign a NULL. It refuses psycopg2's memoryviews."""
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise TypeError(f"expected bytes, not {type(data).__name__}")
+    return bytes(data)
 
 
 def _without_destination(item: Item) -> Item:

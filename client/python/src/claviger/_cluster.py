@@ -1,5 +1,6 @@
 """The path of every call: choose a node, send, check the outcome, then go on or stop."""
 
+import asyncio
 import os
 import random
 import threading
@@ -22,12 +23,15 @@ from ._transport import Transport, check_fork_support, is_serving, start_thread
 FIRST_DIAL_DELAY = 0.3  # until a second node is dialled beside a silent one
 NEXT_DIAL_DELAY = 0.1  # until each further one is
 FIRST_ATTEMPT = 1.0  # until a silent node is left, if there are others
+SILENCE_BEFORE_CANCEL = 0.05  # a call that is cancelled sooner says nothing about its node
 BACKOFF_MIN, BACKOFF_MAX = 0.02, 0.25  # between two rounds through the nodes
 NO_QUORUM_PATIENCE = 2.5  # the first node to report a missing quorum has waited for an election already
 NEAR_PROBE_INTERVAL = 10.0
 
 # A node with one of these reasons has done nothing, and will not recover within a deadline.
 _LASTING_REASONS = ("sealed", "not_founded", "leaving")
+# A node answers this without a quorum, so its revision may be ahead of the others.
+_CLUSTER_STATUS = "/claviger.v1.Cluster/GetClusterStatus"
 # How much a reason says about the cluster. Other reasons of unavailable nodes count 3, and other errors 2.
 _PRIORITY = {"unreachable": 0, "deadline": 1, "overloaded": 4, "no_quorum": 5, "not_founded": 6, "sealed": 7}
 
@@ -37,6 +41,7 @@ class Method:
     """A unary method of the API, with the properties that decide how it is sent."""
 
     path: str
+    response_name: str
     has_read: bool
     has_request_id: bool
     is_repeatable: bool
@@ -52,7 +57,8 @@ def find_method(message: Any) -> Method:
             if is_unary and method.input_type == f".{message.full_name}":
                 read, request_id = "read" in message.fields_by_name, "request_id" in message.fields_by_name
                 is_repeatable = read or request_id or method.name.startswith(("Get", "List", "GenerateRandom"))
-                return Method(f"/{file.package}.{service.name}/{method.name}", read, request_id, is_repeatable)
+                path = f"/{file.package}.{service.name}/{method.name}"
+                return Method(path, method.output_type.removeprefix("."), read, request_id, is_repeatable)
     raise TypeError(f"{message.full_name} is not the request of a unary call")
 
 
@@ -71,6 +77,7 @@ class _Node:
     is_far: bool
     connection: _Connection | None = None
     dial: Future[Target | Error] | None = None
+    target: Target | None = None  # of the last dial that succeeded
 
 
 @dataclass
@@ -79,6 +86,7 @@ class _Failure:
 
     error: Error
     may_pass: bool  # this node may answer soon too
+    was_sent: bool = True
 
 
 class Cluster:
@@ -110,10 +118,21 @@ class Cluster:
             await self._disconnect(node, node.connection)
 
     async def call(self, request: Any, response_type: Any, is_slow: bool = False) -> Any:
-        """Sends `request` until a node answers, no node can answer, or the deadline has passed.
+        """Sends `request` until a node answers, no node can answer, or the deadline has passed."""
+        first, began = self._preferred, monotonic()
+        try:
+            return await self._ask_nodes(request, response_type, is_slow)
+        except asyncio.CancelledError:
+            # A caller whose own timeout is shorter than an attempt must leave a silent node too.
+            has_answered = first.connection and first.connection.answered_at > began
+            if self._preferred is first and not has_answered and monotonic() - began > SILENCE_BEFORE_CANCEL:
+                self._preferred = self._nodes[(self._nodes.index(first) + 1) % len(self._nodes)]
+            raise
 
-        Nodes are dialled side by side, but only one has the request at a time. A node that was silent gets it again
-        only after a new handshake, so a paused node costs one attempt.
+    async def _ask_nodes(self, request: Any, response_type: Any, is_slow: bool) -> Any:
+        """Nodes are dialled side by side, but only one has the request at a time.
+
+        A node that was silent gets it again only after a new handshake, so a paused node costs one attempt.
         """
         self._reset_after_fork()
         method, now, deadline = find_method(request.DESCRIPTOR), monotonic(), self._config.deadline
@@ -165,7 +184,7 @@ class Cluster:
 
             outcome = await self._send(node, connection, method, request, response_type, min(limit, end - now))
             if not isinstance(outcome, _Failure):
-                if method.has_read or method.has_request_id:  # the revision in a node's status may be ahead of others
+                if method.path != _CLUSTER_STATUS:
                     self.observe(getattr(outcome, "revision", 0))
                 if node is not first:
                     self._preferred = node
@@ -173,7 +192,7 @@ class Cluster:
                     self._probe_near_nodes()
                 return outcome
             reason = outcome.error.reason
-            if not method.is_repeatable and outcome.may_pass:
+            if not method.is_repeatable and outcome.may_pass and outcome.was_sent:
                 raise outcome.error
             if node not in errors or reason != "deadline" or _priority(errors[node]) == 0:
                 errors[node] = outcome.error
@@ -197,7 +216,7 @@ class Cluster:
         metadata, sent = self._credentials.metadata, monotonic()
         with self._lock:
             if node.connection is not connection:  # another thread has closed it
-                return _Failure(UnavailableError("the connection broke", "unreachable"), True)
+                return _Failure(UnavailableError("the connection broke", "unreachable"), True, was_sent=False)
             connection.calls += 1
         try:
             if (stub := connection.stubs.get(method)) is None:
@@ -228,12 +247,10 @@ class Cluster:
                 return _Failure(error, True)
         if not is_of_this_node:
             raise error
-        if connection.target.uses_ed25519 and not connection.answered_at and "failed to connect" in error.message:
-            error = ConfigError(
-                "this build of grpcio does not support the node's Ed25519 certificate: an operator must make the "
-                "authority for callers with `claviger cert create-ca --algorithm p256`, and issue new certificates"
-            )
-        return _Failure(error, isinstance(error, UnavailableError) and error.reason not in _LASTING_REASONS)
+        was_sent = not error.message.startswith("the connection failed: failed to connect to all addresses")
+        if not (was_sent or connection.answered_at):
+            error = connection.target.explain_ed25519(error.message) or error
+        return _Failure(error, isinstance(error, UnavailableError) and error.reason not in _LASTING_REASONS, was_sent)
 
     def _order(self, first: _Node) -> list[_Node]:
         """The given node, the others of its region, then the other region."""
@@ -245,7 +262,8 @@ class Cluster:
         def check() -> Target | Error:
             self._credentials.reread()
             try:
-                return check_node(node.address, self._credentials.certificates, self._config.domain)
+                node.target = check_node(node.address, self._credentials.certificates, self._config.domain, node.target)
+                return node.target
             except Error as error:
                 return error
 
@@ -301,5 +319,8 @@ def _summarize(errors: dict[_Node, Error]) -> Error:
     if not errors:
         return UnavailableError("the deadline passed before a node was asked", "deadline")
     best = max(errors.values(), key=_priority)
-    outcomes = "; ".join(f"{node.address}: {error.message}" for node, error in errors.items())
+    addresses: dict[str, list[str]] = {}
+    for node, error in errors.items():
+        addresses.setdefault(error.message, []).append(node.address)
+    outcomes = "; ".join(f"{', '.join(nodes)}: {message}" for message, nodes in addresses.items())
     return type(best)(outcomes, best.reason)

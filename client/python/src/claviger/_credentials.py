@@ -5,6 +5,7 @@ import os
 import re
 import ssl
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
 from cryptography import x509
@@ -27,7 +28,6 @@ class Certificates:
 
     def __init__(self, config: Config, files: list[bytes]) -> None:
         self.files = files
-        self.ca = _to_pem(_parse_certificates(config.ca, files[0]))
         self.own: x509.Certificate | None = None
         self.chain: bytes | None = None
         self.key: bytes | None = None
@@ -36,7 +36,7 @@ class Certificates:
         self.context.check_hostname = False  # a node is known by its URI
         self.context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         self.context.set_alpn_protocols(["h2"])
-        self.context.load_verify_locations(cadata=self.ca.decode())
+        self.context.load_verify_locations(cadata=to_pem(_parse_certificates(config.ca, files[0])).decode())
         if not (config.cert and config.key_file):
             return
         chain = _parse_certificates(config.cert, files[1])
@@ -53,7 +53,7 @@ class Certificates:
             self.context.load_cert_chain(os.path.expanduser(config.cert), os.path.expanduser(config.key_file), "")
         except OSError as cause:
             raise ConfigError(f"TLS cannot use {config.cert} with {config.key_file}: {cause}") from None
-        self.own, self.chain = chain[0], _to_pem(chain)
+        self.own, self.chain = chain[0], to_pem(chain)
         self.key = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
@@ -121,7 +121,7 @@ def _parse_certificates(path: StrPath, pem: bytes) -> list[x509.Certificate]:
         raise ConfigError(f"{path} holds no certificate in PEM") from None
 
 
-def _to_pem(certificates: list[x509.Certificate]) -> bytes:
+def to_pem(certificates: Iterable[x509.Certificate]) -> bytes:
     return b"".join(certificate.public_bytes(Encoding.PEM) for certificate in certificates)
 
 

@@ -74,7 +74,9 @@ def _from_status(code: grpc.StatusCode, reason: str, message: str) -> Error:
     if code.name == "RESOURCE_EXHAUSTED" or code.name in _REFUSALS:
         return RefusedError(message, reason)
     if code.name == "UNIMPLEMENTED":
-        return RefusedError("the node does not know this call: upgrade it, or use a certificate", "unimplemented")
+        return RefusedError(
+            "the node does not know this call: upgrade it; a port for tokens has only some calls", "unimplemented"
+        )
     if code.name == "DEADLINE_EXCEEDED":
         return UnavailableError("the node did not answer in time", "deadline")
     if code.name == "UNAVAILABLE" and reason:

@@ -1,8 +1,10 @@
 """Checks a node in a TLS handshake of our own, before grpcio connects to it.
 
 grpcio cannot check the URI in a certificate, and does not say why a node refuses ours. The `ssl` module can do both.
+grpcio never gets the authority: it trusts only the certificates that have passed this check.
 """
 
+import contextlib
 import re
 import socket
 import ssl
@@ -12,11 +14,12 @@ import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from ._credentials import Certificates, alternative_names
+from ._credentials import Certificates, alternative_names, to_pem
 from ._errors import ConfigError, DeniedError, Error, UnavailableError
 
 CONNECT_SECONDS = 2.0
 RESPONSE_BYTES_MAX = 64 << 20
+PINNED_CERTIFICATES_MAX = 16
 # RFC 9113 §3.4, with an empty SETTINGS frame.
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"
 
@@ -28,7 +31,21 @@ class Target:
     address: str
     certificates: Certificates
     server_name: str
-    uses_ed25519: bool
+    pinned: tuple[x509.Certificate, ...]  # newest first; a load balancer leads to several nodes
+
+    def explain_ed25519(self, grpc_message: str) -> ConfigError | None:
+        """The cause, if grpcio failed to connect because of an Ed25519 key. That depends on its build and release."""
+        own = self.certificates.own
+        if isinstance(self.pinned[0].public_key(), Ed25519PublicKey):
+            whose = "the node's"
+        elif own and isinstance(own.public_key(), Ed25519PublicKey) and "SIGNATURE_ALGORITHM" in grpc_message:
+            whose = "your"
+        else:
+            return None
+        return ConfigError(
+            f"this build of grpcio cannot use {whose} Ed25519 key: an operator must certify a P-256 key with "
+            "`claviger cert issue --csr`, as this package's README shows; the authority can stay"
+        )
 
     def channel_arguments(self) -> tuple[str, grpc.ChannelCredentials, list[tuple[str, str | int]]]:
         files = self.certificates
@@ -44,11 +61,28 @@ class Target:
             ("grpc.http2.ping_timeout_ms", 2000),
             ("grpc.http2.max_pings_without_data", 0),
         ]
-        return f"dns:///{self.address}", grpc.ssl_channel_credentials(files.ca, files.key, files.chain), options
+        credentials = grpc.ssl_channel_credentials(to_pem(self.pinned), files.key, files.chain)
+        return f"dns:///{self.address}", credentials, options
 
 
-def check_node(address: str, certificates: Certificates, domain: str | None) -> Target:
+def check_node(address: str, certificates: Certificates, domain: str | None, previous: Target | None) -> Target:
     """Raises an `Error` unless a node listens at `address` and accepts the caller's certificate."""
+    name, first = _shake_hands(address, certificates, domain)
+    seen = [first]
+    if previous:
+        # The last channel may have failed because a load balancer led it to another node. Check those too.
+        with contextlib.suppress(Error):
+            while len(seen) < PINNED_CERTIFICATES_MAX:
+                if (other := _shake_hands(address, certificates, domain)[1]) in seen:
+                    break
+                seen.append(other)
+        if previous.certificates is certificates:  # else their authority may have been removed
+            seen += [known for known in previous.pinned if known not in seen]
+    return Target(address, certificates, name, tuple(seen[:PINNED_CERTIFICATES_MAX]))
+
+
+def _shake_hands(address: str, certificates: Certificates, domain: str | None) -> tuple[str, x509.Certificate]:
+    """The server name for grpcio, and the node's certificate."""
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     try:
@@ -67,20 +101,24 @@ def check_node(address: str, certificates: Certificates, domain: str | None) -> 
                 raise ConnectionError("it closed the connection")
     except (OSError, ValueError) as cause:
         raise _explain(cause, certificates.own) from None
-    return Target(address, certificates, name, isinstance(theirs.public_key(), Ed25519PublicKey))
+    return name, theirs
 
 
 def _choose_server_name(host: str, theirs: x509.Certificate, domain: str | None, has_token: bool) -> str:
     """The name that grpcio must find in the certificate. A node is known by its URI, so any of its names will do."""
     uris = alternative_names(theirs, x509.UniformResourceIdentifier)
-    if not uris and has_token and domain is None:
-        return host  # an ordinary server's certificate, from `[tls.tokens]`
+    hosts = [name.lower() for name in alternative_names(theirs, x509.DNSName, x509.IPAddress)]
+    host = host.lower().removesuffix(".")
+    if not uris and has_token and domain is None:  # an ordinary server's certificate, from `[tls.tokens]`
+        if host not in hosts and "*." + host.partition(".")[2] not in hosts:
+            problem = f"its certificate is for {', '.join(hosts) or 'no host'}, not for the host in CLAVIGER_ADDR"
+            raise UnavailableError(problem, "unreachable")
+        return host
     node = re.fullmatch("spiffe://([^/]+)/claviger/node/(0|[1-9][0-9]*)", uris[0]) if len(uris) == 1 else None
     if not node:
         raise UnavailableError("its certificate is not a node's", "unreachable")
     if domain not in (None, node[1]):
         raise UnavailableError("its certificate is of another trust domain", "unreachable")
-    hosts = alternative_names(theirs, x509.DNSName, x509.IPAddress)
     if not hosts:
         raise ConfigError(
             "grpcio needs a DNS name or an IP address in the node's certificate: "

@@ -1,6 +1,7 @@
 """Encrypts and decrypts streams in this process, with a message key from a node. See docs/formats.md, section 9."""
 
 import contextlib
+import io
 import os
 import tempfile
 from collections.abc import Iterator
@@ -97,8 +98,10 @@ def read_up_to(source: Source, size: int) -> bytes:
 def _write_all(destination: Destination, data: bytes) -> None:
     while data:
         written = destination.write(data)
+        if written is None and not isinstance(destination, io.RawIOBase):
+            return  # Django's HttpResponse and paramiko's files take all, and return nothing
         if not isinstance(written, int) or written <= 0:
-            raise TypeError("the destination must be a blocking binary file, whose write() returns the bytes written")
+            raise TypeError("the destination must be a blocking binary file, but write() took no bytes")
         data = data[written:]
 
 
@@ -108,7 +111,10 @@ def replace_on_success(path: StrPath) -> Iterator[BinaryIO]:
     path = os.path.realpath(path)
     if os.path.exists(path) and not os.path.isfile(path):
         raise OSError(f"{path} is not a regular file: open it, and use encrypt_stream or decrypt_stream")
-    descriptor, temporary = tempfile.mkstemp(dir=os.path.dirname(path), prefix=".claviger-")
+    try:
+        descriptor, temporary = tempfile.mkstemp(dir=os.path.dirname(path), prefix=".claviger-")
+    except OSError as cause:
+        raise OSError(cause.errno, cause.strerror, os.path.dirname(path)) from None
     try:
         with open(descriptor, "wb") as file:
             yield file

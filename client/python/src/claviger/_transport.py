@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
@@ -38,22 +38,6 @@ def check_fork_support(was_forked_in_call: bool) -> None:
         )
 
 
-class Transport(Protocol):
-    def open(self, target: Target) -> Any:
-        """A gRPC channel."""
-
-    async def close(self, channel: Any) -> None: ...
-
-    async def result(self, call: Any) -> Any:
-        """The response of a call that a channel has begun."""
-
-    async def wait(self, futures: Collection[Future[Any]], seconds: float) -> None:
-        """Returns when one of the futures is done, or the time has passed."""
-
-    async def run(self, function: Callable[[], T]) -> T:
-        """Runs a function that blocks."""
-
-
 class BlockingTransport:
     def open(self, target: Target) -> Any:
         return grpc.secure_channel(*target.channel_arguments())
@@ -65,6 +49,7 @@ class BlockingTransport:
         return call
 
     async def wait(self, futures: Collection[Future[Any]], seconds: float) -> None:
+        """Returns when one of the futures is done, or the time has passed."""
         if futures:
             concurrent.futures.wait(futures, seconds, concurrent.futures.FIRST_COMPLETED)
         else:
@@ -96,6 +81,9 @@ class AsyncioTransport:
 
     async def run(self, function: Callable[[], T]) -> T:
         return await asyncio.to_thread(function)
+
+
+Transport = BlockingTransport | AsyncioTransport
 
 
 def start_thread(function: Callable[[], T]) -> Future[T]:
