@@ -53,6 +53,17 @@ def test_reads_the_files_of_claviger(cluster: Cluster, client: Driver, key: str,
     assert client.call("decrypt", name=key, ciphertext=sealed, context=CONTEXT)["plaintext"] == b"text"
 
 
+@pytest.mark.parametrize("library", [library for library in LIBRARIES if library != "rust"])
+def test_reads_a_small_file_of_claviger(cluster: Cluster, connect: Connect, library: str, key: str, tmp_path: Path) -> None:
+    client = connect(library)
+    for plaintext in (b"", os.urandom(CHUNK_BYTES)):
+        sealed = run_claviger(cluster, "encrypt", key, plaintext, tmp_path)
+        assert transform(client, "decrypt_file", key, sealed, tmp_path) == plaintext
+    (tmp_path / "input").write_bytes(sealed + b"more")
+    answer = client.attempt("decrypt_file", name=key, input=tmp_path / "input", output=tmp_path / "output", context=CONTEXT)
+    assert kind_and_reason(answer) == ("refused", "undecryptable")
+
+
 @pytest.fixture(scope="session")
 def vectors_key(shared_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> str:
     """The key of the vectors. An imported key has format 2; format 1 depends on a secret of the cluster."""

@@ -11,7 +11,15 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from claviger import RefusedError
-from claviger._streams import CHUNK_BYTES, HEADER_BYTES, TAG_BYTES, ChunkCipher, Source, read_header, replace_on_success
+from claviger._streams import (
+    CHUNK_BYTES,
+    HEADER_BYTES,
+    TAG_BYTES,
+    ChunkCipher,
+    Source,
+    read_header_or_message,
+    replace_on_success,
+)
 
 FOLDER = Path(__file__).resolve().parents[3] / "docs/vectors"
 VECTORS = json.loads((FOLDER / "v1.json").read_text())
@@ -27,7 +35,7 @@ def encrypt(source: Source, header: bytes = HEADER, key: bytes = KEY, aad: bytes
 
 
 def decrypt(source: Source, output: io.BytesIO, key: bytes = KEY, aad: bytes = AAD) -> bytes:
-    cipher = ChunkCipher(read_header(source), key, aad, encrypts=False)
+    cipher = ChunkCipher(read_header_or_message(source), key, aad, encrypts=False)
     while cipher.copy_some(source, output):
         pass
     return output.getvalue()

@@ -14,7 +14,15 @@ from google.protobuf.message import Message
 from ._cluster import Cluster, find_method
 from ._config import Config, StrPath
 from ._errors import BrokenError, Error, RefusedError, from_item_error
-from ._streams import ChunkCipher, Destination, Source, read_header, replace_on_success
+from ._streams import (
+    HEADER_BYTES,
+    ChunkCipher,
+    Destination,
+    Source,
+    read_header_or_message,
+    replace_on_success,
+    write_all,
+)
 from ._transport import AsyncioTransport, Transport
 from .v1 import crypto_pb2 as crypto
 from .v1 import keys_pb2 as keys
@@ -252,12 +260,17 @@ class AsyncClient:
         return key.version
 
     async def decrypt_stream(self, name: str, source: Source, destination: Destination, context: Context = None) -> int:
-        """Decrypts the output of `encrypt_stream`, and returns the key's version.
+        """Decrypts the output of `encrypt_stream` or `encrypt`, and returns the key's version.
 
         Everything that it writes is authentic, but only its return shows that nothing is missing at the end. Do not
         use the output before that.
         """
-        header = await self._transport.run(lambda: read_header(source))
+        header = await self._transport.run(lambda: read_header_or_message(source))
+        if len(header) > HEADER_BYTES:  # `claviger encrypt` writes a message for a file of up to 64 KiB
+            message = crypto.DecryptRequest(name=self._full_name(name), ciphertext=header)
+            opened = await self._call(_with_context(message, context), crypto.DecryptResponse)
+            await self._transport.run(lambda: write_all(destination, opened.plaintext, flush=True))
+            return opened.version
         request = crypto.OpenMessageKeyRequest(name=self._full_name(name), header=header)
         key = await self._call(_with_context(request, context), crypto.OpenMessageKeyResponse)
         await self._copy(ChunkCipher(header, key.message_key, key.associated_data, encrypts=False), source, destination)

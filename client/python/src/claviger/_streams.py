@@ -46,15 +46,13 @@ class ChunkCipher:
         if self._ahead is None:
             self._ahead = read_up_to(source, size)
             if self._encrypts:
-                _write_all(destination, self._header)
+                write_all(destination, self._header)
         for _ in range(CHUNKS_AT_ONCE):
             chunk = self._ahead
             # Only the next read shows whether a full chunk is the last one.
             self._ahead = read_up_to(source, size) if len(chunk) == size else b""
-            _write_all(destination, self._transform(chunk, is_last=not self._ahead))
+            write_all(destination, self._transform(chunk, is_last=not self._ahead), flush=not self._ahead)
             if not self._ahead:
-                if hasattr(destination, "flush"):
-                    destination.flush()
                 return False
         return True
 
@@ -71,10 +69,15 @@ class ChunkCipher:
         raise RefusedError("the stream is damaged or cut, or is of another key or context", "undecryptable")
 
 
-def read_header(source: Source) -> bytes:
+def read_header_or_message(source: Source) -> bytes:
+    """The header of a stream, or all of a single message, which is longer."""
     header = read_up_to(source, HEADER_BYTES)
     if header.startswith(b"CLAV") and header[5:6] == b"\x01":
-        raise RefusedError("this ciphertext is a single message, not a stream: use decrypt", "undecryptable")
+        header += read_up_to(source, CHUNK_BYTES + TAG_BYTES + 1)
+        if len(header) > HEADER_BYTES + CHUNK_BYTES + TAG_BYTES:
+            raise RefusedError("the ciphertext is damaged: it is longer than its header allows", "undecryptable")
+        if len(header) > HEADER_BYTES:
+            return header
     if len(header) < HEADER_BYTES or not header.startswith(_FORMATS):
         raise RefusedError("the input is cut, or is not a stream in a format that this release knows", "undecryptable")
     return header
@@ -95,14 +98,16 @@ def read_up_to(source: Source, size: int) -> bytes:
     return b"".join(pieces)
 
 
-def _write_all(destination: Destination, data: bytes) -> None:
+def write_all(destination: Destination, data: bytes, *, flush: bool = False) -> None:
     while data:
         written = destination.write(data)
         if written is None and not isinstance(destination, io.RawIOBase):
-            return  # Django's HttpResponse and paramiko's files take all, and return nothing
+            break  # Django's HttpResponse and paramiko's files take all, and return nothing
         if not isinstance(written, int) or written <= 0:
             raise TypeError("the destination must be a blocking binary file, but write() took no bytes")
         data = data[written:]
+    if flush and hasattr(destination, "flush"):
+        destination.flush()
 
 
 @contextlib.contextmanager
