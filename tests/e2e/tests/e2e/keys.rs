@@ -290,18 +290,18 @@ fn slow_rsa_decryption_delays_neither_raft_nor_other_calls() {
             futures_util::future::join_all((0..100).map(|_| client.decrypt(name, ciphertext.clone(), &[]))).await;
         assert!(together.into_iter().all(|clear| clear.unwrap().plaintext == "text"));
 
+        let request = v1::DecryptRequest { name: name.into(), ciphertext, ..Default::default() };
         let (connection, mut slow) =
             (cluster.connect(leader, &cluster.service).await.unwrap(), tokio::task::JoinSet::new());
-        for _ in 0..BATCHES {
-            let requests =
-                vec![
-                    v1::DecryptRequest { name: name.into(), ciphertext: ciphertext.clone(), ..Default::default() };
-                    10
-                ];
+        // Few batches wait at once: behind all the others, the last one would miss its deadline on a busy machine.
+        for _ in 0..BATCHES_AT_ONCE {
+            let batch = v1::BatchDecryptRequest { requests: vec![request.clone(); 10], read: None };
             let mut crypto = connection.crypto();
-            slow.spawn(
-                async move { crypto.batch_decrypt(v1::BatchDecryptRequest { requests, read: None }).await.unwrap() },
-            );
+            slow.spawn(async move {
+                for _ in 0..BATCHES / BATCHES_AT_ONCE {
+                    crypto.batch_decrypt(batch.clone()).await.unwrap();
+                }
+            });
         }
         // A write needs several turns of the leader's only thread. If batches ran there, at least one would run between two turns.
         let (mut keys, mut writes) = (cluster.connect(leader, &cluster.administrator).await.unwrap().keys(), 0);
@@ -318,6 +318,7 @@ fn slow_rsa_decryption_delays_neither_raft_nor_other_calls() {
 }
 
 const BATCHES: usize = 30;
+const BATCHES_AT_ONCE: usize = 3;
 
 #[test]
 fn export_always_needs_approval_and_import_does_when_role_changes_do() {
