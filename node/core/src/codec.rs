@@ -51,8 +51,14 @@ pub trait Canonical: Sized {
     }
 }
 
-#[derive(Default)]
 pub struct Writer(Vec<u8>);
+
+/// With room for most keys and small records. A buffer that grows from nothing is copied and wiped five times on the way there.
+impl Default for Writer {
+    fn default() -> Self {
+        Writer::with_capacity(128)
+    }
+}
 
 impl Writer {
     /// Allocates `bytes` bytes at once: a buffer that grows would leave copies of a secret behind.

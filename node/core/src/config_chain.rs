@@ -145,8 +145,12 @@ impl ConfigChain {
     /// True if the transaction leaves the chain valid.
     pub fn accepts_txn(&self, txn: &Txn) -> bool {
         let deletes = txn.deletes.iter().any(|key| CHAIN_TABLES.contains(&key.table));
-        let touches = txn.puts.iter().any(|put| CHAIN_TABLES.contains(&put.key.table));
-        !deletes && (!touches || self.with_txn(txn).is_some())
+        !deletes && (!ConfigChain::is_written_by(txn) || self.with_txn(txn).is_some())
+    }
+
+    /// False if [`ConfigChain::with_txn`] would only copy the chain.
+    pub fn is_written_by(txn: &Txn) -> bool {
+        txn.puts.iter().any(|put| CHAIN_TABLES.contains(&put.key.table))
     }
 
     /// The chain after a transaction, with the config that the transaction puts, if any. None if it breaks a rule.

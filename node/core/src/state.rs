@@ -205,6 +205,18 @@ impl StateHashes {
         self.shared_or_local_hash_for(&element).remove(&element.to_bytes());
     }
 
+    /// Adds all elements of `other`.
+    pub fn merge(&mut self, other: StateHashes) {
+        self.shared.merge(other.shared);
+        self.local.merge(other.local);
+    }
+
+    /// See [`LtHash::flush`].
+    pub fn flush(&mut self) {
+        self.shared.flush();
+        self.local.flush();
+    }
+
     /// The checkpoint at log index `index`. Its `local` includes `txn_count` and `time`.
     pub fn checkpoint(&self, index: u64, applied: &AppliedState) -> Checkpoint {
         let (txn_count, time) = (applied.txn_count.to_be_bytes(), applied.time.0.to_be_bytes());

@@ -145,6 +145,7 @@ impl StateMachine {
         if self.recent.len() == RECENT_ENTRIES {
             self.recent.pop_front();
         }
+        self.hashes.flush();
         self.recent.push_back((index, self.applied_state, self.hashes.clone()));
     }
 
@@ -295,7 +296,7 @@ impl EntryApplier<'_> {
         // Preconditions are checked before `follows_signer_rules`: a config that lost a race against another one breaks those
         // rules too, but its signer may decide again.
         self.check_preconditions(txn)?;
-        if txn.effect == Effect::Records && !self.voters_fit_next_member_list(txn) {
+        if txn.effect == Effect::Records && ConfigChain::is_written_by(txn) && !self.voters_fit_next_member_list(txn) {
             return Err(Conflict::Moving);
         }
         if txn.txn_count > txn_count_before || !self.follows_signer_rules(txn) {
@@ -398,7 +399,9 @@ impl EntryApplier<'_> {
     }
 
     fn extend_config_chain(&mut self, txn: &Txn) {
-        if let Some(longer) = self.machine.chain.with_txn(txn) {
+        if ConfigChain::is_written_by(txn)
+            && let Some(longer) = self.machine.chain.with_txn(txn)
+        {
             self.machine.chain = Arc::new(longer);
         }
     }

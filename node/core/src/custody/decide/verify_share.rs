@@ -110,11 +110,7 @@ pub fn read_transcripts(view: &dyn RecordView) -> Vec<Transcript> {
 /// `BadRequest` without custodians.
 pub fn read_share_status(view: &dyn RecordView) -> Result<ShareStatus, Error> {
     let custodians = read_custodians(view)?;
-    let none_verified =
-        ShareVerification { epoch: custodians.epoch, allow_unverified_shares: false, shares: Vec::new() };
-    let stored = read_clear::<ShareVerification>(view, &RecordKey::singleton(Table::Proven))?.map(|(proven, _)| proven);
-    // Verifications of older shares do not count.
-    let proven = stored.filter(|proven| proven.epoch == custodians.epoch).unwrap_or(none_verified);
+    let proven = read_share_verification(view, &custodians)?;
     let mut barred = BTreeSet::new();
     for ShareHolder { index, keys, .. } in &custodians.holders {
         if !has_role(view, &keys.identity, RoleKind::Custodian)? {
@@ -122,6 +118,14 @@ pub fn read_share_status(view: &dyn RecordView) -> Result<ShareStatus, Error> {
         }
     }
     Ok(ShareStatus { custodians, proven, barred })
+}
+
+/// Verifications of older shares do not count.
+fn read_share_verification(view: &dyn RecordView, custodians: &Custodians) -> Result<ShareVerification, Error> {
+    let none_verified =
+        ShareVerification { epoch: custodians.epoch, allow_unverified_shares: false, shares: Vec::new() };
+    let stored = read_clear::<ShareVerification>(view, &RecordKey::singleton(Table::Proven))?.map(|(proven, _)| proven);
+    Ok(stored.filter(|proven| proven.epoch == custodians.epoch).unwrap_or(none_verified))
 }
 
 /// Refuses until every custodian has verified their share, unless the cluster was initialized with
@@ -132,10 +136,10 @@ pub fn read_share_status(view: &dyn RecordView) -> Result<ShareStatus, Error> {
 /// # Errors
 /// `SharesUnproven`.
 pub fn check_shares_verified(view: &dyn RecordView) -> Result<(), Error> {
-    if view.record(&RecordKey::singleton(Table::Custodians)).is_none() {
+    let Some((custodians, _)) = read_clear::<Custodians>(view, &RecordKey::singleton(Table::Custodians))? else {
         return Ok(());
-    }
-    let ShareStatus { custodians, proven, .. } = read_share_status(view)?;
+    };
+    let proven = read_share_verification(view, &custodians)?;
     let missing = custodians.holders.len().saturating_sub(proven.shares.len());
     if missing == 0 || proven.allow_unverified_shares {
         Ok(())
