@@ -161,7 +161,7 @@ impl Canonical for AuditRecord {
 }
 
 /// Stands for a name in the audit log: the name's HMAC under an audit key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ResourceTag {
     /// Number of the audit key.
     pub key: u32,

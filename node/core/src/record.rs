@@ -2,6 +2,7 @@
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use std::fmt;
+use std::hash::{Hash, Hasher};
 
 /// Longest value of a record, in bytes. The record of the bucket keys is the largest.
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
@@ -127,12 +128,19 @@ impl Table {
 pub struct TenantTag(pub [u8; 16]);
 
 /// Identifies a record, in 49 bytes: table u8, tenant tag 16, tag 32.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordKey {
     pub table: Table,
     pub tenant: TenantTag,
     /// A hash or an HMAC, or a number in the last eight bytes.
     pub tag: [u8; 32],
+}
+
+/// In one piece: a derived implementation hashes five, with their lengths.
+impl Hash for RecordKey {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write(&self.to_array());
+    }
 }
 
 impl RecordKey {

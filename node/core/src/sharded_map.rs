@@ -1,42 +1,67 @@
 //! A hash map for millions of entries.
 //!
-//! One large table would stop the node for longer than an election takes each time that it grows; shards grow one by one. The map
-//! cannot be iterated, so its random order cannot make two runs of the simulator differ.
+//! One large table would stop the node for longer than an election takes each time that it grows; shards grow one by one. Up to half of a
+//! table is empty, so an entry should be a pointer. The map cannot be iterated, so its random order cannot make two runs of the simulator differ.
 
-#![expect(clippy::disallowed_types, reason = "the order of the entries is never seen")]
-
-use std::collections::HashMap;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use std::hash::{BuildHasher, Hash, RandomState};
 
 const SHARDS: usize = 256;
 
-pub struct ShardedMap<K, V> {
-    shards: Vec<HashMap<K, V>>,
+/// An entry that holds its own key.
+pub trait Keyed {
+    type Key: Hash + Eq;
+
+    fn key(&self) -> &Self::Key;
+}
+
+impl<K: Hash + Eq, V> Keyed for Box<(K, V)> {
+    type Key = K;
+
+    fn key(&self) -> &K {
+        &self.0
+    }
+}
+
+pub struct ShardedMap<T> {
+    shards: Vec<HashTable<T>>,
     hasher: RandomState,
 }
 
-impl<K, V> Default for ShardedMap<K, V> {
+impl<T> Default for ShardedMap<T> {
     fn default() -> Self {
-        ShardedMap { shards: (0..SHARDS).map(|_| HashMap::new()).collect(), hasher: RandomState::new() }
+        ShardedMap { shards: (0..SHARDS).map(|_| HashTable::new()).collect(), hasher: RandomState::new() }
     }
 }
 
-impl<K: Hash + Eq, V> ShardedMap<K, V> {
-    pub fn get(&self, key: &K) -> Option<&V> {
-        self.shards[self.shard_index(key)].get(key)
+impl<T: Keyed> ShardedMap<T> {
+    pub fn get(&self, key: &T::Key) -> Option<&T> {
+        let (shard, hash) = self.shard_and_hash(key);
+        self.shards[shard].find(hash, |entry| entry.key() == key)
     }
 
-    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let shard = self.shard_index(&key);
-        self.shards[shard].insert(key, value)
+    /// Returns the entry that had the same key.
+    pub fn insert(&mut self, new: T) -> Option<T> {
+        let (shard, hash) = self.shard_and_hash(new.key());
+        let rehash = |entry: &T| self.hasher.hash_one(entry.key());
+        match self.shards[shard].entry(hash, |entry| entry.key() == new.key(), rehash) {
+            Entry::Occupied(mut old) => Some(std::mem::replace(old.get_mut(), new)),
+            Entry::Vacant(place) => {
+                place.insert(new);
+                None
+            }
+        }
     }
 
-    pub fn remove(&mut self, key: &K) -> Option<V> {
-        let shard = self.shard_index(key);
-        self.shards[shard].remove(key)
+    pub fn remove(&mut self, key: &T::Key) -> Option<T> {
+        let (shard, hash) = self.shard_and_hash(key);
+        Some(self.shards[shard].find_entry(hash, |entry| entry.key() == key).ok()?.remove().0)
     }
 
-    fn shard_index(&self, key: &K) -> usize {
-        self.hasher.hash_one(key) as usize % SHARDS
+    /// A table uses the lowest bits of a hash and the highest seven, so the shard comes from the middle.
+    fn shard_and_hash(&self, key: &T::Key) -> (usize, u64) {
+        let hash = self.hasher.hash_one(key);
+        ((hash >> 40) as usize % SHARDS, hash)
     }
 }

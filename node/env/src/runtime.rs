@@ -284,6 +284,24 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     }
 }
 
+/// Runs `work` on every processor at once, on `threads_max` at most, and blocks until all have returned. A simulated node runs it once,
+/// in place.
+pub fn run_on_all_processors<T: Send>(threads_max: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
+    if current_context().is_some() {
+        return vec![work()];
+    }
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(threads_max);
+    std::thread::scope(|scope| {
+        // If the system refuses a thread, the others do its part.
+        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, &work).ok();
+        let others: Vec<_> = (1..threads).filter_map(spawn).collect();
+        let own = work();
+        let joined =
+            others.into_iter().map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        joined.chain([own]).collect()
+    })
+}
+
 pub async fn yield_now() {
     tokio::task::yield_now().await;
 }

@@ -29,9 +29,40 @@ pub(crate) struct VersionIndex(RwLock<IndexSlots>);
 
 #[derive(Default)]
 struct IndexSlots {
-    by_key: ShardedMap<RecordKey, IndexSlot>,
+    by_key: ShardedMap<Box<(RecordKey, PackedSlot)>>,
     /// The `txn_count` at which the last tombstone was removed. Before that count, a key without a slot may have had one.
     tombstone_removed_at: u64,
+}
+
+/// An [`IndexSlot`] without padding: with its key it takes 90 bytes instead of 104, and so 96 of the allocator instead of 112.
+#[derive(Clone, Copy)]
+struct PackedSlot {
+    version: [u8; 8],
+    content: PackedContent,
+}
+
+#[derive(Clone, Copy)]
+enum PackedContent {
+    Record(Digest),
+    Tombstone([u8; 8]),
+}
+
+impl PackedSlot {
+    fn pack(IndexSlot { version, content }: IndexSlot) -> PackedSlot {
+        let content = match content {
+            SlotContent::Record(digest) => PackedContent::Record(digest),
+            SlotContent::Tombstone(txn_count) => PackedContent::Tombstone(txn_count.to_ne_bytes()),
+        };
+        PackedSlot { version: version.to_ne_bytes(), content }
+    }
+
+    fn unpack(self) -> IndexSlot {
+        let content = match self.content {
+            PackedContent::Record(digest) => SlotContent::Record(digest),
+            PackedContent::Tombstone(txn_count) => SlotContent::Tombstone(u64::from_ne_bytes(txn_count)),
+        };
+        IndexSlot { version: u64::from_ne_bytes(self.version), content }
+    }
 }
 
 /// What the index knows of a key, for a reader at an earlier state.
@@ -47,7 +78,7 @@ pub(crate) enum IndexLookup {
 
 impl VersionIndex {
     pub fn slot(&self, key: &RecordKey) -> Option<IndexSlot> {
-        self.0.read().by_key.get(key).copied()
+        self.0.read().by_key.get(key).map(|entry| entry.1.unpack())
     }
 
     /// The version of the record or tombstone at `key`, or 0.
@@ -58,15 +89,22 @@ impl VersionIndex {
     /// What was at `key` in the state `at`, which must not be newer than the state machine's.
     pub fn lookup_at_state(&self, key: &RecordKey, at: &AppliedState) -> IndexLookup {
         let slots = self.0.read();
-        match slots.by_key.get(key) {
-            Some(slot) if slot.version <= at.revision => IndexLookup::Slot(*slot),
+        match slots.by_key.get(key).map(|entry| entry.1.unpack()) {
+            Some(slot) if slot.version <= at.revision => IndexLookup::Slot(slot),
             None if slots.tombstone_removed_at <= at.txn_count => IndexLookup::Nothing,
             Some(_) | None => IndexLookup::Changed,
         }
     }
 
     pub(super) fn set(&self, key: RecordKey, slot: IndexSlot) -> Option<IndexSlot> {
-        self.0.write().by_key.insert(key, slot)
+        self.0.write().by_key.insert(Box::new((key, PackedSlot::pack(slot)))).map(|old| old.1.unpack())
+    }
+
+    /// False if one of the keys had a slot.
+    pub(super) fn add_all(&self, new: Vec<(RecordKey, IndexSlot)>) -> bool {
+        let entries: Vec<_> = new.into_iter().map(|(key, slot)| Box::new((key, PackedSlot::pack(slot)))).collect();
+        let mut slots = self.0.write();
+        entries.into_iter().all(|entry| slots.by_key.insert(entry).is_none())
     }
 
     /// Removes a tombstone.

@@ -18,6 +18,8 @@ use claviger_core::state::{
 };
 use claviger_core::txn::{Put, TxnOutcome};
 use claviger_env::disk::{self, DiskFailed, DiskReader, KeyValue, Space};
+use claviger_env::runtime;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -29,6 +31,9 @@ const BESIDE_DOMAIN: &[u8] = b"claviger/v1/beside\0";
 const COUNT_MAX: u64 = 1 << 62;
 /// Pairs read at a time.
 const SCAN_PAIRS: usize = 1_024;
+/// Threads that hash records at once. They read and index in turns, which takes about a third of the time, so more would only wait.
+const LOAD_THREADS_MAX: usize = 4;
+const RECORD_AT_TOMBSTONE: LoadFailed = LoadFailed::Damaged("a record stands where a tombstone does");
 
 /// True for data that concerns only this replica and stays out of snapshots.
 pub(crate) fn is_replica_local_key(space: Space, key: &[u8]) -> bool {
@@ -102,8 +107,20 @@ impl StateMachine {
     ) -> Result<(StateMachine, bool), LoadFailed> {
         let mut loader =
             StateLoader { feature_level: read_supported_feature_level(disk_reader)?, ..StateLoader::default() };
-        for_each_pair_in_space(disk_reader, Space::Records, |pair| loader.load_record(pair))?;
-        for_each_pair_in_space(disk_reader, Space::Machine, |pair| loader.load_machine_entry(pair))?;
+        loader.load_config_chain(disk_reader)?;
+        let (index, pages) = (loader.index.clone(), Mutex::new(Pages::of_space(disk_reader, Space::Records)));
+        // The machine's own entries must be loaded in order, so the first thread takes all of them.
+        let untaken = Mutex::new(Some(&mut loader));
+        let load = || {
+            let taken = untaken.lock().take();
+            if let Some(loader) = taken {
+                for_each_pair_in_space(disk_reader, Space::Machine, |pair| loader.load_machine_entry(pair))?;
+            }
+            index_and_hash_records(&pages, &index)
+        };
+        for hashes in runtime::run_on_all_processors(LOAD_THREADS_MAX, load) {
+            loader.hashes.merge(hashes?);
+        }
         let machine = loader.verify_chain_and_build_machine(pinned)?;
         let Some(stored) = read_encoded_state_summary(disk_reader)? else {
             let nothing = machine.applied_state == AppliedState::default();
@@ -155,7 +172,7 @@ pub(crate) fn read_supported_feature_level(disk_reader: &dyn DiskReader) -> Resu
 struct StateLoader {
     feature_level: FeatureLevel,
     applied_state: AppliedState,
-    index: VersionIndex,
+    index: Arc<VersionIndex>,
     collections: BTreeMap<Collection, Version>,
     tombstones: Vec<(u64, RecordKey, Version)>,
     outcomes: TxnOutcomes,
@@ -166,18 +183,37 @@ struct StateLoader {
     member_list: Option<MemberList>,
 }
 
+/// Takes pages until none is left. Returns the hashes of their records.
+fn index_and_hash_records(pages: &Mutex<Pages<'_>>, index: &VersionIndex) -> Result<StateHashes, LoadFailed> {
+    let mut hashes = StateHashes::default();
+    loop {
+        let Some(page) = pages.lock().next() else { return Ok(hashes) };
+        let mut slots = Vec::with_capacity(SCAN_PAIRS);
+        for (key, stored) in page? {
+            let (key, (version, value)) = (RecordKey::from_bytes(&key)?, split_version_and_value(&stored)?);
+            let digest = crypto::sha256(&[value]);
+            hashes.add(HashElement::Record { key: &key, version, digest: &digest });
+            slots.push((key, IndexSlot { version, content: SlotContent::Record(digest) }));
+        }
+        if !index.add_all(slots) {
+            return Err(RECORD_AT_TOMBSTONE);
+        }
+    }
+}
+
 impl StateLoader {
-    fn load_record(&mut self, (key, stored): KeyValue) -> Result<(), LoadFailed> {
-        let key = RecordKey::from_bytes(&key)?;
-        let (version, value) = split_version_and_value(&stored)?;
-        let digest = crypto::sha256(&[value]);
-        self.hashes.add(HashElement::Record { key: &key, version, digest: &digest });
-        self.index.set(key, IndexSlot { version, content: SlotContent::Record(digest) });
-        match key.table {
-            Table::Genesis => self.genesis = Some(SignedGenesis::from_bytes(value)?),
-            Table::ClusterConfig => self.configs.push(SignedConfig::from_bytes(value)?),
-            Table::MemberList => self.member_list = Some(MemberList::from_bytes(value)?),
-            _ => (), // the state machine interprets no other table
+    /// Reads the only tables that the state machine interprets.
+    fn load_config_chain(&mut self, disk_reader: &dyn DiskReader) -> Result<(), LoadFailed> {
+        let values =
+            |table: Table| disk_reader.scan(Space::Records, &[table as u8], Some(&[table as u8 + 1]), usize::MAX);
+        for (_, stored) in values(Table::Genesis)? {
+            self.genesis = Some(SignedGenesis::from_bytes(split_version_and_value(&stored)?.1)?);
+        }
+        for (_, stored) in values(Table::ClusterConfig)? {
+            self.configs.push(SignedConfig::from_bytes(split_version_and_value(&stored)?.1)?);
+        }
+        for (_, stored) in values(Table::MemberList)? {
+            self.member_list = Some(MemberList::from_bytes(split_version_and_value(&stored)?.1)?);
         }
         Ok(())
     }
@@ -207,7 +243,7 @@ impl StateLoader {
         self.tombstones.push((txn_count, key, version));
         match self.index.set(key, IndexSlot { version, content: SlotContent::Tombstone(txn_count) }) {
             None => Ok(()),
-            Some(_) => Err(LoadFailed::Damaged("a record stands where a tombstone does")),
+            Some(_) => Err(RECORD_AT_TOMBSTONE),
         }
     }
 
@@ -230,6 +266,7 @@ impl StateLoader {
 
     fn verify_chain_and_build_machine(mut self, pinned_lineage: Option<Lineage>) -> Result<StateMachine, LoadFailed> {
         self.tombstones.sort_unstable();
+        self.hashes.flush();
         let chain = match (self.genesis, self.member_list) {
             (None, None) => ConfigChain::default(),
             (Some(genesis), Some(member_list)) => {
@@ -243,7 +280,7 @@ impl StateLoader {
         Ok(StateMachine {
             pinned_lineage,
             applied_state: self.applied_state,
-            index: Arc::new(self.index),
+            index: self.index,
             collections: self.collections,
             tombstones: VecDeque::from(self.tombstones),
             outcomes: self.outcomes,
@@ -263,12 +300,31 @@ pub(crate) fn for_each_pair_in_space(
     space: Space,
     mut each: impl FnMut(KeyValue) -> Result<(), LoadFailed>,
 ) -> Result<(), LoadFailed> {
-    let mut from = Vec::new();
-    loop {
-        let pairs = disk_reader.scan(space, &from, None, SCAN_PAIRS)?;
-        let Some((last, _)) = pairs.last() else { return Ok(()) };
-        from = [last, &[0][..]].concat();
-        pairs.into_iter().try_for_each(&mut each)?;
+    Pages::of_space(disk_reader, space).try_for_each(|page| page?.into_iter().try_for_each(&mut each))
+}
+
+/// The pairs of a space in order, [`SCAN_PAIRS`] at a time. Ends after an error.
+struct Pages<'a> {
+    disk_reader: &'a dyn DiskReader,
+    space: Space,
+    from: Option<Vec<u8>>,
+}
+
+impl Pages<'_> {
+    fn of_space(disk_reader: &dyn DiskReader, space: Space) -> Pages<'_> {
+        Pages { disk_reader, space, from: Some(Vec::new()) }
+    }
+}
+
+impl Iterator for Pages<'_> {
+    type Item = Result<Vec<KeyValue>, DiskFailed>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let page = self.disk_reader.scan(self.space, &self.from.take()?, None, SCAN_PAIRS);
+        if let Ok(pairs) = &page {
+            self.from = Some([&pairs.last()?.0, &[0][..]].concat());
+        }
+        Some(page)
     }
 }
 

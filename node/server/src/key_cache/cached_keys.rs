@@ -13,16 +13,18 @@ use claviger_core::material::Material;
 use claviger_core::name::KeyName;
 use claviger_core::policy::{Permit, action::GetKey};
 use claviger_core::record::{RecordKey, RecordView, Table, TenantTag, Version};
-use claviger_core::sharded_map::ShardedMap;
+use claviger_core::sharded_map::{Keyed, ShardedMap};
 use claviger_core::time::UnixMs;
 use claviger_env::{entropy, runtime};
 use claviger_ledger::LedgerView;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
-use std::collections::BTreeMap;
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keys cached at once, at most; each takes about a kilobyte. A key that is not cached costs two reads of the disk, which doubles
+/// Keys cached at once, at most; each takes about 750 bytes. A key that is not cached costs two reads of the disk, which doubles
 /// the cost of an encryption.
 const CACHED_KEYS_MAX: usize = 1 << 21;
 const KEYS_FREED_IN_PLACE_MAX: usize = 10_000;
@@ -43,12 +45,59 @@ pub struct KeyCache {
     unstored_uses: Mutex<KeyUses>,
 }
 
+/// Each entry is only a pointer to the key.
 #[derive(Default)]
 struct KeyIndex {
-    by_name: ShardedMap<KeyName, Arc<CachedKey>>,
-    by_record_key: BTreeMap<RecordKey, Arc<CachedKey>>,
-    by_tag: BTreeMap<ResourceTag, Arc<CachedKey>>,
+    by_name: ShardedMap<ByName>,
+    by_record_key: BTreeSet<ByRecordKey>,
+    by_tag: ShardedMap<ByTag>,
 }
+
+struct ByName(Arc<CachedKey>);
+struct ByTag(Arc<CachedKey>);
+struct ByRecordKey(Arc<CachedKey>);
+
+impl Keyed for ByName {
+    type Key = KeyName;
+
+    fn key(&self) -> &KeyName {
+        &self.0.record.name
+    }
+}
+
+impl Keyed for ByTag {
+    type Key = ResourceTag;
+
+    fn key(&self) -> &ResourceTag {
+        &self.0.tag
+    }
+}
+
+impl Borrow<RecordKey> for ByRecordKey {
+    fn borrow(&self) -> &RecordKey {
+        &self.0.record_key
+    }
+}
+
+impl Ord for ByRecordKey {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.record_key.cmp(&other.0.record_key)
+    }
+}
+
+impl PartialOrd for ByRecordKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByRecordKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for ByRecordKey {}
 
 /// A key, as its record was at `version`.
 pub(super) struct CachedKey {
@@ -100,11 +149,11 @@ impl KeyCache {
 
     /// The tags of a key's name and of its tenant, if the key is cached.
     pub fn cached_audit_tags_of_key(&self, name: &KeyName) -> Option<(ResourceTag, Option<TenantTag>)> {
-        self.index.read().by_name.get(name).map(|key| (key.tag, Some(key.record_key.tenant)))
+        self.index.read().by_name.get(name).map(|ByName(key)| (key.tag, Some(key.record_key.tenant)))
     }
 
     pub fn key_name_of_tag(&self, tag: &ResourceTag) -> Option<KeyName> {
-        self.index.read().by_tag.get(tag).map(|key| key.record.name.clone())
+        self.index.read().by_tag.get(tag).map(|ByTag(key)| key.record.name.clone())
     }
 
     /// Up to `limit` uses to store in the ledger. They stay here until [`KeyCache::mark_uses_stored`].
@@ -143,12 +192,13 @@ impl KeyCache {
         view: &LedgerView,
         name: &KeyName,
     ) -> Result<Arc<CachedKey>, Error> {
-        let cached = self.index.read().by_name.get(name).cloned();
+        let cached = self.index.read().by_name.get(name).map(|ByName(key)| key.clone());
         if let Some(key) = cached.filter(|key| view.version(&key.record_key) == key.version) {
             return Ok(key);
         }
-        let (record, version) =
+        let (mut record, version) =
             decide::read_key(&opened.txn_ctx(view, UNUSED_TIME), name)?.ok_or(InvalidRequest::NotFound)?;
+        record.versions.shrink_to_fit();
         let (audit_key, tag) = opened.keyring.audit_tag(name.to_string().as_bytes());
         let (record_key, tag) = (opened.keyring.key_record_key(name), ResourceTag { key: audit_key, tag });
         let key = Arc::new(CachedKey {
@@ -166,19 +216,22 @@ impl KeyCache {
 
 impl KeyIndex {
     fn insert(&mut self, key: &Arc<CachedKey>) {
+        self.remove(&key.record_key);
         // Record keys are HMACs, so evicting the neighbour evicts a random key.
         if (self.by_record_key.len() >= CACHED_KEYS_MAX || buggify!("the vault is full"))
-            && let Some((&neighbour, _)) = self.by_record_key.range(key.record_key..).chain(&self.by_record_key).next()
+            && let Some(ByRecordKey(neighbour)) =
+                self.by_record_key.range::<RecordKey, _>(key.record_key..).chain(&self.by_record_key).next()
         {
-            self.remove(&neighbour);
+            let record_key = neighbour.record_key;
+            self.remove(&record_key);
         }
-        self.by_record_key.insert(key.record_key, key.clone());
-        self.by_tag.insert(key.tag, key.clone());
-        self.by_name.insert(key.record.name.clone(), key.clone());
+        self.by_record_key.insert(ByRecordKey(key.clone()));
+        self.by_tag.insert(ByTag(key.clone()));
+        self.by_name.insert(ByName(key.clone()));
     }
 
     fn remove(&mut self, record_key: &RecordKey) {
-        if let Some(key) = self.by_record_key.remove(record_key) {
+        if let Some(ByRecordKey(key)) = self.by_record_key.take(record_key) {
             self.by_name.remove(&key.record.name);
             self.by_tag.remove(&key.tag);
         }
