@@ -105,6 +105,7 @@ pub fn check_invariants_on_all_nodes(sim: &Simulation) {
             process.incarnation,
             status.term,
             status.applied_index,
+            status.last_log_index,
         );
         let is_expected = ledger.metrics().snapshots_refused == 0 || sim.cluster.may_refuse_snapshot(process.id);
         sim.violations.report_unless(Invariant::NoNodeFailure, is_expected, || {

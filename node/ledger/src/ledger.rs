@@ -23,6 +23,7 @@ use crate::rollback_check::RollbackCheck;
 use crate::types::{
     AppliedPosition, InDoubtTxn, LedgerConfig, LedgerStatus, LedgerUnavailable, ProposeFailed, RaftRole, TxnSigner,
 };
+use crate::write_behind::WriteBehindDisk;
 use crate::{HaltHandle, LedgerView};
 use bytes::Bytes;
 use claviger_core::mutation;
@@ -30,7 +31,7 @@ use claviger_core::name::{DiskId, NodeId, TxnId};
 use claviger_core::record::RecordView;
 use claviger_core::time::UnixMs;
 use claviger_core::txn::{Conflict, Effect, SignedBatch, Txn, TxnOutcome};
-use claviger_env::disk::{BoxFuture, Disk};
+use claviger_env::disk::BoxFuture;
 use claviger_env::network::{Frame, PeerCertificate};
 use claviger_env::runtime::{self, Instant};
 use claviger_env::watch;
@@ -51,7 +52,7 @@ pub struct Ledger(Arc<LedgerParts>);
 
 struct LedgerParts {
     config: LedgerConfig,
-    disk: Arc<dyn Disk>,
+    disk: Arc<WriteBehindDisk>,
     files: Arc<NodeFiles>,
     peers: Arc<Peers>,
     raft: Raft,
@@ -374,6 +375,9 @@ impl Ledger {
         tasks.iter().for_each(|task| task.abort());
         if let Err(failed) = self.0.raft.shutdown().await {
             tracing::warn!(%failed, "Raft did not stop cleanly");
+        }
+        if let Err(failed) = self.0.disk.flush().await {
+            tracing::warn!(%failed, "the newest state was not written; the next start applies it again");
         }
     }
 

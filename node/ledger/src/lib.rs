@@ -36,6 +36,7 @@ mod state_copy;
 mod tests;
 mod types;
 mod watermark;
+mod write_behind;
 
 pub use leader_tracker::LEADER_SILENCE;
 pub use ledger::{JoinableCluster, Ledger};

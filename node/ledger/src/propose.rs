@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// Batches of this node that may be in flight at once. Later transactions gather meanwhile: each batch, whatever its size, costs
-/// every node a pass through Raft and two disk syncs.
+/// every node a pass through Raft and a disk sync.
 const BATCHES_IN_FLIGHT: usize = 2;
 /// How often a batch waits for more transactions, at most. Later ones go into the next batch.
 const GATHERS_MAX: usize = 4;

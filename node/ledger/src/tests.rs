@@ -197,6 +197,28 @@ fn restarted_leader_leads_in_a_new_term() {
 }
 
 #[test]
+fn change_that_a_crash_takes_from_the_state_is_applied_again_from_the_log() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
+        let stored_summary = || rig.disk.read(Space::Machine, claviger_core::state::STATE_KEY).unwrap();
+        let before = stored_summary();
+        assert_eq!(ledger.propose(empty_txn(&ledger, 9), LIMIT).await, Ok(TxnOutcome::Accepted(2)));
+        assert_eq!(stored_summary(), before, "the answer did not wait for a second sync");
+        let crashed = MemoryDisk::from_files(rig.disk.file_contents_by_name());
+        *crashed.pairs.lock() = rig.disk.pairs.lock().clone();
+        runtime::sleep(Duration::from_millis(50)).await;
+        assert_ne!(stored_summary(), before, "an idle node writes its state");
+        ledger.shutdown().await;
+
+        let ledger = rig.start_on_disk(Arc::new(crashed)).await.unwrap();
+        assert_eq!(ledger.applied_position().revision, 1);
+        assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, 2);
+        assert_eq!(rig.fatal_errors(), []);
+    });
+}
+
+#[test]
 fn only_one_of_two_concurrent_geneses_is_pinned_and_stored() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();

@@ -26,6 +26,8 @@ const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// How often the gRPC health service gets the result of the probe.
 const HEALTH_EVERY: Duration = Duration::from_millis(200);
+/// Longest wait for a read index before interrupted audit records are completed, and the pause before the next try.
+const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 /// How often expired requests are removed.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 /// How often a node with a static slot checks whether its state is confirmed.
@@ -236,6 +238,12 @@ async fn complete_interrupted_audit_records(audit: Weak<AuditManager>) {
         let now_open = *open.borrow_and_update();
         drop(usable.borrow_and_update());
         let Some(audit) = audit.upgrade() else { return };
+        // A crash may have lost the newest part of the state, with its intents. The log still holds it.
+        if now_open && audit.service.ledger.wait_for_read_index(CATCH_UP_WAIT).await.is_err() {
+            drop(audit);
+            runtime::sleep(CATCH_UP_WAIT).await;
+            continue;
+        }
         if now_open && is_ok_or_warn_of_leftover_intents(audit.resolve_leftover_intents().await) {
             return;
         }

@@ -160,8 +160,16 @@ impl RaftChecker {
     }
 
     /// Checks that a node's term and applied index do not go back. The reported term may lag behind its vote, so across
-    /// incarnations only the vote on its disk counts, which [`RaftChecker::check_log_and_vote_on_disk`] checks.
-    pub fn check_term_and_applied_never_go_back(&self, node: NodeId, incarnation: u64, term: u64, applied: u64) {
+    /// incarnations only the vote on its disk counts, which [`RaftChecker::check_log_and_vote_on_disk`] checks. After a
+    /// restart, entries that it had applied may be only in its log, which ends at `logged`.
+    pub fn check_term_and_applied_never_go_back(
+        &self,
+        node: NodeId,
+        incarnation: u64,
+        term: u64,
+        applied: u64,
+        logged: u64,
+    ) {
         let was = {
             let mut observed = self.observed.lock();
             let log = observed.logs.entry(node).or_default();
@@ -174,11 +182,9 @@ impl RaftChecker {
             format!("node {node}, incarnation {incarnation}, is in term {term}, but was in term {}", was.term)
         });
         let invariant = if same_incarnation { Invariant::RaftSafety } else { Invariant::Durability };
-        self.violations.report_unless(invariant, applied >= was.applied, || {
-            format!(
-                "node {node}, incarnation {incarnation}, has applied {applied} entries, but had applied {}",
-                was.applied
-            )
+        let kept = if same_incarnation { applied } else { applied.max(logged) };
+        self.violations.report_unless(invariant, kept >= was.applied, || {
+            format!("node {node}, incarnation {incarnation}, has {kept} entries, but had applied {}", was.applied)
         });
     }
 

@@ -25,6 +25,7 @@ use crate::rollback_check::{DiskFactsStore, RollbackCheck};
 use crate::state_copy::StateCopy;
 use crate::types::{FatalError, LedgerConfig, LedgerEnv, LedgerEventObserver, LedgerTimings, StartFailed};
 use crate::watermark::{WatermarkWriter, check_disk_against_watermark};
+use crate::write_behind::WriteBehindDisk;
 use crate::{HaltHandle, recovery};
 use claviger_core::custody::mandate::SignedMandate;
 use claviger_core::name::DiskId;
@@ -47,15 +48,17 @@ impl Ledger {
         observer: Arc<dyn LedgerEventObserver>,
     ) -> Result<Ledger, StartFailed> {
         let halt = HaltHandle::new(observer.clone());
+        let write_behind = Arc::new(WriteBehindDisk::new(env.disk));
+        let env = LedgerEnv { disk: write_behind.clone(), ..env };
         // Check the feature level first: everything else may have formats that this release does not know.
         let state_copy = StateCopy::read_current_from_disk(&*env.disk).map_err(load_error_to_start_error)?;
         read_supported_feature_level(&state_copy.reader(env.disk.clone())).map_err(load_error_to_start_error)?;
         let (files, log, mandate) = open_data_folder_and_log(&config, &env, &halt).await?;
         let lineage = files.pinned_genesis().as_ref().map(compute_lineage);
         let state_copy = StateCopy::read_current_from_disk(&*env.disk).map_err(load_error_to_start_error)?;
-        let machine = StateMachine::load_and_verify(&state_copy.reader(env.disk.clone()), lineage)
+        let machine = StateMachine::load_and_verify(&state_copy.reader(env.disk.pin_view()), lineage)
             .map_err(load_error_to_start_error)?;
-        let (disk, chunk_bytes) = (env.disk.clone(), config.timings.snapshot_chunk_bytes);
+        let (disk, chunk_bytes) = (write_behind.clone(), config.timings.snapshot_chunk_bytes);
         let store = StateMachineStore::open(disk, log.clone(), machine, observer, halt.clone(), chunk_bytes)
             .map_err(load_error_to_start_error)?;
         if log.last_purged() > store.last_applied() {
@@ -100,6 +103,7 @@ impl Ledger {
         let parts = LedgerParts::new(
             config,
             env,
+            write_behind,
             files,
             peers,
             raft,
@@ -119,6 +123,7 @@ impl LedgerParts {
     pub(super) fn new(
         config: LedgerConfig,
         env: LedgerEnv,
+        disk: Arc<WriteBehindDisk>,
         files: NodeFiles,
         peers: Arc<Peers>,
         raft: Raft,
@@ -136,7 +141,6 @@ impl LedgerParts {
         let corruption_checker =
             CorruptionChecker { peers: peers.clone(), raft: raft.clone(), shared_state: shared_state.clone() };
         let corruption_checker = Arc::new(corruption_checker);
-        let disk = env.disk.clone();
         let seen = (shared_state.view.read().applied_position().cluster_time, env.clock.boottime());
         let background_tasks = Arc::new(BackgroundTasks {
             proposer: proposer.clone(),
@@ -175,8 +179,7 @@ impl LedgerParts {
             connectivity: Arc::new(Connectivity::new(peers.clone(), raft.clone())),
             frames_while_uninitialized: AtomicU64::new(0),
         };
-        let (disk, handler, genesis_lock, tasks) =
-            (disk, Arc::new(handler), tokio::sync::Mutex::default(), Mutex::default());
+        let (handler, genesis_lock, tasks) = (Arc::new(handler), tokio::sync::Mutex::default(), Mutex::default());
         LedgerParts {
             config,
             disk,
@@ -219,6 +222,7 @@ impl LedgerParts {
             quiet_period: Duration::from_millis(self.config.timings.old_keys_quiet_ms),
         };
         *self.tasks.lock() = vec![
+            runtime::spawn(self.disk.clone().flush_when_idle_forever(self.halt.clone())),
             runtime::spawn(purger.purge_log_forever()),
             runtime::spawn(old_keys.run()),
             runtime::spawn(self.log.clone().write_watermarks_forever()),

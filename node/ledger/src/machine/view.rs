@@ -14,7 +14,7 @@ use claviger_env::disk::{DiskFailed, DiskReader, Space};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the state machine publishes after each durable batch.
+/// What the state machine publishes after each batch.
 pub(crate) struct PublishedState {
     pub applied_state: AppliedState,
     /// Log index of the last applied entry.

@@ -147,7 +147,7 @@ impl RaftLog {
             .map_err(|failed| self.halt_on_disk_error(failed))
     }
 
-    /// Records that the state machine has applied everything up to `last`, durably.
+    /// Records that the state machine has applied everything up to `last`, and that the log or the state holds it durably.
     pub fn set_applied(&self, last: LogId) {
         self.0.applied_end.fetch_max(last.index + 1, Ordering::Relaxed);
         self.0.cache.lock().set_applied(last);
@@ -176,7 +176,7 @@ impl RaftLog {
         }
     }
 
-    fn is_durable(&self, id: &LogId) -> bool {
+    pub fn is_durable(&self, id: &LogId) -> bool {
         if id.index < self.0.applied_end.load(Ordering::Relaxed) {
             return true;
         }
@@ -369,7 +369,7 @@ impl RaftLogStorage<Types> for RaftLog {
         self.write_watermark(WatermarkUrgency::Now).await
     }
 
-    // `committed` is not saved: the state machine's position is durable before any reader sees what was applied.
+    // `committed` is not saved: after a restart, reads wait for a read index, and the leader says what is committed.
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
     where

@@ -19,7 +19,7 @@ pub(super) struct LogCache {
     pub durable_end: u64,
     /// The last durable entry.
     pub durable: Option<LogId>,
-    /// The last entry whose effects are durable. A committed entry may be applied before this node's own log has stored it.
+    /// The last applied entry. It is durable in the log, or its effects are: a committed entry may be applied before this node's own log has stored it.
     pub applied: Option<LogId>,
     /// Increased by every truncation: an append from before it says nothing about the entries that have replaced its own.
     pub truncation_count: u64,
@@ -88,7 +88,7 @@ impl LogCache {
         self.durable = self.durable.max(Some(upto));
     }
 
-    /// Records that the state machine has applied everything up to `last`, durably.
+    /// Records that the state machine has applied everything up to `last`.
     pub fn set_applied(&mut self, last: LogId) {
         self.applied = self.applied.max(Some(last));
     }

@@ -1,4 +1,4 @@
-//! The state machine as openraft sees it. It applies entries and stores their effects in one durable batch. After that, in this order: the
+//! The state machine as openraft sees it. It applies entries and stores their effects in one batch. After that, in this order: the
 //! view changes, caches drop changed records, waiting callers wake.
 
 use super::log::{RaftLog, entry_size_in_bytes};
@@ -12,9 +12,11 @@ use crate::machine::{
 };
 use crate::metrics::LedgerCounters;
 use crate::state_copy::{StateCopies, StateCopy};
+use crate::write_behind::WriteBehindDisk;
 use crate::{AppliedPosition, FatalError, HaltHandle, LedgerEventObserver, LedgerView, ProposeFailed};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, TxnId};
+use claviger_core::record::Table;
 use claviger_core::txn::TxnOutcome;
 use claviger_core::{buggify, mutation};
 use claviger_env::disk::{Batch, Disk, DiskFailed, DiskReader, Space};
@@ -168,7 +170,7 @@ impl StoredLogPosition {
 }
 
 pub(crate) struct StateMachineStore {
-    disk: Arc<dyn Disk>,
+    disk: Arc<WriteBehindDisk>,
     log: RaftLog,
     shared_state: Arc<SharedState>,
     position: StoredLogPosition,
@@ -178,7 +180,7 @@ pub(crate) struct StateMachineStore {
     marked_level: FeatureLevel,
 }
 
-/// Entries that are applied but not yet durable.
+/// Entries that are applied but not yet stored.
 #[derive(Default)]
 struct PendingApply {
     writes: Batch,
@@ -186,9 +188,17 @@ struct PendingApply {
     responders: Vec<ApplyResponder<Types>>,
     entries: usize,
     bytes: usize,
+    changes_membership: bool,
 }
 
 impl PendingApply {
+    /// True if a node may rely on these changes after a restart before it has a leader: members, slots, roles and the like. All other
+    /// records are read only after a read index, and an older audit head is as valid as a newer one.
+    fn is_read_without_leader(&self) -> bool {
+        let is_exempt = |table: Table| table.is_sealed() || table == Table::AuditHead;
+        self.changes_membership || !self.applied.changed.iter().all(|key| is_exempt(key.table))
+    }
+
     fn is_full(&self) -> bool {
         self.entries >= APPLY_ENTRIES_MAX || self.bytes >= APPLY_BYTES_MAX || buggify!("an apply batch is closed early")
     }
@@ -197,7 +207,7 @@ impl PendingApply {
 impl StateMachineStore {
     /// `machine` must have been loaded from this disk.
     pub fn open(
-        disk: Arc<dyn Disk>,
+        disk: Arc<WriteBehindDisk>,
         log: RaftLog,
         machine: StateMachine,
         observer: Arc<dyn LedgerEventObserver>,
@@ -265,6 +275,7 @@ impl StateMachineStore {
         match entry.payload {
             EntryPayload::Blank => (),
             EntryPayload::Membership(m) => {
+                pending.changes_membership = true;
                 self.position.membership = StoredMembership::new(Some(entry.log_id), m);
                 machine.set_voter_sets(to_voter_sets(&self.position.membership));
             }
@@ -301,7 +312,12 @@ impl StateMachineStore {
         };
         self.mark_disk_feature_level(level).await?;
         self.position.write_bound_to_state(&state, &mut pending.writes);
-        self.write_to_disk_or_halt(self.shared_state.state_copies.current().redirect_batch(pending.writes)).await?;
+        let may_hold =
+            !pending.is_read_without_leader() && self.position.last.is_some_and(|id| self.log.is_durable(&id));
+        let writes = self.shared_state.state_copies.current().redirect_batch(pending.writes);
+        if let Err(writes) = if may_hold { self.disk.try_hold(writes) } else { Err(writes) } {
+            self.write_to_disk_or_halt(writes).await?;
+        }
         self.report_applied_to_log();
         self.drop_outdated_outgoing_snapshot();
         let mut changed = pending.applied.changed;
@@ -464,7 +480,7 @@ fn to_voter_sets(membership: &StoredMembership) -> VoterSets {
     membership.membership().get_joint_config().iter().map(set).collect()
 }
 
-/// A view of the state that is durable now.
+/// A view of the state as it is stored now.
 fn build_view(
     machine: &StateMachine,
     applied_index: u64,

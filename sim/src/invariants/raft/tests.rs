@@ -73,8 +73,8 @@ fn show_valid_history_to_checker(raft: &RaftChecker) {
     show_vote_exchange_to_checker(raft, 2, B, true);
     show_request_to_checker(raft, 3, 2, &encode_append(B, log_id(1, A), vec![log_entry(2, B, "z")]));
     show_vote_exchange_to_checker(raft, 2, A, false);
-    raft.check_term_and_applied_never_go_back(NodeId(2), 1, 2, 1);
-    raft.check_term_and_applied_never_go_back(NodeId(2), 2, 3, 2);
+    raft.check_term_and_applied_never_go_back(NodeId(2), 1, 2, 1, 1);
+    raft.check_term_and_applied_never_go_back(NodeId(2), 2, 3, 2, 2);
 }
 
 #[test]
@@ -104,17 +104,31 @@ fn vote_term_and_applied_index_must_not_go_back() {
     };
     assert_eq!(after(&|raft| show_vote_exchange_to_checker(raft, 2, (2, 2), true)), [Invariant::RaftSafety]);
     assert_eq!(after(&|raft| show_vote_exchange_to_checker(raft, 2, (1, 3), true)), [Invariant::RaftSafety]);
-    assert_eq!(after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 2, 2, 2)), [Invariant::RaftSafety]);
-    assert_eq!(after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 2, 3, 1)), [Invariant::RaftSafety]);
-    assert_eq!(after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 3, 3, 1)), [Invariant::Durability]);
     assert_eq!(
-        after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 3, 2, 2)),
+        after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 2, 2, 2, 2)),
+        [Invariant::RaftSafety]
+    );
+    assert_eq!(
+        after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 2, 3, 1, 1)),
+        [Invariant::RaftSafety]
+    );
+    assert_eq!(
+        after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 3, 3, 1, 1)),
+        [Invariant::Durability]
+    );
+    assert_eq!(after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 3, 3, 1, 2)), [], "it is in the log");
+    assert_eq!(
+        after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 2, 3, 1, 2)),
+        [Invariant::RaftSafety]
+    );
+    assert_eq!(
+        after(&|raft| raft.check_term_and_applied_never_go_back(NodeId(2), 3, 2, 2, 2)),
         [],
         "a term that it had sent to no other node"
     );
     let wiped = |raft: &RaftChecker| {
         raft.forget_node(NodeId(2));
-        raft.check_term_and_applied_never_go_back(NodeId(2), 3, 0, 0);
+        raft.check_term_and_applied_never_go_back(NodeId(2), 3, 0, 0, 0);
     };
     assert_eq!(after(&wiped), []);
 }
@@ -133,10 +147,10 @@ async fn store_entries_and_vote(disk: &SimDisk, entries: &[pb::RaftEntry], voted
 fn committed_entry_must_not_change() {
     let with = |third: pb::RaftEntry, incarnation: u64, node: u64| {
         violated_invariants(async |raft, disk| {
-            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 3);
+            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 3, 3);
             store_entries_and_vote(disk, &[log_entry(1, A, "x"), log_entry(2, A, "y"), log_entry(3, A, "z")], A).await;
             raft.check_log_and_vote_on_disk(NodeId(1), 3, disk);
-            raft.check_term_and_applied_never_go_back(NodeId(node), incarnation, 2, 3);
+            raft.check_term_and_applied_never_go_back(NodeId(node), incarnation, 2, 3, 3);
             store_entries_and_vote(disk, std::slice::from_ref(&third), A).await;
             raft.check_log_and_vote_on_disk(NodeId(node), 3, disk);
         })
@@ -149,7 +163,7 @@ fn committed_entry_must_not_change() {
 #[test]
 fn entries_replaced_by_a_snapshot_are_ignored() {
     let scenario = async |raft: &RaftChecker, disk: &SimDisk| {
-        raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 5);
+        raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 5, 5);
         store_entries_and_vote(disk, &[1, 2, 3, 4, 5, 6].map(|index| log_entry(index, A, "x")), A).await;
         raft.check_log_and_vote_on_disk(NodeId(1), 5, disk);
         let mut gap = Batch::default();
@@ -224,7 +238,7 @@ fn leader_ids_must_not_decrease_along_a_log() {
         violated_invariants(async |raft, disk| {
             // Written in two parts, as a log grows. The second part is compared with the last entry of the first.
             store_entries_and_vote(disk, &entries[..2], A).await;
-            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, applied);
+            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, applied, applied);
             raft.check_log_and_vote_on_disk(NodeId(1), applied, disk);
             store_entries_and_vote(disk, &entries[2..], A).await;
             raft.check_log_and_vote_on_disk(NodeId(1), applied, disk);
@@ -275,7 +289,7 @@ fn rolled_back_node_must_not_vote_or_lead() {
         violated_invariants(async |raft, _| {
             show_valid_history_to_checker(raft);
             raft.on_disk_rollback(NodeId(2));
-            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 3);
+            raft.check_term_and_applied_never_go_back(NodeId(1), 1, 2, 3, 3);
             tokio::time::advance(FLIGHT_TIME).await;
             then(raft);
         })

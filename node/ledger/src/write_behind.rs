@@ -1,0 +1,250 @@
+//! Lets the state machine's batches share the sync of the next write to the log. Raft's log already holds their entries, so after a
+//! crash they are applied again.
+//!
+//! A held batch is readable at once, and goes to the disk as the first part of the next write of any kind. So the disk still gets all
+//! changes in their order, in synced batches, and a crash loses only the newest held ones.
+
+use crate::{FatalError, HaltHandle};
+use bytes::Bytes;
+use claviger_env::disk::{AppendFile, Batch, BoxFuture, Disk, DiskChange, DiskFailed, DiskReader, KeyValue, Space};
+use claviger_env::runtime::{self, Instant};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// A held batch is written alone if no other write comes within this time.
+const HELD_MAX: Duration = Duration::from_millis(20);
+/// Batches that may be in memory at once. Each read looks into all of them.
+const LAYERS_MAX: usize = 4;
+
+/// The changes of one batch. `None` deletes the key.
+type Layer = BTreeMap<(Space, Bytes), Option<Bytes>>;
+
+pub(crate) struct WriteBehindDisk {
+    disk: Arc<dyn Disk>,
+    layers: Arc<Mutex<Layers>>,
+    held_notify: Notify,
+}
+
+/// The batches that the disk has not confirmed yet, oldest first. They are numbered from 0.
+#[derive(Default)]
+struct Layers {
+    unconfirmed: Vec<Arc<Layer>>,
+    /// Number of the first one in `unconfirmed`.
+    first: usize,
+    /// Number of the first one that was not given to the disk.
+    first_held: usize,
+    /// When that one came.
+    held_since: Option<Instant>,
+}
+
+impl WriteBehindDisk {
+    pub fn new(disk: Arc<dyn Disk>) -> WriteBehindDisk {
+        WriteBehindDisk { disk, layers: Arc::default(), held_notify: Notify::new() }
+    }
+
+    /// Makes `batch` readable now, and durable with the next write. Returns it if too many are in memory: write it then.
+    /// No write of the same keys may be under way.
+    ///
+    /// # Panics
+    /// If the batch deletes a range.
+    pub fn try_hold(&self, batch: Batch) -> Result<(), Batch> {
+        if self.layers.lock().unconfirmed.len() >= LAYERS_MAX {
+            return Err(batch);
+        }
+        let mut layer = Layer::new();
+        for change in batch.0 {
+            match change {
+                DiskChange::Put(space, key, value) => layer.insert((space, key), Some(value)),
+                DiskChange::Delete(space, key) => layer.insert((space, key), None),
+                DiskChange::DeleteRange(..) => panic!("the state machine deletes no ranges"),
+            };
+        }
+        let mut layers = self.layers.lock();
+        layers.unconfirmed.push(Arc::new(layer));
+        layers.held_since.get_or_insert_with(runtime::now);
+        self.held_notify.notify_one();
+        Ok(())
+    }
+
+    /// Writes the held batches now, if there are any.
+    pub fn flush(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        let holds_any = self.layers.lock().held_since.is_some();
+        if holds_any { self.write(Batch::default()) } else { Box::pin(async { Ok(()) }) }
+    }
+
+    pub async fn flush_when_idle_forever(self: Arc<Self>, halt: HaltHandle) {
+        loop {
+            let held_since = self.layers.lock().held_since;
+            match held_since.map(|since| (since + HELD_MAX).remaining()) {
+                None => self.held_notify.notified().await,
+                Some(Duration::ZERO) => {
+                    if let Err(failed) = self.flush().await {
+                        return halt.halt(FatalError::Disk(failed));
+                    }
+                }
+                Some(remaining) => runtime::sleep(remaining).await,
+            }
+        }
+    }
+
+    fn with_layers(&self, below: Arc<dyn DiskReader>) -> LayeredView {
+        LayeredView { layers: self.layers.lock().unconfirmed.clone(), below }
+    }
+}
+
+impl Disk for WriteBehindDisk {
+    fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        // Locked until the disk has queued the batch, so that two writes cannot change places.
+        let mut layers = self.layers.lock();
+        if layers.unconfirmed.is_empty() {
+            return self.disk.write(batch);
+        }
+        let held = layers.unconfirmed[layers.first_held - layers.first..].iter().flat_map(|layer| layer.iter());
+        let to_change = |((space, key), value): (&(Space, Bytes), &Option<Bytes>)| match value {
+            Some(value) => DiskChange::Put(*space, key.clone(), value.clone()),
+            None => DiskChange::Delete(*space, key.clone()),
+        };
+        let written = self.disk.write(Batch(held.map(to_change).chain(batch.0).collect()));
+        let (end, shared) = (layers.first + layers.unconfirmed.len(), self.layers.clone());
+        (layers.first_held, layers.held_since) = (end, None);
+        Box::pin(async move {
+            written.await?;
+            let mut layers = shared.lock();
+            let confirmed = end.saturating_sub(layers.first);
+            layers.unconfirmed.drain(..confirmed);
+            layers.first += confirmed;
+            Ok(())
+        })
+    }
+
+    /// The view includes held batches. They are taken first: one that leaves memory later is in the disk's view.
+    fn pin_view(&self) -> Arc<dyn DiskReader> {
+        let layers = self.layers.lock().unconfirmed.clone();
+        Arc::new(LayeredView { layers, below: self.disk.pin_view() })
+    }
+
+    fn compact(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        let (flushed, disk) = (self.flush(), self.disk.clone());
+        Box::pin(async move {
+            flushed.await?;
+            disk.compact().await
+        })
+    }
+
+    fn mark_feature_level(&self, level: u32) -> BoxFuture<'static, Result<(), DiskFailed>> {
+        self.disk.mark_feature_level(level)
+    }
+
+    fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed> {
+        self.disk.open_file(name)
+    }
+
+    fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
+        self.disk.list_files()
+    }
+
+    fn remove_file(&self, name: &str) -> Result<(), DiskFailed> {
+        self.disk.remove_file(name)
+    }
+}
+
+impl DiskReader for WriteBehindDisk {
+    fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
+        self.with_layers(self.disk.clone()).read(space, key)
+    }
+
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
+        self.with_layers(self.disk.clone()).scan(space, from, to, limit)
+    }
+}
+
+/// A disk's content after these batches. It may already include some of them.
+struct LayeredView {
+    layers: Vec<Arc<Layer>>,
+    below: Arc<dyn DiskReader>,
+}
+
+impl DiskReader for LayeredView {
+    fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, DiskFailed> {
+        let place = (space, Bytes::copy_from_slice(key));
+        match self.layers.iter().rev().find_map(|layer| layer.get(&place)) {
+            Some(value) => Ok(value.clone()),
+            None => self.below.read(space, key),
+        }
+    }
+
+    fn scan(&self, space: Space, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>, DiskFailed> {
+        let mut changes = BTreeMap::new();
+        for layer in &self.layers {
+            let after = layer.range((space, Bytes::copy_from_slice(from))..);
+            let inside = after.take_while(|((found, key), _)| *found == space && to.is_none_or(|to| key[..] < *to));
+            changes.extend(inside.map(|((_, key), value)| (key.clone(), value.clone())));
+        }
+        // With this many pairs, `limit` of them remain after all deletions. So no change beyond the last one is returned.
+        let deletions = changes.values().filter(|value| value.is_none()).count();
+        let stored = self.below.scan(space, from, to, limit.saturating_add(deletions))?;
+        if changes.is_empty() {
+            return Ok(stored);
+        }
+        let mut merged: BTreeMap<_, _> = stored.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        merged.append(&mut changes);
+        Ok(merged.into_iter().filter_map(|(key, value)| Some((key, value?))).take(limit).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use claviger_env::memory_disk::{MemoryDisk, MemoryPairs};
+
+    /// A few puts and deletions of twelve keys in two spaces.
+    fn numbered_batch(number: u64) -> Batch {
+        let mut batch = Batch::default();
+        for step in 0..5 {
+            let mixed = (number * 5 + step).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            let (space, key) = ([Space::Records, Space::Machine][mixed as usize % 2], vec![(mixed / 2 % 12) as u8]);
+            match mixed / 24 % 3 {
+                0 => batch.delete(space, key),
+                _ => batch.put(space, key, mixed.to_be_bytes().to_vec()),
+            };
+        }
+        batch
+    }
+
+    fn assert_same_content(found: &dyn DiskReader, expected: &MemoryPairs) {
+        for (space, key) in [Space::Records, Space::Machine].into_iter().flat_map(|s| (0..12).map(move |k| (s, k))) {
+            assert_eq!(found.read(space, &[key]), expected.read(space, &[key]));
+            for (to, limit) in [(None, 1), (None, 3), (Some(&[9][..]), 2), (Some(&[9][..]), usize::MAX)] {
+                assert_eq!(found.scan(space, &[key], to, limit), expected.scan(space, &[key], to, limit));
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn held_batches_are_readable_at_once_and_reach_the_disk_before_the_next_write() {
+        let memory = Arc::new(MemoryDisk::default());
+        let (disk, mut expected, mut views) = (WriteBehindDisk::new(memory.clone()), MemoryPairs::default(), vec![]);
+        for number in 0..200 {
+            let (batch, stored_before) = (numbered_batch(number), memory.pairs.lock().clone());
+            expected.apply(batch.clone());
+            match if number % 7 == 6 { Err(batch) } else { disk.try_hold(batch) } {
+                Ok(()) => assert_same_content(&*memory, &stored_before),
+                Err(batch) => {
+                    disk.write(batch).await.unwrap();
+                    assert_same_content(&*memory, &expected);
+                }
+            }
+            if number % 11 == 10 {
+                drop(disk.write(Batch::default()));
+                assert_same_content(&*memory, &expected);
+            }
+            assert_same_content(&disk, &expected);
+            assert!(disk.layers.lock().unconfirmed.len() <= LAYERS_MAX);
+            views.push((disk.pin_view(), expected.clone()));
+        }
+        views.iter().for_each(|(view, then)| assert_same_content(&**view, then));
+    }
+}
