@@ -34,7 +34,7 @@ use std::{
 };
 use tokio::{
     net::TcpStream,
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{Instant, MissedTickBehavior, interval, timeout_at},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -102,6 +102,16 @@ impl Network for PeerNetwork {
                 connection.send_request(frame, deadline).await
             };
             tokio::time::timeout(deadline, call).await.unwrap_or(Err(PeerCallFailed::TimedOut))
+        })
+    }
+
+    fn disconnected(&self, to: &str) -> BoxFuture<'static, ()> {
+        let dial = self.0.reuse_connection_or_dial(&PoolKey { to: to.to_owned(), long: false });
+        Box::pin(async move {
+            let Ok(dial) = dial else { return };
+            // Holds no sender, which would keep a replaced connection open.
+            let Ok(mut ended) = dial.await.map(|connection| connection.ended) else { return };
+            let _ = ended.changed().await;
         })
     }
 
@@ -186,6 +196,8 @@ impl PeerConnectionPool {
 #[derive(Clone)]
 struct OutboundConnection {
     requests: mpsc::Sender<QueuedRequest>,
+    /// Closed when the connection's task ends.
+    ended: watch::Receiver<()>,
     from: PeerCertificate,
     chain: Arc<ProvenChain>,
     expires_at: UnixMs,
@@ -200,8 +212,10 @@ impl OutboundConnection {
         expires_at: UnixMs,
     ) -> OutboundConnection {
         let (requests, queue) = mpsc::channel(peer_framing::QUEUED_MESSAGES_MAX);
-        tokio::spawn(PendingRequests::new().run_connection(stream, queue, requests.downgrade()));
-        OutboundConnection { requests, from, chain: Arc::new(chain), expires_at }
+        let (running, ended) = watch::channel(());
+        let connection = PendingRequests::new().run_connection(stream, queue, requests.downgrade());
+        tokio::spawn(connection.map(move |()| drop(running)));
+        OutboundConnection { requests, ended, from, chain: Arc::new(chain), expires_at }
     }
 
     fn is_usable(&self, now: UnixMs) -> bool {

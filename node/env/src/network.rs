@@ -107,6 +107,11 @@ pub trait Network: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerCallFailed>>;
 
+    /// Completes when the connection to `to` has ended, or none can be made. A network without connections need not implement this.
+    fn disconnected(&self, _to: &str) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+
     /// Finds out what listens at `to`, without trusting it, within `deadline`.
     fn probe(&self, _to: &str, _deadline: Duration) -> BoxFuture<'static, PortState> {
         Box::pin(std::future::ready(PortState::Silent))

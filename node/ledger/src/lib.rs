@@ -13,6 +13,7 @@ mod discovery;
 #[doc(hidden)]
 pub mod fuzz;
 mod install;
+mod leader_exit;
 mod leader_tracker;
 mod ledger;
 mod machine;

@@ -230,6 +230,10 @@ impl Peers {
         addresses
     }
 
+    pub async fn wait_until_disconnected(&self, address: &str) {
+        self.network.disconnected(address).await;
+    }
+
     pub async fn probe_port(&self, address: &str, deadline: Duration) -> PortState {
         self.network.probe(address, deadline).await
     }

@@ -14,9 +14,11 @@ use claviger_core::crypto;
 use claviger_core::name::NodeId;
 use claviger_env::disk::BoxFuture;
 use claviger_env::network::{
-    FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCallFailed, PeerCertificate, PeerResponse, SharedListener,
+    FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCallFailed, PeerCertificate, PeerResponse, PortState,
+    SharedListener,
 };
 use claviger_env::runtime::{self, NodeContext};
+use claviger_env::watch;
 use packet_simulator::PacketSimulator;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +43,8 @@ pub struct SimNetwork {
     packets: PacketSimulator,
     listeners: Mutex<BTreeMap<String, BoundListener>>,
     taps: Mutex<Vec<Arc<dyn NetworkTap>>>,
+    /// Changes when a listener is removed or a link is cut.
+    breaks: watch::Sender<()>,
 }
 
 #[derive(Clone)]
@@ -72,7 +76,13 @@ impl SimNetwork {
     /// An empty network with the given seed.
     pub fn with_seed(trace: Arc<Trace>, seed: u64, fault_options: NetworkFaultOptions) -> Arc<SimNetwork> {
         let packets = PacketSimulator::new(seed, fault_options);
-        Arc::new(SimNetwork { trace, packets, listeners: Mutex::default(), taps: Mutex::default() })
+        Arc::new(SimNetwork {
+            trace,
+            packets,
+            listeners: Mutex::default(),
+            taps: Mutex::default(),
+            breaks: watch::channel(()).0,
+        })
     }
 
     /// Binds a node to an address. `certificate` is a leaf certificate in DER, or its parsed contents.
@@ -90,6 +100,7 @@ impl SimNetwork {
     /// Removes the listener at an address.
     pub fn unbind(&self, address: &str) {
         self.listeners.lock().remove(address);
+        self.breaks.replace(());
     }
 
     /// Shows all further traffic to `tap`.
@@ -105,6 +116,7 @@ impl SimNetwork {
     /// Cuts the link from `from` to `to`, in that direction only.
     pub fn cut_link(&self, from: NodeId, to: NodeId) {
         self.packets.cut_link(from, to);
+        self.breaks.replace(());
     }
 
     /// Restores all cut links.
@@ -203,6 +215,13 @@ impl SimNetwork {
             Ok(answer) => answer,
             Err(_) => std::future::pending().await,
         }
+    }
+
+    /// True if nothing listens at `to`, or the link to it is cut.
+    fn is_unreachable(&self, from: &EndpointCertificate, to: &str) -> bool {
+        let Some(target) = self.listeners.lock().get(to).map(|target| target.certificate.clone()) else { return true };
+        let ends = from.peer_certificate_if_same_domain(&target).zip(target.peer_certificate_if_same_domain(from));
+        ends.is_none_or(|(from, to)| self.packets.is_link_cut(from.claimed_id, to.claimed_id))
     }
 
     fn log_frame_delivery(&self, at: NodeId, from: NodeId, frame: &Frame) {
@@ -317,6 +336,20 @@ impl Network for SimEndpoint {
             let call = runtime::timeout(deadline, network.send_request(certificate, is_external, &to, frame));
             call.await.unwrap_or(Err(PeerCallFailed::TimedOut))
         })
+    }
+
+    fn disconnected(&self, to: &str) -> BoxFuture<'static, ()> {
+        let (network, certificate, to) = (self.network.clone(), self.certificate.clone(), to.to_owned());
+        Box::pin(async move {
+            let mut breaks = network.breaks.subscribe();
+            while !network.is_unreachable(&certificate, &to) && breaks.changed().await.is_ok() {}
+        })
+    }
+
+    /// Only some probes are refused, as a host may be off. Those over a cut link may be too, as by a firewall in front of a living node.
+    fn probe(&self, to: &str, _: Duration) -> BoxFuture<'static, PortState> {
+        let is_refused = self.network.is_unreachable(&self.certificate, to) && runtime::jitter().is_multiple_of(3);
+        Box::pin(std::future::ready(if is_refused { PortState::NoListener } else { PortState::Silent }))
     }
 }
 

@@ -205,6 +205,10 @@ impl PacketSimulator {
         self.0.lock().count_as_delivered_or_lost(link, lost)
     }
 
+    pub(super) fn is_link_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.0.lock().is_cut(Some((from, to)))
+    }
+
     /// How long a connection attempt takes to fail.
     pub(super) fn connect_failure_delay(&self) -> Duration {
         let us = self.0.lock().random_latency_us();

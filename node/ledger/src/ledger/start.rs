@@ -6,6 +6,7 @@ use crate::connectivity::Connectivity;
 use crate::corruption_checker::CorruptionChecker;
 use crate::discovery::Discovery;
 use crate::install::SnapshotInstaller;
+use crate::leader_exit::LeaderExitWatch;
 use crate::leader_tracker::LeaderTracker;
 use crate::machine::{LoadFailed, StateMachine, compute_lineage, read_supported_feature_level};
 use crate::membership_reconciler::MembershipReconciler;
@@ -221,8 +222,14 @@ impl LedgerParts {
             disk: self.disk.clone(),
             quiet_period: Duration::from_millis(self.config.timings.old_keys_quiet_ms),
         };
+        let leader_exit = LeaderExitWatch {
+            peers: self.peers.clone(),
+            raft: self.raft.clone(),
+            rollback_check: self.rollback_check.clone(),
+        };
         *self.tasks.lock() = vec![
             runtime::spawn(self.disk.clone().flush_when_idle_forever(self.halt.clone())),
+            runtime::spawn(leader_exit.campaign_after_each_exit()),
             runtime::spawn(purger.purge_log_forever()),
             runtime::spawn(old_keys.run()),
             runtime::spawn(self.log.clone().write_watermarks_forever()),

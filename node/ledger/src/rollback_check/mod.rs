@@ -108,6 +108,10 @@ impl RollbackCheck {
         self.passed.replace(false);
     }
 
+    pub fn may_stand_for_election(&self) -> bool {
+        self.has_passed() && !self.halt.is_halted()
+    }
+
     /// From now on this node votes, acknowledges, and may stand for election.
     fn allow_participation(&self) {
         if !*self.passed.borrow() && !self.halt.is_halted() {

@@ -60,6 +60,38 @@ fn leader_stays_while_a_follower_leaves_and_returns() {
 }
 
 #[test]
+fn leader_whose_process_ends_is_replaced_before_the_timeout() {
+    // The follower that asks first may have the shorter log.
+    for behind in 0..2 {
+        run_with_paused_time(async {
+            let (cluster, leader, followers) = start_stable_cluster().await;
+            cluster.network.dropped.lock().insert((leader, followers[behind]));
+            cluster.propose_via_node(leader, empty_txn(&cluster.node(leader), 9)).await;
+            cluster.network.cut.lock().insert(leader);
+            cluster.network.closed_ports.send_replace(followers.map(|follower| (follower, leader)).into());
+            for follower in followers {
+                cluster.node(follower).wait_for_read_index(Duration::from_millis(100)).await.unwrap();
+                assert_eq!(leader_seen_by(&cluster, follower), followers[1 - behind]);
+            }
+        });
+    }
+}
+
+#[test]
+fn leader_stays_if_only_one_follower_finds_its_port_closed() {
+    run_with_paused_time(async {
+        let (cluster, leader, [refused, _]) = start_stable_cluster().await;
+        let term = cluster.node(leader).status().term;
+        cluster.network.closed_ports.send_replace([(refused, leader)].into());
+        runtime::sleep(LIMIT * 4).await;
+        assert_eq!(
+            [1, 2, 3].map(|node| (leader_seen_by(&cluster, node), cluster.node(node).status().term)),
+            [(leader, term); 3]
+        );
+    });
+}
+
+#[test]
 fn change_at_a_follower_does_not_wait_for_a_silent_leader() {
     run_with_paused_time(async {
         let (cluster, leader, followers) = start_stable_cluster().await;

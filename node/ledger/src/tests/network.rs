@@ -5,7 +5,7 @@ use crate::Ledger;
 use crate::machine::tests::signing_key;
 use claviger_core::name::NodeId;
 use claviger_env::disk::BoxFuture;
-use claviger_env::network::{Frame, Network, PeerCallFailed, PeerCertificate, PeerResponse};
+use claviger_env::network::{Frame, Network, PeerCallFailed, PeerCertificate, PeerResponse, PortState};
 use claviger_env::runtime;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,8 @@ pub(super) struct LedgerTestNetwork {
     /// Calls from and to these nodes take `FAR_ROUND_TRIP`.
     pub far: Mutex<BTreeSet<u8>>,
     pub fatals: BTreeMap<u8, Arc<FatalRecorder>>,
+    /// The first node finds the port of the second closed. Its calls are not affected.
+    pub closed_ports: tokio::sync::watch::Sender<BTreeSet<(u8, u8)>>,
 }
 
 impl LedgerTestNetwork {
@@ -57,5 +59,15 @@ impl Network for TestNetworkClient {
             }
             Ok(PeerResponse { from: certificate(to), body: body.map_err(PeerCallFailed::Refused)? })
         })
+    }
+
+    fn disconnected(&self, to: &str) -> BoxFuture<'static, ()> {
+        let (link, mut closed) = ((self.1, to.parse().unwrap_or_default()), self.0.closed_ports.subscribe());
+        Box::pin(async move { drop(closed.wait_for(|closed| closed.contains(&link)).await) })
+    }
+
+    fn probe(&self, to: &str, _: Duration) -> BoxFuture<'static, PortState> {
+        let is_closed = self.0.closed_ports.borrow().contains(&(self.1, to.parse().unwrap_or_default()));
+        Box::pin(std::future::ready(if is_closed { PortState::NoListener } else { PortState::Silent }))
     }
 }

@@ -4,7 +4,8 @@ use claviger_client::{Client, Error, Pipeline};
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
 use claviger_harness::connection::error_code_and_reason;
 use claviger_harness::fixture::{
-    SharedCluster, TEST_KEY, VisibleState, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service,
+    SharedCluster, TEST_KEY, VisibleState, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as,
+    encrypt_as_service,
 };
 use claviger_harness::load;
 use claviger_harness::metrics::read_metric;
@@ -161,5 +162,25 @@ fn power_cut_loses_no_data_and_leaves_all_nodes_sealed() {
         assert_eq!(before, VisibleState::read(cluster).await.unwrap());
         assert_eq!(decrypt_as(cluster, 1, &cluster.service, TEST_KEY, &sealed).await.unwrap(), b"before");
         check_all_open_nodes_decrypt(cluster).await.unwrap();
+    });
+}
+
+#[test]
+fn killed_leader_is_replaced_without_waiting_for_the_election_timeout() {
+    block_on_test_with_timeout(async {
+        let mut cluster = ProcessCluster::start_open(3, "exit").await.unwrap();
+        let (first, _) = cluster.wait_for_leader(None).await.unwrap();
+        for id in (1..=3).filter(|id| *id != first) {
+            let node = cluster.node_mut(id).unwrap();
+            node.kill().unwrap();
+            // Far longer than `wait_for_leader` waits.
+            node.environment.push(("CLAVIGERD_RAFT_ELECTION_MIN_MS".into(), "60000".into()));
+            node.environment.push(("CLAVIGERD_RAFT_ELECTION_MAX_MS".into(), "120000".into()));
+            cluster.start_stopped_node(id).await.unwrap();
+            cluster.open_with_shares().await.unwrap();
+        }
+        let (leader, _) = cluster.wait_for_leader(None).await.unwrap();
+        cluster.node_mut(leader).unwrap().kill().unwrap();
+        cluster.wait_for_leader(Some(leader)).await.unwrap();
     });
 }
