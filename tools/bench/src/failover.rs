@@ -1,16 +1,18 @@
-//! Kills our leaders and etcd's. Measures the time until the next acknowledged write, and the longest gap between
+//! Kills or silences our leaders and etcd's. Measures the time until the next acknowledged write, and the longest gap between
 //! encryptions at the surviving nodes.
 
 use super::calls::KEY;
 use super::etcd::{self, EtcdCluster};
+use super::meter::median;
 use super::table::BenchResults;
 use bytes::Bytes;
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::connection::NodeConnection;
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::narrator::print_line;
-use claviger_harness::process::LOOK_EVERY;
+use claviger_harness::process::{LOOK_EVERY, send_signal};
 use claviger_proto::v1::{CreateKeyRequest, EncryptRequest, ReadOptions, SealState, keys_client::KeysClient};
+use rustix::process::Signal;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +22,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 /// The default election timeouts of both systems, which are printed with the results.
 pub const ELECTION_TIMEOUTS_NOTE: &str =
-    "election time-outs, in ms: claviger 401 to 600, heartbeat 100; etcd 1000 to 2000, heartbeat 100";
+    "election time-outs, in ms: claviger 450 to 500, heartbeat 100; etcd 1000 to 2000, heartbeat 100";
 /// How long the next write may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Encryptions in flight at each surviving node.
@@ -36,10 +38,14 @@ struct FailoverTimes {
     gap_stale: Vec<f64>,
 }
 
-/// Target for the longest gap, in milliseconds.
-const GAP_AIM_MS: u32 = 30;
+/// How a leader ends: the name of its rows, the signal, and its ratio's name, aim and floor. A stopped process keeps its connections open
+/// and answers nothing, as if its packets vanished.
+const FAULTS: [(&str, Signal, &str, f64, f64); 2] = [
+    ("failover", Signal::KILL, "failover_vs_etcd", 0.15, 0.3),
+    ("silent leader", Signal::STOP, "silent_leader_vs_etcd", 0.5, 1.0),
+];
 
-/// Kills our leader and etcd's alternately.
+/// Ends our leader and etcd's alternately.
 pub async fn measure_failovers(
     kills: usize,
     cluster: &mut ProcessCluster,
@@ -47,35 +53,32 @@ pub async fn measure_failovers(
     results: &mut BenchResults,
 ) -> Result<()> {
     print_line(format_args!("bench: {ELECTION_TIMEOUTS_NOTE}"));
-    let (mut ours, mut theirs) = (FailoverTimes::default(), Vec::new());
-    for number in 0..kills {
-        measure_claviger_failover(cluster, number, &mut ours).await?;
-        if let Some(etcd) = &mut peer {
-            theirs.push(measure_etcd_failover(etcd, number).await?);
+    for (round, (fault, signal, ratio, aim, floor)) in FAULTS.into_iter().enumerate() {
+        let (mut ours, mut theirs) = (FailoverTimes::default(), Vec::new());
+        for number in round * kills..(round + 1) * kills {
+            measure_claviger_failover(cluster, signal, number, &mut ours).await?;
+            if let Some(etcd) = &mut peer {
+                theirs.push(measure_etcd_failover(etcd, signal, number).await?);
+            }
         }
+        let rows = [
+            (", to the next write", &ours.next_write),
+            (", gap of encryptions, fresh", &ours.gap),
+            (", gap of encryptions, 2 s stale allowed", &ours.gap_stale),
+            (" of etcd, to the next write", &theirs),
+        ];
+        for (what, times) in rows.into_iter().filter(|(_, times)| !times.is_empty()) {
+            results.add_figure(format!("{fault}{what}, median"), median(times), "ms");
+            results.add_figure(format!("{fault}{what}, longest"), maximum(times), "ms");
+        }
+        results.add_ratio(ratio, Some(median(&ours.next_write)), Some(median(&theirs)), aim, floor);
     }
-    let next_write = median(&ours.next_write);
-    results.add_figure("failover, to the next write, median", next_write, "ms");
-    results.add_figure("failover, to the next write, longest", maximum(&ours.next_write), "ms");
-    for (what, gaps) in [("fresh", &ours.gap), ("2 s stale allowed", &ours.gap_stale)] {
-        results.add_figure(format!("failover, gap of encryptions, {what}, median"), median(gaps), "ms");
-        results.add_figure(
-            format!("failover, gap of encryptions, {what}, longest (aim {GAP_AIM_MS})"),
-            maximum(gaps),
-            "ms",
-        );
-    }
-    if theirs.is_empty() {
-        return Ok(());
-    }
-    results.add_figure("failover of etcd, to the next write, median", median(&theirs), "ms");
-    results.add_figure("failover of etcd, to the next write, longest", maximum(&theirs), "ms");
-    results.add_ratio("failover_vs_etcd", Some(next_write), Some(median(&theirs)), 0.5, 1.0);
     Ok(())
 }
 
 async fn measure_claviger_failover(
     cluster: &mut ProcessCluster,
+    signal: Signal,
     number: usize,
     times: &mut FailoverTimes,
 ) -> Result<()> {
@@ -90,7 +93,7 @@ async fn measure_claviger_failover(
         stale.push(GapProbe::start(&connection, old).await?);
     }
     let killed = Instant::now();
-    cluster.node_mut(leader)?.kill()?;
+    send_signal(cluster.node(leader)?.pid().context("the leader's process")?, signal)?;
     let write = |attempt| {
         let (name, channel) = (format!("tenants/bench/keys/failover-{number}-{attempt}"), channel.clone());
         async move {
@@ -101,22 +104,24 @@ async fn measure_claviger_failover(
     times.next_write.push(time_to_first_write_ms(killed, write).await?);
     times.gap.push(GapProbe::stop_all_and_get_longest_gap(fresh, killed).await?);
     times.gap_stale.push(GapProbe::stop_all_and_get_longest_gap(stale, killed).await?);
+    cluster.node_mut(leader)?.kill()?;
     cluster.start_stopped_node(leader).await?;
     let back = |n: &claviger_proto::v1::NodeStatus| n.reachable && n.state() == SealState::Sealed;
     cluster.wait_for_node_statuses("back", |nodes| nodes.iter().any(back)).await?;
     cluster.open_with_shares().await
 }
 
-async fn measure_etcd_failover(etcd: &mut EtcdCluster, number: usize) -> Result<f64> {
+async fn measure_etcd_failover(etcd: &mut EtcdCluster, signal: Signal, number: usize) -> Result<f64> {
     let leader = etcd.find_leader().await?;
     let channel = etcd.connect_to_member((leader + 1) % etcd.members.len()).await?;
     let killed = Instant::now();
-    etcd.kill_member(leader)?;
+    send_signal(etcd.pids()[leader], signal)?;
     let write = |attempt| {
         let (key, channel) = (format!("failover-{number}-{attempt}"), channel.clone());
         async move { etcd::put(&channel, key, Bytes::from_static(b"x")).await }
     };
     let next_write = time_to_first_write_ms(killed, write).await?;
+    etcd.kill_member(leader)?;
     etcd.start_member(leader)?;
     etcd.wait_until_writable(leader).await?;
     Ok(next_write)
@@ -221,12 +226,6 @@ async fn encrypt_in_loop_recording_times(
         }
     }
     Err(HarnessError::new("no encryption came back after the leader's death"))
-}
-
-fn median(all: &[f64]) -> f64 {
-    let mut sorted = all.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted.get(sorted.len() / 2).copied().unwrap_or(0.0)
 }
 
 fn maximum(all: &[f64]) -> f64 {

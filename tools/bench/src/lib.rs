@@ -24,7 +24,7 @@ use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::narrator::print_line;
 use etcd::EtcdCluster;
-use meter::{BenchSample, median_per_field};
+use meter::BenchSample;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -119,7 +119,7 @@ pub async fn measure_alternately(
         }
     }
     for case in &cases {
-        results.add_sample(&case.name, median_per_field(&samples[case.name.as_str()]));
+        results.add_rounds(&case.name, &samples[case.name.as_str()]);
     }
     Ok(())
 }
@@ -230,7 +230,11 @@ pub fn add_encrypt_and_write_ratios(results: &mut BenchResults) {
     let pairs = [
         ("encrypt_unary_vs_ping", cpu("empty call, leader, 64"), cpu("encrypt 32 B, leader, 64"), 0.8, 0.6),
         ("encrypt_stream_vs_empty", cpu("empty stream, leader, 64"), cpu("pipeline 32 B, leader, 64"), 0.33, 0.2),
-        ("writes_vs_etcd", rate("create key, 64"), rate("etcd put, 64"), 1.0, 0.5),
+        ("writes_vs_etcd_1", rate("create key, 1"), rate("etcd put, 1"), 1.0, 0.6),
+        ("writes_vs_etcd_16", rate("create key, 16"), rate("etcd put, 16"), 1.5, 0.8),
+        ("writes_vs_etcd", rate("create key, 64"), rate("etcd put, 64"), 1.5, 0.8),
+        ("writes_vs_etcd_256", rate("create key, 256"), rate("etcd put, 256"), 1.5, 0.8),
+        ("write_cpu_vs_etcd", cpu("create key, 64"), cpu("etcd put, 64"), 0.7, 1.3),
     ];
     for (name, of, to, aim, floor) in pairs {
         results.add_ratio(name, of, to, aim, floor);

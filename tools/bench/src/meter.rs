@@ -127,11 +127,7 @@ pub async fn measure_stream(
 
 /// Combines several measurements of one case, taking the median of each field separately.
 pub fn median_per_field(samples: &[BenchSample]) -> BenchSample {
-    let middle = |take: fn(&BenchSample) -> f64| {
-        let mut all: Vec<f64> = samples.iter().map(take).collect();
-        all.sort_by(f64::total_cmp);
-        all.get(all.len() / 2).copied().unwrap_or(0.0)
-    };
+    let middle = |take: fn(&BenchSample) -> f64| median(&samples.iter().map(take).collect::<Vec<_>>());
     BenchSample {
         rate: middle(|s| s.rate),
         p50_us: middle(|s| s.p50_us),
@@ -139,6 +135,13 @@ pub fn median_per_field(samples: &[BenchSample]) -> BenchSample {
         cpu_us: middle(|s| s.cpu_us),
         target_cpu_us: middle(|s| s.target_cpu_us),
     }
+}
+
+/// 0 if there are none.
+pub fn median(all: &[f64]) -> f64 {
+    let mut sorted = all.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    sorted.get(sorted.len() / 2).copied().unwrap_or(0.0)
 }
 
 #[cfg(test)]

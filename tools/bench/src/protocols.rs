@@ -111,8 +111,8 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
     ];
     measure_alternately(plan, cases, results).await?;
     for (name, cases, aim, floor) in RATIOS {
-        let [of, to] = cases.map(|case| Some(results.find_sample(&case_name(case))?.target_cpu_us));
-        results.add_ratio(name, of, to, aim, floor);
+        let [of, to] = cases.map(case_name);
+        results.add_ratio(name, results.median_ratio([&of, &to], |sample| sample.target_cpu_us), Some(1.0), aim, floor);
     }
     Ok(())
 }

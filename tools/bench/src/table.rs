@@ -1,9 +1,10 @@
 //! The results, as a table for people and as JSON for programs.
 
 use super::failover::ELECTION_TIMEOUTS_NOTE;
-use super::meter::BenchSample;
+use super::meter::{BenchSample, median, median_per_field};
 use claviger_harness::error::{ErrorContext, Result};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
@@ -19,6 +20,8 @@ struct Ratio {
 #[derive(Default)]
 pub struct BenchResults {
     samples: Vec<(String, BenchSample)>,
+    /// The single rounds of samples, by name.
+    rounds: BTreeMap<String, Vec<BenchSample>>,
     figures: Vec<(String, f64, &'static str)>,
     ratios: Vec<Ratio>,
 }
@@ -27,6 +30,18 @@ impl BenchResults {
     /// Adds a measurement.
     pub fn add_sample(&mut self, name: &str, sample: BenchSample) {
         self.samples.push((name.to_owned(), sample));
+    }
+
+    /// Adds the medians of a measurement's rounds.
+    pub fn add_rounds(&mut self, name: &str, rounds: &[BenchSample]) {
+        self.add_sample(name, median_per_field(rounds));
+        self.rounds.insert(name.to_owned(), rounds.to_vec());
+    }
+
+    /// The median of each round's ratio of two measurements. If the machine's speed drifts, this varies less than the ratio of the medians.
+    pub fn median_ratio(&self, [of, to]: [&str; 2], field: fn(&BenchSample) -> f64) -> Option<f64> {
+        let pairs = self.rounds.get(of)?.iter().zip(self.rounds.get(to)?);
+        Some(median(&pairs.map(|(of, to)| field(of) / field(to)).collect::<Vec<_>>()))
     }
 
     /// Adds a single figure with its unit.
