@@ -1,41 +1,61 @@
 //! Starts an election as soon as the leader's process has ended, instead of after the election timeout.
 //!
-//! The host of a process that ends closes its connections and refuses new ones. A voter that sees both drops the leader's lease and asks for
-//! pre-votes. Voters that have not seen it still hold the lease and refuse, so a leader that has lost only a minority keeps its place. A
-//! leader whose packets vanish is replaced after the timeout. Reads do not rely on the lease, so a mistake here costs at most an election.
+//! The host of a process that ends closes its connections and refuses new ones. A voter that sees both asks for pre-votes, and for a short
+//! time grants them in spite of the leader's lease. Voters that have seen nothing refuse, so a leader that has lost only a minority keeps its
+//! place. A leader whose packets vanish is replaced after the timeout. Reads do not rely on the lease, so a mistake costs at most an election.
+//!
+//! openraft's own pre-vote cannot do this: it would need the lease turned off, which lasts for the rest of the term.
 
 use crate::peers::Peers;
-use crate::raft::{Raft, Vote};
+use crate::raft::log::RaftLog;
+use crate::raft::wire::WireFormat;
+use crate::raft::{Raft, Types, Vote};
 use crate::rollback_check::RollbackCheck;
 use claviger_core::name::NodeId;
 use claviger_env::network::PortState;
 use claviger_env::runtime;
+use claviger_proto::peer::v1::{self as pb, raft_reply, raft_request};
+use futures_util::StreamExt;
 use futures_util::future::select;
-use openraft::raft::TransferLeaderRequest;
+use futures_util::stream::FuturesUnordered;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft_rt::WatchReceiver;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The pauses before each probe of the leader's port. The host may close a process's connections before its listener.
-const PROBE_PAUSES_MS: [u64; 3] = [0, 5, 20];
-const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+const PROBE_PAUSES_MS: [u64; 4] = [0, 5, 20, 50];
+/// Longest wait for a probe or a pre-vote.
+const CALL_TIMEOUT: Duration = Duration::from_millis(150);
 /// Voters ask one after another, this far apart: about the time of an election within a region. Two candidates can depose each other.
 const TURN: Duration = Duration::from_millis(20);
 /// How often each voter asks. Its first request can arrive before the others have noticed the exit.
-const ROUNDS: u32 = 3;
-/// The pause before a leader is watched again that has not ended, or has not been replaced.
+const ROUNDS: u32 = 4;
+/// The pause before a leader is watched again that has not been replaced.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct LeaderExitWatch {
     pub peers: Arc<Peers>,
     pub raft: Raft,
+    pub log: RaftLog,
     pub rollback_check: Arc<RollbackCheck>,
+    /// The leader whose port this node has just found closed.
+    pub exited: Mutex<Option<Vote>>,
 }
 
 impl LeaderExitWatch {
+    /// True if only the lease of a leader that has ended can have made Raft refuse this pre-vote.
+    pub fn overrides_refusal(&self, request: &VoteRequest<Types>, refusal: &VoteResponse<Types>) -> bool {
+        *self.exited.lock() == Some(refusal.vote)
+            && request.vote.leader_id > refusal.vote.leader_id
+            && request.last_log_id >= refusal.last_log_id
+    }
+
     /// Runs until Raft stops.
-    pub async fn campaign_after_each_exit(self) {
+    pub async fn campaign_after_each_exit(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         loop {
             let vote = metrics.borrow_and_update().vote;
@@ -52,21 +72,23 @@ impl LeaderExitWatch {
         if !vote.committed || leader == self.peers.own_node_id() {
             return std::future::pending().await;
         }
-        let mut has_campaigned = false;
-        while !has_campaigned {
+        loop {
             if let Some(address) = self.peers.address(leader) {
                 self.peers.wait_until_disconnected(&address).await;
-                has_campaigned = self.is_port_closed(&address).await && self.campaign(vote).await;
+                if self.is_port_closed(&address).await {
+                    *self.exited.lock() = Some(vote);
+                    self.campaign(vote).await;
+                    *self.exited.lock() = None;
+                }
             }
             runtime::sleep(WATCH_PAUSE).await;
         }
-        std::future::pending().await
     }
 
     async fn is_port_closed(&self, address: &str) -> bool {
         for pause_ms in PROBE_PAUSES_MS {
             runtime::sleep(Duration::from_millis(pause_ms)).await;
-            match self.peers.probe_port(address, PROBE_TIMEOUT).await {
+            match self.peers.probe_port(address, CALL_TIMEOUT).await {
                 PortState::NoListener => return true,
                 PortState::Tls => return false,
                 PortState::Silent | PortState::NoTls => {}
@@ -75,26 +97,45 @@ impl LeaderExitWatch {
         false
     }
 
-    /// False if this node may not stand for election.
-    async fn campaign(&self, vote: Vote) -> bool {
-        let (me, leader) = (self.peers.own_node_id(), NodeId(vote.leader_id.node_id));
-        let mut voters = self.peers.member_list().map(|member_list| member_list.voters()).unwrap_or_default();
-        voters.remove(&leader);
+    async fn campaign(&self, vote: Vote) {
+        let (me, leader) = (self.peers.own_node_id().0, vote.leader_id.node_id);
+        let sets =
+            self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
+        let voters: BTreeSet<u64> = sets.iter().flatten().copied().filter(|voter| *voter != leader).collect();
         // The highest number goes first: within one term, openraft prefers its vote.
-        let Some(turn) = voters.iter().rev().position(|voter| *voter == me) else { return false };
-        if !self.rollback_check.may_stand_for_election() {
-            return false;
-        }
-        tracing::info!(leader = leader.0, "the leader's host refuses connections: this node asks for an election");
-        // A transfer to another node only ends the lease here. These calls fail only if Raft has stopped.
-        let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader.0, None)).await;
+        let Some(turn) = voters.iter().rev().position(|voter| *voter == me) else { return };
         runtime::sleep(TURN * turn as u32).await;
         for _ in 0..ROUNDS {
-            if self.rollback_check.may_stand_for_election() {
-                let _ = self.raft.trigger().elect(true).await;
+            if self.rollback_check.may_stand_for_election() && self.wins_pre_vote(vote, &voters, &sets).await {
+                tracing::info!(leader, "the leader's host refuses connections: this node stands for election");
+                // Votes for a transfer ignore leases. Raft drops the request if this node has voted since, and fails only if it has stopped.
+                let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, me, None)).await;
+                return;
             }
             runtime::sleep(TURN * voters.len() as u32).await;
         }
-        true
+    }
+
+    /// True if a majority of each set would vote for this node.
+    async fn wins_pre_vote(&self, vote: Vote, voters: &BTreeSet<u64>, sets: &[BTreeSet<u64>]) -> bool {
+        let me = self.peers.own_node_id().0;
+        let request = VoteRequest::<Types>::new(Vote::new(vote.leader_id.term + 1, me), self.log.last_log_id());
+        let request = pb::RaftRequest { envelope: None, body: Some(raft_request::Body::PreVote(request.to_wire())) };
+        let ask = async |voter: u64| {
+            let reply: pb::RaftReply =
+                self.peers.call_member(NodeId(voter), request.clone(), CALL_TIMEOUT).await.ok()?;
+            let Some(raft_reply::Body::Vote(reply)) = reply.body else { return None };
+            VoteResponse::<Types>::from_wire(reply).ok()?.vote_granted.then_some(voter)
+        };
+        let mut answers = FuturesUnordered::new();
+        for voter in voters.iter().filter(|voter| **voter != me) {
+            answers.push(ask(*voter));
+        }
+        let mut granted = BTreeSet::from([me]);
+        while !sets.iter().all(|set| set.intersection(&granted).count() > set.len() / 2) {
+            let Some(answer) = answers.next().await else { return false };
+            granted.extend(answer);
+        }
+        self.rollback_check.may_stand_for_election()
     }
 }

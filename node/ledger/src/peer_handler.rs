@@ -4,6 +4,7 @@ use crate::connectivity::Connectivity;
 use crate::corruption_checker::CorruptionChecker;
 use crate::discovery::Discovery;
 use crate::install::SnapshotInstaller;
+use crate::leader_exit::LeaderExitWatch;
 use crate::peers::{FrameRejection, Peers};
 use crate::raft::snapshot_receiver::{ReceiveOutcome, SnapshotReceiver, offered_last_log_id};
 use crate::raft::wire::{InvalidMessage, WireFormat, decode_required};
@@ -48,6 +49,7 @@ pub(crate) struct LedgerFrameHandler {
     pub snapshot_receiver: SnapshotReceiver,
     pub discovery: Arc<Discovery>,
     pub connectivity: Arc<Connectivity>,
+    pub leader_exit: Arc<LeaderExitWatch>,
     /// Number of Raft frames that came while this node belongs to no cluster.
     pub frames_while_uninitialized: AtomicU64,
 }
@@ -175,8 +177,12 @@ impl LedgerFrameHandler {
     ) -> Result<pb::RaftVoteReply, FrameRejection> {
         let request = VoteRequest::<Types>::from_wire(vote).map_err(to_unreadable_rejection)?;
         self.check_vote_is_plausible(from, &request.vote)?;
-        let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
-        Ok(response.map_err(to_stopped_rejection)?.to_wire())
+        if !is_pre_vote {
+            return Ok(self.raft.vote(request).await.map_err(to_stopped_rejection)?.to_wire());
+        }
+        let mut response = self.raft.pre_vote(request.clone()).await.map_err(to_stopped_rejection)?;
+        response.vote_granted |= self.leader_exit.overrides_refusal(&request, &response);
+        Ok(response.to_wire())
     }
 
     async fn handle_snapshot_offer(

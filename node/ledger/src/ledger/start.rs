@@ -178,6 +178,13 @@ impl LedgerParts {
             snapshot_receiver: snapshot_receiver.clone(),
             discovery: discovery.clone(),
             connectivity: Arc::new(Connectivity::new(peers.clone(), raft.clone())),
+            leader_exit: Arc::new(LeaderExitWatch {
+                peers: peers.clone(),
+                raft: raft.clone(),
+                log: log.clone(),
+                rollback_check: rollback_check.clone(),
+                exited: Mutex::default(),
+            }),
             frames_while_uninitialized: AtomicU64::new(0),
         };
         let (handler, genesis_lock, tasks) = (Arc::new(handler), tokio::sync::Mutex::default(), Mutex::default());
@@ -222,14 +229,9 @@ impl LedgerParts {
             disk: self.disk.clone(),
             quiet_period: Duration::from_millis(self.config.timings.old_keys_quiet_ms),
         };
-        let leader_exit = LeaderExitWatch {
-            peers: self.peers.clone(),
-            raft: self.raft.clone(),
-            rollback_check: self.rollback_check.clone(),
-        };
         *self.tasks.lock() = vec![
             runtime::spawn(self.disk.clone().flush_when_idle_forever(self.halt.clone())),
-            runtime::spawn(leader_exit.campaign_after_each_exit()),
+            runtime::spawn(self.handler.leader_exit.clone().campaign_after_each_exit()),
             runtime::spawn(purger.purge_log_forever()),
             runtime::spawn(old_keys.run()),
             runtime::spawn(self.log.clone().write_watermarks_forever()),

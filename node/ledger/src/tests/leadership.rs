@@ -78,12 +78,16 @@ fn leader_whose_process_ends_is_replaced_before_the_timeout() {
 }
 
 #[test]
-fn leader_stays_if_only_one_follower_finds_its_port_closed() {
+fn leader_stays_if_only_one_follower_at_a_time_finds_its_port_closed() {
     run_with_paused_time(async {
-        let (cluster, leader, [refused, _]) = start_stable_cluster().await;
+        let (cluster, leader, followers) = start_stable_cluster().await;
         let term = cluster.node(leader).status().term;
-        cluster.network.closed_ports.send_replace([(refused, leader)].into());
-        runtime::sleep(LIMIT * 4).await;
+        for refused in followers {
+            cluster.network.closed_ports.send_replace([(refused, leader)].into());
+            runtime::sleep(LIMIT).await;
+            cluster.network.closed_ports.send_replace([].into());
+            runtime::sleep(Duration::from_millis(300)).await;
+        }
         assert_eq!(
             [1, 2, 3].map(|node| (leader_seen_by(&cluster, node), cluster.node(node).status().term)),
             [(leader, term); 3]
