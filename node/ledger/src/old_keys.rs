@@ -74,6 +74,10 @@ impl OldKeyRemover {
             }
             let destruction = self.last_destruction_revision();
             self.purge_applied_log().await?;
+            // The purge may only be queued. The disk keeps the order, so it is done when this repetition of a part of it is.
+            let mut batch = Batch::default();
+            batch.delete(Space::Log, 0_u64.to_be_bytes().to_vec());
+            self.disk.write(batch).await?;
             // A view that was pinned before keeps the old log on the disk. The next revision may be such a view, so wait for the one after it.
             let mut next = self.shared_state.applied_position.subscribe();
             next.changed().await?;

@@ -120,7 +120,7 @@ impl Disk for WriteBehindDisk {
         })
     }
 
-    /// The view includes held batches. They are taken first: one that leaves memory later is in the disk's view.
+    /// The view also includes held batches, which are not durable yet. They are taken first: one that leaves memory later is in the disk's view.
     fn pin_view(&self) -> Arc<dyn DiskReader> {
         let layers = self.layers.lock().unconfirmed.clone();
         Arc::new(LayeredView { layers, below: self.disk.pin_view() })

@@ -16,7 +16,6 @@ use crate::write_behind::WriteBehindDisk;
 use crate::{AppliedPosition, FatalError, HaltHandle, LedgerEventObserver, LedgerView, ProposeFailed};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, TxnId};
-use claviger_core::record::Table;
 use claviger_core::txn::TxnOutcome;
 use claviger_core::{buggify, mutation};
 use claviger_env::disk::{Batch, Disk, DiskFailed, DiskReader, Space};
@@ -188,15 +187,15 @@ struct PendingApply {
     responders: Vec<ApplyResponder<Types>>,
     entries: usize,
     bytes: usize,
-    changes_membership: bool,
+    /// True if Raft's membership has changed, or a checkpoint has confirmed the state.
+    changes_standing: bool,
 }
 
 impl PendingApply {
-    /// True if a node may rely on these changes after a restart before it has a leader: members, slots, roles and the like. All other
-    /// records are read only after a read index, and an older audit head is as valid as a newer one.
-    fn is_read_without_leader(&self) -> bool {
-        let is_exempt = |table: Table| table.is_sealed() || table == Table::AuditHead;
-        self.changes_membership || !self.applied.changed.iter().all(|key| is_exempt(key.table))
+    /// True if a node may act on these changes after a restart before it has a leader: members, slots, roles, audit heads and the like.
+    /// No answer relies on a sealed record without a read index.
+    fn is_needed_without_leader(&self) -> bool {
+        self.changes_standing || !self.applied.changed.iter().all(|key| key.table.is_sealed())
     }
 
     fn is_full(&self) -> bool {
@@ -275,15 +274,17 @@ impl StateMachineStore {
         match entry.payload {
             EntryPayload::Blank => (),
             EntryPayload::Membership(m) => {
-                pending.changes_membership = true;
+                pending.changes_standing = true;
                 self.position.membership = StoredMembership::new(Some(entry.log_id), m);
                 machine.set_voter_sets(to_voter_sets(&self.position.membership));
             }
             EntryPayload::Normal(proposal) => {
+                let verification = machine.state_verification();
                 let result = machine.apply_entry(index, &proposal.0, &mut pending.writes).map_err(|diverged| {
                     self.shared_state.halt.halt(FatalError::Diverged { index, checkpoint: diverged.index });
                     io::Error::other("this replica's state is not what a checkpoint says")
                 })?;
+                pending.changes_standing |= machine.state_verification() != verification;
                 let level = machine.feature_level();
                 if level > FeatureLevel::SUPPORTED {
                     self.shared_state.halt.halt(FatalError::NewerRelease(level));
@@ -313,7 +314,7 @@ impl StateMachineStore {
         self.mark_disk_feature_level(level).await?;
         self.position.write_bound_to_state(&state, &mut pending.writes);
         let may_hold =
-            !pending.is_read_without_leader() && self.position.last.is_some_and(|id| self.log.is_durable(&id));
+            !pending.is_needed_without_leader() && self.position.last.is_some_and(|id| self.log.is_durable(&id));
         let writes = self.shared_state.state_copies.current().redirect_batch(pending.writes);
         if let Err(writes) = if may_hold { self.disk.try_hold(writes) } else { Err(writes) } {
             self.write_to_disk_or_halt(writes).await?;

@@ -404,8 +404,10 @@ impl RequestContext {
 
     /// Sets the proposed transaction, and the audit record that is stored with it.
     pub fn set_proposed_txn(&self, txn: TxnId, intent: &AuditRecord) {
+        let hash = intent.intent_hash();
+        self.service.audit_log.resolved_intents.lock().note_own_intent(hash);
         let mut state = self.state.lock();
-        state.proposed = Some((txn, intent.intent_hash()));
+        state.proposed = Some((txn, hash));
         state.proposed_tags = (intent.resource, intent.details.tenants[0]);
     }
 

@@ -42,9 +42,19 @@ pub(crate) struct ResolvedIntents {
     intents: VecDeque<ResolvedIntent>,
     /// A signed head that could not be stored yet.
     head: Option<SignedHead>,
+    /// Hashes of the intents that this process has proposed, until the leftovers of earlier processes are resolved.
+    own: BTreeSet<Digest>,
+    are_leftovers_resolved: bool,
 }
 
 impl ResolvedIntents {
+    /// Keeps the search for leftovers away from an intent whose outcome this process logs itself.
+    pub(crate) fn note_own_intent(&mut self, intent: Digest) {
+        if !self.are_leftovers_resolved && self.own.len() < RESOLVED_INTENTS_MAX {
+            self.own.insert(intent);
+        }
+    }
+
     /// Adds an intent. Above the limit the oldest is dropped from this queue, and stays in the ledger until the node
     /// opens again.
     pub(crate) fn add(&mut self, intent: ResolvedIntent) {
@@ -160,10 +170,13 @@ impl AuditManager {
             }
             match leftovers.last() {
                 Some((record_key, _)) if leftovers.len() == INTENTS_PER_READ => after = Some(record_key.tag),
-                Some(_) | None => return Ok(()),
+                Some(_) | None => break,
             }
             runtime::yield_now().await;
         }
+        let mut resolved = self.service.audit_log.resolved_intents.lock();
+        (resolved.own, resolved.are_leftovers_resolved) = (BTreeSet::new(), true);
+        Ok(())
     }
 
     fn log_missing_outcome_and_mark_resolved(
@@ -173,6 +186,9 @@ impl AuditManager {
         logged_intents: &BTreeSet<Digest>,
     ) -> Result<(), Error> {
         let intent = record.intent_hash();
+        if self.service.audit_log.resolved_intents.lock().own.contains(&intent) {
+            return Ok(());
+        }
         if !logged_intents.contains(&intent) {
             let (outcome, revision) = (OutcomeCode::Ok, self.service.ledger.view().version(&record_key));
             let outcome_record = AuditRecord { outcome, revision, intent: Some(intent), ..record.clone() };
