@@ -487,7 +487,7 @@ impl SimCluster {
             founders: vec![self.founder.clone()],
             unseal: UnsealMethod::Custodians,
             by_peers: self.plan.unseal_by_peers,
-            hsm: self.plan.hsms.then(|| NodeHsm { hsm, required: false }),
+            hsm: self.plan.hsms.then(|| NodeHsm { hsm, required: false, extra_wait: Duration::ZERO }),
             timings: self.plan.timings,
             strict_audit: self.plan.strict_audit,
             audit_retention: None,

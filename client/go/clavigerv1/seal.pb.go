@@ -203,8 +203,10 @@ type GetSealStatusResponse struct {
 	Serving *bool `protobuf:"varint,20,opt,name=serving,proto3,oneof" json:"serving,omitempty"`
 	// If it cannot: the reason that such a call would get, as docs/errors.md lists them.
 	NotServingReason string `protobuf:"bytes,21,opt,name=not_serving_reason,json=notServingReason,proto3" json:"not_serving_reason,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// When the first of the node's certificates and authorities expires. Absent before 0.3.0.
+	CertificateExpireTime *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=certificate_expire_time,json=certificateExpireTime,proto3" json:"certificate_expire_time,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *GetSealStatusResponse) Reset() {
@@ -382,6 +384,13 @@ func (x *GetSealStatusResponse) GetNotServingReason() string {
 		return x.NotServingReason
 	}
 	return ""
+}
+
+func (x *GetSealStatusResponse) GetCertificateExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CertificateExpireTime
+	}
+	return nil
 }
 
 type HeldShare struct {
@@ -2065,7 +2074,7 @@ type Slot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// From 1.
 	Number uint32 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// "custodians", "static" or "hsm".
+	// "custodians", "static", "hsm", or "program" for a program in place of an HSM.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// For an HSM slot: the node whose HSM created it. The slot also opens any node whose HSM holds the same key.
 	Node uint64 `protobuf:"varint,3,opt,name=node,proto3" json:"node,omitempty"`
@@ -3639,7 +3648,7 @@ var File_claviger_v1_seal_proto protoreflect.FileDescriptor
 const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\n" +
 	"\x16claviger/v1/seal.proto\x12\vclaviger.v1\x1a\x1bclaviger/v1/approvals.proto\x1a\x18claviger/v1/common.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x16\n" +
-	"\x14GetSealStatusRequest\"\xb2\x05\n" +
+	"\x14GetSealStatusRequest\"\x86\x06\n" +
 	"\x15GetSealStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.claviger.v1.SealStateR\x05state\x12\x18\n" +
@@ -3666,7 +3675,8 @@ const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\x06commit\x18\x12 \x01(\tR\x06commit\x12\x1c\n" +
 	"\trehearsal\x18\x13 \x01(\bR\trehearsal\x12\x1d\n" +
 	"\aserving\x18\x14 \x01(\bH\x00R\aserving\x88\x01\x01\x12,\n" +
-	"\x12not_serving_reason\x18\x15 \x01(\tR\x10notServingReasonB\n" +
+	"\x12not_serving_reason\x18\x15 \x01(\tR\x10notServingReason\x12R\n" +
+	"\x17certificate_expire_time\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTimeB\n" +
 	"\n" +
 	"\b_serving\"=\n" +
 	"\tHeldShare\x12\x14\n" +
@@ -4003,103 +4013,104 @@ var file_claviger_v1_seal_proto_goTypes = []any{
 	(*ConsentToResharingResponse)(nil), // 57: claviger.v1.ConsentToResharingResponse
 	(*SealAllRequest)(nil),             // 58: claviger.v1.SealAllRequest
 	(*SealAllResponse)(nil),            // 59: claviger.v1.SealAllResponse
-	(*ApprovalPolicy)(nil),             // 60: claviger.v1.ApprovalPolicy
-	(*timestamppb.Timestamp)(nil),      // 61: google.protobuf.Timestamp
+	(*timestamppb.Timestamp)(nil),      // 60: google.protobuf.Timestamp
+	(*ApprovalPolicy)(nil),             // 61: claviger.v1.ApprovalPolicy
 	(*ClusterProof)(nil),               // 62: claviger.v1.ClusterProof
 }
 var file_claviger_v1_seal_proto_depIdxs = []int32{
 	0,  // 0: claviger.v1.GetSealStatusResponse.state:type_name -> claviger.v1.SealState
 	11, // 1: claviger.v1.GetSealStatusResponse.ceremony:type_name -> claviger.v1.Ceremony
 	4,  // 2: claviger.v1.GetSealStatusResponse.held:type_name -> claviger.v1.HeldShare
-	5,  // 3: claviger.v1.InitializeRequest.custodians:type_name -> claviger.v1.CustodianKeys
-	60, // 4: claviger.v1.InitializeRequest.approvals:type_name -> claviger.v1.ApprovalPolicy
-	7,  // 5: claviger.v1.InitializeResponse.shares:type_name -> claviger.v1.ShareFile
-	61, // 6: claviger.v1.Ceremony.open_time:type_name -> google.protobuf.Timestamp
-	61, // 7: claviger.v1.Ceremony.expire_time:type_name -> google.protobuf.Timestamp
-	12, // 8: claviger.v1.Ceremony.accepted:type_name -> claviger.v1.AcceptedShare
-	61, // 9: claviger.v1.AcceptedShare.time:type_name -> google.protobuf.Timestamp
-	11, // 10: claviger.v1.BeginUnsealResponse.ceremony:type_name -> claviger.v1.Ceremony
-	62, // 11: claviger.v1.BeginUnsealResponse.proof:type_name -> claviger.v1.ClusterProof
-	61, // 12: claviger.v1.Signer.time:type_name -> google.protobuf.Timestamp
-	16, // 13: claviger.v1.Recovery.signed:type_name -> claviger.v1.Signer
-	61, // 14: claviger.v1.Recovery.time:type_name -> google.protobuf.Timestamp
-	18, // 15: claviger.v1.Recovery.answers:type_name -> claviger.v1.MemberAnswer
-	17, // 16: claviger.v1.BeginRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
-	62, // 17: claviger.v1.BeginRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
-	17, // 18: claviger.v1.GetRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
-	62, // 19: claviger.v1.GetRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
-	55, // 20: claviger.v1.ConsentToRecoveryRequest.consent:type_name -> claviger.v1.ShareSignature
-	17, // 21: claviger.v1.ConsentToRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
-	11, // 22: claviger.v1.GetCeremonyResponse.ceremony:type_name -> claviger.v1.Ceremony
-	11, // 23: claviger.v1.OfferShareResponse.ceremony:type_name -> claviger.v1.Ceremony
-	32, // 24: claviger.v1.ListSlotsResponse.slots:type_name -> claviger.v1.Slot
-	1,  // 25: claviger.v1.RequireSlotsRequest.required:type_name -> claviger.v1.SlotsRequired
-	61, // 26: claviger.v1.Share.proven_time:type_name -> google.protobuf.Timestamp
-	43, // 27: claviger.v1.ListSharesResponse.shares:type_name -> claviger.v1.Share
-	62, // 28: claviger.v1.ListSharesResponse.proof:type_name -> claviger.v1.ClusterProof
-	55, // 29: claviger.v1.ProveShareRequest.proof:type_name -> claviger.v1.ShareSignature
-	43, // 30: claviger.v1.ProveShareResponse.shares:type_name -> claviger.v1.Share
-	5,  // 31: claviger.v1.BeginResharingRequest.custodians:type_name -> claviger.v1.CustodianKeys
-	16, // 32: claviger.v1.Resharing.proven:type_name -> claviger.v1.Signer
-	16, // 33: claviger.v1.Resharing.agreed:type_name -> claviger.v1.Signer
-	51, // 34: claviger.v1.BeginResharingResponse.resharing:type_name -> claviger.v1.Resharing
-	7,  // 35: claviger.v1.BeginResharingResponse.shares:type_name -> claviger.v1.ShareFile
-	51, // 36: claviger.v1.GetResharingResponse.resharing:type_name -> claviger.v1.Resharing
-	62, // 37: claviger.v1.GetResharingResponse.proof:type_name -> claviger.v1.ClusterProof
-	55, // 38: claviger.v1.ConsentToResharingRequest.proof:type_name -> claviger.v1.ShareSignature
-	55, // 39: claviger.v1.ConsentToResharingRequest.consent:type_name -> claviger.v1.ShareSignature
-	51, // 40: claviger.v1.ConsentToResharingResponse.resharing:type_name -> claviger.v1.Resharing
-	2,  // 41: claviger.v1.Seal.GetSealStatus:input_type -> claviger.v1.GetSealStatusRequest
-	6,  // 42: claviger.v1.Seal.Initialize:input_type -> claviger.v1.InitializeRequest
-	9,  // 43: claviger.v1.Seal.AbandonInitialize:input_type -> claviger.v1.AbandonInitializeRequest
-	13, // 44: claviger.v1.Seal.BeginUnseal:input_type -> claviger.v1.BeginUnsealRequest
-	24, // 45: claviger.v1.Seal.GetCeremony:input_type -> claviger.v1.GetCeremonyRequest
-	26, // 46: claviger.v1.Seal.OfferShare:input_type -> claviger.v1.OfferShareRequest
-	15, // 47: claviger.v1.Seal.BeginRecovery:input_type -> claviger.v1.BeginRecoveryRequest
-	20, // 48: claviger.v1.Seal.GetRecovery:input_type -> claviger.v1.GetRecoveryRequest
-	22, // 49: claviger.v1.Seal.ConsentToRecovery:input_type -> claviger.v1.ConsentToRecoveryRequest
-	30, // 50: claviger.v1.Seal.RotateRoot:input_type -> claviger.v1.RotateRootRequest
-	33, // 51: claviger.v1.Seal.AddSlot:input_type -> claviger.v1.AddSlotRequest
-	35, // 52: claviger.v1.Seal.ListSlots:input_type -> claviger.v1.ListSlotsRequest
-	37, // 53: claviger.v1.Seal.RemoveSlot:input_type -> claviger.v1.RemoveSlotRequest
-	39, // 54: claviger.v1.Seal.RequireSlots:input_type -> claviger.v1.RequireSlotsRequest
-	41, // 55: claviger.v1.Seal.RotateBarrier:input_type -> claviger.v1.RotateBarrierRequest
-	46, // 56: claviger.v1.Seal.ListShares:input_type -> claviger.v1.ListSharesRequest
-	48, // 57: claviger.v1.Seal.ProveShare:input_type -> claviger.v1.ProveShareRequest
-	44, // 58: claviger.v1.Seal.ListTranscripts:input_type -> claviger.v1.ListTranscriptsRequest
-	50, // 59: claviger.v1.Seal.BeginResharing:input_type -> claviger.v1.BeginResharingRequest
-	53, // 60: claviger.v1.Seal.GetResharing:input_type -> claviger.v1.GetResharingRequest
-	56, // 61: claviger.v1.Seal.ConsentToResharing:input_type -> claviger.v1.ConsentToResharingRequest
-	28, // 62: claviger.v1.Seal.SealNode:input_type -> claviger.v1.SealNodeRequest
-	58, // 63: claviger.v1.Seal.SealAll:input_type -> claviger.v1.SealAllRequest
-	3,  // 64: claviger.v1.Seal.GetSealStatus:output_type -> claviger.v1.GetSealStatusResponse
-	8,  // 65: claviger.v1.Seal.Initialize:output_type -> claviger.v1.InitializeResponse
-	10, // 66: claviger.v1.Seal.AbandonInitialize:output_type -> claviger.v1.AbandonInitializeResponse
-	14, // 67: claviger.v1.Seal.BeginUnseal:output_type -> claviger.v1.BeginUnsealResponse
-	25, // 68: claviger.v1.Seal.GetCeremony:output_type -> claviger.v1.GetCeremonyResponse
-	27, // 69: claviger.v1.Seal.OfferShare:output_type -> claviger.v1.OfferShareResponse
-	19, // 70: claviger.v1.Seal.BeginRecovery:output_type -> claviger.v1.BeginRecoveryResponse
-	21, // 71: claviger.v1.Seal.GetRecovery:output_type -> claviger.v1.GetRecoveryResponse
-	23, // 72: claviger.v1.Seal.ConsentToRecovery:output_type -> claviger.v1.ConsentToRecoveryResponse
-	31, // 73: claviger.v1.Seal.RotateRoot:output_type -> claviger.v1.RotateRootResponse
-	34, // 74: claviger.v1.Seal.AddSlot:output_type -> claviger.v1.AddSlotResponse
-	36, // 75: claviger.v1.Seal.ListSlots:output_type -> claviger.v1.ListSlotsResponse
-	38, // 76: claviger.v1.Seal.RemoveSlot:output_type -> claviger.v1.RemoveSlotResponse
-	40, // 77: claviger.v1.Seal.RequireSlots:output_type -> claviger.v1.RequireSlotsResponse
-	42, // 78: claviger.v1.Seal.RotateBarrier:output_type -> claviger.v1.RotateBarrierResponse
-	47, // 79: claviger.v1.Seal.ListShares:output_type -> claviger.v1.ListSharesResponse
-	49, // 80: claviger.v1.Seal.ProveShare:output_type -> claviger.v1.ProveShareResponse
-	45, // 81: claviger.v1.Seal.ListTranscripts:output_type -> claviger.v1.ListTranscriptsResponse
-	52, // 82: claviger.v1.Seal.BeginResharing:output_type -> claviger.v1.BeginResharingResponse
-	54, // 83: claviger.v1.Seal.GetResharing:output_type -> claviger.v1.GetResharingResponse
-	57, // 84: claviger.v1.Seal.ConsentToResharing:output_type -> claviger.v1.ConsentToResharingResponse
-	29, // 85: claviger.v1.Seal.SealNode:output_type -> claviger.v1.SealNodeResponse
-	59, // 86: claviger.v1.Seal.SealAll:output_type -> claviger.v1.SealAllResponse
-	64, // [64:87] is the sub-list for method output_type
-	41, // [41:64] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	60, // 3: claviger.v1.GetSealStatusResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	5,  // 4: claviger.v1.InitializeRequest.custodians:type_name -> claviger.v1.CustodianKeys
+	61, // 5: claviger.v1.InitializeRequest.approvals:type_name -> claviger.v1.ApprovalPolicy
+	7,  // 6: claviger.v1.InitializeResponse.shares:type_name -> claviger.v1.ShareFile
+	60, // 7: claviger.v1.Ceremony.open_time:type_name -> google.protobuf.Timestamp
+	60, // 8: claviger.v1.Ceremony.expire_time:type_name -> google.protobuf.Timestamp
+	12, // 9: claviger.v1.Ceremony.accepted:type_name -> claviger.v1.AcceptedShare
+	60, // 10: claviger.v1.AcceptedShare.time:type_name -> google.protobuf.Timestamp
+	11, // 11: claviger.v1.BeginUnsealResponse.ceremony:type_name -> claviger.v1.Ceremony
+	62, // 12: claviger.v1.BeginUnsealResponse.proof:type_name -> claviger.v1.ClusterProof
+	60, // 13: claviger.v1.Signer.time:type_name -> google.protobuf.Timestamp
+	16, // 14: claviger.v1.Recovery.signed:type_name -> claviger.v1.Signer
+	60, // 15: claviger.v1.Recovery.time:type_name -> google.protobuf.Timestamp
+	18, // 16: claviger.v1.Recovery.answers:type_name -> claviger.v1.MemberAnswer
+	17, // 17: claviger.v1.BeginRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
+	62, // 18: claviger.v1.BeginRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
+	17, // 19: claviger.v1.GetRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
+	62, // 20: claviger.v1.GetRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
+	55, // 21: claviger.v1.ConsentToRecoveryRequest.consent:type_name -> claviger.v1.ShareSignature
+	17, // 22: claviger.v1.ConsentToRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
+	11, // 23: claviger.v1.GetCeremonyResponse.ceremony:type_name -> claviger.v1.Ceremony
+	11, // 24: claviger.v1.OfferShareResponse.ceremony:type_name -> claviger.v1.Ceremony
+	32, // 25: claviger.v1.ListSlotsResponse.slots:type_name -> claviger.v1.Slot
+	1,  // 26: claviger.v1.RequireSlotsRequest.required:type_name -> claviger.v1.SlotsRequired
+	60, // 27: claviger.v1.Share.proven_time:type_name -> google.protobuf.Timestamp
+	43, // 28: claviger.v1.ListSharesResponse.shares:type_name -> claviger.v1.Share
+	62, // 29: claviger.v1.ListSharesResponse.proof:type_name -> claviger.v1.ClusterProof
+	55, // 30: claviger.v1.ProveShareRequest.proof:type_name -> claviger.v1.ShareSignature
+	43, // 31: claviger.v1.ProveShareResponse.shares:type_name -> claviger.v1.Share
+	5,  // 32: claviger.v1.BeginResharingRequest.custodians:type_name -> claviger.v1.CustodianKeys
+	16, // 33: claviger.v1.Resharing.proven:type_name -> claviger.v1.Signer
+	16, // 34: claviger.v1.Resharing.agreed:type_name -> claviger.v1.Signer
+	51, // 35: claviger.v1.BeginResharingResponse.resharing:type_name -> claviger.v1.Resharing
+	7,  // 36: claviger.v1.BeginResharingResponse.shares:type_name -> claviger.v1.ShareFile
+	51, // 37: claviger.v1.GetResharingResponse.resharing:type_name -> claviger.v1.Resharing
+	62, // 38: claviger.v1.GetResharingResponse.proof:type_name -> claviger.v1.ClusterProof
+	55, // 39: claviger.v1.ConsentToResharingRequest.proof:type_name -> claviger.v1.ShareSignature
+	55, // 40: claviger.v1.ConsentToResharingRequest.consent:type_name -> claviger.v1.ShareSignature
+	51, // 41: claviger.v1.ConsentToResharingResponse.resharing:type_name -> claviger.v1.Resharing
+	2,  // 42: claviger.v1.Seal.GetSealStatus:input_type -> claviger.v1.GetSealStatusRequest
+	6,  // 43: claviger.v1.Seal.Initialize:input_type -> claviger.v1.InitializeRequest
+	9,  // 44: claviger.v1.Seal.AbandonInitialize:input_type -> claviger.v1.AbandonInitializeRequest
+	13, // 45: claviger.v1.Seal.BeginUnseal:input_type -> claviger.v1.BeginUnsealRequest
+	24, // 46: claviger.v1.Seal.GetCeremony:input_type -> claviger.v1.GetCeremonyRequest
+	26, // 47: claviger.v1.Seal.OfferShare:input_type -> claviger.v1.OfferShareRequest
+	15, // 48: claviger.v1.Seal.BeginRecovery:input_type -> claviger.v1.BeginRecoveryRequest
+	20, // 49: claviger.v1.Seal.GetRecovery:input_type -> claviger.v1.GetRecoveryRequest
+	22, // 50: claviger.v1.Seal.ConsentToRecovery:input_type -> claviger.v1.ConsentToRecoveryRequest
+	30, // 51: claviger.v1.Seal.RotateRoot:input_type -> claviger.v1.RotateRootRequest
+	33, // 52: claviger.v1.Seal.AddSlot:input_type -> claviger.v1.AddSlotRequest
+	35, // 53: claviger.v1.Seal.ListSlots:input_type -> claviger.v1.ListSlotsRequest
+	37, // 54: claviger.v1.Seal.RemoveSlot:input_type -> claviger.v1.RemoveSlotRequest
+	39, // 55: claviger.v1.Seal.RequireSlots:input_type -> claviger.v1.RequireSlotsRequest
+	41, // 56: claviger.v1.Seal.RotateBarrier:input_type -> claviger.v1.RotateBarrierRequest
+	46, // 57: claviger.v1.Seal.ListShares:input_type -> claviger.v1.ListSharesRequest
+	48, // 58: claviger.v1.Seal.ProveShare:input_type -> claviger.v1.ProveShareRequest
+	44, // 59: claviger.v1.Seal.ListTranscripts:input_type -> claviger.v1.ListTranscriptsRequest
+	50, // 60: claviger.v1.Seal.BeginResharing:input_type -> claviger.v1.BeginResharingRequest
+	53, // 61: claviger.v1.Seal.GetResharing:input_type -> claviger.v1.GetResharingRequest
+	56, // 62: claviger.v1.Seal.ConsentToResharing:input_type -> claviger.v1.ConsentToResharingRequest
+	28, // 63: claviger.v1.Seal.SealNode:input_type -> claviger.v1.SealNodeRequest
+	58, // 64: claviger.v1.Seal.SealAll:input_type -> claviger.v1.SealAllRequest
+	3,  // 65: claviger.v1.Seal.GetSealStatus:output_type -> claviger.v1.GetSealStatusResponse
+	8,  // 66: claviger.v1.Seal.Initialize:output_type -> claviger.v1.InitializeResponse
+	10, // 67: claviger.v1.Seal.AbandonInitialize:output_type -> claviger.v1.AbandonInitializeResponse
+	14, // 68: claviger.v1.Seal.BeginUnseal:output_type -> claviger.v1.BeginUnsealResponse
+	25, // 69: claviger.v1.Seal.GetCeremony:output_type -> claviger.v1.GetCeremonyResponse
+	27, // 70: claviger.v1.Seal.OfferShare:output_type -> claviger.v1.OfferShareResponse
+	19, // 71: claviger.v1.Seal.BeginRecovery:output_type -> claviger.v1.BeginRecoveryResponse
+	21, // 72: claviger.v1.Seal.GetRecovery:output_type -> claviger.v1.GetRecoveryResponse
+	23, // 73: claviger.v1.Seal.ConsentToRecovery:output_type -> claviger.v1.ConsentToRecoveryResponse
+	31, // 74: claviger.v1.Seal.RotateRoot:output_type -> claviger.v1.RotateRootResponse
+	34, // 75: claviger.v1.Seal.AddSlot:output_type -> claviger.v1.AddSlotResponse
+	36, // 76: claviger.v1.Seal.ListSlots:output_type -> claviger.v1.ListSlotsResponse
+	38, // 77: claviger.v1.Seal.RemoveSlot:output_type -> claviger.v1.RemoveSlotResponse
+	40, // 78: claviger.v1.Seal.RequireSlots:output_type -> claviger.v1.RequireSlotsResponse
+	42, // 79: claviger.v1.Seal.RotateBarrier:output_type -> claviger.v1.RotateBarrierResponse
+	47, // 80: claviger.v1.Seal.ListShares:output_type -> claviger.v1.ListSharesResponse
+	49, // 81: claviger.v1.Seal.ProveShare:output_type -> claviger.v1.ProveShareResponse
+	45, // 82: claviger.v1.Seal.ListTranscripts:output_type -> claviger.v1.ListTranscriptsResponse
+	52, // 83: claviger.v1.Seal.BeginResharing:output_type -> claviger.v1.BeginResharingResponse
+	54, // 84: claviger.v1.Seal.GetResharing:output_type -> claviger.v1.GetResharingResponse
+	57, // 85: claviger.v1.Seal.ConsentToResharing:output_type -> claviger.v1.ConsentToResharingResponse
+	29, // 86: claviger.v1.Seal.SealNode:output_type -> claviger.v1.SealNodeResponse
+	59, // 87: claviger.v1.Seal.SealAll:output_type -> claviger.v1.SealAllResponse
+	65, // [65:88] is the sub-list for method output_type
+	42, // [42:65] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_seal_proto_init() }

@@ -32,7 +32,8 @@ pub enum DaemonVerb {
         config: PathBuf,
     },
     /// Create the key for this node's HSM slot inside the token that `[hsm]` names. It never leaves the token.
-    /// `claviger operator slot add` then lets the HSM open the node.
+    /// `claviger operator slot add` then lets the HSM open the node. If `[hsm]` names a program, this only tests
+    /// that it prints a key.
     HsmKey {
         /// The configuration.
         #[arg(long, value_name = "FILE")]

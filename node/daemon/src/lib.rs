@@ -20,6 +20,7 @@ pub mod fuzz;
 mod hardening;
 mod identity_file;
 mod in_flight;
+mod key_program;
 mod listen;
 mod listeners;
 mod logs;
@@ -43,7 +44,7 @@ use claviger_env::clock::Clock;
 use claviger_host::home;
 use claviger_rocks::OpenFailed;
 use claviger_server::{NodeExit, NodeStartFailed};
-use config::{DaemonConfig, UnsealSection};
+use config::{DaemonConfig, HsmSection, UnsealSection};
 pub use config::{Protocols, TokenPorts};
 use data_folder::FolderGone;
 use pin::PinSource;
@@ -117,7 +118,7 @@ pub fn run_dev_node(
 }
 
 /// Creates the key that `[hsm]` names inside its token, and returns a report. `pin_file` replaces the PIN file of the
-/// configuration; `-` reads standard input.
+/// configuration; `-` reads standard input. If `[hsm]` names a program, only tests it.
 ///
 /// # Errors
 /// The section or the PIN is missing, the token refuses, or the new key does not decrypt what it has encrypted.
@@ -125,6 +126,19 @@ pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<S
     let config = DaemonConfig::load(file)?;
     hardening::harden_process()?;
     let hsm = config.hsm.as_ref().ok_or_else(|| format!("{}: the section [hsm] is missing", file.display()))?;
+    let hsm = match hsm {
+        HsmSection::Pkcs11(hsm) => hsm,
+        HsmSection::Program(_) if pin_file.is_some() => return Err("[hsm] names a program, which has no PIN".into()),
+        HsmSection::Program(settings) => {
+            let entropy = Arc::new(entropy::MachineEntropy);
+            let program = key_program::KeyProgram::new(settings.clone(), key_program::RUN_TIME_MAX, entropy);
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?
+                .block_on(program.check_prints_one_key())?;
+            return Ok(format!("the program `{}` has printed the same key twice\n", settings.program));
+        }
+    };
     let pin = match pin_file {
         Some(file) if file == "-" => PinSource::from_stdin()?,
         Some(file) => PinSource::from_file(file.to_owned()),
@@ -165,7 +179,10 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     if let Err(removed) = removal::check_not_removed(&config.node.data_dir) {
         writeln!(text, "# node: {removed}")?;
     }
-    if let Some(hsm) = &config.hsm {
+    if let Some(HsmSection::Program(_)) = &config.hsm {
+        writeln!(text, "# hsm: the program was not run; `clavigerd hsm-key` tries it")?;
+    }
+    if let Some(HsmSection::Pkcs11(hsm)) = &config.hsm {
         // Only a warning, because a node without its HSM still votes. And no login: a service that checks before each
         // start would try a wrong PIN twice.
         let pin = tls::read_pin(&hsm.pin_file).map(drop).map_err(|error| error.to_string());

@@ -1,7 +1,7 @@
 //! The PIN of the node's HSM. A PIN that the token has refused is not tried again, not even after a restart: a few
 //! wrong attempts lock a token for good.
 
-use crate::config::HsmSection;
+use crate::config::Pkcs11Section;
 use crate::tls;
 use claviger_core::crypto::{SigningKey, constant_time_eq, sha256, sign};
 use claviger_core::secret::SecretBytes;
@@ -59,12 +59,12 @@ impl PinSource {
 
 /// Settings for the HSM's key. `data` and `identity` are the node's: they serve to remember a refused PIN.
 pub fn pkcs11_settings_with_pin_guard(
-    hsm: &HsmSection,
+    hsm: &Pkcs11Section,
     pin: PinSource,
     data: &Path,
     identity: SigningKey,
 ) -> Pkcs11Settings {
-    let HsmSection { module, token, key, .. } = hsm.clone();
+    let Pkcs11Section { module, token, key, .. } = hsm.clone();
     let mark = Arc::new(RefusedPinMarker { file: data.join("hsm-pin-refused"), identity });
     let source = Arc::new(pin);
     let (refuses, again) = (mark.clone(), source.clone());
@@ -122,7 +122,7 @@ mod tests {
             fs::set_permissions(&pin_file, fs::Permissions::from_mode(0o600)).unwrap();
         };
         let (module, token, key) = ("/usr/lib/hsm.so".into(), "t".into(), "k".into());
-        let hsm = HsmSection { module, token, key, pin_file: pin_file.clone(), needed: false };
+        let hsm = Pkcs11Section { module, token, key, pin_file: pin_file.clone(), needed: false };
         let starts = || {
             let identity = SigningKey::from_seed(Secret32::copy_from(&[1; 32]).unwrap());
             pkcs11_settings_with_pin_guard(&hsm, PinSource::from_file(pin_file.clone()), folder.path(), identity)

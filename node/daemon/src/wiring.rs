@@ -7,6 +7,7 @@ use crate::{
     dev::DevFolder,
     entropy::MachineEntropy,
     hardening, identity_file,
+    key_program::{KeyProgram, RUN_TIME_MAX},
     listeners::{DRAIN_MS_MAX, RunningListeners, Sockets},
     network::PeerNetwork,
     pin::{self, PinSource},
@@ -102,11 +103,10 @@ async fn run_node(
     let node = Arc::new(Node::start(env, node_config).await?);
     identity_file::save_node_public_key(&config, &identity);
     let running = RunningListeners::start(&config, &node, &tls, disk.clone(), sockets, hooks);
-    let reload_reporter = node.clone();
-    let tls_watcher =
-        tokio::spawn(tls.reload_on_file_change_or_sighup(hangup, move |failed| {
-            reload_reporter.set_certificate_reload_failed(failed)
-        }));
+    node.set_certificate_status(false, tls.first_expiry());
+    let (reporter, reloaded) = (node.clone(), tls.clone());
+    let report_reload = move |failed| reporter.set_certificate_status(failed, reloaded.first_expiry());
+    let tls_watcher = tokio::spawn(tls.reload_on_file_change_or_sighup(hangup, report_reload));
     if let Some(dev_folder) = &dev_folder {
         node.init_cluster_without_caller(dev_folder.init_request())
             .await
@@ -188,6 +188,13 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
 }
 
 fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartError> {
+    let hsm = match hsm {
+        HsmSection::Pkcs11(hsm) => hsm,
+        HsmSection::Program(settings) => {
+            let program = KeyProgram::new(settings.clone(), RUN_TIME_MAX, Arc::new(MachineEntropy));
+            return Ok(NodeHsm { hsm: Arc::new(program), required: false, extra_wait: RUN_TIME_MAX });
+        }
+    };
     let identity = SigningKey::from_seed(tls::read_identity_seed(&config.tls_peers)?);
     let settings = pin::pkcs11_settings_with_pin_guard(
         hsm,
@@ -196,7 +203,7 @@ fn start_hsm(hsm: &HsmSection, config: &DaemonConfig) -> Result<NodeHsm, StartEr
         identity,
     );
     let started = Pkcs11Hsm::start(settings, Arc::new(MachineEntropy))?;
-    Ok(NodeHsm { hsm: Arc::new(started), required: hsm.needed })
+    Ok(NodeHsm { hsm: Arc::new(started), required: hsm.needed, extra_wait: Duration::ZERO })
 }
 
 /// After a failed write it is unknown what the disk holds. No further answer may leave, so there is no orderly stop.

@@ -20,6 +20,7 @@ use claviger_core::policy::DeniedRecord;
 use claviger_core::record::RecordView;
 use claviger_core::secret::Secret32;
 use claviger_core::ticket::JoinTicket;
+use claviger_core::time::UnixMs;
 use claviger_env::network::PeerListener;
 use claviger_env::runtime;
 use claviger_env::watch;
@@ -217,6 +218,7 @@ impl Node {
             clocks_compared_at: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
             reload_failed: AtomicBool::new(false),
+            certificate_expiry: Default::default(),
             probe_failure: parking_lot::Mutex::default(),
             config,
             env,
@@ -291,9 +293,11 @@ impl Node {
         self.service.audit_log.needs_restart()
     }
 
-    /// Notes for the status whether the node's newest certificate files could not be used.
-    pub fn set_certificate_reload_failed(&self, failed: bool) {
-        self.service.reload_failed.store(failed, Ordering::Relaxed);
+    /// Notes for the status whether the node's newest certificate files could not be used, and when the first of those
+    /// in use expires.
+    pub fn set_certificate_status(&self, reload_failed: bool, expiry: Option<UnixMs>) {
+        self.service.reload_failed.store(reload_failed, Ordering::Relaxed);
+        *self.service.certificate_expiry.lock() = expiry;
     }
 
     /// True if the node's keys are in memory.

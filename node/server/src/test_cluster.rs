@@ -245,7 +245,11 @@ impl TestCluster {
             founders: vec![self.admin.identity.clone()],
             unseal: UnsealMethod::Custodians,
             by_peers: self.by_peers,
-            hsm: self.hsms.get(&n).map(|hsm| NodeHsm { hsm: hsm.clone(), required: self.hsm_needed }),
+            hsm: self.hsms.get(&n).map(|hsm| NodeHsm {
+                hsm: hsm.clone(),
+                required: self.hsm_needed,
+                extra_wait: Duration::ZERO,
+            }),
             timings: LedgerTimings::default(),
             strict_audit: false,
             audit_retention: None,

@@ -72,6 +72,8 @@ fn only_listed_files_expose_secrets() {
         "node/daemon/src/tls/",
         // The PIN of an HSM, compared with one that was refused.
         "node/daemon/src/pin.rs",
+        // The key that a program prints in place of an HSM.
+        "node/daemon/src/key_program",
         "node/daemon/src/dev.rs",
         "node/server/tests/architecture.rs",
     ];

@@ -113,6 +113,10 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
         Operation::ExportKeyVersion => {
             "\n(The holder of the private key to public_key gets this version for ever: disabling or destroying it here does not take it back.)"
         }
+        Operation::AddSlot => {
+            "\n(From then on this node opens without custodians: through its HSM, or through a program that its configuration names. \
+             Ask its operator which, and who else can use that key.)"
+        }
         Operation::RequireSlots => {
             "\n(BOTH: from then on the cluster opens only with custodians and an HSM together. If the last HSM with a slot is lost, everything is lost, \
              however many shares there are. EITHER: custodians open it without an HSM, and each HSM with a slot opens its node without custodians.)"

@@ -28,12 +28,12 @@ Examples:
 const ADD_EXAMPLES: &str = "\
 Lets the HSM of the node in --addr open that node whenever it starts. A thief with the host, the HSM and its PIN \
 then has the keys. Custodians can still open the node, too. A node that was sealed by hand, and a cluster after \
-`seal --all`, stay sealed until custodians open them.
+`seal --all`, stay sealed until custodians open them. A program under [hsm] in the node's configuration takes the place of an HSM.
 
 Examples:
   claviger operator slot add --addr 10.0.0.1:7001";
 const LIST_EXAMPLES: &str = "\
-Lists the slots. Each holds the root key, locked by the custodians' shares, by a node's HSM or by a key file. After \
+Lists the slots. Each holds the root key, locked by the custodians' shares, by a node's HSM or program, or by a key file. After \
 `seal --all` an HSM opens nothing until custodians have opened the cluster.
 
 Examples:
@@ -122,7 +122,10 @@ async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> 
     };
     let answer = node.add_slot(node.seal_status().await?.node).await?;
     let json = json!({ "slot": answer.slot, "revision": answer.revision });
-    Ok(CommandReport::new(json, format!("slot {}: from now on the HSM of {endpoint} opens that node", answer.slot)))
+    Ok(CommandReport::new(
+        json,
+        format!("slot {}: from now on the HSM or program of {endpoint} opens that node", answer.slot),
+    ))
 }
 
 async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
@@ -143,6 +146,7 @@ fn slot_row(slot: &v1::Slot) -> Vec<String> {
     let by = match slot.kind.as_str() {
         "custodians" => format!("custodians, share epoch {}", slot.share_epoch),
         "hsm" => format!("the HSM of node {}", slot.node),
+        "program" => format!("the program of node {}", slot.node),
         other => other.to_owned(),
     };
     let opens = match (slot.together, slot.kind.as_str()) {
@@ -160,10 +164,11 @@ async fn remove(args: &SlotRemoveArgs, settings: &CliSettings) -> Result<Command
     let known = known.ok_or_else(|| {
         Failure::new(format!("there is no slot {slot}")).with_next_step("`claviger operator slot list` shows them")
     })?;
-    if known.kind == "hsm" && !args.yes {
+    if known.node != 0 && !args.yes {
         let warning = format!(
-            "without slot {slot} the HSM of node {0} no longer opens that node, so custodians must",
-            known.node
+            "without slot {slot} the {1} of node {0} no longer opens that node, so custodians must",
+            known.node,
+            if known.kind == "hsm" { "HSM" } else { "program" }
         );
         confirm_only_if_interactive(&warning, &format!("remove slot {slot}"))?;
     }

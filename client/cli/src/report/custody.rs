@@ -1,6 +1,6 @@
 //! Evidence that no single person holds the root key, or makes a dangerous call alone.
 
-use super::evidence_line::EvidenceLine;
+use super::evidence_line::{EvidenceLine, EvidenceStatus};
 use super::facts::ClusterFacts;
 use crate::custody::transcripts::{describe_action, join_names};
 use crate::display::{format_time_to_the_second, format_timestamp_seconds, join_short_names, pluralize, to_unix_ms};
@@ -22,15 +22,23 @@ pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
 }
 
 fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let hsms: Vec<&v1::Slot> = facts.slots.iter().filter(|slot| slot.kind == "hsm").collect();
-    let hsm = match hsms.first() {
-        None => String::new(),
-        Some(slot) if slot.together => " They also need a node's HSM.".to_owned(),
-        Some(_) => format!(
+    let count = |kind: &str| facts.slots.iter().filter(|slot| slot.kind == kind).count();
+    let together = facts.slots.iter().any(|slot| slot.together);
+    let mut hsm = match count("hsm") {
+        _ if together => " They also need a node's HSM.".to_owned(),
+        0 => String::new(),
+        slots => format!(
             " The root key is also in {}; each HSM opens its node without custodians.",
-            pluralize(hsms.len(), "HSM slot")
+            pluralize(slots, "HSM slot")
         ),
     };
+    if count("program") > 0 {
+        hsm += &format!(
+            " For {}, a program takes the place of an HSM{}. The cluster cannot show who else can get that program's key.",
+            pluralize(count("program"), "slot"),
+            if together { "" } else { ", and opens its node without custodians" }
+        );
+    }
     let line = EvidenceLine::new(
         "split_root_key",
         "No single person holds the root key",
@@ -38,13 +46,15 @@ fn split_root_key_evidence(facts: &ClusterFacts) -> EvidenceLine {
     )
     .with_command("claviger operator status")
     .with_command("claviger operator slot list");
-    match facts.seal.shares {
-        0 => line.with_status_and_finding(false, WITHOUT_CUSTODIANS),
+    let line = match facts.seal.shares {
+        0 => return line.with_status_and_finding(false, WITHOUT_CUSTODIANS),
         shares => line.with_status_and_finding(
             true,
             format!("Any {} of {shares} custodians open the cluster with their shares.{hsm}", facts.seal.threshold),
         ),
-    }
+    };
+    // One person may be able to run the program.
+    if count("program") > 0 && !together { EvidenceLine { status: EvidenceStatus::NotFromHere, ..line } } else { line }
 }
 
 fn custodian_duties_evidence(facts: &ClusterFacts) -> EvidenceLine {

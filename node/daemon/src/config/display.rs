@@ -1,6 +1,6 @@
 //! Prints the effective configuration as a file. It contains the names of secret files, never their contents.
 
-use super::{DaemonConfig, LogFormat, TlsFiles, TokenPorts, UnsealSection};
+use super::{DaemonConfig, HsmSection, LogFormat, TlsFiles, TokenPorts, UnsealSection};
 use std::fmt;
 
 impl fmt::Display for DaemonConfig {
@@ -12,6 +12,7 @@ impl fmt::Display for DaemonConfig {
         writeln!(f)?;
         writeln!(f, "[listen]\nclients = \"{}\"\npeers = \"{}\"", listen.clients, listen.peers)?;
         writeln!(f, "metrics = \"{}\"\nreflection = {}", listen.metrics, listen.reflection)?;
+        writeln!(f, "metrics_on_network = {}", !listen.metrics.ip().is_loopback())?;
         writeln!(f, "google = {}\n", self.protocols.google)?;
         if let Some(address) = self.protocols.kmip {
             writeln!(f, "[kmip]\nlisten = \"{address}\"\ntls12 = {}\n", self.protocols.kmip_tls12)?;
@@ -46,9 +47,19 @@ impl fmt::Display for DaemonConfig {
             UnsealSection::Static(file) => writeln!(f, "[unseal]\nkind = \"static\"\nfile = {file:?}")?,
         }
         writeln!(f, "by_peers = \"{}\"\n", if self.by_peers { "clone-risk" } else { "never" })?;
-        if let Some(hsm) = &self.hsm {
-            writeln!(f, "[hsm]\nmodule = {:?}\ntoken = {:?}\nkey = {:?}", hsm.module, hsm.token, hsm.key)?;
-            writeln!(f, "pin_file = {:?}\nneeded = {}\n", hsm.pin_file, hsm.needed)?;
+        match &self.hsm {
+            Some(HsmSection::Pkcs11(hsm)) => {
+                writeln!(f, "[hsm]\nmodule = {:?}\ntoken = {:?}\nkey = {:?}", hsm.module, hsm.token, hsm.key)?;
+                writeln!(f, "pin_file = {:?}\nneeded = {}\n", hsm.pin_file, hsm.needed)?;
+            }
+            Some(HsmSection::Program(run)) => {
+                writeln!(
+                    f,
+                    "[hsm]\nprogram = {:?}\n",
+                    Vec::from_iter([&run.program].into_iter().chain(&run.arguments))
+                )?;
+            }
+            None => {}
         }
         writeln!(f, "[raft]\nheartbeat_ms = {}\nelection_min_ms = {}", raft.heartbeat_ms, raft.election_min_ms)?;
         writeln!(f, "election_max_ms = {}\nsnapshot_entries = {}", raft.election_max_ms, raft.snapshot_entries)?;

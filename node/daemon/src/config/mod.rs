@@ -76,7 +76,7 @@ pub struct NodeSection {
 pub struct ListenSection {
     pub clients: SocketAddr,
     pub peers: SocketAddr,
-    /// For Prometheus. Plain HTTP, so only on a loopback address.
+    /// For Prometheus. Plain HTTP, so on a loopback address unless `metrics_on_network` is set.
     pub metrics: SocketAddr,
     /// Whether callers can list the gRPC services.
     pub reflection: bool,
@@ -136,7 +136,23 @@ pub enum UnsealSection {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HsmSection {
+pub enum HsmSection {
+    Pkcs11(Pkcs11Section),
+    Program(ProgramSection),
+}
+
+/// `[hsm] program`: it prints the key of the node's slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProgramSection {
+    /// A path, or a name that is looked up in `PATH`.
+    pub program: String,
+    pub arguments: Vec<String>,
+    /// Where it runs: the folder of the configuration.
+    pub folder: PathBuf,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pkcs11Section {
     /// The vendor's PKCS #11 library.
     pub module: PathBuf,
     /// The label of the token.
@@ -319,6 +335,7 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     let peers = r.read_address("listen", "peers", "127.0.0.1:7002");
     let metrics = r.read_address("listen", "metrics", "127.0.0.1:7003");
     let reflection = r.read_bool("listen", "reflection", false);
+    let metrics_on_network = r.read_bool("listen", "metrics_on_network", false)?;
     let listen = ListenSection { clients: clients?, peers: peers?, metrics: metrics?, reflection: reflection? };
     let all = BTreeSet::from([listen.clients, listen.peers, listen.metrics]);
     // With port 0 the system chooses a free port, so equal addresses do not collide.
@@ -326,11 +343,11 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
         r.reject_value("listen", "peers", "clients, peers and metrics need different addresses");
         return None;
     }
-    if !listen.metrics.ip().is_loopback() {
+    if !metrics_on_network && !listen.metrics.ip().is_loopback() {
         r.reject_value(
             "listen",
             "metrics",
-            "metrics are served without TLS and authentication, so this must be a loopback address",
+            "metrics are served without TLS and authentication, so this must be a loopback address, unless metrics_on_network = true",
         );
         return None;
     }
@@ -477,13 +494,38 @@ fn read_unseal_by_peers(r: &mut ConfigReader) -> Option<bool> {
 
 /// The outer `None`: a setting is wrong. The inner one: there is no HSM.
 fn read_hsm_section(r: &mut ConfigReader) -> Option<Option<HsmSection>> {
-    if !r.declare_keys_and_check_if_any_set("hsm", &["module", "token", "key", "pin_file", "needed"]) {
+    if !r.declare_keys_and_check_if_any_set("hsm", &["module", "token", "key", "pin_file", "needed", "program"]) {
         return Some(None);
+    }
+    if r.is_set("hsm", "program") {
+        return read_program_section(r).map(|program| Some(HsmSection::Program(program)));
     }
     let (module, pin_file) = (r.read_path("hsm", "module"), r.read_path("hsm", "pin_file"));
     let (token, key) = (r.read_string("hsm", "token"), r.read_string("hsm", "key"));
     let needed = r.read_bool("hsm", "needed", false);
-    Some(Some(HsmSection { module: module?, token: token?, key: key?, pin_file: pin_file?, needed: needed? }))
+    let hsm = Pkcs11Section { module: module?, token: token?, key: key?, pin_file: pin_file?, needed: needed? };
+    Some(Some(HsmSection::Pkcs11(hsm)))
+}
+
+fn read_program_section(r: &mut ConfigReader) -> Option<ProgramSection> {
+    for key in ["module", "token", "key", "pin_file", "needed"] {
+        r.require_absent("hsm", key, "only a PKCS #11 module has this setting; remove it, or `program`");
+    }
+    let mut arguments = r.read_string_list("hsm", "program", None)?;
+    if arguments
+        .first()
+        .is_none_or(|program| program.is_empty() || (program.contains(' ') && !program.starts_with('/')))
+    {
+        let wanted =
+            "wanted the program and each argument as an item, such as [\"sh\", \"-c\", \"clevis decrypt < slot.jwe\"]";
+        r.reject_value("hsm", "program", wanted);
+        return None;
+    }
+    let (mut program, folder) = (arguments.remove(0), std::path::absolute(r.resolve_path(".")?).ok()?);
+    if program.contains('/') {
+        program = std::path::absolute(r.resolve_path(&program)?).ok()?.display().to_string();
+    }
+    Some(ProgramSection { program, arguments, folder })
 }
 
 fn read_raft_section(r: &mut ConfigReader) -> Option<RaftSection> {

@@ -187,6 +187,10 @@ impl<'a> ConfigReader<'a> {
         self.settings.keys().any(|(s, _)| s == section) || self.variables.keys().any(|name| name.starts_with(&prefix))
     }
 
+    pub(super) fn is_set(&self, section: &str, key: &str) -> bool {
+        self.find_setting(section, key).is_some()
+    }
+
     /// A name, parsed by its type.
     pub(super) fn read_name<T: FromStr>(&mut self, section: &'static str, key: &'static str) -> Option<T> {
         self.read_setting(section, key, None, EXPECTED_NAME, |raw| raw_as_str(raw)?.parse().ok())

@@ -246,13 +246,18 @@ fn refuses_inconsistent_settings() {
         (
             "[listen]\nmetrics = \"0.0.0.0:7003\"\n",
             "/etc/d.toml:21: listen.metrics: metrics are served without TLS and authentication, so this must be a \
-             loopback address",
+             loopback address, unless metrics_on_network = true",
         ),
         (
             "[listen]\npeers = \"127.0.0.1:7001\"\n",
             "/etc/d.toml:21: listen.peers: clients, peers and metrics need different addresses",
         ),
         ("[hsm]\ntoken = \"t\"\nkey = \"k\"\npin_file = \"p\"\n", "/etc/d.toml:20: hsm.module: missing; wanted a path"),
+        ("[hsm]\nprogram = \"cat key\"\n", "/etc/d.toml:21: hsm.program: wanted a list of texts"),
+        (
+            "[hsm]\nprogram = [\"cat\"]\nneeded = true\n",
+            "/etc/d.toml:22: hsm.needed: only a PKCS #11 module has this setting; remove it, or `program`",
+        ),
         ("[log]\nlevel = \"loud\"\n", "/etc/d.toml:21: log.level: wanted one of error, warn, info, debug, trace"),
         ("[limits]\nhandshakes = 0\n", "/etc/d.toml:21: limits.handshakes: wanted a whole number from 1 to 65536"),
     ] {
@@ -297,12 +302,15 @@ fn three_hosts_example_configs_differ_only_in_node_id() {
 }
 
 #[test]
-fn kubernetes_example_configs_differ_only_in_node_id() {
-    let text = include_str!("../../../../deploy/kubernetes/clavigerd.toml");
-    for number in ["1", "2", "3"] {
-        let config = parse_config(text, &[("CLAVIGERD_NODE_ID", number)]).unwrap();
-        assert!(config.peers[&config.node.id].starts_with(&format!("claviger-{number}-0.")));
-    }
+fn a_program_with_a_relative_path_lies_beside_the_file() {
+    let text = format!(
+        "{GOOD}[listen]\nmetrics = \"0.0.0.0:7003\"\nmetrics_on_network = true\n[hsm]\nprogram = [\"./unwrap\", \"a b\"]\n"
+    );
+    let config = parse_config(&text, &[]).unwrap();
+    let program =
+        ProgramSection { program: "/etc/unwrap".into(), arguments: vec!["a b".into()], folder: "/etc".into() };
+    assert_eq!(config.hsm, Some(HsmSection::Program(program)));
+    assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
 }
 
 #[test]

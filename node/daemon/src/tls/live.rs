@@ -61,6 +61,11 @@ impl LiveTls {
         self.current.load().expiries.iter().map(|(section, at)| (*section, left(*at))).collect()
     }
 
+    /// When the first of the certificates and authorities expires.
+    pub fn first_expiry(&self) -> Option<UnixMs> {
+        self.current.load().expiries.iter().map(|(_, at)| *at).min()
+    }
+
     /// Reads the files again. If that fails, the old TLS configs stay in use.
     ///
     /// # Errors

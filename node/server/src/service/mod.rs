@@ -80,6 +80,7 @@ use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::mutation;
 use claviger_core::policy::{AccessRule, Action, Caller, Cluster, NodeSealState, Operation, Permit};
+use claviger_core::time::UnixMs;
 use claviger_env::{runtime, watch};
 use claviger_ledger::{AppliedPosition, Ledger, LedgerUnavailable, LedgerView};
 use std::sync::Arc;
@@ -140,6 +141,8 @@ pub struct Service {
     pub(crate) stopping: watch::Sender<bool>,
     /// True while the newest certificate files are not those in use.
     pub(crate) reload_failed: AtomicBool,
+    /// When the first of the certificates and authorities in use expires.
+    pub(crate) certificate_expiry: parking_lot::Mutex<Option<UnixMs>>,
     /// Why the last probe of the cluster failed; none if it succeeded.
     pub(crate) probe_failure: parking_lot::Mutex<Option<UnavailableReason>>,
 }

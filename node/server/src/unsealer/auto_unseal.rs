@@ -38,6 +38,25 @@ pub struct NodeHsm {
     pub hsm: Arc<dyn Hsm>,
     /// True if the node may be open only while the HSM answers.
     pub required: bool,
+    /// Added to each wait for an answer: a program needs longer than a device.
+    pub extra_wait: Duration,
+}
+
+impl NodeHsm {
+    /// Begins what was locked with the key of a program, and not by a device.
+    pub const LOCKED_BY_PROGRAM: &[u8] = b"\x04program";
+
+    async fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> Result<Vec<u8>, HsmFailed> {
+        with_hsm_timeout(ANSWER_WAIT + self.extra_wait, self.hsm.lock(secret, context)).await
+    }
+
+    async fn unlock(&self, locked: Vec<u8>, context: Vec<u8>) -> Result<SecretBytes, HsmFailed> {
+        with_hsm_timeout(ANSWER_WAIT + self.extra_wait, self.hsm.unlock(locked, context)).await
+    }
+
+    async fn probe(&self) -> Result<(), HsmFailed> {
+        with_hsm_timeout(PROBE_WAIT + self.extra_wait, self.hsm.probe()).await
+    }
 }
 
 /// The HSM's last probes, the last message about opening, and whether only custodians may open the node.
@@ -134,7 +153,7 @@ pub(crate) async fn probe_hsm_loop(unsealer: Weak<Unsealer>) {
     loop {
         let Some(unsealer) = unsealer.upgrade() else { return };
         let Some(module) = &unsealer.service.config.hsm else { return };
-        unsealer.auto_unseal.record_probe_result(with_hsm_timeout(PROBE_WAIT, module.hsm.probe()).await);
+        unsealer.auto_unseal.record_probe_result(module.probe().await);
         if unsealer.service.seal.is_open() && unsealer.is_required_hsm_lost() {
             tracing::error!("the node seals itself until its HSM answers again, as its configuration says");
             unsealer.seal_for_lost_hsm().await;
@@ -324,7 +343,7 @@ impl Unsealer {
         let (mut unlocked, all) = (Vec::new(), decide::read_slots(&self.service.ledger.view())?);
         for slot in all.iter().filter(|slot| matches!(slot.kind, SlotKind::Hsm { .. })) {
             let (locked, context) = slot.locked_seed_and_context(&lineage);
-            match with_default_hsm_timeout(module.hsm.unlock(locked, context)).await {
+            match module.unlock(locked, context).await {
                 Ok(seed) => unlocked.extend(slot.is_unlocked_by(seed.expose()).then_some(slot.number)),
                 Err(HsmFailed::CannotDecrypt) => {}
                 Err(_) => return Err(UnavailableReason::HsmUnavailable.into()),
@@ -342,14 +361,11 @@ impl Unsealer {
             (UnfinishedSlot::generate(decide::next_slot_number(&view)?, kind, &mut drbg), opened.lineage)
         };
         let (seed, context) = (SecretBytes::from_vec(new.seed().expose().to_vec()), new.lock_context_bytes(&lineage));
-        let locked =
-            with_default_hsm_timeout(module.hsm.lock(seed, context.clone())).await.map_err(log_and_hide_hsm_error)?;
+        let locked = module.lock(seed, context.clone()).await.map_err(log_and_hide_hsm_error)?;
         if locked.len() > HSM_LOCKED_BYTES_MAX {
             return Err(InternalError("the HSM's ciphertext is too long for a slot").into());
         }
-        let seed = with_default_hsm_timeout(module.hsm.unlock(locked.clone(), context))
-            .await
-            .map_err(log_and_hide_hsm_error)?;
+        let seed = module.unlock(locked.clone(), context).await.map_err(log_and_hide_hsm_error)?;
         // Read only now, so that the root key is not held while the HSM works.
         let opened = self.service.seal.unsealed_keys()?;
         let slot =
@@ -415,7 +431,7 @@ async fn read_first_slot_the_hsm_unlocks<T>(
 ) -> Result<T, UnavailableReason> {
     for slot in slots {
         let (locked, context) = slot.locked_seed_and_context(lineage);
-        match with_default_hsm_timeout(module.hsm.unlock(locked, context)).await {
+        match module.unlock(locked, context).await {
             Ok(seed) => {
                 if let Some(found) = read_slot(slot, seed.expose()) {
                     return Ok(found);
@@ -428,10 +444,6 @@ async fn read_first_slot_the_hsm_unlocks<T>(
         }
     }
     Err(UnavailableReason::NoSlot)
-}
-
-async fn with_default_hsm_timeout<T>(call: impl Future<Output = Result<T, HsmFailed>>) -> Result<T, HsmFailed> {
-    with_hsm_timeout(ANSWER_WAIT, call).await
 }
 
 /// Limits the wait for an answer. The HSM may still work on a call that timed out.

@@ -1,6 +1,6 @@
 //! Manages the key slots, and rotates the root key and the barrier key.
 
-use super::Unsealer;
+use super::{NodeHsm, Unsealer};
 use crate::peers::ANSWER_WAIT;
 use crate::service::RequestContext;
 use crate::service::change::OptionalIdempotencyKey;
@@ -8,7 +8,7 @@ use claviger_core::audit::subject;
 use claviger_core::custody::key_slot::{KeySlot, SlotKind};
 use claviger_core::decide::{self, Decision, NextRootKey, TxnContext, TxnMetadata};
 use claviger_core::drbg::Drbg;
-use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::policy::action::{AddSlot, ListSlots, RemoveSlot, RequireSlots, RotateBarrier, RotateRoot};
 use claviger_core::policy::{Action, Cluster, Permit};
@@ -24,6 +24,8 @@ pub struct SlotView {
     pub can_open: bool,
     /// True if it opens only together with a slot of the other kind.
     pub needs_other_kind: bool,
+    /// True for an HSM slot whose key a program prints, and no device holds.
+    pub is_locked_by_program: bool,
 }
 
 impl Unsealer {
@@ -98,11 +100,13 @@ impl Unsealer {
             SlotKind::Custodians { .. } | SlotKind::Static => true,
             SlotKind::Hsm { .. } => slot.holds_half || armed.iter().any(|one| one.number == slot.number),
         };
+        let lineage = self.service.ledger.lineage().ok_or(UnavailableReason::NotInitialized)?;
         let shown = |slot: &KeySlot| SlotView {
             number: slot.number,
             kind: slot.kind,
             can_open: opens(slot),
             needs_other_kind: slot.holds_half,
+            is_locked_by_program: slot.locked_seed_and_context(&lineage).0.starts_with(NodeHsm::LOCKED_BY_PROGRAM),
         };
         Ok(decide::read_slots(&read_view.ledger)?.iter().map(shown).collect())
     }
@@ -211,4 +215,4 @@ impl Unsealer {
 }
 
 /// For a node without an HSM.
-const WITHOUT_HSM: &str = "a node that has an HSM: its configuration names one under [hsm]";
+const WITHOUT_HSM: &str = "a node that has an HSM: its configuration names one, or a program, under [hsm]";

@@ -8,6 +8,7 @@ use claviger_core::member_list::ShareHolder;
 use claviger_core::name::Segment;
 use claviger_core::policy::action::{GetCeremony, GetSealStatus};
 use claviger_core::policy::{Cluster, NodeSealState};
+use claviger_core::time::UnixMs;
 use claviger_ledger::LedgerStatus;
 
 /// The seal status, as far as the asked node knows it.
@@ -39,6 +40,8 @@ pub struct SealStatus {
     pub sealed_reason: String,
     /// True if the node only rehearses a restore.
     pub rehearsal: bool,
+    /// When the first of its certificates and authorities expires.
+    pub certificate_expiry: Option<UnixMs>,
     pub version: &'static str,
     pub commit: &'static str,
 }
@@ -71,6 +74,7 @@ impl Unsealer {
             hsm_up: self.auto_unseal.last_hsm_probe_succeeded(),
             sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
             rehearsal: self.service.ledger.is_restore_rehearsal(),
+            certificate_expiry: *self.service.certificate_expiry.lock(),
             version: self.service.config.version,
             commit: self.service.config.commit,
         })

@@ -234,3 +234,32 @@ fn peers_open_a_restarted_node_unless_an_operator_sealed_it() {
         assert!(nodes.iter().any(|node| node.node == 3 && node.state() == SealState::Sealed), "{nodes:?}");
     });
 }
+
+#[test]
+fn a_program_opens_a_node_once_it_prints_the_right_key() {
+    const KEY: &str = "8f3a11c2d94e70b5a6e80c27f1539bd4026d7ce9b84f35a0197ec3d25a68f40b";
+    block_on_test_with_timeout(async {
+        let mut cluster = ProcessCluster::prepare_without_starting(1, "hsm-program").unwrap();
+        let script = cluster.nodes[0].config_path().with_file_name("unwrap");
+        let set_script = |text: &str| std::fs::write(&script, text).unwrap();
+        set_script(&format!("echo {KEY}"));
+        cluster.nodes[0].settings.extra_toml = "[hsm]\nprogram = [\"sh\", \"unwrap\"]\n".into();
+        cluster.nodes[0].write_config().unwrap();
+        cluster.start_open_and_grant_roles().await.unwrap();
+        let root = cluster.cli_as(&cluster.administrator);
+        root.must(&["operator", "slot", "add"]).unwrap();
+        assert!(root.must(&["operator", "slot", "list"]).unwrap().text().contains("the program of node 1"));
+        assert!(root.must(&["report"]).unwrap().text().contains("For 1 slot, a program takes the place of an HSM"));
+
+        set_script("echo 'no TPM' >&2; exit 7");
+        restart_and_wait_for_log(&mut cluster, 1, "failed (exit status: 7): no TPM").await;
+        set_script(&format!("echo 00{}", &KEY[2..]));
+        wait_for_log(&cluster, 1, "unlocks none of the slots", 1).await;
+        set_script(&format!("echo {KEY}"));
+        wait_until_all_open(&cluster).await;
+
+        root.must(&["operator", "seal"]).unwrap();
+        restart_and_wait_for_log(&mut cluster, 1, "it was sealed by hand").await;
+        assert_eq!(count_in_log(&cluster, 1, &KEY[2..]), 0);
+    });
+}

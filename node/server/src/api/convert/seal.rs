@@ -65,6 +65,7 @@ pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSea
         }
         .into(),
         stays_sealed: status.sealed_reason,
+        certificate_expire_time: status.certificate_expiry.map(super::timestamp_to_proto),
     }
 }
 
@@ -330,6 +331,7 @@ fn slot_to_proto(slot: SlotView) -> v1::Slot {
     let (kind, node, share_epoch) = match slot.kind {
         SlotKind::Custodians { epoch } => ("custodians", 0, epoch),
         SlotKind::Static => ("static", 0, 0),
+        SlotKind::Hsm { node, .. } if slot.is_locked_by_program => ("program", node.0, 0),
         SlotKind::Hsm { node, .. } => ("hsm", node.0, 0),
     };
     let (opens, together) = (slot.can_open, slot.needs_other_kind);

@@ -1,0 +1,162 @@
+//! A program in place of an HSM: `[hsm] program` prints a key that a TPM or another key store has unwrapped, and that
+//! key locks the node's slot. The key is wiped after each use.
+
+mod output;
+mod process;
+#[cfg(test)]
+mod tests;
+
+use crate::config::ProgramSection;
+use claviger_core::crypto::sha256;
+use claviger_core::kdf::{self, KdfContext, label};
+use claviger_core::secret::{Secret32, SecretBytes};
+use claviger_env::disk::BoxFuture;
+use claviger_env::entropy::{Entropy, draw_fresh};
+use claviger_env::hsm::{Hsm, HsmFailed};
+use claviger_server::NodeHsm;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Longest run of the program. A hardware TPM can need many seconds to derive its primary key.
+pub const RUN_TIME_MAX: Duration = Duration::from_secs(30);
+/// A probe runs a working program this rarely: each run may be billed, and leaves a record at the other key store.
+const RECHECK_AFTER: Duration = Duration::from_secs(300);
+/// The pause before a retry doubles from the first value to the second.
+const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const KEY_ID_DOMAIN: &[u8] = b"claviger/v1/program-key-id\0";
+
+/// Names a key without revealing it. A slot holds it, so that slots of other keys are skipped without a run.
+type KeyId = [u8; 8];
+
+#[derive(Clone)]
+pub struct KeyProgram(Arc<Shared>);
+
+struct Shared {
+    settings: ProgramSection,
+    time_limit: Duration,
+    entropy: Arc<dyn Entropy>,
+    /// Held during a run: a TPM has room for few sessions.
+    running: tokio::sync::Mutex<()>,
+    last_run: Mutex<Option<LastRun>>,
+    /// The key that has last unlocked a slot.
+    slot_key: Mutex<Option<KeyId>>,
+}
+
+struct LastRun {
+    result: Result<KeyId, HsmFailed>,
+    ended: Instant,
+    /// True if a slot was refused since, because it needs another key.
+    is_other_key_wanted: bool,
+    retry_after: Duration,
+}
+
+impl LastRun {
+    fn needs_retry(&self) -> bool {
+        self.result.is_err() || self.is_other_key_wanted
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.ended.elapsed() >= if self.needs_retry() { self.retry_after } else { RECHECK_AFTER }
+    }
+}
+
+impl KeyProgram {
+    pub fn new(settings: ProgramSection, time_limit: Duration, entropy: Arc<dyn Entropy>) -> KeyProgram {
+        let (running, last_run, slot_key) = Default::default();
+        KeyProgram(Arc::new(Shared { settings, time_limit, entropy, running, last_run, slot_key }))
+    }
+
+    /// Runs the program twice.
+    ///
+    /// # Errors
+    /// A run fails, or the two keys differ.
+    pub async fn check_prints_one_key(&self) -> Result<(), HsmFailed> {
+        if key_id(&self.fetch_key().await?) == key_id(&self.fetch_key().await?) {
+            return Ok(());
+        }
+        let why = "the program prints another key each time; it must unwrap a stored key, and not generate one";
+        Err(HsmFailed::NeedsOperator(why.into()))
+    }
+
+    async fn fetch_key(&self) -> Result<Secret32, HsmFailed> {
+        let _alone = self.0.running.lock().await;
+        let printed = process::run_and_read_stdout(&self.0.settings, self.0.time_limit).await;
+        let key = printed.and_then(|printed| output::parse_key(&printed));
+        let key = key.map_err(|why| HsmFailed::Unavailable(format!("the program `{}` {why}", self.0.settings.program)));
+        self.record_run(key.as_ref().map(key_id).map_err(Clone::clone));
+        key
+    }
+
+    fn record_run(&self, result: Result<KeyId, HsmFailed>) {
+        let mut last_run = self.0.last_run.lock();
+        if let (Some(LastRun { result: Ok(before), .. }), Ok(now)) = (&*last_run, &result)
+            && before != now
+        {
+            tracing::warn!(
+                "the program of [hsm] prints another key than before; a slot opens only with the key that made it"
+            );
+        }
+        let retried = last_run.as_ref().filter(|last| last.needs_retry());
+        let retry_after = retried.map_or(RETRY_AFTER.0, |last| RETRY_AFTER.1.min(last.retry_after * 2));
+        *last_run = Some(LastRun { result, ended: Instant::now(), is_other_key_wanted: false, retry_after });
+    }
+
+    /// True if the program last printed another key. A probe then runs it again soon.
+    fn note_if_other_key_is_wanted(&self, wanted: &KeyId) -> bool {
+        let mut last_run = self.0.last_run.lock();
+        let other = last_run.as_mut().filter(|last| last.result.as_ref().is_ok_and(|printed| printed != wanted));
+        other.map(|last| last.is_other_key_wanted = true).is_some()
+    }
+}
+
+impl Hsm for KeyProgram {
+    fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, HsmFailed>> {
+        let program = self.clone();
+        Box::pin(async move {
+            let (key, ctx) = (program.fetch_key().await?, KdfContext::new().len_prefixed(&context));
+            let salt = draw_fresh(&*program.0.entropy);
+            let sealed = kdf::seal_with_single_use_key(&key, label::SLOT_LOCK, &ctx, secret.expose(), salt);
+            Ok([NodeHsm::LOCKED_BY_PROGRAM, &key_id(&key), &sealed].concat())
+        })
+    }
+
+    fn unlock(&self, locked: Vec<u8>, context: Vec<u8>) -> BoxFuture<'static, Result<SecretBytes, HsmFailed>> {
+        let program = self.clone();
+        Box::pin(async move {
+            let parts = locked.strip_prefix(NodeHsm::LOCKED_BY_PROGRAM).and_then(<[u8]>::split_first_chunk);
+            let (wanted, sealed) = parts.ok_or(HsmFailed::CannotDecrypt)?;
+            if program.note_if_other_key_is_wanted(wanted) {
+                return Err(HsmFailed::CannotDecrypt);
+            }
+            let (key, ctx) = (program.fetch_key().await?, KdfContext::new().len_prefixed(&context));
+            let secret = kdf::open_with_single_use_key(&key, label::SLOT_LOCK, &ctx, sealed);
+            let secret = secret.filter(|_| key_id(&key) == *wanted).ok_or(HsmFailed::CannotDecrypt)?;
+            *program.0.slot_key.lock() = Some(*wanted);
+            Ok(secret)
+        })
+    }
+
+    fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>> {
+        let program = self.clone();
+        let known = self.0.last_run.lock().as_ref().filter(|last| !last.is_outdated()).map(|last| last.result.clone());
+        Box::pin(async move {
+            match known {
+                Some(result) => result.map(drop)?,
+                None => program.fetch_key().await.map(drop)?,
+            }
+            let slot_key = *program.0.slot_key.lock();
+            if slot_key.is_some_and(|wanted| program.note_if_other_key_is_wanted(&wanted)) {
+                let why = "the program prints another key than that of the node's slot; put the old wrapped key back, or \
+                           run `claviger operator slot add`";
+                return Err(HsmFailed::NeedsOperator(why.into()));
+            }
+            Ok(())
+        })
+    }
+}
+
+fn key_id(key: &Secret32) -> KeyId {
+    *sha256(&[KEY_ID_DOMAIN, key.expose()]).0.first_chunk().expect("a digest has 32 bytes")
+}

@@ -1,0 +1,50 @@
+//! Reads what the program has printed. Errors continue the words "the program", and never show its standard output.
+
+use claviger_core::secret::{Secret32, SecretBytes};
+use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
+use std::collections::BTreeSet;
+use zeroize::Zeroizing;
+
+/// 32 random bytes have fewer different values once in 10^15 draws.
+const DISTINCT_BYTES_MIN: usize = 16;
+/// How much of the end of the standard error is logged.
+const MESSAGE_CHARS_MAX: usize = 400;
+
+/// 32 bytes as they are, in hexadecimal or in base64.
+pub fn parse_key(printed: &SecretBytes) -> Result<Secret32, String> {
+    let text = printed.expose().trim_ascii();
+    let decoded = match printed.size_bytes() {
+        32 => Some(printed.expose().to_vec()),
+        _ if text.len() == 64 => HEXLOWER_PERMISSIVE.decode(text).ok(),
+        _ => BASE64.decode(text).ok(),
+    };
+    let key = decoded.map(Zeroizing::new).and_then(|bytes| Secret32::copy_from(&bytes)).ok_or_else(|| {
+        let length = printed.size_bytes();
+        format!(
+            "printed {length} bytes that are no key: wanted only 32 bytes, as they are, in hexadecimal or in base64"
+        )
+    })?;
+    // Every backup holds the slot, so a key that can be guessed would give the root key away.
+    let is_text = key.expose().is_ascii();
+    if is_text || key.expose().iter().collect::<BTreeSet<_>>().len() < DISTINCT_BYTES_MIN {
+        return Err("printed 32 bytes that are text or a pattern: wanted a random key".into());
+    }
+    Ok(key)
+}
+
+/// The end of the standard error in one line. Leaves out words that could be a key or a token: `sh -x` prints those.
+pub fn summarize_stderr(stderr: &SecretBytes) -> String {
+    let Ok(text) = std::str::from_utf8(stderr.expose()) else { return "(not text)".into() };
+    // Shells and Python print raw bytes with a backslash before most of them.
+    let text = Zeroizing::new(text.lines().filter(|line| line.matches('\\').count() < 4).collect::<Vec<_>>().join(" "));
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/=_-".contains(c);
+    let mut shown = String::new();
+    for piece in text.split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(is_separator);
+        let could_be_secret = word.len() >= 40 || (word.len() >= 24 && word.contains(|c: char| c.is_ascii_digit()));
+        shown += if could_be_secret { "(hidden)" } else { word };
+        shown += &piece[word.len()..].replace(char::is_control, " ");
+    }
+    let line = shown.split_whitespace().collect::<Vec<_>>().join(" ");
+    line.chars().skip(line.chars().count().saturating_sub(MESSAGE_CHARS_MAX)).collect()
+}

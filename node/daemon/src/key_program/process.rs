@@ -1,0 +1,69 @@
+//! Runs the program once, with a time limit, and reads its output through pipes.
+
+use super::output::summarize_stderr;
+use crate::config::ProgramSection;
+use claviger_core::secret::SecretBytes;
+use rustix::process::{Pid, Signal, kill_process_group};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+/// Longest output that is kept of each pipe.
+const OUTPUT_BYTES_MAX: usize = 16 << 10;
+/// How long the pipes are read after the program has ended. An agent that it has started may keep them open.
+const DRAIN_WAIT: Duration = Duration::from_secs(1);
+
+/// Ends a program that still runs, and the processes that it has started.
+struct ProcessGroup(Child);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // The id is gone once the program was waited for, so it never names another process.
+        if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            let _ = kill_process_group(group, Signal::KILL); // ignored: it has just ended
+        }
+    }
+}
+
+/// An error continues the words "the program".
+pub async fn run_and_read_stdout(settings: &ProgramSection, limit: Duration) -> Result<SecretBytes, String> {
+    let mut command = Command::new(&settings.program);
+    command.args(&settings.arguments).current_dir(&settings.folder).process_group(0);
+    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut group = ProcessGroup(command.spawn().map_err(|error| format!("cannot be started: {error}"))?);
+    let pipes = (group.0.stdout.take().expect("it is piped"), group.0.stderr.take().expect("it is piped"));
+    // Allocated in full: a growing buffer would leave copies of the key behind.
+    let [mut stdout, mut stderr] = [(); 2].map(|()| Vec::with_capacity(OUTPUT_BYTES_MAX));
+    let ended = {
+        let mut reading = Box::pin(async {
+            tokio::join!(read_beginning(pipes.0, &mut stdout), read_beginning(pipes.1, &mut stderr));
+        });
+        let run = async {
+            tokio::select! {
+                () = &mut reading => group.0.wait().await,
+                status = group.0.wait() => {
+                    let _ = timeout(DRAIN_WAIT, reading).await;
+                    status
+                }
+            }
+        };
+        timeout(limit, run).await
+    };
+    let (stdout, stderr) = (SecretBytes::from_vec(stdout), SecretBytes::from_vec(stderr));
+    let failure = match ended {
+        Ok(Ok(status)) if status.success() => return Ok(stdout),
+        Ok(Ok(status)) => format!("failed ({status})"),
+        Ok(Err(error)) => format!("cannot be waited for: {error}"),
+        Err(_) => format!("did not end within {} s, and was killed", limit.as_secs()),
+    };
+    let message = summarize_stderr(&stderr);
+    Err(if message.is_empty() { failure } else { format!("{failure}: {message}") })
+}
+
+/// Fills `kept`, and discards the rest, so that the program does not block.
+async fn read_beginning(mut pipe: impl AsyncRead + Unpin, kept: &mut Vec<u8>) {
+    while kept.len() < kept.capacity() && pipe.read_buf(kept).await.is_ok_and(|count| count > 0) {}
+    let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await; // an error only ends the output
+}
