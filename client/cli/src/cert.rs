@@ -3,6 +3,7 @@
 //! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 for callers whose TLS
 //! libraries require it.
 
+mod bootstrap;
 mod renew;
 mod signing_request;
 
@@ -81,6 +82,9 @@ const CUSTODIAN_DAYS: u64 = 400;
 /// What to do with certificates.
 #[derive(Subcommand)]
 pub enum CertVerb {
+    /// Make both authorities and all certificates of a new cluster.
+    #[command(after_help = bootstrap::EXAMPLES)]
+    Bootstrap(bootstrap::BootstrapArgs),
     /// Make an authority.
     #[command(after_help = CREATE_EXAMPLES)]
     CreateCa(CreateCaArgs),
@@ -187,6 +191,7 @@ impl CreateCaArgs {
 
 pub fn run(verb: CertVerb) -> Result<CommandReport, Failure> {
     match verb {
+        CertVerb::Bootstrap(args) => bootstrap::run(&args),
         CertVerb::CreateCa(args) => create_ca(&args),
         CertVerb::Issue(args) => issue(&args),
         CertVerb::Renew(args) => renew::run(&args),

@@ -446,3 +446,31 @@ fn certificates_issued_by_the_cli_work_with_a_node() {
     let status = home.cli_command_with_empty_env(&[&["operator", "status"][..], &tls].concat()).output().unwrap();
     assert_eq!(exit_code(&status), 0, "{}", stderr_text(&status));
 }
+
+#[test]
+fn bootstrap_adds_what_is_missing_and_never_replaces_a_key() {
+    let (home, folder) = (CallerHome::new(), tempfile::tempdir().unwrap());
+    let out = folder.path().join("pki");
+    let bootstrap = |more: &str| {
+        let words = ["cert", "bootstrap", "--out", out.to_str().unwrap(), "--kubernetes", "security/keys"];
+        home.cli_command_with_empty_env(&words).args(more.split(' ')).output().unwrap()
+    };
+    let read = |file: &str| std::fs::read_to_string(out.join(file)).unwrap();
+    assert_eq!(exit_code(&bootstrap("--domain example.org --service backup")), 0);
+    let kept = ["callers/ca.key", "peers/ca.key", "node-1/peer.key", "node-1/server.key"];
+    let before = kept.map(read);
+    assert_eq!(exit_code(&bootstrap("--domain example.org --nodes 1,4")), 0);
+    let secrets = read("kustomization.yaml");
+    assert!(
+        ["keys-1", "keys-4", "keys-backup"].iter().all(|name| secrets.contains(name)) && !secrets.contains("ca.key")
+    );
+
+    let assert_refused = |more: &str, why: &str| assert!(stderr_text(&bootstrap(more)).contains(why), "{more}");
+    assert_refused("--domain other.org --nodes 1", "exists, for spiffe://example.org/claviger/node/1");
+    assert_refused("--domain example.org --nodes 1 --dns new.example.org", "without the name new.example.org");
+    std::fs::remove_file(out.join("node-1/peer.pem")).unwrap();
+    assert_refused("--domain example.org --nodes 1", "exists without its certificate");
+    assert_eq!(kept.map(read), before);
+    std::fs::remove_dir_all(out.join("peers")).unwrap();
+    assert_refused("--domain example.org --nodes 5", "put the authority back");
+}

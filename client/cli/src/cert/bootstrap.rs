@@ -1,0 +1,224 @@
+//! `claviger cert bootstrap`: both authorities and all certificates of a new cluster, in one folder.
+
+use super::{
+    CertAlgorithm, CreateCaArgs, compute_not_after_s, create_ca, default_lifetime_s, generate_key, generation_error,
+    leaf_params, load_certificate_authority, write_private_key,
+};
+use crate::failure::Failure;
+use crate::files::{self, ReadableBy, file_error};
+use crate::output::{CommandReport, format_table};
+use crate::x509::{self, PEM_BYTES_MAX};
+use clap::Args;
+use claviger_core::name::{Identity, IdentityKind, Segment};
+use claviger_core::spiffe::SpiffeId;
+use serde_json::json;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+
+pub const EXAMPLES: &str = "\
+Writes the authorities to DIR/callers and DIR/peers, the files of each node to DIR/node-N, and a folder such as \
+DIR/custodian-ada for each caller, with a config.toml for --config. Keep the authorities' keys away from the nodes.
+
+It never replaces a key or a certificate. Run it again with more names to add them; `claviger cert renew` renews.
+
+With --kubernetes, the nodes' certificates have the names of the Helm chart's Services, and \
+`kubectl apply --server-side -k DIR` creates or updates their Secrets, and that of `--service backup`.
+
+Examples:
+  claviger cert bootstrap --out pki --domain example.org --dns keys.example.org --operator root
+  claviger cert bootstrap --out pki --domain example.org --kubernetes claviger/claviger \\
+      --operator root --custodian ada,ben,cleo,dan --service backup";
+
+const NODE_FILES: [&str; 6] = ["server.pem", "server.key", "callers-ca.pem", "peer.pem", "peer.key", "peers-ca.pem"];
+/// The names that a Secret of the type `kubernetes.io/tls` has.
+const CALLER_FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
+
+/// A new cluster's certificates.
+#[derive(Args)]
+pub struct BootstrapArgs {
+    /// An empty folder, or one that this command has written; created if it is missing.
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// The trust domain, such as example.org.
+    #[arg(long, value_name = "DOMAIN")]
+    domain: Segment,
+    /// The numbers of the nodes [default: 1,2,3 in an empty folder].
+    #[arg(long, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    nodes: Vec<u32>,
+    /// The namespace and the release of the Helm chart.
+    #[arg(long, value_name = "NAMESPACE/RELEASE", value_parser = parse_release)]
+    kubernetes: Option<HelmRelease>,
+    /// A DNS name for the certificate that each node shows to callers; may be repeated.
+    #[arg(long, value_name = "NAME")]
+    dns: Vec<String>,
+    /// Administrators, operators and auditors.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    operator: Vec<Segment>,
+    /// Custodians. Each also needs the files of `claviger custodian keygen`.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    custodian: Vec<Segment>,
+    /// Programs.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    service: Vec<Segment>,
+}
+
+#[derive(Clone)]
+struct HelmRelease {
+    namespace: String,
+    name: String,
+}
+
+fn parse_release(text: &str) -> Result<HelmRelease, String> {
+    let is_label = |part: &str| {
+        part.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) && !part.trim_matches('-').is_empty()
+    };
+    match text.split_once('/') {
+        Some((namespace, name)) if is_label(namespace) && is_label(name) => {
+            Ok(HelmRelease { namespace: namespace.into(), name: name.into() })
+        }
+        _ => Err("wanted two names of Kubernetes, such as security/claviger".into()),
+    }
+}
+
+impl HelmRelease {
+    /// The names of a node from its own namespace, from others, and through `kubectl port-forward`.
+    fn dns_names(&self, node: u32) -> Vec<String> {
+        let HelmRelease { namespace, name } = self;
+        let suffixes = ["", ".svc", ".svc.cluster.local"].map(|end| format!(".{namespace}{end}"));
+        let names = [String::new()]
+            .into_iter()
+            .chain(suffixes)
+            .flat_map(|suffix| [format!("{name}{suffix}"), format!("{name}-{node}-0.{name}-nodes{suffix}")]);
+        names.chain(["localhost".into()]).collect()
+    }
+}
+
+pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
+    let is_new = ensure_authorities(&args.out)?;
+    let nodes = if is_new && args.nodes.is_empty() { &[1, 2, 3] } else { &args.nodes[..] };
+    let nodes = nodes.iter().map(|number| (IdentityKind::Node, number.to_string().parse().expect("digits")));
+    let callers = [
+        (IdentityKind::Operator, &args.operator),
+        (IdentityKind::Custodian, &args.custodian),
+        (IdentityKind::Service, &args.service),
+    ];
+    let callers = callers.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.clone())));
+    let (mut rows, mut json) = (Vec::new(), Vec::new());
+    for (kind, name) in nodes.chain(callers) {
+        let folder = args.out.join(format!("{}-{name}", kind.as_str()));
+        let owner = SpiffeId::Claviger(Identity { domain: args.domain.clone(), kind, name: name.clone() });
+        let is_new = match name.as_str().parse().ok().filter(|_| kind == IdentityKind::Node) {
+            Some(number) => ensure_node(args, &folder, &owner, number)?,
+            None => ensure_caller(args, &folder, &owner)?,
+        };
+        json.push(json!({ "folder": folder, "identity": owner.to_string(), "new": is_new }));
+        rows.push(vec![folder.display().to_string(), if is_new { "new" } else { "kept" }.into(), owner.to_string()]);
+    }
+    if let Some(release) = &args.kubernetes {
+        write_kustomization(&args.out, release)?;
+    }
+    Ok(CommandReport::new(json!({ "certificates": json }), format_table(&["folder", "files", "identity"], &rows)))
+}
+
+/// Makes them only in an empty folder: new authorities beside old certificates would split the cluster. True if
+/// they are new.
+fn ensure_authorities(out: &Path) -> Result<bool, Failure> {
+    let is_empty = std::fs::read_dir(out).map_or(true, |mut entries| entries.next().is_none());
+    for (name, algorithm) in [("callers", CertAlgorithm::P256), ("peers", CertAlgorithm::Ed25519)] {
+        let out = out.join(name);
+        if is_empty {
+            create_ca(&CreateCaArgs { out, name: None, algorithm: Some(algorithm), days: 3_650, force: false })?;
+        } else if !out.join("ca.key").exists() {
+            return Err(file_error(&out.join("ca.key"), "is missing, and --out is not empty")
+                .with_next_step("put the authority back; for a new cluster, name an empty folder"));
+        }
+    }
+    Ok(is_empty)
+}
+
+fn ensure_node(args: &BootstrapArgs, folder: &Path, owner: &SpiffeId, number: u32) -> Result<bool, Failure> {
+    let mut names = args.kubernetes.as_ref().map(|release| release.dns_names(number)).unwrap_or_default();
+    names.extend(args.dns.iter().cloned());
+    let [server, peer] = [&NODE_FILES[..3], &NODE_FILES[3..]];
+    let local = [IpAddr::V4(Ipv4Addr::LOCALHOST)];
+    Ok(ensure_certificate(&args.out.join("callers"), (folder, server), owner, (&names, &local))?
+        | ensure_certificate(&args.out.join("peers"), (folder, peer), owner, (&[], &[]))?)
+}
+
+fn ensure_caller(args: &BootstrapArgs, folder: &Path, owner: &SpiffeId) -> Result<bool, Failure> {
+    let is_new = ensure_certificate(&args.out.join("callers"), (folder, &CALLER_FILES), owner, (&[], &[]))?;
+    let config = folder.join("config.toml");
+    if !config.exists() {
+        let addr = if args.kubernetes.is_some() { "addr = \"127.0.0.1:7001\"\n" } else { "" };
+        let text = format!("{addr}ca = \"ca.crt\"\ncert = \"tls.crt\"\nkey_file = \"tls.key\"\n");
+        files::write_atomically(&config, text.as_bytes(), ReadableBy::Anyone)?;
+    }
+    Ok(is_new)
+}
+
+/// `files` name the certificate, its key and the copy of the authority. False if the certificate exists already.
+fn ensure_certificate(
+    authority_folder: &Path,
+    (folder, files): (&Path, &[&str]),
+    owner: &SpiffeId,
+    (dns_names, addresses): (&[String], &[IpAddr]),
+) -> Result<bool, Failure> {
+    let [certificate_file, key_file, authority_file] = [0, 1, 2].map(|place| folder.join(files[place]));
+    if certificate_file.exists() {
+        let old = x509::read_certificates(&certificate_file)?.swap_remove(0);
+        let missing = dns_names.iter().find(|name| !old.hosts.contains(name));
+        return match (old.uris == [owner.to_string()], missing) {
+            (true, None) => Ok(false),
+            (true, Some(name)) => Err(file_error(&certificate_file, format!("exists, without the name {name}"))
+                .with_next_step("give the names of the first run, or delete this file and its key to get new ones")),
+            (false, _) => Err(file_error(&certificate_file, format!("exists, for {}", old.uris.join(", ")))
+                .with_next_step("give the --domain of the first run")),
+        };
+    }
+    if key_file.exists() {
+        return Err(file_error(&key_file, "exists without its certificate")
+            .with_next_step("put the certificate back; delete the key only if no node has run with it"));
+    }
+    let (issuer, authority) = load_certificate_authority(authority_folder)?;
+    let until_s = compute_not_after_s(None, default_lifetime_s(owner), &authority)?;
+    let key = generate_key(issuer.key().algorithm())?;
+    let certificate =
+        leaf_params(owner, dns_names, addresses, until_s)?.signed_by(&key, &issuer).map_err(generation_error)?;
+    files::create_private_dir(folder)?;
+    let authority_text = files::read_file_up_to(&authority_folder.join("ca.crt"), PEM_BYTES_MAX)?;
+    files::write_atomically(&authority_file, &authority_text, ReadableBy::Anyone)?;
+    write_private_key(&key_file, &key)?;
+    files::write_atomically(&certificate_file, certificate.pem().as_bytes(), ReadableBy::Anyone)?;
+    Ok(true)
+}
+
+/// Two Secrets for each node in the folder, and one for backups. No authority's key is among them.
+fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure> {
+    let entries = std::fs::read_dir(out).map_err(|error| file_error(out, error))?;
+    let mut folders: Vec<String> = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
+    folders.sort();
+    let mut text = format!(
+        "# Written by `claviger cert bootstrap`.\nnamespace: \"{}\"\ngeneratorOptions: {{ disableNameSuffixHash: true }}\nsecretGenerator:\n",
+        release.namespace
+    );
+    let mut add_secret = |suffix: &str, folder: &str, files: &[&str], is_immutable: bool| {
+        let files = files.iter().map(|file| format!("{folder}/{file}")).collect::<Vec<_>>().join(", ");
+        text += &format!(
+            "  - {{ name: {}-{suffix}, files: [{files}], options: {{ immutable: {is_immutable} }} }}\n",
+            release.name
+        );
+    };
+    for folder in &folders {
+        match folder.split_once('-') {
+            Some(("node", number)) if number.parse::<u32>().is_ok() => {
+                // The node's volume is useless without this key, so the files of another folder must not replace it.
+                let (identity, others): (Vec<&str>, _) = NODE_FILES.into_iter().partition(|file| *file == "peer.key");
+                add_secret(&format!("{number}-key"), folder, &identity, true);
+                add_secret(number, folder, &others, false);
+            }
+            Some(("service", "backup")) => add_secret("backup", folder, &CALLER_FILES, false),
+            _ => {}
+        }
+    }
+    files::write_atomically(&out.join("kustomization.yaml"), text.as_bytes(), ReadableBy::Anyone)
+}
