@@ -85,7 +85,7 @@ pub struct VerifyArgs {
 
 pub async fn run(verb: AuditVerb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     match verb {
-        AuditVerb::Search(args) => search::run(&args, settings, out).await.map_err(scope::suggest_tenant_if_denied),
+        AuditVerb::Search(args) => search::run(&args, settings).await.map_err(scope::suggest_tenant_if_denied),
         AuditVerb::Tail(args) => tail::run(&args, settings, out).await.map_err(scope::suggest_tenant_if_denied),
         AuditVerb::Unusual(args) => unusual::run(&args, settings, out).await,
         AuditVerb::Verify(args) => verify_log_files(&args),
@@ -265,6 +265,7 @@ mod counts;
 mod feed;
 mod follow;
 pub mod logs;
+pub mod progress;
 pub mod record_format;
 pub mod scope;
 pub mod search;

@@ -2,13 +2,18 @@
 //! and record every call as usual. No page makes a call that changes anything: each shows the command instead.
 
 mod access;
+mod attention;
 mod audit;
 mod ceremonies;
+mod chart;
 mod cluster;
+mod key_use;
 mod keys;
 mod layout;
 mod login;
+mod scan;
 
+use crate::audit::progress::ReadProgress;
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, warn};
 use crate::report::{self, EvidenceReport};
@@ -62,17 +67,18 @@ struct ConsoleServer<'a> {
     settings: &'a CliSettings,
     out: &'a Printer,
     login: Login,
+    cluster: String,
 }
 
 pub async fn run(args: &ConsoleArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     // Report a wrong address or certificate here, and not in the browser. Sealed nodes answer this call, too.
-    client.seal_status().await?;
+    let cluster = client.seal_status().await?.cluster;
     let bind_error = |error| {
         Failure::new(format!("cannot listen on port {}: {error}", args.port)).with_next_step("choose another --port")
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await.map_err(bind_error)?;
-    let console = ConsoleServer { login: Login::new(listener.local_addr()?), client, settings, out };
+    let console = ConsoleServer { login: Login::new(listener.local_addr()?), client, settings, out, cluster };
     let url = console.login.one_time_login_url();
     let text =
         format!("The console of {} runs until you press Ctrl-C. Open it here:\n{url}", console.client.identity());
@@ -141,22 +147,30 @@ impl ConsoleServer<'_> {
     async fn render_page(&self, name: &str, query: &Query) -> Response<Full<Bytes>> {
         let (client, settings) = (&self.client, self.settings);
         let (title, body) = match name {
-            "" => ("Cluster", cluster::render_page(client).await),
+            "" => ("Overview", cluster::render_page(client, settings).await),
             "ceremonies" => ("Ceremonies", ceremonies::render_page(client).await),
             "keys" => ("Keys", keys::render_list_page(client, settings, query).await),
-            "key" => ("Key", keys::render_key_page(client, query).await),
+            "key" => (query.non_empty_value("name").unwrap_or("Key"), keys::render_key_page(client, query).await),
             "access" => ("Access", access::render_page(client, settings).await),
             "audit" => ("Audit log", audit::render_page(client, settings, query).await),
             "report" => ("Report", report_page(client, query).await),
             "live" => {
-                return build_response(StatusCode::OK, HTML, cluster::render_live_part(client).await.into_string());
+                return build_response(
+                    StatusCode::OK,
+                    HTML,
+                    cluster::render_live_parts(client, settings, false).await.into_string(),
+                );
             }
             "live.js" => {
                 return build_response(StatusCode::OK, "text/javascript", include_str!("console/live.js").into());
             }
             _ => return build_response(StatusCode::NOT_FOUND, HTML, layout::refusal_page("There is no such page.")),
         };
-        build_response(StatusCode::OK, HTML, layout::wrap_in_page_frame(name, title, client.identity(), &body))
+        build_response(
+            StatusCode::OK,
+            HTML,
+            layout::wrap_in_page_frame(name, title, (&self.cluster, client.identity()), &body),
+        )
     }
 }
 
@@ -167,7 +181,7 @@ async fn report_page(client: &Client, query: &Query) -> Markup {
         None => Ok(
             html! { p { "The report lists evidence for PCI DSS, ISO 27001, SOC 2, HIPAA and GDPR. On a busy cluster a long period takes minutes." } },
         ),
-        Some(since) => EvidenceReport::gather(client, since).await.map(|(evidence, _)| {
+        Some(since) => EvidenceReport::gather(client, since, ReadProgress::hidden()).await.map(|(evidence, _)| {
             let command = format!("claviger report --since {} --html report.html", crate::display::shell_quote(since));
             html! { p { "To keep it as a file: " (crate::html::shell_command(&command)) } (report::page::render_body(&evidence)) }
         }),

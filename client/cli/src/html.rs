@@ -56,3 +56,28 @@ pub fn definition_list(facts: &[(&str, String)]) -> Markup {
 pub fn shell_command(line: &str) -> Markup {
     html! { code.command { (line) } }
 }
+
+/// The colour of a state.
+#[derive(Clone, Copy)]
+pub enum Tone {
+    Good,
+    Warning,
+    Bad,
+    Neutral,
+}
+
+impl Tone {
+    pub fn class(self) -> &'static str {
+        match self {
+            Tone::Good => "good",
+            Tone::Warning => "warning",
+            Tone::Bad => "bad",
+            Tone::Neutral => "neutral",
+        }
+    }
+}
+
+/// A state, as a word on its colour.
+pub fn badge(tone: Tone, word: &str) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (word) } }
+}

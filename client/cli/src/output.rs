@@ -90,9 +90,14 @@ pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
 
 /// Writes bytes to standard output. It is no error if the reader closes the pipe early.
 pub fn write_stdout_ignoring_broken_pipe(bytes: &[u8]) -> Result<(), Failure> {
+    write_stdout_unless_closed(bytes).map(drop)
+}
+
+/// Writes bytes to standard output. Returns false if the reader has closed the pipe.
+pub fn write_stdout_unless_closed(bytes: &[u8]) -> Result<bool, Failure> {
     match write_and_flush(bytes) {
         Err(e) if e.kind() != ErrorKind::BrokenPipe => Err(stdout_error(&e)),
-        Ok(()) | Err(_) => Ok(()),
+        written => Ok(written.is_ok()),
     }
 }
 

@@ -12,6 +12,9 @@ mod logging;
 mod organisation;
 pub mod page;
 
+pub use keys::rotation_age;
+
+use crate::audit::progress::ReadProgress;
 use crate::audit::search::parse_time;
 use crate::clock;
 use crate::display::{format_time_to_the_second, to_unix_ms};
@@ -69,7 +72,8 @@ pub struct EvidenceReport {
 
 pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     args.html.as_deref().map_or(Ok(()), |path| files::refuse_existing(&[path], args.force))?;
-    let (evidence, complete) = EvidenceReport::gather(&settings.new_client()?, &args.since).await?;
+    let (evidence, complete) =
+        EvidenceReport::gather(&settings.new_client()?, &args.since, ReadProgress::on_terminal()).await?;
     let mut text = evidence.to_text();
     if let Some(path) = &args.html {
         // It names people and keys.
@@ -82,7 +86,11 @@ pub async fn run(args: &ReportArgs, settings: &CliSettings, out: &Printer) -> Re
 
 impl EvidenceReport {
     /// Also returns whether the audit records of all members were read.
-    pub async fn gather(client: &Client, since: &str) -> Result<(EvidenceReport, Result<(), Failure>), Failure> {
+    pub async fn gather(
+        client: &Client,
+        since: &str,
+        progress: ReadProgress,
+    ) -> Result<(EvidenceReport, Result<(), Failure>), Failure> {
         let created = clock::now();
         if since.ends_with('m') {
             crate::output::warn(&format!(
@@ -93,7 +101,7 @@ impl EvidenceReport {
         if since >= created {
             return Err(Failure::new(format!("--since must be in the past; it is {created} now")));
         }
-        let facts = ClusterFacts::gather(client, since, created).await?;
+        let facts = ClusterFacts::gather(client, since, created, progress).await?;
         let areas = vec![
             ("Access", access::evidence_lines(&facts).into_iter().chain(credentials::evidence_lines(&facts)).collect()),
             ("Custody of the root key", custody::evidence_lines(&facts)),

@@ -1,5 +1,6 @@
 //! Reads the audit logs of all nodes as one, in the order of time.
 
+use super::progress::ReadProgress;
 use super::scope::read_audit_failure;
 use crate::display::join_short_names;
 use crate::failure::Failure;
@@ -40,19 +41,15 @@ impl SearchGaps {
 }
 
 impl MergedLogs {
-    /// Fails only if no node answers.
-    pub async fn search(client: &Client, search: v1::AuditSearch) -> Result<MergedLogs, Failure> {
-        MergedLogs::search_in_tenant(client, search, None).await
-    }
-
-    /// As [`MergedLogs::search`]; with a tenant, only among its records.
-    pub async fn search_in_tenant(
+    /// With a tenant, searches only among its records. Fails only if no node answers.
+    pub async fn open(
         client: &Client,
         search: v1::AuditSearch,
         tenant: Option<Segment>,
+        progress: ReadProgress,
     ) -> Result<MergedLogs, Failure> {
         let mut logs: Vec<NodeLog> =
-            client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node)).collect();
+            client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node, progress.clone())).collect();
         // A long search may take its whole deadline. Only nodes that accept no connection are given up early.
         let first = client.ask_each(Duration::MAX, |node| {
             let (search, tenant) = (search.clone(), tenant.clone());
@@ -74,12 +71,18 @@ impl MergedLogs {
 
     /// The oldest record that was not returned yet.
     pub async fn next_record(&mut self) -> Option<v1::AuditPage> {
-        let waiting = self.logs.iter_mut().filter(|log| log.records.is_empty() && !log.ended);
-        join_all(waiting.map(|log| log.fill_buffer(&self.search, self.tenant.as_ref()))).await;
+        if self.must_ask_a_node() {
+            join_all(self.logs.iter_mut().map(|log| log.fill_buffer(&self.search, self.tenant.as_ref()))).await;
+        }
         let first_record_time = |log: &NodeLog| log.records.front()?.time.map(|time| (time.seconds, time.nanos));
         let first =
             self.logs.iter_mut().filter(|log| !log.records.is_empty()).min_by_key(|log| first_record_time(log))?;
         first.records.pop_front()
+    }
+
+    /// True if [`MergedLogs::next_record`] would wait.
+    pub fn must_ask_a_node(&self) -> bool {
+        self.logs.iter().any(|log| log.records.is_empty() && !log.ended)
     }
 
     /// The first record that was found at each node. Call this before [`MergedLogs::next_record`].
@@ -152,6 +155,7 @@ struct NodeLog {
     members: Vec<u64>,
     ended: bool,
     failure: Option<Failure>,
+    progress: ReadProgress,
 }
 
 /// One answer of a node.
@@ -192,7 +196,7 @@ async fn fetch_page(
 }
 
 impl NodeLog {
-    fn new(endpoint: Endpoint, client: Client) -> NodeLog {
+    fn new(endpoint: Endpoint, client: Client, progress: ReadProgress) -> NodeLog {
         let (records, page_token, feed, members, failure) = Default::default();
         NodeLog {
             endpoint,
@@ -205,6 +209,7 @@ impl NodeLog {
             members,
             ended: false,
             failure,
+            progress,
         }
     }
 
@@ -229,6 +234,7 @@ impl NodeLog {
         });
         match found {
             Ok((records, searched)) => {
+                self.progress.add(searched.pages, records.last().and_then(|record| record.time.as_ref()));
                 self.records = records.into();
                 (self.node, self.page_token) = (searched.node, searched.next_page_token);
                 self.scanned_count += searched.pages;

@@ -2,6 +2,7 @@
 
 use super::counts::{CallCounts, CountBy};
 use super::logs::{MergedLogs, format_nodes};
+use super::progress::ReadProgress;
 use super::record_format::{CSV_HEADER, audit_record_csv, audit_record_json, audit_record_line};
 use super::scope::tenant_to_read;
 use crate::clock;
@@ -9,7 +10,7 @@ use crate::credential::{self, issuer::fetch_all_if_supported};
 use crate::display::{format_timestamp, pluralize};
 use crate::failure::Failure;
 use crate::key::is_key_missing;
-use crate::output::{CommandReport, OutputFormat, Printer, warn, write_stdout_ignoring_broken_pipe};
+use crate::output::{CommandReport, OutputFormat, warn, write_stdout_unless_closed};
 use crate::role::OwnRights;
 use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
@@ -90,7 +91,7 @@ pub struct SearchArgs {
     pub by: Option<CountBy>,
 }
 
-pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let mut search = build_search(args, settings, clock::now())?;
     let id = args.credential.as_deref().map(credential::parse_id).transpose()?;
     let key_hash = id.as_ref().map(|id| id.key_hash().to_string());
@@ -101,30 +102,33 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings, out: &Printer) -> Re
         search.operations.extend(CREDENTIAL_OPERATIONS.map(|call| call.as_str().to_owned()));
     }
     let in_tenant = tenant.as_ref().map(|tenant| format!(", only the tenant {tenant}")).unwrap_or_default();
-    let mut logs = MergedLogs::search_in_tenant(&client, search.clone(), tenant.clone()).await?;
-    let mut counts = args.by.map(CallCounts::new);
+    let progress = ReadProgress::on_terminal();
+    let mut logs = MergedLogs::open(&client, search.clone(), tenant.clone(), progress.clone()).await?;
+    let (mut counts, mut found, mut lines) = (args.by.map(CallCounts::new), 0_u64, String::new());
     if settings.output == OutputFormat::Csv && counts.is_none() {
-        write_stdout_ignoring_broken_pipe(format!("{CSV_HEADER}\r\n").as_bytes())?;
+        lines = format!("{CSV_HEADER}\r\n");
     }
-    let mut found = 0_u64;
     while let Some(record) = logs.next_record().await {
-        if key_hash.as_ref().is_some_and(|hash| *hash != record.key_hash) {
-            continue;
-        }
-        match (&mut counts, settings.output) {
-            (Some(counts), _) => counts.add_record(&record),
-            (None, OutputFormat::Csv) => {
-                write_stdout_ignoring_broken_pipe(format!("{}\r\n", audit_record_csv(&record)).as_bytes())?
+        if key_hash.as_ref().is_none_or(|hash| *hash == record.key_hash) {
+            match (&mut counts, settings.output) {
+                (Some(counts), _) => counts.add_record(&record),
+                (None, OutputFormat::Csv) => lines += &(audit_record_csv(&record) + "\r\n"),
+                (None, OutputFormat::Json) => lines += &(audit_record_json(&record).to_string() + "\n"),
+                (None, OutputFormat::Table) => lines += &(audit_record_line(&record) + "\n"),
             }
-            (None, OutputFormat::Table | OutputFormat::Json) => {
-                out.print(&CommandReport::new(audit_record_json(&record), audit_record_line(&record)))?
-            }
+            found += 1;
         }
-        found += 1;
+        if logs.must_ask_a_node() && !lines.is_empty() {
+            // After `| head` has ended, the rest of a long log is not read.
+            if !progress.suspend(|| write_stdout_unless_closed(lines.as_bytes()))? {
+                return Ok(CommandReport::silent());
+            }
+            lines.clear();
+        }
     }
-    if let Some(counts) = counts {
-        write_stdout_ignoring_broken_pipe(counts.format(settings.output).as_bytes())?;
-    }
+    progress.clear();
+    lines.extend(counts.map(|counts| counts.format(settings.output)));
+    write_stdout_unless_closed(lines.as_bytes())?;
     warn(&format!(
         "found {found} of {}; searched {}{of_credential}{in_tenant}",
         pluralize(logs.scanned_count(), "record"),

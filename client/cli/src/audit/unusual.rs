@@ -7,6 +7,7 @@ mod state;
 pub use history::{UsageHistory, hour_start, to_hour};
 
 use super::logs::{MergedLogs, SearchGaps, format_nodes};
+use super::progress::ReadProgress;
 use super::search::parse_time;
 use crate::clock;
 use crate::display::{format_time_to_the_second, pluralize, shell_quote, to_timestamp, to_unix_ms};
@@ -124,7 +125,7 @@ async fn read_node_logs_into_history(
     state.remember_or_check_cluster(&client.seal_status().await?)?;
     let since = state.read_until().map_or(history_start(from), |until| UnixMs(until.0.saturating_sub(OVERLAP_MS)));
     let search = v1::AuditSearch { since: Some(to_timestamp(since)), ..Default::default() };
-    let mut logs = MergedLogs::search(&client, search).await?;
+    let mut logs = MergedLogs::open(&client, search, None, ReadProgress::on_terminal()).await?;
     // A busy cluster may write faster than this reads.
     while let Some(record) =
         logs.next_record().await.filter(|record| to_unix_ms(record.time.as_ref()) <= now.plus_ms(OVERLAP_MS))

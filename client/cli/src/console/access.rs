@@ -5,10 +5,11 @@ use crate::approval::{ApprovalRequestList, policy_text};
 use crate::credential::{self, issuer};
 use crate::display::{format_key_hash, format_timestamp_seconds, join_short_names, shell_quote};
 use crate::failure::Failure;
+use crate::html::{Tone, badge};
 use crate::role::{self, GranteeRights, OwnRights};
 use crate::security_key::administrators_without_key;
 use crate::settings::CliSettings;
-use claviger_client::{Client, v1};
+use claviger_client::Client;
 use claviger_core::name::Segment;
 use maud::{Markup, html};
 
@@ -23,7 +24,7 @@ pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
         Err(failure) => (Vec::new(), Some(failure)),
     };
     // A custodian may see the calls that wait, whatever else they are.
-    let is_custodian = caller.with_patterns().is_some_and(|found| found.own.has_role(v1::RoleKind::Custodian));
+    let is_custodian = caller.is_custodian();
     let is_central = !caller.reads_only_own_tenants();
     let tenant =
         if is_central { settings.tenant_option().cloned() } else { settings.configured_tenant().ok().flatten() };
@@ -33,7 +34,7 @@ pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
         }
         (section_or_error(Some("Roles"), roles.map_or_else(|| Ok(role_table(&all, tenant)), Err)))
         @if is_central && caller.has_grant_calls() {
-            (section_or_error(Some("Credentials"), credentials_section(client).await))
+            div id="credentials" { (section_or_error(Some("Credentials"), credentials_section(client).await)) }
         }
         @if is_central {
             (section_or_error(Some("Security keys"), security_keys_section(client, &all).await))
@@ -60,7 +61,7 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
         @if waiting.is_empty() { p { "No call waits." } }
         @for call in waiting {
             @let number = call.pending.approval_id();
-            h3 { (call.pending.operation.as_str()) ", asked by " (call.pending.requester) }
+            h3 id={ "call-" (number) } { (badge(Tone::Warning, "waiting")) " " (call.pending.operation.as_str()) ", asked by " (call.pending.requester) }
             (section_or_error(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
             (command_list(&[
                 ("Read and approve it", format!("claviger approval sign {number} --identity FILE")),
@@ -98,10 +99,12 @@ async fn credentials_section(client: &Client) -> Result<Markup, Failure> {
     let (credentials, issuers) = (credential::fetch_all(client).await?.0, client.list_issuers().await?.issuers);
     let (denied, _) = role::fetch_denied_certificates(client).await?;
     let credentials = credentials.iter().map(|one| {
-        row_with_command(
-            credential::credential_row(one, &denied),
-            format!("claviger credential delete {}", shell_quote(&one.id)),
-        )
+        let texts = credential::credential_row(one, &denied);
+        // The expiry ends with "(expired)" or "(denied)" if the credential no longer works.
+        let ended = texts[2].ends_with(')').then(|| badge(Tone::Bad, &texts[2]));
+        let mut row = row_with_command(texts, format!("claviger credential delete {}", shell_quote(&one.id)));
+        row[2] = ended.unwrap_or_else(|| row[2].clone());
+        row
     });
     let issuers = issuers.iter().map(|one| {
         row_with_command(issuer::issuer_row(one), format!("claviger issuer delete {}", shell_quote(&one.name)))

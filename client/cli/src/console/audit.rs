@@ -1,20 +1,25 @@
 //! Searches the audit logs of all nodes.
 
-use super::layout::{Query, link, section_or_error, table_or_empty_note, text_cells, text_input};
-use crate::audit::logs::MergedLogs;
+use super::chart::CallChart;
+use super::layout::{Query, link, section_or_error, state_badge, table_or_empty_note, text_input};
+use super::scan::{fetch_newest, scan};
 use crate::audit::record_format::call_details;
 use crate::audit::scope::tenant_to_read;
 use crate::audit::search::{SearchArgs, build_search};
 use crate::clock;
-use crate::display::{audit_record_subjects, format_timestamp, pluralize, shell_quote};
+use crate::display::{audit_record_subjects, format_timestamp, pluralize, shell_quote, to_unix_ms};
 use crate::failure::Failure;
 use crate::html::shell_command;
 use crate::settings::CliSettings;
 use claviger_client::{Client, v1};
 use maud::{Markup, html};
+use std::collections::VecDeque;
+use std::time::Duration;
 
-/// A page ends after this many records, with the last one of that millisecond.
+/// A page has this many records, and all others of the oldest one's millisecond.
 const PAGE_ROWS: usize = 200;
+/// How long a page reads the logs, unless its query has `all`.
+const READ_TIME_MAX: Duration = Duration::from_secs(8);
 const DEFAULT_SINCE: &str = "24h";
 
 /// The names in the form are those of the command's options.
@@ -34,11 +39,8 @@ pub async fn render_page(client: &Client, settings: &CliSettings, query: &Query)
             label.check { input type="checkbox" name="refused" checked[query.non_empty_value("refused").is_some()]; " Only refused calls" }
             button type="submit" { "Search" }
         }
-        @if query.is_empty() {
-            p { "Every field is optional. Times are in UTC." }
-        } @else {
-            (section_or_error(Some("Records"), records_section(client, settings, query).await))
-        }
+        p.note { "Every field is optional. Times are in UTC." }
+        (section_or_error(None, records_section(client, settings, query).await))
     }
 }
 
@@ -54,50 +56,71 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         ..SearchArgs::default()
     };
     let (search, tenant) = (build_search(&args, settings, clock::now())?, tenant_to_read(client, settings).await?);
-    let mut logs = MergedLogs::search_in_tenant(client, search, tenant.clone()).await?;
-    let mut found = Vec::<v1::AuditPage>::new();
-    let next = loop {
-        match logs.next_record().await {
-            Some(record) if found.len() < PAGE_ROWS || found.last().is_some_and(|last| last.time == record.time) => {
-                found.push(record)
-            }
-            next => break next.map(|record| format_timestamp(record.time.as_ref())),
+    let until = search.until.map_or(clock::now(), |until| to_unix_ms(Some(&until)));
+    let mut chart = CallChart::new(to_unix_ms(search.since.as_ref()), until);
+    let (mut found, mut has_earlier) = (VecDeque::<v1::AuditPage>::new(), false);
+    let limit = if query.non_empty_value("all").is_some() { Duration::MAX } else { READ_TIME_MAX };
+    let scope = (&search, tenant.as_ref());
+    let gaps = scan(client, scope, limit, |record| {
+        chart.add_record(&record);
+        found.push_back(record);
+        while found.len() > PAGE_ROWS && found[0].time != found[found.len() - PAGE_ROWS].time {
+            has_earlier = found.pop_front().is_some();
         }
-    };
-    let gaps = logs.find_gaps().await;
-    let filters = ["key", "caller", "operation", "until"]
-        .into_iter()
-        .filter_map(|name| Some((name, query.non_empty_value(name)?)));
+    })
+    .await?;
+    if gaps.is_none() {
+        let newest = fetch_newest(client, scope, PAGE_ROWS as u32).await;
+        if !newest.is_empty() {
+            (found, has_earlier) = (newest.into(), false);
+        }
+    }
+    let filters =
+        ["key", "caller", "operation"].into_iter().filter_map(|name| Some((name, query.non_empty_value(name)?)));
     let options: String = filters
         .clone()
         .chain([("since", &*args.since)])
+        .chain(args.until.as_deref().map(|until| ("until", until)))
         .chain(tenant.as_ref().map(|tenant| ("tenant", tenant.as_str())))
         .map(|(name, value)| format!(" --{name} {}", shell_quote(value)))
         .collect();
     let row = |record: &v1::AuditPage| {
-        let ([subject, detail], when) = (audit_record_subjects(record), format_timestamp(record.time.as_ref()));
-        let (about, place) =
-            (format!("{subject}\n{detail}").trim().to_owned(), format!("{} / {}", record.node, record.number));
-        text_cells([
-            when,
-            record.operation.clone(),
-            record.outcome.clone(),
-            record.caller.clone(),
-            about,
-            call_details(record).join("\n"),
-            record.count.to_string(),
-            place,
-        ])
+        let [subject, detail] = audit_record_subjects(record);
+        let mut details = call_details(record);
+        details.push(format!("node {}, record {}", record.node, record.number));
+        vec![
+            html! { (format_timestamp(record.time.as_ref())) },
+            html! { (record.operation) @if record.count > 1 { " ×" (record.count) } },
+            state_badge(&record.outcome),
+            html! { (record.caller) },
+            html! { div.wrapped { (subject) " " (detail) div.note { (details.join("; ")) } } },
+        ]
     };
-    let head = ["time", "call", "outcome", "caller", "about", "details", "calls", "node / record"];
+    let head = ["time", "call", "outcome", "caller", "about"];
+    let since = format_timestamp(search.since.as_ref());
+    let link_to_same_search = |more: &[(&str, Option<&str>)], text: &str| {
+        let kept = [("since", Some(&*since)), ("refused", query.non_empty_value("refused"))];
+        let mut pairs: Vec<(&str, &str)> = Vec::new();
+        filters.clone().for_each(|pair| pairs.push(pair));
+        pairs.extend(kept.iter().chain(more).filter_map(|(name, value)| Some((*name, (*value)?))));
+        link("audit", &pairs, text)
+    };
     Ok(html! {
-        @if let Err(failure) = gaps.check_complete() { p.alert { "Note that " (failure.message) } }
+        @if let Some(gaps) = &gaps {
+            @if let Err(failure) = gaps.check_complete() { p.alert { "Note that " (failure.message) } }
+            @if let Some(sentence) = &gaps.retired { p { "Note that " (sentence) "." } }
+        } @else {
+            p.alert {
+                "This is incomplete: the logs are long, or a node is slow. The chart shows only the beginning of the period, and the table may lack records. "
+                (link_to_same_search(&[("until", args.until.as_deref()), ("all", Some("on"))], "Read all, which may take minutes"))
+            }
+        }
         @if let Some(tenant) = &tenant { p { "Only records of the tenant " (tenant.as_str()) "." } }
-        @if let Some(sentence) = gaps.retired { p { "Note that " (sentence) "." } }
-        (table_or_empty_note(&format!("{}, oldest first", pluralize(found.len(), "record")), &head, found.iter().map(row), "No record matches."))
-        @if let Some(next) = &next {
-            @let later: Vec<_> = filters.chain([("since", &**next)]).chain(args.refused.then_some(("refused", "on"))).collect();
-            p { (link("audit", &later, "Later records")) }
+        (chart.render(gaps.is_some()))
+        (table_or_empty_note(&format!("{}, newest first", pluralize(found.len(), "record")), &head, found.iter().rev().map(row), if gaps.is_some() { "No record matches." } else { "" }))
+        @if has_earlier {
+            @let oldest = format_timestamp(found[0].time.as_ref());
+            p { (link_to_same_search(&[("until", Some(&oldest)), ("all", query.non_empty_value("all"))], "Earlier records")) }
         }
         p {
             "All of them as a spreadsheet, with their certificates: "

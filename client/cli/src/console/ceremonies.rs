@@ -1,9 +1,10 @@
 //! The custodians: who holds a share, what they are asked to sign, and what they have done.
 
-use super::layout::{command_list, section_or_error, table_or_empty_note, text_cells};
+use super::layout::{command_list, row_with_state, section_or_error, table_or_empty_note, text_cells};
 use crate::custody::transcripts::{self, describe_action, join_names};
 use crate::display::{format_time_to_the_second, format_timestamp_seconds};
 use crate::failure::Failure;
+use crate::html::{Tone, badge};
 use crate::status::OTHERS_WAIT;
 use claviger_client::{Client, Error, v1};
 use claviger_core::config_chain::compute_lineage;
@@ -11,7 +12,7 @@ use maud::{Markup, html};
 
 pub async fn render_page(client: &Client) -> Markup {
     html! {
-        p { "The page " a href="./" { "Cluster" } " shows the ceremony that opens sealed nodes." }
+        p { "The page " a href="./" { "Overview" } " shows the ceremony that opens sealed nodes." }
         (section_or_error(Some("Shares"), shares_section(client).await))
         (section_or_error(Some("New shares"), resharing_section(client).await))
         (section_or_error(Some("Recovery"), Ok(recovery_section(client).await)))
@@ -25,9 +26,10 @@ async fn shares_section(client: &Client) -> Result<Markup, Failure> {
     }
     let answer = client.shares().await?;
     let row = |share: &v1::Share| {
-        let proven = share.proven_time.map_or("never".to_owned(), |time| format_timestamp_seconds(Some(&time)));
-        let counts = if share.barred { "no: its holder has lost the role" } else { "yes" };
-        text_cells([share.holder.clone(), share.index.to_string(), proven, counts.to_owned()])
+        let proven = share.proven_time.map(|time| html! { (format_timestamp_seconds(Some(&time))) });
+        let counts =
+            if share.barred { badge(Tone::Bad, "no: its holder has lost the role") } else { badge(Tone::Good, "yes") };
+        vec![html! { (share.holder) }, html! { (share.index) }, proven.unwrap_or(badge(Tone::Warning, "never")), counts]
     };
     let caption = format!("Any {} of these open the cluster", answer.threshold);
     Ok(html! {
@@ -37,10 +39,10 @@ async fn shares_section(client: &Client) -> Result<Markup, Failure> {
 }
 
 fn signers_table(caption: &str, signed: &[v1::Signer], missing: &[String]) -> Markup {
-    let signed = signed
-        .iter()
-        .map(|one| text_cells([one.identity.clone(), "signed".into(), format_timestamp_seconds(one.time.as_ref())]));
-    let missing = missing.iter().map(|who| text_cells([who.clone(), "missing".into(), String::new()]));
+    let signed = signed.iter().map(|one| {
+        row_with_state([one.identity.clone(), "signed".into(), format_timestamp_seconds(one.time.as_ref())], 1)
+    });
+    let missing = missing.iter().map(|who| row_with_state([who.clone(), "missing".into(), String::new()], 1));
     table_or_empty_note(caption, &["custodian", "signature", "time"], signed.chain(missing), "")
 }
 

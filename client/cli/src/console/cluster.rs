@@ -1,38 +1,76 @@
-//! The first page: the nodes, and the ceremony that opens them.
+//! The first page: whether the cluster answers, the ceremony that opens it, what needs attention, and the nodes.
 
-use super::layout::{command_list, section_or_error, table_or_empty_note, text_cells};
+use super::attention::render_checks;
+use super::layout::{command_list, row_with_state, section_or_error, table_or_empty_note, text_cells};
 use crate::clock;
 use crate::display::{format_time_to_the_second, format_timestamp_seconds, group_digits_in_fours, pluralize};
 use crate::failure::Failure;
-use crate::html::definition_list;
+use crate::html::{Tone, badge, definition_list};
 use crate::members::member_state_label;
+use crate::settings::CliSettings;
 use crate::status::{GatheredStatus, endpoint_row, version_and_commit};
 use claviger_client::{Client, v1};
 use maud::{Markup, html};
 
-pub async fn render_page(client: &Client) -> Markup {
+pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
     html! {
-        (render_live_part(client).await)
+        (render_live_parts(client, settings, true).await)
         p.unseen id="announced" role="status" {}
-        p { "This page was loaded at " (format_time_to_the_second(clock::now())) ". " a href="./" { "Load it again" } }
         script src="./live.js" {}
     }
 }
 
-/// The part of the page that `live.js` replaces.
-pub async fn render_live_part(client: &Client) -> Markup {
+/// The parts of the page that `live.js` replaces, each by its id. The checks take many calls, so it gets them only
+/// with its last update.
+pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first: bool) -> Markup {
     let status = GatheredStatus::gather(client).await;
     let (is_healthy, summary) = status.as_ref().map_or((false, "No node answers.".to_owned()), summarize_health);
     let is_changing = !is_healthy || status.as_ref().is_ok_and(|status| status.running_ceremony().is_some());
+    let warnings = status.as_ref().map(node_warnings).unwrap_or_default();
+    let (tone, word) = match &status {
+        Ok(_) if is_healthy && warnings.is_empty() => (Tone::Good, "Serving"),
+        Ok(status) if status.is_serving() => (Tone::Warning, "Degraded"),
+        _ => (Tone::Bad, "Not serving"),
+    };
     html! {
-        div id="live" data-changing[is_changing] {
-            p.summary.alert[!is_healthy] id="summary" { (summary) }
+        div id="health" data-changing[is_changing] {
+            div class={ "banner " (tone.class()) } { (badge(tone, word)) " " span id="summary" { (summary) } }
+            @for warning in warnings { p.alert { (warning) } }
             @if let Ok(status) = &status && (status.running_ceremony().is_some() || sealed_node_count(status) > 0) {
                 (section_or_error(Some("Ceremony"), Ok(ceremony_section(status.running_ceremony()))))
             }
-            (section_or_error(Some("Nodes"), nodes_section(status)))
+        }
+        @if is_first || !is_changing {
+            div id="checks" {
+                (render_checks(client, settings, status.as_ref().ok()).await)
+                p.note { "Checked at " (format_time_to_the_second(clock::now())) ". " a href="./" { "Check again" } }
+            }
+        }
+        div id="nodes" { (section_or_error(Some("Nodes"), nodes_section(status))) }
+    }
+}
+
+/// What is wrong with nodes that may still be serving.
+fn node_warnings(status: &GatheredStatus) -> Vec<String> {
+    let mut warnings = status.describe_broken_links();
+    for node in status.seal_statuses() {
+        if node.rehearsal {
+            warnings
+                .push(format!("Node {} holds a restored copy for a rehearsal. It is not the real cluster.", node.node));
+        }
+        if node.hsm == "away" {
+            warnings.push(format!(
+                "Node {} cannot use its HSM, and would stay sealed after a restart. Its log says why.",
+                node.node
+            ));
         }
     }
+    let stuck = status.members().filter(|node| node.reload_failed);
+    warnings
+        .extend(stuck.map(|node| {
+            format!("Node {} cannot use its new certificate files, and would not start again.", node.node)
+        }));
+    warnings
 }
 
 fn sealed_node_count(status: &GatheredStatus) -> usize {
@@ -75,9 +113,10 @@ fn ceremony_section(running: Option<&v1::Ceremony>) -> Markup {
         };
     };
     let accepted = ceremony.accepted.iter().map(|share| {
-        text_cells([share.holder.clone(), "has come".into(), format_timestamp_seconds(share.time.as_ref())])
+        row_with_state([share.holder.clone(), "has come".into(), format_timestamp_seconds(share.time.as_ref())], 1)
     });
-    let missing = ceremony.missing.iter().map(|holder| text_cells([holder.clone(), "missing".into(), String::new()]));
+    let missing =
+        ceremony.missing.iter().map(|holder| row_with_state([holder.clone(), "missing".into(), String::new()], 1));
     let number = hex::encode(&ceremony.id);
     html! {
         (definition_list(&[
@@ -100,26 +139,28 @@ fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Fail
     };
     let member = |node: &v1::NodeStatus| {
         let (state, votes) = (member_state_label(node).to_owned(), if node.votes { "yes" } else { "no" }.to_owned());
-        text_cells([
-            node.node.to_string(),
-            state,
-            node.role.clone(),
-            votes,
-            node.location.clone(),
-            node.address.clone(),
-            version_and_commit(node),
-        ])
+        row_with_state(
+            [
+                node.node.to_string(),
+                state,
+                node.role.clone(),
+                votes,
+                node.location.clone(),
+                node.address.clone(),
+                version_and_commit(node),
+            ],
+            1,
+        )
     };
     let head = ["node", "state", "role", "votes", "location", "address for peers", "release"];
     Ok(html! {
+        (table_or_empty_note("Members", &head, status.members().map(member), "No node knows of any members."))
         (definition_list(&[
             ("Cluster", first.cluster),
             ("Opened by", opened_by),
             ("Lineage", hex::encode(first.lineage)),
         ]))
-        (table_or_empty_note("Members", &head, status.members().map(member), "No node knows of any members."))
         (table_or_empty_note("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(text_cells), ""))
-        @for link in status.describe_broken_links() { p.alert { (link) } }
         (command_list(&[
             ("Add a node", "claviger operator join NUMBER --ticket FILE".into()),
             ("Replace a lost node", "claviger operator replace --help".into()),

@@ -1,17 +1,19 @@
 //! The keys of a tenant, and one key with its versions and users.
 
+use super::key_use::key_use_section;
 use super::layout::{
-    Query, command_list, link, row_with_command, section_or_error, table_or_empty_note, text_cells, text_input,
+    Query, command_list, link, row_with_command, section_or_error, state_badge, table_or_empty_note, text_cells,
+    text_input,
 };
 use crate::display::{
-    algorithm_label, format_timestamp_seconds, key_row, key_state_label, last_use_date, pluralize, shell_quote,
-    version_state_label,
+    algorithm_label, format_timestamp_seconds, key_row, last_use_date, pluralize, shell_quote, version_state_label,
 };
 use crate::failure::Failure;
-use crate::html::definition_list;
+use crate::html::{Tone, badge, definition_list};
+use crate::report::rotation_age;
 use crate::role::{self, OwnRights, format_uses, resource_covers};
 use crate::settings::CliSettings;
-use crate::{key, period, tenant};
+use crate::{clock, key, period, tenant};
 use claviger_client::{Client, v1};
 use maud::{Markup, html};
 
@@ -48,15 +50,14 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
     keys.retain(|key| short(key).contains(part) || labels_text(key).contains(part));
     keys.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = keys.iter().take(ROWS_MAX).map(|key| {
-        let (state, next) = (key_row(key).swap_remove(1), format_timestamp_seconds(key.next_rotation_time.as_ref()));
-        let mut row = text_cells([
-            state,
+        let next = format_timestamp_seconds(key.next_rotation_time.as_ref());
+        let mut row = vec![link("key", &[("name", &key.name)], &short(key)), key_state_badges(key)];
+        row.extend(text_cells([
             algorithm_label(key.algorithm),
             key.primary_version.to_string(),
             next,
             labels_text(key),
-        ]);
-        row.insert(0, link("key", &[("name", &key.name)], &short(key)));
+        ]));
         row
     });
     let head = ["key", "state", "algorithm", "version", "next rotation", "labels"];
@@ -65,6 +66,24 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
         (table_or_empty_note(&pluralize(keys.len(), "key"), &head, rows, "No key matches. Check the name of the tenant, too."))
         (command_list(&[("Create a key", format!("claviger key create {}", shell_quote(&format!("tenants/{tenant}/keys/NAME"))))]))
     })
+}
+
+/// The state, and what else needs attention: a destruction of an older version, an overdue rotation.
+fn key_state_badges(key: &v1::Key) -> Markup {
+    let is_doomed = |version: &&v1::KeyVersion| {
+        version.number != key.primary_version && version_state_label(version) == "destroy_scheduled"
+    };
+    html! {
+        @let state = key_row(key).swap_remove(1);
+        // That is the state of the primary version, if it does not work.
+        @if key.state() == v1::KeyState::Disabled && state != "disabled" { (state_badge("disabled")) " " }
+        (state_badge(&state))
+        @match key.versions.iter().filter(is_doomed).count() {
+            0 => {}
+            count => { " " (state_badge(&format!("{} destroy_scheduled", pluralize(count, "version")))) }
+        }
+        @if rotation_age(key, clock::now()).is_some_and(|age| age.is_overdue) { " " (badge(Tone::Warning, "rotation overdue")) }
+    }
 }
 
 fn labels_text(key: &v1::Key) -> String {
@@ -91,19 +110,18 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
             used,
             destroyed,
         ];
-        row_with_command(
-            texts,
-            verb.map(|(_, verb)| format!("claviger key {verb} {name} --version {}", version.number)),
-        )
+        let command = verb.map(|(_, verb)| format!("claviger key {verb} {name} --version {}", version.number));
+        let mut row = row_with_command(texts, command);
+        row[1] = state_badge(state);
+        row
     };
     let switch = match key.state() {
         v1::KeyState::Enabled => ("Disable it", format!("claviger key disable {name}")),
         _ => ("Enable it", format!("claviger key enable {name}")),
     };
     html! {
+        p { (key_state_badges(&key)) }
         (definition_list(&[
-            ("Name", key.name.clone()),
-            ("State", key_state_label(key.state).into()),
             ("Algorithm", algorithm_label(key.algorithm)),
             ("Rotated every", key.rotation_period.map_or("no schedule".into(), period::to_text)),
             ("Next rotation", format_timestamp_seconds(key.next_rotation_time.as_ref())),
@@ -112,8 +130,9 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
             ("Exportable", yes(key.exportable)),
             ("Labels", labels_text(&key)),
         ]))
-        p { (link("audit", &[("key", &key.name), ("since", "7d")], "Calls about this key in the last 7 days")) }
         (command_list(&[("Rotate it", format!("claviger key rotate {name}")), switch]))
+        (section_or_error(Some("Use in the last 7 days"), key_use_section(client, &key.name).await))
+        p { (link("audit", &[("key", &key.name), ("since", "7d")], "Calls about this key in the last 7 days")) }
         h2 { "Versions" }
         (table_or_empty_note("Newest first", &["version", "state", "created", "last used", "destruction", "command"], key.versions.iter().rev().map(version), ""))
         (section_or_error(Some("Who may use it"), key_users_section(client, &key.name).await))

@@ -1,14 +1,15 @@
 //! The frame of every page of the console, and the parts that its pages share.
 
+use crate::display::is_refusal_outcome;
 use crate::failure::Failure;
-use crate::html;
+use crate::html::{self, Tone};
 use maud::{Markup, html};
 
 /// No script runs but our own file, and nothing is loaded from elsewhere.
 pub const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'";
 
 const PAGES: [(&str, &str); 6] = [
-    ("", "Cluster"),
+    ("", "Overview"),
     ("ceremonies", "Ceremonies"),
     ("keys", "Keys"),
     ("access", "Access"),
@@ -16,19 +17,44 @@ const PAGES: [(&str, &str); 6] = [
     ("report", "Report"),
 ];
 
-pub fn wrap_in_page_frame(name: &str, title: &str, identity: &str, body: &Markup) -> String {
+pub fn wrap_in_page_frame(name: &str, title: &str, (cluster, identity): (&str, &str), body: &Markup) -> String {
+    let current = if name == "key" { "keys" } else { name };
     let page = html! {
-        header {
+        header { div {
             a.skip href="#main" { "Skip to the content" }
+            div.brand { "Claviger " strong { (cluster) } " " span.note { "Read-only, as " (identity) } }
             nav aria-label="Pages" {
-                strong { "Claviger" }
-                @for (path, title) in PAGES { " " a href={ "./" (path) } aria-current=[(path == name).then_some("page")] { (title) } }
+                @for (path, title) in PAGES { " " a href={ "./" (path) } aria-current=[(path == current).then_some("page")] { (title) } }
             }
-            p { "You are " (identity) ". This console changes nothing: copy a command to do so." }
-        }
+        } }
         main id="main" tabindex="-1" { h1 { (title) } (body) }
     };
-    html::document(&format!("{title} - Claviger"), CONTENT_POLICY, &page)
+    html::document(&format!("{title} - {cluster} - Claviger"), CONTENT_POLICY, &page)
+}
+
+/// A state of a node, key, version or share, or the outcome of a call, in its colour.
+pub fn state_badge(state: &str) -> Markup {
+    let tone = match state {
+        "open" | "enabled" | "ok" | "has come" | "signed" => Tone::Good,
+        _ if state.starts_with("opened_by") => Tone::Good,
+        "sealed" | "unreachable" | "open, cannot answer" | "wiped: replace it" => Tone::Bad,
+        _ if state.ends_with("destroy_scheduled") || is_refusal_outcome(state) && state != "disabled" => Tone::Bad,
+        _ if state.ends_with("destroyed") || state == "pending" => Tone::Neutral,
+        _ => Tone::Warning,
+    };
+    html::badge(tone, state)
+}
+
+/// Cells of text, of which the one at `column` is a state.
+pub fn row_with_state(texts: impl IntoIterator<Item = String>, column: usize) -> Vec<Markup> {
+    let cell = |(place, text): (usize, String)| {
+        if place == column {
+            state_badge(&text)
+        } else {
+            html! { (text) }
+        }
+    };
+    texts.into_iter().enumerate().map(cell).collect()
 }
 
 /// A page that reveals nothing about the cluster.
@@ -108,9 +134,5 @@ impl Query {
     /// None for an empty field. Blanks around a pasted value do not count.
     pub fn non_empty_value(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }

@@ -5,6 +5,7 @@ use super::activity::AuditActivity;
 use super::evidence_line::{EvidenceLine, EvidenceStatus};
 use crate::approval::ApprovalRequestList;
 use crate::audit::logs::{MergedLogs, SearchGaps};
+use crate::audit::progress::ReadProgress;
 use crate::audit::unusual::{UsageHistory, history_start};
 use crate::custody::transcripts;
 use crate::display::{to_timestamp, to_unix_ms};
@@ -46,7 +47,12 @@ pub struct ClusterFacts {
 }
 
 impl ClusterFacts {
-    pub async fn gather(client: &Client, since: UnixMs, now: UnixMs) -> Result<ClusterFacts, Failure> {
+    pub async fn gather(
+        client: &Client,
+        since: UnixMs,
+        now: UnixMs,
+        progress: ReadProgress,
+    ) -> Result<ClusterFacts, Failure> {
         // First, so that a caller without the role is refused at once.
         let caller = OwnRights::fetch(client).await?;
         let (roles, _) = role::list_grantees(client, &caller, None).await?;
@@ -66,11 +72,15 @@ impl ClusterFacts {
             keys.sort_by(|a, b| a.name.cmp(&b.name));
             tenants.push((tenant, keys));
         }
-        let mut oldest = MergedLogs::search(client, v1::AuditSearch::default()).await?.first_record_of_each_node();
+        let whole = MergedLogs::open(client, v1::AuditSearch::default(), None, ReadProgress::hidden()).await?;
+        let mut oldest = whole.first_record_of_each_node();
         oldest.sort_by_key(|record| record.node);
         let search = v1::AuditSearch { since: Some(to_timestamp(history_start(since))), ..Default::default() };
-        let (mut logs, mut activity, mut history) =
-            (MergedLogs::search(client, search).await?, AuditActivity::default(), UsageHistory::default());
+        let (mut logs, mut activity, mut history) = (
+            MergedLogs::open(client, search, None, progress).await?,
+            AuditActivity::default(),
+            UsageHistory::default(),
+        );
         // Later records include those of this very search.
         while let Some(record) = logs.next_record().await.filter(|record| to_unix_ms(record.time.as_ref()) <= now) {
             history.add_record(&record);

@@ -48,21 +48,30 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
         .with_details_table(&["tenant", "algorithm", "keys", "exportable"], rows)
 }
 
+/// The age of a key's newest version.
+pub struct RotationAge {
+    pub version: u32,
+    pub ms: u64,
+    pub is_overdue: bool,
+}
+
+/// None for a key that is not in use.
+pub fn rotation_age(key: &v1::Key, now: UnixMs) -> Option<RotationAge> {
+    let works = crate::display::primary_version(key).is_some_and(|primary| version_state_label(primary) == "enabled");
+    let newest = key.versions.last().filter(|_| works && key.state() == v1::KeyState::Enabled)?;
+    let ms = now.ms_since(to_unix_ms(newest.create_time.as_ref()));
+    // A schedule may be a little late, for example while the cluster is sealed.
+    // With other algorithms than AES, a rotation breaks verifiers and senders that were not told: their owner decides when.
+    let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
+    let unscheduled_ms = if is_aes { UNSCHEDULED_MS } else { u64::MAX };
+    let allowed_ms =
+        key.rotation_period.map_or(unscheduled_ms, |period| period.seconds.unsigned_abs() * 1_000 + DAY_MS);
+    Some(RotationAge { version: newest.number, ms, is_overdue: ms > allowed_ms })
+}
+
 fn rotation_evidence<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -> EvidenceLine {
-    let mut in_use = Vec::new();
-    for key in keys.filter(|key| key.state() == v1::KeyState::Enabled) {
-        let works =
-            crate::display::primary_version(key).is_some_and(|primary| version_state_label(primary) == "enabled");
-        let Some(newest) = key.versions.last().filter(|_| works) else { continue };
-        let age_ms = now.ms_since(to_unix_ms(newest.create_time.as_ref()));
-        // A schedule may be a little late, for example while the cluster is sealed.
-        // With other algorithms than AES, a rotation breaks verifiers and senders that were not told: their owner decides when.
-        let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
-        let unscheduled_ms = if is_aes { UNSCHEDULED_MS } else { u64::MAX };
-        let allowed_ms =
-            key.rotation_period.map_or(unscheduled_ms, |period| period.seconds.unsigned_abs() * 1_000 + DAY_MS);
-        in_use.push((age_ms > allowed_ms, age_ms, key, newest));
-    }
+    let ages = keys.filter_map(|key| Some((key, rotation_age(key, now)?)));
+    let mut in_use: Vec<_> = ages.map(|(key, age)| (age.is_overdue, age.ms, key, age.version)).collect();
     in_use.sort_by_key(|(overdue, age_ms, ..)| std::cmp::Reverse((*overdue, *age_ms)));
     let overdue = in_use.iter().filter(|(overdue, ..)| *overdue).count();
     let scheduled = in_use.iter().filter(|(.., key, _)| key.rotation_period.is_some()).count();
@@ -74,7 +83,7 @@ fn rotation_evidence<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -
     let rows = in_use.iter().map(|(overdue, age_ms, key, newest)| {
         let (schedule, overdue) =
             (key.rotation_period.map_or("none".to_owned(), period::to_text), if *overdue { "yes" } else { "no" });
-        vec![key.name.clone(), newest.number.to_string(), (age_ms / DAY_MS).to_string(), schedule, overdue.to_owned()]
+        vec![key.name.clone(), newest.to_string(), (age_ms / DAY_MS).to_string(), schedule, overdue.to_owned()]
     });
     EvidenceLine::new("key_rotation", "No key is overdue for rotation", ["3.7.4", "A.8.24", "CC6.1", "", ""])
         .with_status_and_finding(overdue == 0, finding)

@@ -3,7 +3,7 @@
 use super::evidence_line::{EvidenceLine, EvidenceStatus, STANDARDS};
 use super::{EvidenceReport, SCOPE};
 use crate::display::{format_time_to_the_second, pluralize};
-use crate::html;
+use crate::html::{self, Tone};
 use maud::{Markup, html};
 
 /// Rows of one line's details on a page, at most. JSON has all.
@@ -45,7 +45,12 @@ pub fn render_body(evidence: &EvidenceReport) -> Markup {
 }
 
 fn render_status(line: &EvidenceLine) -> Markup {
-    html! { @if line.status == EvidenceStatus::Missing { span.alert { (line.status.label()) } } @else { (line.status.label()) } }
+    let tone = match line.status {
+        EvidenceStatus::Shown => Tone::Good,
+        EvidenceStatus::Missing => Tone::Bad,
+        EvidenceStatus::NotFromHere => Tone::Neutral,
+    };
+    html::badge(tone, line.status.label())
 }
 
 fn render_evidence_line(line: &EvidenceLine) -> Markup {

@@ -43,6 +43,11 @@ impl OwnRights {
         self.may_change_roles() || self.may_have_role(v1::RoleKind::Auditor)
     }
 
+    /// False below feature level 7.
+    pub fn is_custodian(&self) -> bool {
+        self.answer.is_some() && self.may_have_role(v1::RoleKind::Custodian)
+    }
+
     fn may_have_role(&self, kind: v1::RoleKind) -> bool {
         self.answer.as_ref().is_none_or(|answer| answer.kinds.contains(&kind.into()))
     }

@@ -65,6 +65,8 @@ fn follow_link_and_assert_page(browser: &Browser, name: &str, expected: &str) ->
 #[track_caller]
 fn assert_accessible(browser: &Browser) {
     let tree = browser.accessibility_tree().unwrap();
+    let header = browser.evaluate_javascript("document.title + document.querySelector('header').textContent").unwrap();
+    assert_eq!(header.as_str().unwrap().matches("demo").count(), 2, "every page names its cluster");
     let count = |role: &str| tree.iter().filter(|(found, _)| found == role).count();
     assert_eq!((count("main"), count("navigation"), count("LayoutTable")), (1, 1, 0));
     assert_eq!(
@@ -97,7 +99,8 @@ async fn console_shows_ceremony_progress_while_the_cluster_is_sealed() {
     assert!(text.contains("custodian/ada\thas come") && text.contains("custodian/ben\tmissing"), "{text}");
     assert_accessible(&browser);
     cluster.open_with_shares().await.unwrap();
-    browser.wait_for_text("3 of 3 nodes open, 0 sealed.").unwrap();
+    let text = browser.wait_for_text("3 of 3 nodes open, 0 sealed.").unwrap();
+    assert!(text.contains("No call waits for custodians.") && text.contains("Your role may not see this."), "{text}");
     assert_eq!(
         browser.evaluate_javascript("document.querySelector('[role=status]').textContent").unwrap(),
         "3 of 3 nodes open, 0 sealed."
@@ -117,6 +120,9 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     for line in [
         "key create invoices",
         "key create tenants/acme/keys/orders",
+        "key rotate tenants/acme/keys/orders",
+        "key disable tenants/acme/keys/orders --version 1",
+        "key destroy tenants/acme/keys/orders --version 1 --yes",
         "approval policy --approvals 2 --operation RotateRoot",
     ] {
         run_line_expecting_success(&root, line);
@@ -130,7 +136,15 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     let console =
         ConsoleProcess::start(&cluster.folder, &cluster.cli_as(&cluster.callers.issue("operator", "viewer").unwrap()));
     let browser = console.open_in_new_browser(&cluster.folder, false);
-    browser.wait_for_text("3 of 3 nodes open").unwrap();
+    let text = browser.wait_for_text("3 of 3 nodes open").unwrap();
+    for expected in [
+        "acme/orders, version 1: is destroyed in 29 days",
+        "RotateRoot by operator/root: needs 2 more approvals",
+        "No snapshot was fetched in 7 days.",
+        "No rotation is overdue, among 2 keys.",
+    ] {
+        assert!(text.contains(expected), "no {expected:?} in:\n{text}");
+    }
     assert_accessible(&browser);
     assert_eq!(browser.evaluate_javascript("matchMedia('(scripting: none)').matches").unwrap(), true);
     browser.press_keys(&format!("{TAB}{ENTER}")).unwrap();
@@ -142,16 +156,18 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
 
     follow_link_and_assert_page(&browser, "Ceremonies", "Any 3 of these open the cluster");
     follow_link_and_assert_page(&browser, "Keys", "invoices\tenabled\taes_256_gcm");
-    follow_link_and_assert_page(&browser, "acme", "orders");
+    follow_link_and_assert_page(&browser, "acme", "orders\tenabled 1 version destroy_scheduled");
     browser.tab_to("Tenant").unwrap();
     browser.press_keys("default").unwrap();
     follow_link_and_assert_page(&browser, "Show keys", "Tenant default");
     let text = follow_link_and_assert_page(&browser, "invoices", "service/billing\tencrypt,decrypt");
+    assert!(text.contains("Calls: 2") && text.contains("service/billing\tDecrypt, Encrypt\t2\t0\t"), "{text}");
     let disable = text.lines().find(|line| line.starts_with("claviger key disable")).unwrap().to_owned();
-    follow_link_and_assert_page(&browser, "Calls about this key in the last 7 days", "CreateKey");
+    let text = follow_link_and_assert_page(&browser, "Calls about this key in the last 7 days", "CreateKey");
+    assert!(text.find("\tDecrypt\t").unwrap() < text.find("\tCreateKey\t").unwrap(), "newest first: {text}");
     browser.tab_to("Call (decrypt, RotateKey, …)").unwrap();
     browser.press_keys("decrypt").unwrap();
-    assert!(!follow_link_and_assert_page(&browser, "Search", "1 record, oldest first").contains("CreateKey"));
+    assert!(!follow_link_and_assert_page(&browser, "Search", "1 record, newest first").contains("CreateKey"));
     browser.tab_to("Until").unwrap();
     browser.press_keys("soon").unwrap();
     follow_link_and_assert_page(&browser, "Search", "\"soon\" is not a time");
@@ -167,11 +183,15 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
         "{calls:?}"
     );
     run_line_expecting_success(&root, disable.strip_prefix("claviger ").unwrap());
+    let snapshot = cluster.folder.join("snapshot");
+    run_line_expecting_success(&root, &format!("operator snapshot save --out {}", path(&snapshot)));
+    follow_link_and_assert_page(&browser, "Overview", "A snapshot was fetched");
     cluster.node_mut(3).unwrap().kill().unwrap();
     follow_link_and_assert_page(&browser, "Keys", "invoices\tdisabled");
     follow_link_and_assert_page(&browser, "Audit log", "Every field is optional");
     follow_link_and_assert_page(&browser, "Search", "records of node 3 are missing");
-    follow_link_and_assert_page(&browser, "Cluster", "2 of 3 nodes open");
+    let text = follow_link_and_assert_page(&browser, "Overview", "2 of 3 nodes open");
+    assert!(text.contains("Degraded") && text.contains("3\tunreachable"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
