@@ -39,20 +39,25 @@ tree=$work/$name
 root=$work/root
 doc=$root/usr/share/doc/claviger
 
-# What the tar file holds: the programs, and the pages where they lie in the repository, so that their links work.
+# What the tar file holds: the programs, their man pages, and the manual where it lies in the repository, so that its links work.
 make_tree() {
   mkdir -p "$tree/bin"
   for program in clavigerd claviger claviger-backup claviger-kms-plugin; do
     strip --strip-unneeded -o "$tree/bin/$program" "$programs/$program"
   done
-  cp -r --parents LICENSE ./*.md {client,sim,tests}/README.md client/examples docs deploy proto/proto "$tree"
+  deploy/package/links.py > "$work/linked"
+  printf '%s\n' client/examples docs deploy proto/proto >> "$work/linked"
+  tar --create --exclude=__pycache__ --files-from="$work/linked" | tar --extract --no-same-permissions -C "$tree"
+  deploy/package/man.py "$programs" "$tree/man"
   deploy/package/licences.py clavigerd claviger-cli claviger-backup claviger-kms-plugin > "$tree/LICENSES-of-libraries.txt"
 }
 
 make_root() {
   mkdir -p "$root/usr" "$doc"
   cp -r "$tree/bin" "$root/usr"
-  cp -r "$tree"/*.md "$tree"/LICENSES-of-libraries.txt "$tree"/{client,docs,deploy,proto,sim,tests} "$doc"
+  cp -r "$tree"/* "$doc"
+  rm -r "${doc:?}/bin"
+  mv "$doc/man" "$root/usr/share"
   ln -s deploy "$doc/examples"
   install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/{clavigerd,claviger-backup,claviger-audit}.service deploy/claviger-issuer@.{service,timer}
   install -D -m 644 deploy/package/sysusers.conf "$root/usr/lib/sysusers.d/claviger.conf"

@@ -18,6 +18,8 @@ main() {
   in_root --install "$work"/out/*.deb
   [ "$(stat -c %a:%u "$root/etc/claviger/tls")" = "700:$(id_of claviger)" ] || fail "/etc/claviger/tls is not the node's alone"
   names_its_build
+  quietly "a link of the manual leads nowhere" env -C "$root/usr/share/doc/claviger" deploy/package/links.py
+  has_man_pages
   never_restarts_a_node
   quietly "the tour fails" env -i PATH="$root/usr/bin:$PATH" "$root/usr/share/doc/claviger/docs/tour.sh"
 
@@ -46,6 +48,15 @@ names_its_build() {
   commit=$(dpkg-deb --field "$work"/out/*.deb Description | sed -n 's/^ Built from commit \(.*\)\.$/\1/p')
   [ "$("$root/usr/bin/clavigerd" --version)" = "clavigerd ${version/\~/-} ($commit)" ] || fail "the package names another build than it holds"
   dpkg-deb --field "$work"/out/*.deb Depends | grep -q '^libc6 ' || fail "the package does not depend on the C library"
+}
+
+has_man_pages() {
+  for page in "$root"/usr/share/man/man*/*; do
+    zcat "$page" | groff -man -Tutf8 -ww -z 2> "$work/said"
+    [ ! -s "$work/said" ] || fail "$page: $(cat "$work/said")"
+  done
+  zcat "$root/usr/share/man/man1/claviger-key.1.gz" | groff -man -Tascii -P-cbou > "$work/page"
+  grep -q 'claviger key rotate' "$work/page" || fail "claviger-key(1) lacks its subcommands"
 }
 
 # Runs the scripts of an upgrade as on a host where systemd says that the node runs, and looks at what they ask of it.
