@@ -125,6 +125,14 @@ test-products: setup ## The same with large products: OpenTofu, Ceph, Spring, Ba
 	$(PROGRAMS)
 	$(PYTEST) -p conftest tests/products
 
+DEPLOY = $(abspath $(TARGET))/tools/deploy
+
+.PHONY: test-deploy
+test-deploy: setup ## The Helm chart on a real control plane, and nodes that a TPM, OpenBao or `aws kms` opens; not in CI (root; ONLY as above)
+	tests/deploy/setup "$(DEPLOY)"
+	$(PROGRAMS)
+	export CLAVIGER_TEST_DEPLOY="$(DEPLOY)" PATH="$(DEPLOY)/bin:$$PATH"; $(PYTEST) -p conftest tests/deploy
+
 LIBRARY_TOOLS = $(abspath $(TARGET))/tools/libraries
 LIBRARY_ENV = PATH="$(LIBRARY_TOOLS)/python/bin:$(LIBRARY_TOOLS)/go/bin:$$PATH" PYTHONPATH="$(CURDIR)/client/python/src" PYTHONDONTWRITEBYTECODE=1
 LIBRARY_PYTEST = pytest -p no:cacheprovider --tb=short -ra
@@ -181,16 +189,18 @@ lint: setup ## Format, clippy with warnings as errors, house rules
 doc: setup ## The documentation of our crates, with warnings as errors, in target/doc
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps $(PROFILE)
 
-# Taken out of its package by .ci/setup, unless it is installed.
+# Those that .ci/setup has installed, or else from the path.
+HELM = $(or $(wildcard $(CLIENTS)/conda/bin/helm),helm)
 PROMTOOL = $(or $(wildcard $(TARGET)/tools/promtool),promtool)
 
 .PHONY: deploy-check
-deploy-check: setup ## Alert rules and their tests, dashboard, compose file, shell scripts: all held to the source
+deploy-check: setup ## Alert rules and their tests, dashboard, compose file, Helm chart, shell scripts: all held to the source
 	$(PROMTOOL) check rules deploy/prometheus/claviger.rules.yml
 	$(PROMTOOL) test rules deploy/prometheus/*.test.yml
 	/usr/bin/python3 deploy/check.py $(PROMTOOL)
+	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
 	shellcheck .ci/run .ci/setup tools/{cargo,rocksdb-version} deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run \
-		tests/protocols/{setup,isolate} tests/libraries/setup client/*/generate.sh $(wildcard tests/products/setup tests/products/*/setup)
+		tests/protocols/{setup,isolate} tests/{libraries,deploy}/setup client/*/generate.sh $(wildcard tests/products/setup tests/products/*/setup)
 	deploy/rolling-restart.test.sh
 
 .PHONY: sim
@@ -269,7 +279,7 @@ RUST_BENCH = PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGE
 LIBRARY_BENCH = (export $(LIBRARY_ENV); PATH="$(abspath $(TARGET))/release:$$PATH" python tests/libraries/bench.py $(TARGET)/bench-libraries.json)
 
 .PHONY: bench
-bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth|libraries; not in the whole run: ONLY=teams, or ONLY=builds AGAINST=another clavigerd)
+bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|protocols|file|writes|failover|growth|libraries; not in the whole run: ONLY=teams, ONLY=audit, or ONLY=builds AGAINST=another clavigerd)
 	$(BENCH_PROGRAMS)
 	@# A missed floor in the first part does not hide the second.
 	status=0; \

@@ -139,26 +139,6 @@ def check_probe(place: str, command: list[str]) -> None:
         wrong(place, "without --ready, the probe follows the cluster and not its own node")
 
 
-def check_kubernetes(place, node, cluster):
-    """Names that Kubernetes does not compare: a pod whose names do not fit stays without address, volume or certificates."""
-    pod = node["spec"]["template"]
-    container = pod["spec"]["containers"][0]
-    check_variables(place, [v["name"] for v in container["env"] if not v["name"].startswith("CLAVIGERD_")])
-    check_certificates("docs/kubernetes.md", "deploy/kubernetes/clavigerd.toml")
-    check_probe(place, container["readinessProbe"]["exec"]["command"])
-    services = {service["metadata"]["name"]: service["spec"] for service in cluster if service["kind"] == "Service"}
-    if not services[node["spec"]["serviceName"]].get("publishNotReadyAddresses"):
-        wrong(place, "peers and custodians cannot reach a node that is not ready")
-    toml = text("deploy/kubernetes/clavigerd.toml")
-    address = f'{node["metadata"]["name"]}-0.{node["spec"]["serviceName"]}:7002'
-    for number in "123":
-        if f'{number} = "{address.replace("NODE", number)}"' not in toml:
-            wrong("deploy/kubernetes/clavigerd.toml", f"node {number} is not at {address}, where {place} puts it")
-    volume = next(v["mountPath"] for v in container["volumeMounts"] if v["name"] == "data")
-    if f'data_dir = "{volume}/' not in toml:
-        wrong("deploy/kubernetes/clavigerd.toml", f"data_dir is not a folder in the volume {volume}")
-
-
 def check_variables(place, named):
     known = set(re.findall(r'env = "(\w+)"', text("client/cli/src/args.rs")))
     for variable in sorted(set(named) - known):
@@ -197,7 +177,6 @@ def main(promtool):
     check_queries("deploy/grafana/claviger.json", queries, known, outcomes)
     check_syntax(promtool, "deploy/grafana/claviger.json", queries)
     check_compose("deploy/docker/compose.yml", files["deploy/docker/compose.yml"])
-    check_kubernetes("deploy/kubernetes/node.yml", files["deploy/kubernetes/node.yml"], files["deploy/kubernetes/cluster.yml"])
     refresher = files["deploy/kubernetes/issuer-refresh.yml"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]
     check_variables("deploy/kubernetes/issuer-refresh.yml", [variable["name"] for variable in refresher["env"]])
 

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: claviger
+description: A replicated key store. Its nodes start sealed, and custodians open them together.
+type: application
+version: 0.3.0
+appVersion: "0.3.0"
+kubeVersion: ">=1.27.0-0"

@@ -1,0 +1,51 @@
+{{- /* Takes the top context, the name, the identity's end, and the further fields. */}}
+{{- define "claviger.certificate" }}
+{{- $top := index . 0 }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ index . 1 }}
+  labels: {{- include "claviger.labels" $top | nindent 4 }}
+  {{- if eq (index . 3).privateKey.rotationPolicy "Never" }}
+  # cert-manager may delete the Secret with its Certificate, and the node's volume is useless without that key.
+  annotations: { helm.sh/resource-policy: keep }
+  {{- end }}
+spec:
+  secretName: {{ index . 1 }}
+  uris: [{{ include "claviger.identity" (list $top (index . 2)) | quote }}]
+  duration: {{ $top.Values.certManager.duration | quote }}
+  {{- toYaml (index . 3) | nindent 2 }}
+{{- end }}
+
+{{- with .Values.certManager }}
+{{- if .enabled }}
+{{- if not (and .callersIssuer.name .peersIssuer.name) }}{{ fail "certManager needs callersIssuer.name and peersIssuer.name" }}{{ end }}
+{{- if and (eq .callersIssuer.name .peersIssuer.name) (eq (.callersIssuer.kind | default "Issuer") (.peersIssuer.kind | default "Issuer")) }}
+{{- fail "certManager.callersIssuer and peersIssuer must be two authorities" }}
+{{- end }}
+{{- $callerKey := dict "algorithm" "ECDSA" "size" 256 "encoding" "PKCS8" "rotationPolicy" "Always" }}
+{{- /* This key is the node's identity: a node does not start with another one. */}}
+{{- $peerKey := dict "algorithm" "Ed25519" "encoding" "PKCS8" "rotationPolicy" "Never" }}
+{{- /* A node is a client too: of its peers, and of itself in the probe. */}}
+{{- $usages := list "digital signature" "server auth" "client auth" }}
+{{- $settings := . }}
+{{- range $.Values.nodes }}
+{{- $names := append $settings.dnsNames "localhost" }}
+{{- range $host := list $.Release.Name (include "claviger.host" (list $ .)) }}
+{{- $qualified := printf "%s.%s" $host $.Release.Namespace }}
+{{- $names = concat $names (list $host $qualified (print $qualified ".svc") (print $qualified ".svc." $settings.clusterDomain)) }}
+{{- end }}
+{{- $name := printf "%s-%d" $.Release.Name (int .) }}
+{{- $identity := printf "node/%d" (int .) }}
+{{- $server := dict "issuerRef" $settings.callersIssuer "privateKey" $callerKey "usages" $usages "dnsNames" $names "ipAddresses" (list "127.0.0.1") }}
+{{- include "claviger.certificate" (list $ (print $name "-server") $identity $server) }}
+{{- $peer := dict "issuerRef" $settings.peersIssuer "privateKey" $peerKey "usages" $usages }}
+{{- include "claviger.certificate" (list $ (print $name "-peer") $identity $peer) }}
+{{- end }}
+{{- if $.Values.backup.enabled }}
+{{- $backup := dict "issuerRef" .callersIssuer "privateKey" $callerKey "usages" (list "digital signature" "client auth") }}
+{{- include "claviger.certificate" (list $ (print $.Release.Name "-backup") "service/backup" $backup) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,67 @@
+{{- with .Values.monitoring }}
+{{- if .enabled }}
+{{- $labels := merge (dict) .labels (include "claviger.labels" $ | fromYaml) }}
+# Not a ServiceMonitor: sealed nodes are not ready, and matter most.
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $.Release.Name }}
+  labels: {{ toJson $labels }}
+spec:
+  selector:
+    matchLabels: {{- include "claviger.nodeSelector" $ | nindent 6 }}
+  podMetricsEndpoints:
+    - port: metrics
+      interval: {{ .interval | quote }}
+      # The labels that the rules need. `instance` stays the same when a pod gets another address.
+      relabelings:
+        - { targetLabel: job, replacement: claviger }
+        - { targetLabel: cluster, replacement: {{ $.Values.cluster | quote }} }
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+{{- $groups := list }}
+{{- if .rules }}
+{{- /* A CronJob has no metrics of its own, so the alert for their absence is left out. */}}
+{{- range ($.Files.Get "files/claviger.rules.yml" | fromYaml).groups }}
+{{- $rules := list }}
+{{- range .rules }}
+{{- if not (and $.Values.backup.enabled (eq (.alert | default "") "ClavigerBackupsMissing")) }}{{ $rules = append $rules . }}{{ end }}
+{{- end }}
+{{- $groups = append $groups (set . "rules" $rules) }}
+{{- end }}
+{{- end }}
+{{- if $.Values.backup.enabled }}
+{{- $job := printf `{namespace="%s",cronjob="%s-backup"}` $.Release.Namespace $.Release.Name }}
+{{- $last := printf "max by (namespace, cronjob) (kube_cronjob_status_last_successful_time%s or kube_cronjob_created%s)" $job $job }}
+{{- $groups = append $groups (dict "name" "claviger-backup-job" "rules" (list (dict
+  "alert" "ClavigerBackupJobFails"
+  "expr" (printf "time() - %s > %d or absent(kube_cronjob_created%s)" $last (mul $.Values.backup.everyMinutes 180) $job)
+  "for" "10m"
+  "labels" (dict "severity" "warning")
+  "annotations" (dict
+    "summary" "Three backups of Claviger are missing"
+    "description" "The logs of the CronJob's pods say why. This alert also fires if kube-state-metrics does not report the CronJob."
+  )
+))) }}
+{{- end }}
+{{- with $groups }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $.Release.Name }}
+  labels: {{ toJson $labels }}
+spec:
+  groups: {{- toYaml . | nindent 4 }}
+{{- end }}
+{{- if .dashboard }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $.Release.Name }}-dashboard
+  labels: {{ merge (dict) .dashboardLabels $labels | toJson }}
+data:
+  claviger.json: {{ $.Files.Get "files/claviger.json" | toJson }}
+{{- end }}
+{{- end }}
+{{- end }}

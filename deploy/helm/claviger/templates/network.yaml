@@ -1,0 +1,64 @@
+{{- $ports := include "claviger.callerPorts" . | fromJson -}}
+# For programs: the nodes that can answer.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "claviger.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type | quote }}
+  selector: {{- include "claviger.nodeSelector" . | nindent 4 }}
+  ports:
+    {{- range $name, $port := $ports }}
+    - { name: {{ $name }}, port: {{ int $port }} }
+    {{- end }}
+---
+# A name for each node. Nodes that are not ready have one too: peers and custodians need it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-nodes
+  labels: {{- include "claviger.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "claviger.nodeSelector" . | nindent 4 }}
+  ports:
+    {{- range $name, $port := $ports }}
+    - { name: {{ $name }}, port: {{ int $port }} }
+    {{- end }}
+    - { name: peers, port: 7002 }
+{{- with .Values.networkPolicy }}
+{{- if .enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $.Release.Name }}
+  labels: {{- include "claviger.labels" $ | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "claviger.nodeSelector" $ | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{ port: 7002 }]
+      from:
+        - podSelector:
+            matchLabels: {{- include "claviger.nodeSelector" $ | nindent 14 }}
+        {{- with .peersFrom }}{{ toYaml . | nindent 8 }}{{ end }}
+    - ports:
+        {{- range $ports }}
+        - port: {{ int . }}
+        {{- end }}
+      from:
+        - podSelector:
+            matchLabels: { app.kubernetes.io/name: claviger, app.kubernetes.io/instance: {{ $.Release.Name | quote }} }
+        {{- with .callersFrom }}{{ toYaml . | nindent 8 }}{{ end }}
+    {{- /* A rule with an empty `from` would let everything in. */}}
+    {{- if and $.Values.monitoring.enabled .metricsFrom }}
+    - ports: [{ port: 7003 }]
+      from: {{ toJson .metricsFrom }}
+    {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,129 @@
+{{- /* A StatefulSet for each node: it has its own certificates, and one that lost its volume is replaced under a new number. */}}
+{{- range $number := .Values.nodes }}
+{{- $name := printf "%s-%d" $.Release.Name (int $number) }}
+{{- $joins := has (toString $number) (toStrings $.Values.joining) }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "claviger.labels" $ | nindent 4 }}
+spec:
+  replicas: 1
+  serviceName: {{ $.Release.Name }}-nodes
+  selector:
+    matchLabels:
+      {{- include "claviger.nodeSelector" $ | nindent 6 }}
+      claviger/node: "{{ int $number }}"
+  # A node that restarts is sealed. So a change waits until an operator deletes the pod.
+  updateStrategy: { type: OnDelete }
+  persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
+  template:
+    metadata:
+      labels:
+        {{- include "claviger.nodeSelector" $ | nindent 8 }}
+        claviger/node: "{{ int $number }}"
+        {{- with $.Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      annotations: {{ toJson $.Values.podAnnotations }}
+    spec:
+      {{- include "claviger.pod" (list $ $.Values.serviceAccountName) | nindent 6 }}
+      {{- with $.Values.priorityClassName }}
+      priorityClassName: {{ . | quote }}
+      {{- end }}
+      {{- if dig "hsm" "program" "" $.Values.config }}
+      # Then process 1 is the sandbox's, which reaps the children of a program that was killed.
+      shareProcessNamespace: true
+      {{- end }}
+      # Requests end, the lead is handed over, keys are wiped.
+      terminationGracePeriodSeconds: 60
+      {{- if $.Values.oneNodePerHost }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "claviger.nodeSelector" $ | nindent 18 }}
+      {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- include "claviger.nodeSelector" $ | nindent 14 }}
+      containers:
+        - name: clavigerd
+          {{- include "claviger.image" $ | nindent 10 }}
+          command: [clavigerd]
+          args: [run, --config, /etc/claviger/clavigerd.toml{{ if $joins }}, --join, /etc/claviger/ticket{{ end }}]
+          env:
+            - { name: CLAVIGERD_NODE_ID, value: "{{ int $number }}" }
+            # For `claviger` in this container, which asks as the node itself: the probe, and `kubectl exec`.
+            - { name: CLAVIGER_ADDR, value: "127.0.0.1:7001" }
+            - { name: CLAVIGER_CA, value: /etc/claviger/callers-ca.pem }
+            - { name: CLAVIGER_CERT, value: /etc/claviger/server.pem }
+            - { name: CLAVIGER_KEY_FILE, value: /etc/claviger/server.key }
+            {{- with $.Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          ports:
+            {{- range $port, $value := include "claviger.callerPorts" $ | fromJson }}
+            - { name: {{ $port }}, containerPort: {{ int $value }} }
+            {{- end }}
+            - { name: peers, containerPort: 7002 }
+            {{- if $.Values.monitoring.enabled }}
+            - { name: metrics, containerPort: 7003 }
+            {{- end }}
+          # Ready means that this node can answer. There is no liveness probe: a restart would only seal the node.
+          readinessProbe:
+            exec: { command: [claviger, operator, status, --ready, --deadline-ms, "1500"] }
+            periodSeconds: 2
+            timeoutSeconds: 4
+            failureThreshold: 2
+          resources: {{ toJson $.Values.resources }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/claviger }
+            - { name: configuration, mountPath: /etc/claviger, readOnly: true }
+            {{- with $.Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - name: configuration
+          projected:
+            defaultMode: 288 # 0440
+            sources:
+              - configMap: { name: {{ $.Release.Name }} }
+              {{- if $.Values.certManager.enabled }}
+              {{- range $use, $authority := dict "server" "callers" "peer" "peers" }}
+              - secret:
+                  name: {{ $name }}-{{ $use }}
+                  items:
+                    - { key: tls.crt, path: {{ $use }}.pem }
+                    - { key: tls.key, path: {{ $use }}.key }
+                    - { key: ca.crt, path: {{ $authority }}-ca.pem }
+              {{- end }}
+              {{- else }}
+              - secret: { name: {{ $name }} }
+              - secret: { name: {{ $name }}-key, optional: true }
+              {{- end }}
+              {{- if $joins }}
+              - secret: { name: {{ $name }}-ticket }
+              {{- end }}
+        {{- with $.Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $.Values.storage.className }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources: { requests: { storage: {{ $.Values.storage.size | quote }} } }
+{{- end }}
+---
+# A node that is sealed or cut off is not available, so no other one is evicted until it answers again. Not maxUnavailable: that would
+# forget a node whose pod is gone.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "claviger.labels" . | nindent 4 }}
+spec:
+  minAvailable: {{ sub (len .Values.nodes) 1 }}
+  selector:
+    matchLabels: {{- include "claviger.nodeSelector" . | nindent 6 }}

@@ -1,0 +1,17 @@
+# Turns on every template of the chart, for `helm lint`.
+cluster: acme
+domain: example.org
+image: { repository: registry.example.org/claviger }
+nodes: [1, 3, 4]
+joining: [4]
+ports: { kmip: 5696, transit: 8200, tokenTransit: 8443, tokenGrpc: 7004, tokenAws: 8444 }
+certManager: { enabled: true, callersIssuer: { name: callers }, peersIssuer: { name: peers } }
+backup: { enabled: true, to: s3://acme-keys/prod, lineage: "00", credentialsSecret: s3, serviceAccountName: backup }
+monitoring: { enabled: true, labels: { release: prometheus } }
+networkPolicy: { peersFrom: [{ ipBlock: { cidr: 10.2.0.0/16 } }] }
+config: { hsm: { program: [/etc/unwrap/run] } }
+serviceAccountName: unwrap
+podLabels: { team: security }
+extraEnv: [{ name: AWS_REGION, value: eu-west-1 }]
+extraVolumes: [{ name: unwrap, configMap: { name: unwrap } }]
+extraVolumeMounts: [{ name: unwrap, mountPath: /etc/unwrap }]
