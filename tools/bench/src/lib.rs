@@ -3,6 +3,7 @@
 //! CPU time.
 
 pub mod algorithms;
+pub mod audit;
 pub mod builds;
 pub mod bulk;
 pub mod calls;
@@ -57,6 +58,8 @@ pub enum BenchPart {
     Teams,
     /// An encryption, against that of another build of the node.
     Builds,
+    /// Searches and reports on a long audit log.
+    Audit,
 }
 
 /// What to measure, and for how long.
@@ -72,6 +75,8 @@ pub struct BenchPlan {
     pub kills: usize,
     /// The key counts to measure at, ascending. The others are compared with the first.
     pub keys: Vec<u64>,
+    /// The length of the log that the part `audit` reads.
+    pub audit_records: u64,
     /// What is measured.
     pub parts: Vec<BenchPart>,
     /// Only cases whose name contains this text run. Empty selects all.
@@ -175,6 +180,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
     if has(BenchPart::Teams) {
         print_line(format_args!("bench: fifty tenants"));
         teams::measure_many_tenants(plan, results).await?;
+    }
+    if has(BenchPart::Audit) {
+        print_line(format_args!("bench: a long audit log"));
+        audit::measure_long_log(plan, results).await?;
     }
     if has(BenchPart::Builds) {
         print_line(format_args!("bench: an encryption, against another build"));

@@ -31,13 +31,16 @@ struct BenchArgs {
     /// Numbers of keys that are looked at, in rising order. `teams` takes the last one.
     #[arg(long, value_delimiter = ',', default_value = "100,10000,100000")]
     keys: Vec<u64>,
+    /// The length of the log for `audit`.
+    #[arg(long, default_value_t = 10_000_000)]
+    audit_records: u64,
     /// Cases whose names hold this: to look at one with a profiler.
     #[arg(long = "case", value_name = "TEXT", default_value = "")]
     named: String,
     /// Threads of every server process, ours and etcd's; 0 leaves it to them.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Parts of it alone. Without this, all but `regions`, `teams` and `builds`.
+    /// Parts of it alone. Without this, all but `regions`, `teams`, `builds` and `audit`.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<BenchPart>,
     /// The node that `teams` and `builds` measure [default: the one beside this program].
@@ -56,7 +59,7 @@ impl BenchArgs {
     fn to_plan(&self) -> BenchPlan {
         let mut parts = self.only.clone();
         if parts.is_empty() {
-            let on_request = [BenchPart::Regions, BenchPart::Teams, BenchPart::Builds];
+            let on_request = [BenchPart::Regions, BenchPart::Teams, BenchPart::Builds, BenchPart::Audit];
             parts.extend(BenchPart::value_variants().iter().filter(|part| !on_request.contains(part)));
         }
         BenchPlan {
@@ -65,6 +68,7 @@ impl BenchArgs {
             write_duration: Duration::from_millis(self.writes_ms),
             kills: self.kills,
             keys: self.keys.clone(),
+            audit_records: self.audit_records,
             parts,
             case_filter: self.named.clone(),
             threads: self.threads,
