@@ -111,10 +111,12 @@ async fn check_recovery_from_loss_mid_switch(purpose: &str, lost: [u64; 3], left
         .cli_at_node_as(survivor, &cluster.administrator)
         .unwrap()
         .must(&["operator", "recover", "--with", &others]);
-    let location = &status.nodes.iter().find(|node| node.node == survivor).unwrap().location;
+    // Another node may not have heard the location yet.
+    let (own, shown) = (cluster.status_at(survivor).await.unwrap(), shown.unwrap().text());
+    let location = &own.nodes.iter().find(|node| node.node == survivor).unwrap().location;
     assert!(
-        shown.unwrap().text().contains(&format!("\nlocation    {location},")),
-        "a mandate names its node's location"
+        shown.contains(&format!("\nlocation    {location},")),
+        "a mandate names the location {location:?}: {shown}"
     );
     for who in &cluster.custodians[..THRESHOLD] {
         recovery::sign_mandate(&cluster, survivor, who, &cluster.share_path(who), &digest).unwrap();
