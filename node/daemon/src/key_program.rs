@@ -25,6 +25,7 @@ pub const RUN_TIME_MAX: Duration = Duration::from_secs(30);
 const RECHECK_AFTER: Duration = Duration::from_secs(300);
 /// The pause before a retry doubles from the first value to the second.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+const LOCK_RETRY_AFTER: Duration = Duration::from_secs(15);
 const KEY_ID_DOMAIN: &[u8] = b"claviger/v1/program-key-id\0";
 
 /// Names a key without revealing it. A slot holds it, so that slots of other keys are skipped without a run.
@@ -89,6 +90,13 @@ impl KeyProgram {
         key
     }
 
+    /// Clients repeat `slot add` five times a second, and each run may be a failed login at the other key store.
+    fn fail_if_just_failed(&self) -> Result<(), HsmFailed> {
+        let last_run = self.0.last_run.lock();
+        let recent = last_run.as_ref().filter(|last| last.ended.elapsed() < LOCK_RETRY_AFTER);
+        recent.map_or(Ok(()), |last| last.result.clone().map(drop))
+    }
+
     fn record_run(&self, result: Result<KeyId, HsmFailed>) {
         let mut last_run = self.0.last_run.lock();
         if let (Some(LastRun { result: Ok(before), .. }), Ok(now)) = (&*last_run, &result)
@@ -115,6 +123,7 @@ impl Hsm for KeyProgram {
     fn lock(&self, secret: SecretBytes, context: Vec<u8>) -> BoxFuture<'static, Result<Vec<u8>, HsmFailed>> {
         let program = self.clone();
         Box::pin(async move {
+            program.fail_if_just_failed()?;
             let (key, ctx) = (program.fetch_key().await?, KdfContext::new().len_prefixed(&context));
             let salt = draw_fresh(&*program.0.entropy);
             let sealed = kdf::seal_with_single_use_key(&key, label::SLOT_LOCK, &ctx, secret.expose(), salt);

@@ -132,10 +132,14 @@ pub fn generate_hsm_key(file: &Path, pin_file: Option<&Path>) -> CommandResult<S
         HsmSection::Program(settings) => {
             let entropy = Arc::new(entropy::MachineEntropy);
             let program = key_program::KeyProgram::new(settings.clone(), key_program::RUN_TIME_MAX, entropy);
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?
-                .block_on(program.check_prints_one_key())?;
+            // The program has a process group of its own, which Ctrl-C does not reach. Dropping the run kills it.
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+                tokio::select! {
+                    biased;
+                    _ = tokio::signal::ctrl_c() => Err("interrupted".to_owned()),
+                    checked = program.check_prints_one_key() => checked.map_err(|why| why.to_string()),
+                }
+            })?;
             return Ok(format!("the program `{}` has printed the same key twice\n", settings.program));
         }
     };

@@ -101,6 +101,7 @@ async fn probes_run_a_working_program_rarely_and_retry_a_wrong_one() {
     replace_script("false");
     let_pass(RECHECK_AFTER).await;
     assert!(program.probe().await.is_err());
+    assert!(program.lock(SecretBytes::from_vec(vec![7]), Vec::new()).await.is_err() && count_runs(&folder) == 2);
     replace_script(&format!("echo 00{}", &HEX[2..]));
     let_pass(RETRY_AFTER.1).await;
     assert_eq!((program.probe().await, count_runs(&folder)), (Ok(()), 3));
