@@ -7,7 +7,6 @@ use claviger_harness::error::{ErrorContext, Result};
 use claviger_harness::fixture::ensure_key;
 use claviger_harness::tool::binary;
 use claviger_proto::v1::{BatchEncryptRequest, EncryptRequest, GetAuditHeadRequest};
-use futures_util::{StreamExt, TryStreamExt, stream};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -25,14 +24,15 @@ pub async fn measure_long_log(plan: &BenchPlan, results: &mut BenchResults) -> R
         ensure_key(&cluster, &name).await?;
         batch.requests.push(EncryptRequest { name, ..Default::default() });
     }
-    let (service, mut written, mut peaks) = (cluster.connect(1, &cluster.service).await?, 0, Vec::new());
+    let (service, mut peaks) = (cluster.connect(1, &cluster.service).await?, Vec::new());
     let auditor = cluster.connect(1, &cluster.auditor).await?;
     for records in [plan.audit_records / 10, plan.audit_records] {
-        let send = async |_| service.crypto().batch_encrypt(batch.clone()).await.map(drop);
-        stream::iter(written / KEYS..records / KEYS).map(&send).buffer_unordered(4).try_collect::<()>().await?;
-        written = records;
-        let logged = auditor.audit().get_audit_head(GetAuditHeadRequest {}).await?.into_inner().pages;
-        (logged >= records).then_some(()).context(format!("the log has {logged} records, and not {records}"))?;
+        // One batch at a time: like items of batches that arrive together would share a record.
+        while auditor.audit().get_audit_head(GetAuditHeadRequest {}).await?.into_inner().pages < records {
+            for _ in 0..100 {
+                service.crypto().batch_encrypt(batch.clone()).await?;
+            }
+        }
         let mut highest_mib = 0.0_f64;
         for command in COMMANDS {
             let (seconds, peak_mib) = run_and_measure(&cluster, command)?;
