@@ -302,6 +302,7 @@ mod tests {
             "TENANT=RIGHTS",
             "ALGORITHM",
             "FIELD",
+            "NAMESPACE/RELEASE",
             "ID",
         ];
         visit_commands(&Cli::command(), "", &mut |command, path| {

@@ -12,14 +12,14 @@ use clap::Args;
 use claviger_core::name::{Identity, IdentityKind, Segment};
 use claviger_core::spiffe::SpiffeId;
 use serde_json::json;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
 Writes the authorities to DIR/callers and DIR/peers, the files of each node to DIR/node-N, and a folder such as \
 DIR/custodian-ada for each caller, with a config.toml for --config. Keep the authorities' keys away from the nodes.
 
-It never replaces a key or a certificate. Run it again with more names to add them; `claviger cert renew` renews.
+It never replaces a key or a certificate. Run it again with more nodes or callers to add them; `claviger cert renew` renews.
 
 With --kubernetes, the nodes' certificates have the names of the Helm chart's Services, and \
 `kubectl apply --server-side -k DIR` creates or updates their Secrets, and that of `--service backup`.
@@ -33,6 +33,8 @@ const NODE_FILES: [&str; 6] = ["server.pem", "server.key", "callers-ca.pem", "pe
 /// The names that a Secret of the type `kubernetes.io/tls` has.
 const CALLER_FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
+const KUSTOMIZATION: &str = "kustomization.yaml";
+
 /// A new cluster's certificates.
 #[derive(Args)]
 pub struct BootstrapArgs {
@@ -42,23 +44,23 @@ pub struct BootstrapArgs {
     /// The trust domain, such as example.org.
     #[arg(long, value_name = "DOMAIN")]
     domain: Segment,
-    /// The numbers of the nodes [default: 1,2,3 in an empty folder].
-    #[arg(long, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    /// The numbers of the nodes, separated by commas, as are the names below [default: 1,2,3 in an empty folder].
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     nodes: Vec<u32>,
     /// The namespace and the release of the Helm chart.
     #[arg(long, value_name = "NAMESPACE/RELEASE", value_parser = parse_release)]
     kubernetes: Option<HelmRelease>,
-    /// A DNS name for the certificate that each node shows to callers; may be repeated.
+    /// A DNS name or an IP address for the certificate that each node shows to callers; may be repeated.
     #[arg(long, value_name = "NAME")]
     dns: Vec<String>,
     /// Administrators, operators and auditors.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     operator: Vec<Segment>,
     /// Custodians. Each also needs the files of `claviger custodian keygen`.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     custodian: Vec<Segment>,
     /// Programs.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     service: Vec<Segment>,
 }
 
@@ -95,7 +97,19 @@ impl HelmRelease {
 
 pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
     let is_new = ensure_authorities(&args.out)?;
-    let nodes = if is_new && args.nodes.is_empty() { &[1, 2, 3] } else { &args.nodes[..] };
+    if args.kubernetes.is_none() && args.out.join(KUSTOMIZATION).exists() {
+        return Err(
+            file_error(&args.out, "was made for Kubernetes").with_next_step("give --kubernetes as in the first run")
+        );
+    }
+    // Existing nodes come first: options that do not fit them are refused before anything is written.
+    let mut nodes = list_nodes(&args.out)?;
+    let wanted = if is_new && args.nodes.is_empty() { &[1, 2, 3] } else { &args.nodes[..] };
+    for number in wanted {
+        if !nodes.contains(number) {
+            nodes.push(*number);
+        }
+    }
     let nodes = nodes.iter().map(|number| (IdentityKind::Node, number.to_string().parse().expect("digits")));
     let callers = [
         (IdentityKind::Operator, &args.operator),
@@ -136,17 +150,31 @@ fn ensure_authorities(out: &Path) -> Result<bool, Failure> {
     Ok(is_empty)
 }
 
+/// The numbers of the folders `node-N`, ascending.
+fn list_nodes(out: &Path) -> Result<Vec<u32>, Failure> {
+    let names =
+        std::fs::read_dir(out).map_err(|error| file_error(out, error))?.flatten().map(|entry| entry.file_name());
+    let mut nodes: Vec<u32> = names.filter_map(|name| name.to_str()?.strip_prefix("node-")?.parse().ok()).collect();
+    nodes.sort_unstable();
+    Ok(nodes)
+}
+
 fn ensure_node(args: &BootstrapArgs, folder: &Path, owner: &SpiffeId, number: u32) -> Result<bool, Failure> {
-    let mut names = args.kubernetes.as_ref().map(|release| release.dns_names(number)).unwrap_or_default();
-    names.extend(args.dns.iter().cloned());
+    if folder.exists() && !folder.join("peer.key").exists() {
+        return Err(file_error(&folder.join("peer.key"), "is missing, and the node's data folder needs that key")
+            .with_next_step(
+                "put it back; delete the node's folder only if it has never run, or has left the cluster",
+            ));
+    }
+    let mut hosts = args.kubernetes.as_ref().map(|release| release.dns_names(number)).unwrap_or_default();
+    hosts.extend(args.dns.iter().cloned().chain(["127.0.0.1".into()]));
     let [server, peer] = [&NODE_FILES[..3], &NODE_FILES[3..]];
-    let local = [IpAddr::V4(Ipv4Addr::LOCALHOST)];
-    Ok(ensure_certificate(&args.out.join("callers"), (folder, server), owner, (&names, &local))?
-        | ensure_certificate(&args.out.join("peers"), (folder, peer), owner, (&[], &[]))?)
+    Ok(ensure_certificate(&args.out.join("peers"), (folder, peer), owner, &[])?
+        | ensure_certificate(&args.out.join("callers"), (folder, server), owner, &hosts)?)
 }
 
 fn ensure_caller(args: &BootstrapArgs, folder: &Path, owner: &SpiffeId) -> Result<bool, Failure> {
-    let is_new = ensure_certificate(&args.out.join("callers"), (folder, &CALLER_FILES), owner, (&[], &[]))?;
+    let is_new = ensure_certificate(&args.out.join("callers"), (folder, &CALLER_FILES), owner, &[])?;
     let config = folder.join("config.toml");
     if !config.exists() {
         let addr = if args.kubernetes.is_some() { "addr = \"127.0.0.1:7001\"\n" } else { "" };
@@ -161,12 +189,13 @@ fn ensure_certificate(
     authority_folder: &Path,
     (folder, files): (&Path, &[&str]),
     owner: &SpiffeId,
-    (dns_names, addresses): (&[String], &[IpAddr]),
+    hosts: &[String],
 ) -> Result<bool, Failure> {
     let [certificate_file, key_file, authority_file] = [0, 1, 2].map(|place| folder.join(files[place]));
     if certificate_file.exists() {
         let old = x509::read_certificates(&certificate_file)?.swap_remove(0);
-        let missing = dns_names.iter().find(|name| !old.hosts.contains(name));
+        let canonical = |host: &String| host.parse::<IpAddr>().map_or_else(|_| host.clone(), |ip| ip.to_string());
+        let missing = hosts.iter().find(|host| !old.hosts.contains(&canonical(host)));
         return match (old.uris == [owner.to_string()], missing) {
             (true, None) => Ok(false),
             (true, Some(name)) => Err(file_error(&certificate_file, format!("exists, without the name {name}"))
@@ -181,9 +210,11 @@ fn ensure_certificate(
     }
     let (issuer, authority) = load_certificate_authority(authority_folder)?;
     let until_s = compute_not_after_s(None, default_lifetime_s(owner), &authority)?;
+    let addresses: Vec<IpAddr> = hosts.iter().filter_map(|host| host.parse().ok()).collect();
+    let dns_names: Vec<String> = hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
     let key = generate_key(issuer.key().algorithm())?;
     let certificate =
-        leaf_params(owner, dns_names, addresses, until_s)?.signed_by(&key, &issuer).map_err(generation_error)?;
+        leaf_params(owner, &dns_names, &addresses, until_s)?.signed_by(&key, &issuer).map_err(generation_error)?;
     files::create_private_dir(folder)?;
     let authority_text = files::read_file_up_to(&authority_folder.join("ca.crt"), PEM_BYTES_MAX)?;
     files::write_atomically(&authority_file, &authority_text, ReadableBy::Anyone)?;
@@ -194,9 +225,6 @@ fn ensure_certificate(
 
 /// Two Secrets for each node in the folder, and one for backups. No authority's key is among them.
 fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure> {
-    let entries = std::fs::read_dir(out).map_err(|error| file_error(out, error))?;
-    let mut folders: Vec<String> = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
-    folders.sort();
     let mut text = format!(
         "# Written by `claviger cert bootstrap`.\nnamespace: \"{}\"\ngeneratorOptions: {{ disableNameSuffixHash: true }}\nsecretGenerator:\n",
         release.namespace
@@ -208,17 +236,14 @@ fn write_kustomization(out: &Path, release: &HelmRelease) -> Result<(), Failure>
             release.name
         );
     };
-    for folder in &folders {
-        match folder.split_once('-') {
-            Some(("node", number)) if number.parse::<u32>().is_ok() => {
-                // The node's volume is useless without this key, so the files of another folder must not replace it.
-                let (identity, others): (Vec<&str>, _) = NODE_FILES.into_iter().partition(|file| *file == "peer.key");
-                add_secret(&format!("{number}-key"), folder, &identity, true);
-                add_secret(number, folder, &others, false);
-            }
-            Some(("service", "backup")) => add_secret("backup", folder, &CALLER_FILES, false),
-            _ => {}
-        }
+    // A node's volume is useless without this key, so the files of another folder must not replace it.
+    let (identity, others): (Vec<&str>, _) = NODE_FILES.into_iter().partition(|file| *file == "peer.key");
+    for number in list_nodes(out)? {
+        add_secret(&format!("{number}-key"), &format!("node-{number}"), &identity, true);
+        add_secret(&number.to_string(), &format!("node-{number}"), &others, false);
     }
-    files::write_atomically(&out.join("kustomization.yaml"), text.as_bytes(), ReadableBy::Anyone)
+    if out.join("service-backup").exists() {
+        add_secret("backup", "service-backup", &CALLER_FILES, false);
+    }
+    files::write_atomically(&out.join(KUSTOMIZATION), text.as_bytes(), ReadableBy::Anyone)
 }

@@ -5,7 +5,7 @@ use super::scan::{fetch_newest, scan};
 use crate::approval::ApprovalRequestList;
 use crate::display::{format_time_left, pluralize, to_timestamp, to_unix_ms, version_state_label};
 use crate::failure::Failure;
-use crate::html::{Tone, badge};
+use crate::html::{Tone, badge, shell_command};
 use crate::report::rotation_age;
 use crate::role::OwnRights;
 use crate::settings::CliSettings;
@@ -47,7 +47,7 @@ impl Check {
         Check { unchecked: Some(why.into()), ..Check::default() }
     }
 
-    fn render(mut self, title: &str, (tone, word): (Tone, &str)) -> Markup {
+    fn render(mut self, title: &str, (tone, word, command): (Tone, &str, &str)) -> Markup {
         self.findings.sort_by_key(|(due, _)| *due);
         let (count, more) = (self.findings.len(), self.findings.len().saturating_sub(FINDINGS_SHOWN_MAX));
         let (tone, word) = match (count, &self.unchecked) {
@@ -64,6 +64,7 @@ impl Check {
                         @for (_, finding) in self.findings.iter().take(FINDINGS_SHOWN_MAX) { li { (finding) } }
                         @if more > 0 { li { "and " (more) " more" } }
                     }
+                    p { (shell_command(command)) }
                 } @else if !self.all_clear.is_empty() { p { (self.all_clear) } }
                 @if let Some(why) = &self.unchecked { p.note { (why) } }
             }
@@ -113,12 +114,12 @@ pub async fn render_checks(client: &Client, settings: &CliSettings, status: Opti
     let rotations =
         rotations.unwrap_or_else(|| Check { unchecked: destructions.unchecked.clone(), ..Check::default() });
     let mut all = [
-        ("Destructions", (Tone::Bad, "scheduled"), destructions),
-        ("Approvals", (Tone::Warning, "waiting"), approvals),
-        ("Backups", (Tone::Warning, "missing"), backups),
-        ("Certificates", (Tone::Warning, "expiring"), certificates),
-        ("Credentials", (Tone::Warning, "expiring"), credentials),
-        ("Rotations", (Tone::Warning, "overdue"), rotations),
+        ("Destructions", (Tone::Bad, "scheduled", "claviger key restore KEY --version N"), destructions),
+        ("Approvals", (Tone::Warning, "waiting", "claviger approval list"), approvals),
+        ("Backups", (Tone::Warning, "missing", "claviger-backup once --to FOLDER"), backups),
+        ("Certificates", (Tone::Warning, "expiring", "claviger cert renew FILE --ca DIR"), certificates),
+        ("Credentials", (Tone::Warning, "expiring", "claviger credential create URI -o FILE"), credentials),
+        ("Rotations", (Tone::Warning, "overdue", "claviger key rotate KEY"), rotations),
     ];
     all.sort_by_key(|(.., check)| check.findings.is_empty());
     let found: usize = all.iter().map(|(.., check)| check.findings.len()).sum();
@@ -274,7 +275,7 @@ fn add_own_and_nodes_certificates(
         if time.ms_since(now) < EXPIRES_SOON_MS {
             check
                 .findings
-                .push((time, html! { "Node " (node) ": a certificate or authority " (format_expiry(time, now)) }));
+                .push((time, html! { "Node " (node) ": a certificate or authority " (format_expiry(time, now)) "; " code { "clavigerd check" } " says which" }));
         }
     }
     let own = settings.certificate_path().and_then(|file| x509::read_certificates(&file)).unwrap_or_default();

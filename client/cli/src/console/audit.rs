@@ -10,6 +10,7 @@ use crate::clock;
 use crate::display::{audit_record_subjects, format_timestamp, pluralize, shell_quote, to_unix_ms};
 use crate::failure::Failure;
 use crate::html::shell_command;
+use crate::role::OwnRights;
 use crate::settings::CliSettings;
 use claviger_client::{Client, v1};
 use maud::{Markup, html};
@@ -56,6 +57,12 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         ..SearchArgs::default()
     };
     let (search, tenant) = (build_search(&args, settings, clock::now())?, tenant_to_read(client, settings).await?);
+    // A tenant's administrator may read nothing else.
+    let own_tenant = OwnRights::fetch(client).await.ok().filter(OwnRights::reads_only_own_tenants).and_then(|rights| {
+        let (own, of_key) = (rights.administered_tenants(), search.key.split('/').nth(1).unwrap_or_default());
+        own.get(of_key).or(own.first())?.parse().ok()
+    });
+    let tenant = tenant.or(own_tenant);
     let until = search.until.map_or(clock::now(), |until| to_unix_ms(Some(&until)));
     let mut chart = CallChart::new(to_unix_ms(search.since.as_ref()), until);
     let (mut found, mut has_earlier) = (VecDeque::<v1::AuditPage>::new(), false);

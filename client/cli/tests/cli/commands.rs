@@ -466,11 +466,13 @@ fn bootstrap_adds_what_is_missing_and_never_replaces_a_key() {
     );
 
     let assert_refused = |more: &str, why: &str| assert!(stderr_text(&bootstrap(more)).contains(why), "{more}");
-    assert_refused("--domain other.org --nodes 1", "exists, for spiffe://example.org/claviger/node/1");
-    assert_refused("--domain example.org --nodes 1 --dns new.example.org", "without the name new.example.org");
+    assert_refused("--domain other.org --operator x", "exists, for spiffe://example.org/claviger/node/1");
+    assert_refused("--domain example.org --dns new.example.org", "without the name new.example.org");
     std::fs::remove_file(out.join("node-1/peer.pem")).unwrap();
     assert_refused("--domain example.org --nodes 1", "exists without its certificate");
     assert_eq!(kept.map(read), before);
+    std::fs::remove_file(out.join("node-1/peer.key")).unwrap();
+    assert_refused("--domain example.org", "needs that key");
     std::fs::remove_dir_all(out.join("peers")).unwrap();
     assert_refused("--domain example.org --nodes 5", "put the authority back");
 }
