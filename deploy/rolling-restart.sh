@@ -107,7 +107,7 @@ call_custodians() {
   fi
   say "node $node has caught up and is SEALED. Custodians open it now, $(ask \
     '[.endpoints[].seal // empty] | first | "\(.threshold) of \(.shares)"'), each with:"
-  say "    claviger custodian offer SHARE_FILE --identity FILE"
+  say "    claviger custodian offer SHARE_FILE --private-file FILE"
 }
 
 # Queries on the status. If a read returns no status, the waiting caller retries.

@@ -219,7 +219,7 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
         "undecryptable" => "check the key's name, the --context pairs and that the file is whole",
         "stale" => "read the key again, and repeat the command with its new revision",
         "unapproved" => {
-            "read the number out to the custodians: each runs `claviger approval sign NUMBER --identity FILE --yes`; then give this command again"
+            "read the number out to the custodians: each runs `claviger approval sign NUMBER --private-file FILE --yes`; then give this command again"
         }
         "unconfirmed" => {
             "name your key with --security-key FILE; if it is lost, see `claviger security-key replace --help`"
@@ -231,7 +231,7 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
             "sign with a registered key, such as your spare: --security-key FILE; if all are lost, see `claviger security-key replace --help`"
         }
         "shares_unproven" => {
-            "`claviger operator shares` names them; each runs `claviger custodian rehearse SHARE_FILE --identity FILE` once; if one cannot, deal new shares: `claviger operator rekey`"
+            "`claviger operator shares` names them; each runs `claviger custodian rehearse SHARE_FILE --private-file FILE` once; if one cannot, deal new shares: `claviger operator rekey`"
         }
         "last_hsm" => {
             "`claviger operator slot add --addr HOST:PORT` adds a slot for a node's HSM; with `claviger operator slot \
@@ -242,7 +242,7 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
              role set URI --kind custodian` removes only the other roles of this person"
         }
         "share" => {
-            "`claviger custodian verify SHARE_FILE --identity FILE --online` says whether it is the one that opens the cluster now; \
+            "`claviger custodian verify SHARE_FILE --private-file FILE --online` says whether it is the one that opens the cluster now; \
              `claviger operator status` shows the ceremony"
         }
         _ => return Failure::new(message),
@@ -270,7 +270,7 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
         Why::Sealed => Failure::sealed(
             message,
             "other nodes may be open: `claviger operator status` shows all, and --addr takes several; custodians open a sealed \
-             node with `claviger custodian offer SHARE_FILE --identity FILE`",
+             node with `claviger custodian offer SHARE_FILE --private-file FILE`",
         ),
         Why::NotFounded => Failure::sealed(message, NO_CLUSTER_HINT),
         Why::Unreachable => {

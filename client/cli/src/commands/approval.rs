@@ -34,7 +34,7 @@ again. You cannot approve your own call.
 Examples:
   claviger operator join 4 --ticket node4.ticket
   claviger approval show 6f1c2a0b9d8e4f7730a1b2c3d4e5f607
-  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --identity alice.custodian --yes
+  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian --yes
   claviger operator join 4 --ticket node4.ticket";
 const LIST_EXAMPLES: &str = "\
 Lists the calls that wait for approvals, and those that were carried out in the last 90 days. `claviger approval \
@@ -49,8 +49,8 @@ Without --yes it only shows the whole call. Read it. Then ask the person who mad
 whether they did, and for the number. The number is a digest of the whole call, so no other call has the same one.
 
 Examples:
-  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --identity alice.custodian
-  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --identity alice.custodian --yes";
+  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian
+  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian --yes";
 const WITHDRAW_EXAMPLES: &str = "\
 Any administrator or custodian can withdraw a call that waits, and a tenant's administrator can withdraw their own. Its approvals are removed, too.
 
@@ -123,7 +123,7 @@ pub struct SignArgs {
     #[command(flatten)]
     call: RequestIdArgs,
     /// The custodian's private file, NAME.custodian.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
     identity: PathBuf,
     /// Approve the call. Without this option it is only shown.
     #[arg(long)]

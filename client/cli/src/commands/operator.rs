@@ -46,11 +46,11 @@ Examples:
   claviger operator init --abandon    # clears an initialization that did not finish";
 const UNSEAL_EXAMPLES: &str = "\
 Starts an unseal ceremony, or finds the one that is running, and shows whose shares are missing. With --share and \
---identity it does the same as `claviger custodian offer`.
+--private-file it does the same as `claviger custodian offer`.
 
 Examples:
   claviger operator unseal
-  claviger operator unseal --share alice.share --identity alice.custodian";
+  claviger operator unseal --share alice.share --private-file alice.custodian";
 const SEAL_EXAMPLES: &str = "\
 Wipes the keys from memory: on every node with --all, else only on the node in --addr, while the others go on \
 serving. If a sealed node is being opened, this does not stop it: stop its process instead.
@@ -203,7 +203,7 @@ pub struct UnsealArgs {
     #[arg(long, value_name = "FILE", requires = "identity")]
     share: Option<PathBuf>,
     /// The custodian's private file that opens it.
-    #[arg(long, value_name = "FILE", requires = "share")]
+    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE", requires = "share")]
     identity: Option<PathBuf>,
     #[command(flatten)]
     trust: RollbackArgs,
@@ -412,7 +412,7 @@ async fn begin_unseal_or_offer_share(
     });
     let wanted =
         format!("still needed: the shares of any {} of{missing}", offer_share::missing_share_count(&found.ceremony));
-    let how = "each of them: claviger custodian offer SHARE_FILE --identity FILE";
+    let how = "each of them: claviger custodian offer SHARE_FILE --private-file FILE";
     Ok(CommandReport::new(
         json,
         format!(

@@ -66,7 +66,7 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
             h3 id={ "call-" (number) } { (badge(Tone::Warning, "waiting")) " " (call.pending.operation.as_str()) ", asked by " (call.pending.requester) }
             (section_or_error(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
             (command_list(&[
-                ("Read and approve it", format!("claviger approval sign {number} --identity FILE")),
+                ("Read and approve it", format!("claviger approval sign {number} --private-file FILE")),
                 ("Withdraw it", format!("claviger approval withdraw {number}")),
             ]))
         }

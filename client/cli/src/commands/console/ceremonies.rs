@@ -34,7 +34,7 @@ async fn shares_section(client: &Client) -> Result<Markup, Failure> {
     let caption = format!("Any {} of these open the cluster", answer.threshold);
     Ok(html! {
         (table_or_empty_note(&caption, &["custodian", "share", "last proven", "counts"], answer.shares.iter().map(row), ""))
-        (command_list(&[("Prove yours", "claviger custodian rehearse SHARE_FILE --identity FILE".into())]))
+        (command_list(&[("Prove yours", "claviger custodian rehearse SHARE_FILE --private-file FILE".into())]))
     })
 }
 

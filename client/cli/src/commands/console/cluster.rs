@@ -107,7 +107,7 @@ fn summarize_health(status: &GatheredStatus) -> (bool, String) {
 }
 
 fn ceremony_section(running: Option<&v1::Ceremony>) -> Markup {
-    let offer = "claviger custodian offer SHARE_FILE --identity FILE";
+    let offer = "claviger custodian offer SHARE_FILE --private-file FILE";
     let Some(ceremony) = running else {
         return html! {
             p { "No ceremony runs that you may see: nodes show one only to custodians, operators and administrators. The first share begins one." }

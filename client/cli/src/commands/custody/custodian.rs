@@ -26,8 +26,8 @@ file opens.
 
 Examples:
   claviger custodian keygen --name spiffe://example.org/claviger/custodian/alice --out .
-  claviger custodian verify alice.share --identity alice.custodian
-  claviger custodian offer alice.share --identity alice.custodian";
+  claviger custodian verify alice.share --private-file alice.custodian
+  claviger custodian offer alice.share --private-file alice.custodian";
 
 const KEYGEN_EXAMPLES: &str = "\
 Writes NAME.custodian and NAME.custodian.pub. Keep NAME.custodian (mode 0600) secret, and keep a copy, apart from \
@@ -55,8 +55,8 @@ replaced one no longer does. --online asks the cluster. `claviger custodian rehe
 have your share.
 
 Examples:
-  claviger custodian verify alice.share --identity alice.custodian
-  claviger custodian verify alice.share --identity alice.custodian --online";
+  claviger custodian verify alice.share --private-file alice.custodian
+  claviger custodian verify alice.share --private-file alice.custodian --online";
 const OFFER_EXAMPLES: &str = "\
 Sends your share to the unseal ceremony that is running, or starts one. The cluster opens when enough shares have \
 arrived. Your certificate must be the custodian's own. The share is encrypted to the ceremony's one-time key, after \
@@ -66,8 +66,8 @@ offered again: with --stay this command does so by itself. The next ceremony has
 --ceremony exclude each other.
 
 Examples:
-  claviger custodian offer alice.share --identity alice.custodian --stay
-  claviger custodian offer alice.share --identity alice.custodian \\
+  claviger custodian offer alice.share --private-file alice.custodian --stay
+  claviger custodian offer alice.share --private-file alice.custodian \\
       --ceremony 6f1c2a0b9d8e4f7730a1b2c3d4e5f607";
 
 /// What a custodian does.
@@ -173,7 +173,7 @@ pub struct ShareFileArgs {
     #[arg(value_name = "SHARE_FILE")]
     pub share: PathBuf,
     /// The custodian's private file, NAME.custodian.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
     pub identity: PathBuf,
 }
 

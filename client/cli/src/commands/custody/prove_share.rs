@@ -26,7 +26,7 @@ open or stop anything. Do it when you have received your share, and once a year:
 you would use in an emergency. Your certificate must be the custodian's own.
 
 Examples:
-  claviger custodian rehearse alice.share --identity alice.custodian";
+  claviger custodian rehearse alice.share --private-file alice.custodian";
 pub const SHARES_EXAMPLES: &str = "\
 Shows who holds the shares that open the cluster, and when each holder last proved theirs: in a rehearsal, at an \
 opening, or when the share was new.
@@ -46,7 +46,7 @@ pub struct RehearseArgs {
     #[arg(value_name = "SHARE_FILE")]
     share: PathBuf,
     /// The custodian's private file, NAME.custodian.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
     identity: PathBuf,
     #[command(flatten)]
     trust: RollbackArgs,
@@ -118,7 +118,7 @@ fn sign_share_proof(
     }
     if !counts {
         return Err(file_error(path, "opens nothing now: newer shares have replaced it").with_next_step(
-            "`claviger custodian verify SHARE_FILE --identity FILE --online` says which of your files counts",
+            "`claviger custodian verify SHARE_FILE --private-file FILE --online` says which of your files counts",
         ));
     }
     if clock::now().0.abs_diff(moment.0) > CLOCKS_MS_MAX {

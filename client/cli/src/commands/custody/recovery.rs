@@ -49,15 +49,16 @@ Examples:
   claviger operator recover --addr 10.0.0.4:7001 --with 5,6
   claviger operator recover --addr 10.0.0.9:7001 --unasked 1,2,3
   claviger operator recover --addr 10.0.0.9:7001 --rehearsal
-  claviger custodian consent alice.share --identity alice.custodian --addr 10.0.0.3:7001";
+  claviger custodian consent alice.share --private-file alice.custodian --addr 10.0.0.3:7001";
 pub const CONSENT_EXAMPLES: &str = "\
 Signs a mandate for one node to continue the cluster, alone or with the nodes that it names. Your share signs, and \
 stays on this machine. Without --mandate it only shows the mandate: read which nodes stay, with which data, and that \
 all others leave. Then give the command again with --mandate and the digest that the operator reads out.
 
 Examples:
-  claviger custodian consent ada.share --identity ada.custodian --addr node3:7001
-  claviger custodian consent ada.share --identity ada.custodian --addr node3:7001 --mandate $DIGEST";
+  claviger custodian consent ada.share --private-file ada.custodian --addr node3:7001
+  claviger custodian consent ada.share --private-file ada.custodian --addr node3:7001 \\
+      --mandate $DIGEST";
 
 /// What a node that goes on without a majority is told.
 #[derive(Args)]
@@ -98,7 +99,7 @@ pub async fn begin_recovery(args: &RecoverArgs, settings: &CliSettings) -> Resul
     }
     let recovery = answer.recovery.unwrap_or_default();
     let description = describe_mandate(&mandate, &cluster.chain, &recovery, &fetch_node_location(&node).await)?;
-    let how = "each custodian: claviger custodian consent SHARE_FILE --identity FILE --addr";
+    let how = "each custodian: claviger custodian consent SHARE_FILE --private-file FILE --addr";
     let (progress, digest) = (progress_text(&recovery), mandate.digest());
     let text = format!("{}\n{progress}\n{how} {endpoint} --mandate {digest}", description.text);
     Ok(CommandReport::new(json!({ "mandate": description.json, "recovery": progress_json(&recovery) }), text))

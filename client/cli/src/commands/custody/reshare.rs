@@ -64,8 +64,8 @@ the new ones replace the old ones: first read who will hold them, then sign with
 operator reads out. If you have both shares, name both files.
 
 Examples:
-  claviger custodian accept new-shares/alice.share alice.share --identity alice.custodian
-  claviger custodian accept new-shares/alice.share alice.share --identity alice.custodian \\
+  claviger custodian accept new-shares/alice.share alice.share --private-file alice.custodian
+  claviger custodian accept new-shares/alice.share alice.share --private-file alice.custodian \\
       --resharing $DIGEST";
 
 /// What becomes of new shares that are on their way already.
@@ -121,7 +121,7 @@ pub struct AcceptArgs {
     #[arg(value_name = "SHARE_FILE", required = true, num_args = 1..=2)]
     shares: Vec<PathBuf>,
     /// The custodian's private file, NAME.custodian.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
     identity: PathBuf,
     /// Agree, with the old share, to the new shares with this digest, which the operator reads out. Without this option
     /// they are only shown.
@@ -192,9 +192,9 @@ async fn begin_resharing(
     let (description, digest) = (describe_resharing(&resharing), resharing.digest());
     let how = format!(
         "new share files, one for each holder to take away:{}\n\
-         with a new and an old share: claviger custodian accept NEW_SHARE_FILE OLD_SHARE_FILE --identity FILE --resharing {digest}\n\
-         with a new share alone:      claviger custodian accept NEW_SHARE_FILE --identity FILE\n\
-         with an old share alone:     claviger custodian accept OLD_SHARE_FILE --identity FILE --resharing {digest}\n\
+         with a new and an old share: claviger custodian accept NEW_SHARE_FILE OLD_SHARE_FILE --private-file FILE --resharing {digest}\n\
+         with a new share alone:      claviger custodian accept NEW_SHARE_FILE --private-file FILE\n\
+         with an old share alone:     claviger custodian accept OLD_SHARE_FILE --private-file FILE --resharing {digest}\n\
          Everybody must KEEP their old share until all new ones are proven: `claviger operator resharing` shows who is missing.",
         dealt_shares::format_paths(&written)
     );
@@ -312,7 +312,7 @@ fn resharing_failure(error: Error) -> Failure {
         return error.into();
     }
     Failure::new("no new shares wait for signatures: they are in force already, were discarded, or have expired")
-        .with_next_step("each custodian sees which of their files counts: `claviger custodian verify SHARE_FILE --identity FILE --online`")
+        .with_next_step("each custodian sees which of their files counts: `claviger custodian verify SHARE_FILE --private-file FILE --online`")
 }
 
 /// No new shares wait for signatures. That is a success if one of the given shares opens the cluster now, else an error.

@@ -25,8 +25,8 @@ use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
 Examples:
-  claviger snapshot decrypt monday.snapshot --share ada.share --identity ada.custodian \\
-      --share ben.share --identity ben.custodian letter.clav";
+  claviger snapshot decrypt monday.snapshot --share ada.share --private-file ada.custodian \\
+      --share ben.share --private-file ben.custodian letter.clav";
 const DECRYPT_EXAMPLES: &str = "\
 Use this only when no cluster is left and none can be built. It needs no node. Enough custodians to open the cluster \
 meet at one machine, with their shares of the snapshot's epoch (`claviger operator snapshot inspect` shows it). The \
@@ -36,12 +36,12 @@ destroy its disk afterwards.
 Without ciphertexts it lists the keys. Plaintexts go to the standard output, one after the other, or into the folder of --out.
 
 Examples:
-  claviger snapshot decrypt monday.snapshot --share ada.share --identity ada.custodian \\
-      --share ben.share --identity ben.custodian
-  claviger snapshot decrypt monday.snapshot --share ada.share --identity ada.custodian \\
-      --share ben.share --identity ben.custodian --context year=2026 letter.clav > letter.txt
-  claviger snapshot decrypt monday.snapshot --share ada.share --identity ada.custodian \\
-      --share ben.share --identity ben.custodian --out clear a.clav b.clav";
+  claviger snapshot decrypt monday.snapshot --share ada.share --private-file ada.custodian \\
+      --share ben.share --private-file ben.custodian
+  claviger snapshot decrypt monday.snapshot --share ada.share --private-file ada.custodian \\
+      --share ben.share --private-file ben.custodian --context year=2026 letter.clav > letter.txt
+  claviger snapshot decrypt monday.snapshot --share ada.share --private-file ada.custodian \\
+      --share ben.share --private-file ben.custodian --out clear a.clav b.clav";
 
 /// What is done with a snapshot and shares alone.
 #[derive(Subcommand)]
@@ -61,7 +61,7 @@ pub struct SnapshotDecryptArgs {
     #[arg(long = "share", required = true, value_name = "SHARE_FILE")]
     shares: Vec<PathBuf>,
     /// The private file that opens the share, in the same order.
-    #[arg(long = "identity", required = true, value_name = "FILE")]
+    #[arg(long = "private-file", visible_alias = "identity", required = true, value_name = "FILE")]
     identities: Vec<PathBuf>,
     /// A pair that the ciphertexts were encrypted with; may be repeated.
     #[arg(long, short, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
@@ -101,7 +101,7 @@ pub fn run(verb: SnapshotDecryptVerb) -> Result<CommandReport, Failure> {
 fn open_snapshot_with_shares(args: &SnapshotDecryptArgs) -> Result<OpenedSnapshot, Failure> {
     if args.shares.len() != args.identities.len() {
         return Err(
-            Failure::new("each --share needs the --identity that opens it").with_next_step("give them in pairs")
+            Failure::new("each --share needs the --private-file that opens it").with_next_step("give them in pairs")
         );
     }
     let mut sealed = EncryptedKeys::default();
@@ -118,7 +118,7 @@ fn open_snapshot_with_shares(args: &SnapshotDecryptArgs) -> Result<OpenedSnapsho
                 failure.with_next_step("`claviger operator snapshot inspect` shows which epoch the shares must have")
             }
             OpenSnapshotError::Shares(_) => {
-                failure.with_next_step("bring the shares of other custodians too: --share, --identity")
+                failure.with_next_step("bring the shares of other custodians too: --share, --private-file")
             }
             OpenSnapshotError::WantsHsm | OpenSnapshotError::NoCustodians => {
                 failure.with_next_step("restore it to a new node: runbook nothing-left")

@@ -18,7 +18,7 @@ pub enum Audience {
 }
 
 const VERIFY_HINT: &str =
-    "`claviger custodian verify NEW_SHARE_FILE --identity FILE --online` says when the new one counts";
+    "`claviger custodian verify NEW_SHARE_FILE --private-file FILE --online` says when the new one counts";
 
 /// For the custodian whose signature was the last one. The others were told to keep their old shares, and learn it from
 /// this custodian.
