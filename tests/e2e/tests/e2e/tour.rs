@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/tour.md`, `docs/keys-tour.md`, `docs/migrating.md` and `docs/audit.md` as they stand there.
+//! Runs the commands of the manual as they stand there: the tours, `docs/audit.md`, and the pages with a script in `pages/`.
 
 use claviger_harness::folder::Folder;
 use claviger_harness::ports;
@@ -9,19 +9,23 @@ use std::path::Path;
 use std::process::Command;
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
+const PAGE_SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/pages");
 
 /// Runs all commands of a page in one shell that stops at the first failure. Returns the shell's trace.
 pub fn run_commands_of_doc_page(page: &Path) -> String {
+    run_with_our_programs(Command::new(format!("{DOCS}/tour.sh")).arg(page))
+}
+
+fn run_with_our_programs(script: &mut Command) -> String {
     let programs = binary("claviger").unwrap();
     let path = format!("{}:{}", programs.parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let mut tour = Command::new("bash");
-    tour.arg(format!("{DOCS}/tour.sh")).arg(page).env("PATH", path).process_group(0);
+    script.env("PATH", path).process_group(0);
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("CLAVIGER")) {
-        tour.env_remove(name);
+        script.env_remove(name);
     }
-    let out = tour.output().unwrap();
+    let out = script.output().unwrap();
     let trace = String::from_utf8_lossy(&out.stderr).into_owned();
-    assert!(out.status.success(), "{}\n{trace}", String::from_utf8_lossy(&out.stdout));
+    assert!(out.status.success(), "{:?}\n{}\n{trace}", script.get_args(), String::from_utf8_lossy(&out.stdout));
     trace
 }
 
@@ -41,39 +45,15 @@ fn the_tour_of_keys_works_as_written() {
     }
 }
 
-/// Setup before the page's own commands: a node with a key, and ciphertexts of another system, of which one is broken.
-/// A reader's shell has no `pipefail`, so the page must set it.
-const MIGRATION_SETUP: &str = r#"
-```sh
-clavigerd dev --data dev --listen ADDRESS > dev.log 2>&1 &
-node=$!
-until [ -e dev/env ] && . dev/env && claviger operator status > /dev/null 2>&1; do kill -0 $node; sleep 0.2; done
-claviger key create orders
-. dev/env-app
-vault() { [ "$4" != ciphertext=vault:v1:broken ] && echo "${4#ciphertext=vault:v1:}"; }
-mkdir old
-for n in 1 2; do echo "vault:v1:$(echo "order $n" | base64)" > old/$n; done
-echo vault:v1:broken > old/3
-set +o pipefail
-```
-"#;
-const MIGRATION_CHECKS: &str = r#"
-```sh
-for n in 1 2; do claviger decrypt --key orders new/$n.clav | cmp - <(echo "order $n"); done
-[ ! -e new/3.clav ]
-kill $node; wait $node
-```
-"#;
-
 #[test]
-fn migration_guide_works_as_written() {
-    let folder = Folder::new("migrating").unwrap();
-    let page = folder.join("page.md");
-    let text = fs::read_to_string(Path::new(DOCS).join("migrating.md")).unwrap();
-    let before = MIGRATION_SETUP.replace("ADDRESS", &ports::free().unwrap().to_string());
-    fs::write(&page, [&before, &text, MIGRATION_CHECKS].concat()).unwrap();
-    let trace = run_commands_of_doc_page(&page);
-    assert!(trace.contains("not moved: old/3"), "{trace}");
+fn pages_with_a_script_work_as_written() {
+    let files = fs::read_dir(PAGE_SCRIPTS).unwrap().map(|file| file.unwrap().path());
+    let scripts: Vec<_> = files.filter(|file| file.extension().is_some_and(|end| end == "sh")).collect();
+    assert!(!scripts.is_empty());
+    for script in scripts {
+        let mut run = Command::new(format!("{PAGE_SCRIPTS}/run"));
+        run_with_our_programs(run.arg(script).env("PAGE_ADDRESS", ports::free().unwrap().to_string()));
+    }
 }
 
 /// Setup before the commands of the page about the audit log.
