@@ -1,16 +1,24 @@
-# Another system has three ciphertexts, of which one is broken.
+# The loop, with a stand-in for `aws` and three ciphertexts, of which one is broken. tests/protocols runs the rest of the page with OpenBao.
 start_dev_node
 claviger key create orders
 . dev/env-app
-vault() { [ "$4" != ciphertext=vault:v1:broken ] && echo "${4#ciphertext=vault:v1:}"; }
+aws() { grep --invert-match broken "${4#fileb://}"; }
 mkdir old
-for n in 1 2; do echo "vault:v1:$(echo "order $n" | base64)" > old/$n; done
-echo vault:v1:broken > old/3
+for n in 1 2; do echo "order $n" | base64 > old/$n; done
+echo broken > old/3
 # A reader's shell has no `pipefail`, so the page must set it.
 set +o pipefail
 
-run_page docs/migrating.md 2> errors.txt
+run_page docs/migrating.md "From AWS KMS or another system"
+run_page docs/migrating.md "Run the loop" 2> errors.txt
 
 grep --quiet "^not moved: old/3" errors.txt
-for n in 1 2; do claviger decrypt --key orders new/$n.clav | cmp - <(echo "order $n"); done
-[ ! -e new/3.clav ]
+for n in 1 2; do claviger decrypt --key orders new/$n | cmp - <(echo "order $n"); done
+[ ! -e new/3 ]
+
+# A second run moves only what is missing.
+cp new/1 first
+echo "order 3" | base64 > old/3
+run_page docs/migrating.md "Run the loop"
+cmp first new/1
+claviger decrypt --key orders new/3 | cmp - <(echo "order 3")
