@@ -10,16 +10,20 @@ use std::time::Duration;
 const DAY: Duration = Duration::from_secs(86_400);
 
 const AFTER_HELP: &str = "\
-A destination is a folder, or a bucket: s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER. Its settings and \
-credentials come from the environment, as AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
-GOOGLE_APPLICATION_CREDENTIALS; AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY. Another S3 service needs \
-AWS_ENDPOINT_URL; with http:// also AWS_ALLOW_HTTP=true, with a private authority SSL_CERT_FILE. Backups are ciphertext: as many \
-custodians as the threshold says open them, with the shares of that time.
+The destination is a directory or a bucket: s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER. Backups \
+are encrypted. To decrypt a backup, you need a threshold of the shares that were in force when it was made.
+
+The settings and credentials of a bucket come from environment variables. For S3, set AWS_REGION, AWS_ACCESS_KEY_ID \
+and AWS_SECRET_ACCESS_KEY. For Google Cloud Storage, set GOOGLE_APPLICATION_CREDENTIALS. For Azure, set \
+AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY.
+
+For an S3-compatible service, also set AWS_ENDPOINT_URL. If that URL starts with http://, set AWS_ALLOW_HTTP=true. If \
+the service uses a private CA, set SSL_CERT_FILE.
 
 Exit codes:
-  0  it was done
-  1  it was not, and the error says what to do next
-  4  a backup was made, but there is one of a later state: the cluster went back in time, and nothing was deleted
+  0  success
+  1  failure; the error says what to do next
+  4  the backup was made, but an earlier backup has newer data: the cluster went back in time; nothing was deleted
 
 Examples:
   claviger-backup run --to s3://acme-keys/prod --every 1h --keep 48h --keep-daily 35d --old-shares 7d
@@ -27,7 +31,7 @@ Examples:
   claviger-backup list --to /srv/backups
   claviger-backup fetch latest --to /srv/backups --out claviger.snapshot";
 
-/// Save the state of a Claviger cluster, on a schedule, and read each backup back.
+/// Back up a Claviger cluster on a schedule, and verify each backup by reading it back.
 #[derive(Parser)]
 #[command(name = "claviger-backup", version = claviger_version::VERSION_AND_COMMIT)]
 #[command(after_help = AFTER_HELP, max_term_width = 110, arg_required_else_help = true)]
@@ -40,23 +44,23 @@ pub struct Cli {
 /// What can be done.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Make a backup whenever the newest one is older than --every, until it is stopped.
+    /// Keep running, and make a backup whenever the newest one is older than --every.
     Run(BackupArgs),
     /// Make one backup now.
     Once(BackupArgs),
-    /// List the backups, the oldest first: name and bytes.
+    /// List the backups with their sizes in bytes, oldest first.
     List(BackupLocation),
-    /// Copy a backup into a file and check it.
+    /// Copy a backup to a local file and verify it.
     Fetch(FetchArgs),
 }
 
-/// Where backups lie.
+/// Where backups are stored.
 #[derive(Args)]
 pub struct BackupLocation {
-    /// The folder or bucket that backups lie in.
+    /// The directory or bucket that holds the backups.
     #[arg(long, env = "CLAVIGER_BACKUP_TO", hide_env_values = true, value_name = "URL")]
     pub to: String,
-    /// Without credentials, ask the cloud for those that it gives this machine.
+    /// If no credentials are set, use the identity that the cloud provider gives this machine.
     #[arg(long)]
     pub instance_identity: bool,
 }
@@ -68,23 +72,25 @@ pub struct BackupArgs {
     pub place: BackupLocation,
     #[command(flatten)]
     nodes: BackupConnectionArgs,
-    /// The cluster that it must be: its lineage, 64 hexadecimal digits, or the 25 that are read aloud.
+    /// Back up only the cluster with this lineage: all 64 hexadecimal digits, or the 25-digit short form.
     #[arg(long, env = "CLAVIGER_LINEAGE", hide_env_values = true)]
     pub lineage: Option<LineageArg>,
-    /// How often a backup is made. With `once`: how often that is started, for the alert.
+    /// The time between backups. With `once`, set this to your scheduler's interval, so that the alert knows when a
+    /// backup is late.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_interval)]
     pub every: Duration,
-    /// Keep every backup for so long: days, or as 48h, 26w, 6months. The newest seven always stay. Without --keep and
-    /// --keep-daily none is deleted for its age.
+    /// Keep every backup for this long: a number of days, or a duration such as 48h, 26w or 6months. The newest seven
+    /// backups are kept regardless of age. Without --keep and --keep-daily, backups never expire.
     #[arg(long, value_name = "TIME", value_parser = parse_nonzero_retention_time)]
     keep: Option<Duration>,
-    /// Keep the last backup of each day for so long.
+    /// Keep the last backup of each day for this long.
     #[arg(long, value_name = "TIME", value_parser = parse_keep_daily)]
     keep_daily: Option<Duration>,
-    /// Once newer shares open the backups, delete those that only older shares open, after so long.
+    /// Delete backups that need replaced shares. The deletion happens this long after the first backup with the new
+    /// shares.
     #[arg(long, value_name = "TIME", value_parser = parse_days_or_duration)]
     old_shares: Option<Duration>,
-    /// Write metrics for node_exporter into this file, which should end in .prom.
+    /// Write metrics for node_exporter to this file. Its name should end in .prom.
     #[arg(long, value_name = "FILE")]
     pub metrics: Option<PathBuf>,
 }
@@ -104,20 +110,20 @@ impl BackupArgs {
     }
 }
 
-/// The cluster, and who asks it. The same options and variables as those of `claviger`.
+/// How to connect to the cluster. `claviger` has the same options and variables.
 #[derive(Args)]
 #[command(next_help_heading = "Connection")]
 struct BackupConnectionArgs {
-    /// Nodes to ask, as host:port; with several, whichever answers.
+    /// The nodes' addresses, separated by commas. The program uses any node that responds.
     #[arg(long, env = "CLAVIGER_ADDR", hide_env_values = true, value_name = "HOST:PORT,...")]
     addr: String,
-    /// Certificates of the authority for callers (PEM).
+    /// The CA certificates that verify the nodes' certificates (PEM).
     #[arg(long = "tls-ca", env = "CLAVIGER_CA", hide_env_values = true, value_name = "FILE")]
     ca: PathBuf,
-    /// The program's certificate (PEM). Its role should be auditor.
+    /// This program's certificate (PEM). Its identity should have the auditor role.
     #[arg(long = "tls-cert", env = "CLAVIGER_CERT", hide_env_values = true, value_name = "FILE")]
     cert: PathBuf,
-    /// The file that holds its private key (PEM, mode 0600).
+    /// The certificate's private key file (PEM, mode 0600).
     #[arg(long = "tls-key", env = "CLAVIGER_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     key_file: PathBuf,
 }
@@ -130,10 +136,11 @@ pub struct FetchArgs {
     pub name: String,
     #[command(flatten)]
     pub place: BackupLocation,
-    /// The file to write. It must not be there yet.
+    /// The file to write. It must not exist yet.
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
-    /// The cluster that it must be of: its lineage, 64 hexadecimal digits, or the 25 that are read aloud.
+    /// Require that the file belongs to the cluster with this lineage: all 64 hexadecimal digits, or the 25-digit short
+    /// form.
     #[arg(long, env = "CLAVIGER_LINEAGE", hide_env_values = true)]
     pub lineage: Option<LineageArg>,
 }

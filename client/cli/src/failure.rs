@@ -142,7 +142,7 @@ impl From<Error> for Failure {
                 Failure::new(message)
             }
             Error::Denied { .. } if message.contains("your certificate") => Failure::new(message).with_next_step(
-                "get another one from an authority that the nodes trust, or correct the clock that is wrong; `claviger \
+                "get another one from a CA that the nodes trust, or correct the clock that is wrong; `claviger \
                  cert show FILE` shows what this one says",
             ),
             Error::Denied { .. } if message.contains("has denied the certificate") => Failure::new(message).with_next_step(
@@ -219,7 +219,7 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
         "undecryptable" => "check the key's name, the --context pairs and that the file is whole",
         "stale" => "read the key again, and repeat the command with its new revision",
         "unapproved" => {
-            "read the number out to the custodians: each runs `claviger approval sign NUMBER --private-file FILE --yes`; then give this command again"
+            "read the number out to the custodians: each runs `claviger approval sign NUMBER --private-file FILE --yes`; then run this command again"
         }
         "unconfirmed" => {
             "name your key with --security-key FILE; if it is lost, see `claviger security-key replace --help`"
@@ -257,7 +257,7 @@ const NO_CLUSTER_HINT: &str = "if the node had data before: check that its disk 
 const UNREACHABLE_HINT: &str =
     "check --addr and that the nodes run; if they do, they may refuse your certificate: `claviger cert show FILE`";
 const WRONG_PORT_HINT: &str = "correct the ports in --addr (CLAVIGER_ADDR): a certificate needs the port for clients, a token that of `[tokens] grpc`";
-const OTHER_AUTHORITY_HINT: &str = "these nodes have certificates of another authority: --addr (CLAVIGER_ADDR) and --tls-ca \
+const OTHER_AUTHORITY_HINT: &str = "these nodes have certificates from another CA: --addr (CLAVIGER_ADDR) and --tls-ca \
                                (CLAVIGER_CA) must belong to the same cluster";
 
 fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
@@ -296,7 +296,7 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
             Failure::new(message).with_next_step("`claviger operator status` shows which nodes are missing")
         }
         Why::Overloaded | Why::Deadline | Why::Other => {
-            Failure::new(message).with_next_step("try again, or give it longer with --deadline-ms")
+            Failure::new(message).with_next_step("try again, or allow more time with --deadline-ms")
         }
     }
 }

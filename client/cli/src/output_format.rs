@@ -7,11 +7,11 @@ use serde::Deserialize;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OutputFormat {
-    /// For people. May change.
+    /// For people. The layout may change between versions.
     #[default]
     Table,
     /// For programs: one JSON value, in a stable format.
     Json,
-    /// For spreadsheets; only for `audit search`.
+    /// For spreadsheets. Only `audit search` supports it.
     Csv,
 }

@@ -28,7 +28,7 @@ pub fn sign_with_ssh_keygen(key: Option<&Path>, message: &str) -> Result<Vec<u8>
     let key = key.ok_or("no security key is named: give --security-key FILE")?;
     fs::metadata(key).map_err(|error| format!("your security key's file {}: {error}", key.display()))?;
     // The message is in a file, because ssh-keygen asks for the PIN only if its standard input is a terminal.
-    let folder = tempfile::tempdir().map_err(|error| format!("no temporary folder can be made: {error}"))?;
+    let folder = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let statement = folder.path().join("statement");
     fs::write(&statement, message).map_err(|error| format!("{}: {error}", statement.display()))?;
     let mut command = Command::new("ssh-keygen");

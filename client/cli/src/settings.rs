@@ -20,7 +20,7 @@ const DEADLINE_MS_MAX: u64 = 600_000;
 /// Default deadline of calls that wait for nodes which may not answer.
 const SLOW_CALL_DEADLINE: Duration = Duration::from_secs(60);
 
-const NO_HOME_MESSAGE: &str = "there is no home folder: HOME is not set";
+const NO_HOME_MESSAGE: &str = "there is no home directory: HOME is not set";
 
 #[derive(Debug)]
 pub struct CliSettings {

@@ -21,30 +21,32 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// Leaves time for other nodes if the first does not answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// The Kubernetes KMS v2 plugin of Claviger. Run it beside each kube-apiserver, of version 1.32 or newer.
+/// Claviger's KMS v2 plugin for Kubernetes 1.32 or newer. Run it next to each kube-apiserver.
 #[derive(Parser)]
 #[command(name = "claviger-kms-plugin", version = claviger_version::VERSION_AND_COMMIT)]
 #[command(max_term_width = 110)]
 struct Cli {
-    /// The socket that the EncryptionConfiguration names. Only this user can connect to it.
+    /// The socket path from the EncryptionConfiguration. Only the user that runs the plugin can connect to it.
     #[arg(long, value_name = "FILE", default_value = "/run/claviger-kms/kms.sock")]
     socket: PathBuf,
-    /// The key: tenants/TENANT/keys/KEY, or KEY in the tenant `default`. The plugin needs `encrypt` and `decrypt`.
+    /// The key's name: tenants/TENANT/keys/KEY, or KEY for the tenant `default`. The plugin needs the `encrypt` and
+    /// `decrypt` rights on this key.
     #[arg(long, env = "CLAVIGER_KEY", hide_env_values = true, value_parser = parse_key_name)]
     key: KeyName,
-    /// Binds ciphertexts to this Kubernetes cluster; may be repeated. Stored secrets open only with the same pairs.
+    /// An encryption context pair that binds ciphertexts to this Kubernetes cluster. Can be repeated. Stored secrets
+    /// can be decrypted only with the same pairs.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_context_pair)]
     context: Vec<(String, String)>,
-    /// Nodes to ask, as host:port; with several, whichever answers.
+    /// The nodes' addresses, separated by commas. The program uses any node that responds.
     #[arg(long, env = "CLAVIGER_ADDR", hide_env_values = true, value_name = "HOST:PORT,...")]
     addr: String,
-    /// Certificates of the authority for callers (PEM).
+    /// The CA certificates that verify the nodes' certificates (PEM).
     #[arg(long, env = "CLAVIGER_CA", hide_env_values = true, value_name = "FILE")]
     tls_ca: PathBuf,
     /// The plugin's certificate (PEM).
     #[arg(long, env = "CLAVIGER_CERT", hide_env_values = true, value_name = "FILE")]
     tls_cert: PathBuf,
-    /// The file that holds its private key (PEM, mode 0600).
+    /// The certificate's private key file (PEM, mode 0600).
     #[arg(long, env = "CLAVIGER_KEY_FILE", hide_env_values = true, value_name = "FILE")]
     tls_key: PathBuf,
 }

@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 use std::{net::SocketAddr, path::PathBuf};
 
-/// A node of Claviger, a key store that an organisation runs itself.
+/// The server of Claviger, a self-hosted key management service. Each process is one node.
 #[derive(Parser)]
 #[command(name = "clavigerd", version = claviger_version::VERSION_AND_COMMIT)]
 #[command(max_term_width = 110, arg_required_else_help = true)]
@@ -14,62 +14,66 @@ pub struct DaemonCli {
 
 #[derive(Subcommand)]
 pub enum DaemonVerb {
-    /// Run a node. SIGTERM and SIGINT stop it; SIGHUP makes it read its certificates again. Exit status 3 means that a
-    /// person must act before the node is started again: its log says what to do.
+    /// Run a node.
+    ///
+    /// SIGTERM and SIGINT stop the node. SIGHUP reloads its certificates. If the node exits 3, do not restart it
+    /// automatically. Its log says what you must do first.
     Run {
-        /// The configuration: see deploy/clavigerd.example.toml.
+        /// The configuration file. deploy/clavigerd.example.toml describes all settings.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// A join ticket from `claviger operator join`, with which a new node joins the cluster. A node that has joined
-        /// does not need it any more.
+        /// Join the cluster with this ticket from `claviger operator join`. After the node has joined, it no longer
+        /// needs the ticket.
         #[arg(long = "join", value_name = "FILE")]
         ticket: Option<PathBuf>,
     },
-    /// Check a configuration and all files that it names, and print the settings that it results in. Prints no secret.
+    /// Check a configuration and the files that it refers to, and print the effective settings without secrets.
     Check {
-        /// The configuration.
+        /// The configuration file.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Create the key for this node's HSM slot inside the token that `[hsm]` names. It never leaves the token.
-    /// `claviger operator slot add` then lets the HSM open the node. If `[hsm]` names a program, this only tests
-    /// that it prints a key.
+    /// Create the key for this node's slot inside its HSM.
+    ///
+    /// The command creates the key in the token that is set under `[hsm]`. The key never leaves the token. Then run
+    /// `claviger operator slot add` to let the HSM open the node. If `[hsm]` sets a program instead, the command only
+    /// checks that the program prints a key.
     HsmKey {
-        /// The configuration.
+        /// The configuration file.
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The file with the PIN, instead of the one in `[hsm]`: a systemd credential exists only while the node runs.
-        /// `-` reads standard input.
+        /// Read the PIN from this file instead of the file set under `[hsm]`. Use this if the PIN is a systemd
+        /// credential, which exists only while the node runs. Use `-` for standard input.
         #[arg(long, value_name = "FILE")]
         pin_file: Option<PathBuf>,
     },
-    /// Run one node that opens itself, to try the API. Do not store anything valuable in it.
+    /// Run a single development node that opens itself. Do not store anything valuable in it.
     Dev {
-        /// The node's folder, created if it is missing. It must not hold other files.
+        /// The node's directory. It is created if needed, and must not contain other files.
         #[arg(long, value_name = "DIR", default_value = "claviger-dev")]
         data: PathBuf,
-        /// The address on which it listens for callers.
+        /// The address to listen on for callers.
         #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7001")]
         listen: SocketAddr,
-        /// Accept rotation periods and waits for destruction from one second on, to try them.
+        /// Allow rotation intervals and destruction waiting periods as short as one second, for testing.
         #[arg(long)]
         short_periods: bool,
-        /// Also serve KMIP, on this address, such as 127.0.0.1:5696.
+        /// Also serve KMIP on this address, such as 127.0.0.1:5696.
         #[arg(long, value_name = "ADDR")]
         kmip: Option<SocketAddr>,
-        /// Also serve Vault's Transit API, on this address, such as 127.0.0.1:8200.
+        /// Also serve Vault's Transit API on this address, such as 127.0.0.1:8200.
         #[arg(long, value_name = "ADDR")]
         transit: Option<SocketAddr>,
-        /// Also serve the API of Google Cloud KMS, on the addresses for gRPC.
+        /// Also serve the Google Cloud KMS API on the gRPC addresses.
         #[arg(long)]
         google: bool,
-        /// Also serve Vault's Transit API to callers with tokens, on this address, such as 127.0.0.1:8443.
+        /// Serve Vault's Transit API for callers with tokens on this address, such as 127.0.0.1:8443.
         #[arg(long, value_name = "ADDR")]
         token_transit: Option<SocketAddr>,
-        /// Also serve gRPC to callers with tokens, on this address, such as 127.0.0.1:7004.
+        /// Serve gRPC for callers with tokens on this address, such as 127.0.0.1:7004.
         #[arg(long, value_name = "ADDR")]
         token_grpc: Option<SocketAddr>,
-        /// Also serve the API of AWS KMS, on this address, such as 127.0.0.1:8444.
+        /// Also serve the AWS KMS API on this address, such as 127.0.0.1:8444.
         #[arg(long, value_name = "ADDR")]
         token_aws: Option<SocketAddr>,
     },

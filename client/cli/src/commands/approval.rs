@@ -27,9 +27,9 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-Some calls need the approval of several custodians: `claviger approval policy` lists them. Such a call prints its \
-number. Read the number out to the custodians. When they have approved the call, within a day, give the same command \
-again. You cannot approve your own call.
+Some operations need the approval of several custodians. `claviger approval policy` lists them. When you run such a \
+command, it prints a request number. Read the number aloud to the custodians. After they approve the request, run the \
+same command again. The request expires after one day. You cannot approve your own request.
 
 Examples:
   claviger operator join 4 --ticket node4.ticket
@@ -37,39 +37,47 @@ Examples:
   claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian --yes
   claviger operator join 4 --ticket node4.ticket";
 const LIST_EXAMPLES: &str = "\
-Lists the calls that wait for approvals, and those that were carried out in the last 90 days. `claviger approval \
-show` verifies the signatures. A tenant's administrator sees only their own calls.
+Lists the pending requests, and the requests that were carried out in the last 90 days. To verify the signatures of a \
+request, run `claviger approval show`. Tenant administrators see only their own requests.
 
 Examples:
   claviger approval list
   claviger approval list --output json";
 const SHOW_EXAMPLES: &str = "Examples:\n  claviger approval show 6f1c2a0b9d8e4f7730a1b2c3d4e5f607";
 const SIGN_EXAMPLES: &str = "\
-Without --yes it only shows the whole call. Read it. Then ask the person who made it, by voice and not by mail, \
-whether they did, and for the number. The number is a digest of the whole call, so no other call has the same one.
+Without --yes, the command only shows the request. Read it first. Then talk to the requester in person or by phone, \
+not by email. Ask them to confirm the request and to read its number aloud. The number is a digest of the whole \
+request, so a different request has a different number.
 
 Examples:
   claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian
   claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian --yes";
 const WITHDRAW_EXAMPLES: &str = "\
-Any administrator or custodian can withdraw a call that waits, and a tenant's administrator can withdraw their own. Its approvals are removed, too.
+Any administrator or custodian can withdraw a pending request. Tenant administrators can withdraw only their own \
+requests. The approvals of the request are removed too.
 
 Examples:
   claviger approval withdraw 6f1c2a0b9d8e4f7730a1b2c3d4e5f607";
 const POLICY_EXAMPLES: &str = "\
-Without options it shows the policy. Options replace the whole policy. An administrator alone can add calls and \
-raise the number of approvals. To remove calls or lower the number needs approvals itself. These calls can wait: \
-{can_wait}. SetRole and DeleteRole only together; with them a cluster administrator's AddGrants waits too, but a tenant \
-administrator's only if it is listed. Calls that stop something (sealing, denying, disabling, RemoveGrants) never \
-wait. New shares and recoveries always need the custodians' signatures. When you add CreateJoinTicket, join tickets \
-that were written before are revoked.
+Without options, the command shows the policy. With options, it replaces the whole policy. One administrator can add \
+operations or raise the number of approvals. Custodians must approve a change that removes operations or lowers the \
+number.
 
-CreateCredential and SetIssuer let an administrator use keys, so they stay in the policy, and join one that was empty, unless you \
-name them with --without, or give --none. They also wait whenever SetRole does.
+The policy can list these operations: {can_wait}.
 
-You cannot approve a call that was made with your own name, so leave enough other custodians. A command with several \
-steps waits once for each listed step. With RetireMember, list SetMemberRole, too: else a node stops voting before \
-its removal is approved.
+SetRole and DeleteRole must be listed together. If they are listed, AddGrants also needs approval when a cluster \
+administrator calls it. To require approval from tenant administrators too, list AddGrants itself. Adding \
+CreateJoinTicket to the policy revokes all existing join tickets.
+
+CreateCredential and SetIssuer would let an administrator use keys. So the command keeps them in the policy, and adds \
+them if the policy was empty. To leave them out, use --without or --none. They always need approval if SetRole does.
+
+Operations that stop something never need approval: sealing, denying, disabling and RemoveGrants. New shares and \
+recoveries always need the custodians' signatures.
+
+You cannot approve your own request, so make sure that there are enough other custodians. A command with several steps \
+needs a separate approval for each step that the policy lists. If you list RetireMember, list SetMemberRole too. \
+Otherwise a node stops voting before its removal is approved.
 
 Examples:
   claviger approval policy
@@ -92,19 +100,19 @@ fn policy_examples() -> String {
 /// What is done with calls that wait.
 #[derive(Subcommand)]
 pub enum ApprovalVerb {
-    /// List the calls that wait for approvals.
+    /// List the requests that are waiting for approval.
     #[command(after_help = LIST_EXAMPLES)]
     List,
-    /// Show one call in full, and verify its signatures.
+    /// Show a request in full, and verify its signatures.
     #[command(after_help = SHOW_EXAMPLES)]
     Show(RequestIdArgs),
-    /// Approve a call, as a custodian.
+    /// Approve a request as a custodian.
     #[command(after_help = SIGN_EXAMPLES)]
     Sign(SignArgs),
-    /// Withdraw a call that waits, and its approvals.
+    /// Withdraw a pending request and its approvals.
     #[command(after_help = WITHDRAW_EXAMPLES)]
     Withdraw(RequestIdArgs),
-    /// Show or set which calls need approvals, and how many.
+    /// Show or set which operations need approval, and from how many custodians.
     #[command(after_help = policy_examples())]
     Policy(PolicyArgs),
 }
@@ -112,7 +120,7 @@ pub enum ApprovalVerb {
 /// One call.
 #[derive(Args)]
 pub struct RequestIdArgs {
-    /// The call's number, as the refused command printed it.
+    /// The request number that the original command printed.
     #[arg(value_name = "REQUEST", value_parser = parse_spoken_id::<RequestId>)]
     id: RequestId,
 }
@@ -125,7 +133,7 @@ pub struct SignArgs {
     /// The custodian's private file, NAME.custodian.
     #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
     identity: PathBuf,
-    /// Approve the call. Without this option it is only shown.
+    /// Approve the request. Without this option, the command only shows it.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -135,16 +143,16 @@ pub struct SignArgs {
 /// Which calls wait.
 #[derive(Args)]
 pub struct PolicyArgs {
-    /// How many custodians must approve each call.
+    /// How many custodians must approve each request.
     #[arg(long, value_name = "N", requires = "operations")]
     approvals: Option<u32>,
-    /// A call that needs approvals, such as SetRole; may be repeated.
+    /// An operation that needs approval, such as SetRole. Can be repeated.
     #[arg(long = "operation", value_name = "OPERATION", value_parser = parse_operation, requires = "approvals")]
     operations: Vec<Operation>,
-    /// Leave CreateCredential or SetIssuer out of the policy, which otherwise keeps or gets them; may be repeated.
+    /// Leave CreateCredential or SetIssuer out of the policy. Can be repeated.
     #[arg(long, value_name = "OPERATION", value_parser = parse_kept_operation, requires = "approvals")]
     without: Vec<Operation>,
-    /// No call needs approvals any more.
+    /// Remove all operations from the policy.
     #[arg(long, conflicts_with_all = ["approvals", "operations", "without"])]
     none: bool,
 }
@@ -270,7 +278,7 @@ impl ParsedApprovalRequest {
             && self.required_approvals > 0
             && self.approvals.len() >= self.required_approvals as usize;
         let next =
-            || format!("\nThe call has all approvals. Tell {} to give the command again.", self.pending.requester);
+            || format!("\nThe call has all approvals. Tell {} to run the command again.", self.pending.requester);
         enough.then(next).unwrap_or_default()
     }
 
@@ -454,14 +462,14 @@ async fn show_or_sign_request(
             request.state_text()
         ))
         .with_next_step(
-            "if the call is still needed, the person who made it must give the command again, and read out the new \
+            "if the call is still needed, the person who made it must run the command again, and read out the new \
                  number",
         ));
     }
     // Fails if this release cannot show the whole call: custodians sign only what they can read.
     let text = request.to_text()? + &request.fetch_credential_line(settings).await?;
     if !args.yes {
-        let how = "nothing is signed yet. If all of this is right, give the command again with --yes";
+        let how = "nothing is signed yet. If all of this is right, run the command again with --yes";
         return Ok(CommandReport::new(
             json!({ "request": request.to_json(), "signed": false }),
             format!("{text}\n\n{how}"),

@@ -14,7 +14,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
-Every node keeps its own audit log. `search` and `tail --follow` ask all nodes.
+Every node keeps its own audit log. `search` and `tail --follow` read the logs of all nodes.
 
 Examples:
   claviger audit search --key invoices --operation decrypt --since 7d
@@ -23,13 +23,13 @@ Examples:
   claviger audit verify --cert pki/node1.crt /var/lib/claviger/files/audit-*";
 
 const VERIFY_EXAMPLES: &str = "\
-Verifies the audit log of one node, offline: that no record is missing or was changed. Name its files, oldest first. \
-An open node signs its log every second; the records after the last signature are reported as not covered. --cert is \
-the node's certificate for peers.
+Verifies offline that no record in one node's audit log is missing or changed. List the log files, oldest first. Pass \
+the node's peer certificate with --cert. An open node signs its log every second. The command reports records after \
+the last signature as not covered.
 
-The cluster keeps the newest signature of each node's log. With --snapshot, the files must hold the record that the \
-snapshot's signature names. This finds records that were cut off at the end, and records that were replaced and \
-signed with a stolen key.
+The cluster stores the newest signature of each node's log, so every snapshot contains that signature. With \
+--snapshot, the command checks that the files contain the signed record. This detects a truncated log. It also detects \
+records that were replaced and then signed with a stolen key.
 
 Examples:
   claviger audit verify --cert pki/node1.crt /var/lib/claviger/files/audit-*
@@ -51,10 +51,10 @@ pub enum AuditVerb {
     /// Show the last records of one node's log, follow all nodes, or feed a log collector.
     #[command(after_help = tail::EXAMPLES)]
     Tail(tail::TailArgs),
-    /// Find unusual use: far more decryptions or refusals than ever, or a key used for the first time.
+    /// Find unusual use: a spike in decryptions or refusals, or a caller's first use of a key.
     #[command(after_help = unusual::EXAMPLES)]
     Unusual(unusual::UnusualArgs),
-    /// Verify a node's log, offline.
+    /// Verify a node's log offline.
     #[command(after_help = VERIFY_EXAMPLES)]
     Verify(VerifyArgs),
 }
@@ -63,22 +63,22 @@ pub enum AuditVerb {
 #[derive(Args)]
 #[command(group(ArgGroup::new("signer").required(true).args(["key", "cert"])))]
 pub struct VerifyArgs {
-    /// The files of the log, oldest first.
+    /// The log files, oldest first.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// The node's Ed25519 public key, 64 hexadecimal digits.
+    /// The node's Ed25519 public key, as 64 hexadecimal digits.
     #[arg(long, value_name = "PUBLIC_KEY")]
     key: Option<String>,
-    /// The node's certificate for peers, in PEM.
+    /// The node's peer certificate (PEM).
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// The lineage of the cluster that the log must belong to, 64 hexadecimal digits.
+    /// Require that the log belongs to the cluster with this lineage (64 hexadecimal digits).
     #[arg(long, value_name = "LINEAGE")]
     lineage: Option<Lineage>,
     /// The number of the first record that must be in the files.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     first: u64,
-    /// A snapshot of the cluster: the files must hold this node's newest record that the snapshot knows.
+    /// Check the log against the signature in this snapshot, to detect truncation.
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
 }

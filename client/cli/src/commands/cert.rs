@@ -38,9 +38,11 @@ Examples:
   claviger cert show pki/me.crt";
 
 const CREATE_EXAMPLES: &str = "\
-Writes DIR/ca.crt, which is public, and DIR/ca.key (mode 0600), which issues certificates: keep it away from the \
-nodes. Run it twice: callers and the connections between nodes need different authorities. Certificates use the \
-algorithm of their authority: ed25519 between nodes; for callers p256 is better, as some TLS libraries do not \
+Writes the CA's public certificate to DIR/ca.crt and its private key to DIR/ca.key (mode 0600). The key issues \
+certificates, so keep it off the nodes.
+
+A cluster needs two CAs: one for callers, and one for connections between nodes. Certificates use the same algorithm \
+as their CA. Connections between nodes need ed25519. For callers, choose p256, because some TLS libraries do not \
 support ed25519.
 
 Examples:
@@ -48,9 +50,11 @@ Examples:
   claviger cert create-ca --out pki/peers --name payments-peers --days 1825";
 
 const ISSUE_EXAMPLES: &str = "\
-Writes PREFIX.crt and PREFIX.key (mode 0600), and prints the key hash, which `claviger role deny` takes. The URI in \
-the certificate names its owner: spiffe://DOMAIN/claviger/KIND/NAME. The NAME of a node is its number. \
---uri also takes any other SPIFFE ID, to try a workload's rights without a mesh. To renew a certificate, use `claviger cert renew`.
+Writes PREFIX.crt and PREFIX.key (mode 0600). The command also prints the key hash, which you can pass to \
+`claviger role deny`. To renew a certificate, use `claviger cert renew` instead.
+
+The URI in the certificate identifies its owner: spiffe://DOMAIN/claviger/KIND/NAME. For a node, NAME is the node's \
+number. --uri accepts any other SPIFFE ID too, so you can test a workload's rights without a service mesh.
 
 Examples:
   claviger cert issue --ca pki/callers --out pki/me --domain example.org --kind operator --name me
@@ -67,7 +71,7 @@ Examples:
 const SHOW_EXAMPLES: &str =
     "Examples:\n  claviger cert show pki/me.crt\n  claviger cert show pki/node1.crt --output json";
 
-const PEERS_ONLY_NOTE: &str = "\nThis authority is for the connections between nodes. For callers make another one with --algorithm p256: some of \
+const PEERS_ONLY_NOTE: &str = "\nThis CA is for the connections between nodes. For callers, create another CA with --algorithm p256: some of \
                           their TLS libraries do not support ed25519.";
 
 /// Largest difference between the clocks of two hosts at which a new certificate is valid at once, in seconds.
@@ -82,16 +86,16 @@ const CUSTODIAN_DAYS: u64 = 400;
 /// What to do with certificates.
 #[derive(Subcommand)]
 pub enum CertVerb {
-    /// Make both authorities and all certificates of a new cluster.
+    /// Create both CAs and all certificates for a new cluster.
     #[command(after_help = bootstrap::EXAMPLES)]
     Bootstrap(bootstrap::BootstrapArgs),
-    /// Make an authority.
+    /// Create a certificate authority (CA).
     #[command(after_help = CREATE_EXAMPLES)]
     CreateCa(CreateCaArgs),
     /// Issue a certificate, for a new key or for a signing request.
     #[command(visible_alias = "sign", after_help = ISSUE_EXAMPLES)]
     Issue(IssueArgs),
-    /// Renew a certificate: the same key and the same names, valid from now on.
+    /// Renew a certificate, keeping its key and its names.
     #[command(after_help = renew::EXAMPLES)]
     Renew(renew::RenewArgs),
     /// Show the contents of certificates.
@@ -108,22 +112,23 @@ enum CertAlgorithm {
     P256,
 }
 
-/// A new authority.
+/// A new CA.
 #[derive(Args)]
 pub struct CreateCaArgs {
-    /// The folder for ca.crt and ca.key; created if it is missing.
+    /// The directory for ca.crt and ca.key. It is created if needed.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// The name of the authority [default: Claviger CA, and the name of DIR].
+    /// The CA's name [default: Claviger CA, followed by the name of DIR].
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// The algorithm of its key, and of the certificates that it issues [default: ed25519].
+    /// The key algorithm of the CA and of the certificates that it issues [default: ed25519].
     #[arg(long, value_enum)]
     algorithm: Option<CertAlgorithm>,
-    /// How long it is valid, in days.
+    /// How many days the CA is valid.
     #[arg(long, value_name = "DAYS", default_value_t = 3_650, value_parser = clap::value_parser!(u64).range(1..=36_500))]
     days: u64,
-    /// Replace existing files, and keep a copy of them. Nodes that trust the new authority refuse certificates of the old one.
+    /// Replace existing files, and keep a copy of them. Nodes that trust only the new CA refuse certificates from the
+    /// old CA.
     #[arg(long)]
     force: bool,
 }
@@ -131,7 +136,7 @@ pub struct CreateCaArgs {
 /// A new certificate.
 #[derive(Args)]
 pub struct IssueArgs {
-    /// The authority's folder, as create-ca made it.
+    /// The CA's directory, as written by create-ca.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
     /// The path of the new files, PREFIX.crt and PREFIX.key.
@@ -149,25 +154,26 @@ pub struct IssueArgs {
     /// The owner's name; for a node, its number.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// DNS names or IP addresses to add to the certificate, separated by commas; may be repeated.
+    /// DNS names or IP addresses to add to the certificate, separated by commas. Can be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     dns: Vec<Host>,
-    /// IP addresses to add to the certificate, separated by commas; may be repeated.
+    /// IP addresses to add to the certificate, separated by commas. Can be repeated.
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     ip: Vec<IpAddr>,
-    /// How long it is valid, in days [default: 90, for a custodian 400, at most as long as the authority].
+    /// How many days the certificate is valid. It cannot outlive the CA [default: 90, or 400 for a custodian].
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u64).range(1..=36_500))]
     days: Option<u64>,
-    /// Use this private key (PEM, of the authority's algorithm) instead of making one.
+    /// Use this private key (PEM) instead of generating one. It must have the same algorithm as the CA.
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Certify the key in this signing request (PEM or DER). The names and extensions that it asks for are ignored.
+    /// Certify the key in this signing request (PEM or DER). The command ignores the requested names and extensions.
     #[arg(long, value_name = "FILE", conflicts_with = "key")]
     csr: Option<PathBuf>,
-    /// Replace files that exist. A node keeps its key.
+    /// Replace existing files. A node's private key is kept.
     #[arg(long)]
     force: bool,
-    /// With --force: replace a node's key too, and keep a copy of the old one. A node does not start with another key in [tls.peers].
+    /// With --force, also replace a node's private key, and keep a copy of the old key. An existing node does not start
+    /// if its key in [tls.peers] has changed.
     #[arg(long, conflicts_with_all = ["key", "csr"])]
     new_key: bool,
 }
@@ -175,7 +181,7 @@ pub struct IssueArgs {
 /// Which certificates to show.
 #[derive(Args)]
 pub struct CertShowArgs {
-    /// Certificates in PEM.
+    /// Certificate files (PEM).
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
@@ -249,7 +255,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
             let key = read_private_key(&key_file)
                 .map_err(|error| if error.next.is_some() { error } else { error.with_next_step(other_key) })?;
             if key.algorithm() != issuer.key().algorithm() {
-                return Err(files::file_error(&key_file, "has another algorithm than the authority in --ca")
+                return Err(files::file_error(&key_file, "has a different algorithm from the CA in --ca")
                     .with_next_step(other_key));
             }
             output::warn(&format!("{} is kept, as it is a node's key; --new-key replaces it", key_file.display()));
@@ -259,7 +265,7 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
             let algorithm = issuer.key().algorithm();
             let key = args.key.as_deref().map_or_else(|| generate_key(algorithm), read_private_key)?;
             if key.algorithm() != algorithm {
-                return Err(Failure::new("--key: the key's algorithm is not that of the authority"));
+                return Err(Failure::new("--key: the key's algorithm differs from the CA's"));
             }
             (leaf.signed_by(&key, &issuer), args.key.is_none().then_some(key))
         }
@@ -383,15 +389,15 @@ fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &Certificat
     let left = ends.saturating_sub(now_s());
     match days {
         _ if left == 0 => {
-            Err(Failure::new("the authority has expired")
-                .with_next_step("make a new one with `claviger cert create-ca`"))
+            Err(Failure::new("the CA has expired").with_next_step("make a new one with `claviger cert create-ca`"))
         }
         None => Ok(ends.min(now_s() + default_s)),
-        Some(days) if days * DAY_S > left => Err(Failure::new("the certificate would outlive its authority")
-            .with_next_step(match left / DAY_S {
-                0 => "the authority expires within a day: make a new one".to_owned(),
-                most => format!("ask for at most {}, or make a new authority", pluralize(most, "day")),
-            })),
+        Some(days) if days * DAY_S > left => {
+            Err(Failure::new("the certificate would outlive its CA").with_next_step(match left / DAY_S {
+                0 => "the CA expires within a day: create a new one".to_owned(),
+                most => format!("ask for at most {}, or create a new CA", pluralize(most, "day")),
+            }))
+        }
         Some(days) => Ok(now_s() + days * DAY_S),
     }
 }
@@ -402,7 +408,7 @@ fn load_certificate_authority(folder: &Path) -> Result<(rcgen::Issuer<'static, K
     let text = files::read_text(&certificate_file, PEM_BYTES_MAX)?;
     let facts = x509::read_certificates(&certificate_file)?.swap_remove(0);
     if !facts.authority {
-        return Err(files::file_error(&certificate_file, "is not the certificate of an authority"));
+        return Err(files::file_error(&certificate_file, "is not the certificate of a CA"));
     }
     let key = read_private_key(&key_file)?;
     if rcgen::PublicKeyData::der_bytes(&key) != facts.public_key {
@@ -495,7 +501,7 @@ pub fn certificate_json(facts: &CertificateFacts) -> Value {
 }
 
 pub fn certificate_text(facts: &CertificateFacts) -> String {
-    let who = if facts.authority { "an authority".to_owned() } else { facts.uris.join(", ") };
+    let who = if facts.authority { "a CA".to_owned() } else { facts.uris.join(", ") };
     let early = if facts.not_before.0 / 1_000 > now_s() { "  NOT VALID YET" } else { "" };
     let left = match (facts.not_after.0 / 1_000).checked_sub(now_s()).map(|left| left / DAY_S) {
         None => " EXPIRED".to_owned(),

@@ -37,12 +37,13 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 pub const EXAMPLES: &str = "\
-Serves pages about the cluster on 127.0.0.1, and opens your browser. The pages show what your certificate may see, and \
-change nothing: beside each item is the command that does. The address that it prints works once. End it with Ctrl-C.
+Serves web pages about the cluster on 127.0.0.1, and opens your browser. The pages are read-only, and show only what \
+your certificate may see. Next to each item, they show the command that changes it. The printed URL works only once. \
+Press Ctrl-C to stop the console.
 
 Examples:
   claviger console
-  claviger console --port 7080 --no-open     # then, from your desk: ssh -L 7080:127.0.0.1:7080";
+  claviger console --port 7080 --no-open     # to connect remotely: ssh -L 7080:127.0.0.1:7080";
 
 /// Most connections at once. Further ones wait.
 const CONNECTIONS_MAX: usize = 64;
@@ -54,10 +55,10 @@ const HTML: &str = "text/html; charset=utf-8";
 /// Where to listen.
 #[derive(Args)]
 pub struct ConsoleArgs {
-    /// The port on 127.0.0.1 [default: a free one].
+    /// The port on 127.0.0.1 [default: any free port].
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     port: u16,
-    /// Only print the address.
+    /// Print the URL without opening a browser.
     #[arg(long)]
     no_open: bool,
 }

@@ -26,25 +26,30 @@ use std::path::{Path, PathBuf};
 use token_output::ReservedTokenFile;
 
 pub const EXAMPLES: &str = "\
-A credential lets a program without a certificate act as an identity, with the rights that `claviger role grant` gives that \
-identity. It works only at the nodes' ports in [tokens], and only while the identity has no role and administers no tenant.
+A credential lets a program authenticate as an identity without a certificate. The program gets the rights that \
+`claviger role grant` gave to that identity. Credentials work only on the nodes' token ports, which are set under \
+[tokens]. A credential does not work while its identity has a role or administers a tenant.
 
 Examples:
   claviger credential create spiffe://example.org/claviger/service/app -o app.key
   claviger credential list
   claviger credential delete CLAVMFRGGZDFMZTWQ2LK";
 const CREATE_EXAMPLES: &str = "\
-Without --issuer it makes an access key, and shows its secret only this once: in the file of -o, else on the standard output. \
-The token is claviger_ID_SECRET. AppRole and AWS clients take ID and SECRET apart. Only the AWS API uses --tenant: its clients \
-find keys by their short names there. It neither gives nor limits rights.
+Without --issuer, the command creates an access key. It writes the secret only once, to the file in -o or to standard \
+output. The token has the form claviger_ID_SECRET. AppRole and AWS clients take ID and SECRET as two separate values.
 
-With --issuer, the JWTs of one subject stand for the identity, and there is no secret. Values match exactly. A --claim also \
-matches a member of a list, and a name that begins with / is a JSON pointer to a nested claim.
+--tenant matters only for the AWS API, which looks up short key names in that tenant. It does not grant or limit any \
+rights.
 
-A subject can have several credentials with different claims, such as one for staging and one for production. A JWT that matches \
-several gets the one that requires all claims of the others, and is refused if there is none.
+With --issuer, the JWTs of one subject authenticate as the identity, and there is no secret. Values must match \
+exactly. If a claim is a list, --claim matches any item in the list. A claim name that starts with / is a JSON pointer \
+to a nested claim.
 
-Custodians must approve the call, unless they have dropped that: give the same command again when they have.
+A subject can have several credentials with different claims, such as one for staging and one for production. If a JWT \
+matches several credentials, the node picks the most specific one. That credential must require all the claims that \
+the others require. If there is no such credential, the node refuses the JWT.
+
+By default, custodians must approve the request. After they approve it, run the same command again.
 
 Examples:
   claviger credential create spiffe://example.org/claviger/service/app -o app.key
@@ -56,15 +61,17 @@ Examples:
       --issuer github --subject 123456789 \\
       --claim environment=release --claim ref=refs/heads/main";
 const LIST_EXAMPLES: &str = "\
-Shows no secrets. The last use is a day in UTC. Expired and denied credentials are marked, and listed until you delete them. --tenant shows only the \
-credentials that were created with it.
+The list contains no secrets. The last use is a date in UTC. Expired and denied credentials are marked, and stay in \
+the list until you delete them. With --tenant, the command shows only the credentials that were created with that \
+--tenant.
 
 Examples:
   claviger credential list
   claviger credential list --output json";
 const DELETE_EXAMPLES: &str = "\
-Ends the credential, its login tokens and its open streams at once, on every node. It needs no approvals, and cannot be undone. \
-To stop a credential only for a while, use `claviger role deny ID`; custodians must approve the `role allow` that ends this.
+Every node immediately refuses the credential and its login tokens, and closes its open streams. Deleting needs no \
+approval, and cannot be undone. To block a credential temporarily, use `claviger role deny ID`. To unblock it, run \
+`claviger role allow ID`, which custodians must approve.
 
 Examples:
   claviger credential delete CLAVMFRGGZDFMZTWQ2LK";
@@ -81,10 +88,10 @@ pub enum CredentialVerb {
     /// List all credentials, with their expiry and last use.
     #[command(after_help = LIST_EXAMPLES)]
     List,
-    /// End a credential for ever.
+    /// Delete a credential permanently.
     #[command(after_help = DELETE_EXAMPLES)]
     Delete {
-        /// The credential's id: CLAV and 16 letters or digits.
+        /// The credential's ID: CLAV followed by 16 letters or digits.
         #[arg(value_name = "ID")]
         id: String,
     },
@@ -93,22 +100,24 @@ pub enum CredentialVerb {
 /// The credential to create.
 #[derive(Args)]
 pub struct CredentialCreateArgs {
-    /// The identity whose rights apply: a service's, or a workload's.
+    /// The identity of the service or workload that the credential authenticates.
     #[arg(value_name = "URI")]
     identity: String,
-    /// When it ends: days, hours such as 36h, or `never` [default: 90 for an access key, never for a subject].
+    /// The credential's lifetime: a number of days, hours such as 36h, or `never`
+    /// [default: 90 for an access key, never for a subject].
     #[arg(long, value_name = "DAYS", value_parser = parse_lifetime)]
     expires: Option<Lifetime>,
-    /// Write the access key to this new file, with mode 0600, and nowhere else.
+    /// Write the access key to this new file (mode 0600) instead of printing it.
     #[arg(long, short, value_name = "FILE", conflicts_with = "issuer")]
     out: Option<PathBuf>,
-    /// The issuer of the subject's JWTs, as `claviger issuer list` names it.
+    /// The issuer of the subject's JWTs, as shown by `claviger issuer list`.
     #[arg(long, value_name = "NAME", requires = "subject")]
     issuer: Option<String>,
-    /// The value of the issuer's subject claim.
+    /// The value that the JWTs must have in their subject claim.
     #[arg(long, value_name = "TEXT", requires = "issuer")]
     subject: Option<String>,
-    /// A further claim that the JWTs must have: a name, or a JSON pointer such as /a/b; may be repeated, 8 at most.
+    /// Another claim that the JWTs must have. NAME is a claim name, or a JSON pointer such as /a/b. Can be used up to 8
+    /// times.
     #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = parse_name_value_pair, requires = "issuer")]
     claims: Vec<(String, String)>,
 }

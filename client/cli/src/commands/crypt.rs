@@ -30,12 +30,15 @@ use zeroize::Zeroizing;
 pub const CIPHERTEXT_BYTES_MAX: usize = PLAINTEXT_BYTES_MAX + CIPHERTEXT_EXTRA_BYTES;
 
 pub const ENCRYPT_EXAMPLES: &str = "\
-The key never leaves the cluster. Up to 64 KiB go to a node over TLS, and come back encrypted. For longer files and \
-pipes a node gives a key for this one ciphertext, and this program encrypts them itself, in constant memory. To decrypt, you must give the same --context \
-pairs again; the ciphertext does not contain them. --base64 writes text, for mail or JSON.
+The key never leaves the cluster. If the input is up to 64 KiB long, the command sends it to a node over TLS, and the \
+node encrypts it. For longer input, a node provides a single-use key, and the command encrypts locally in constant \
+memory.
 
--o replaces the file only when the whole ciphertext is written. A pipe has the whole ciphertext only if the exit \
-code is 0: else start again from the beginning.
+The ciphertext does not contain the --context pairs. You must pass the same pairs again to decrypt it. Use --base64 to \
+get text output for email or JSON.
+
+With -o, the command replaces the file only after it has written the whole ciphertext. Output to a pipe is complete \
+only if the command exits 0. If the command fails, start again from the beginning.
 
 Examples:
   claviger encrypt --key invoices letter.txt -o letter.clav
@@ -44,11 +47,12 @@ Examples:
   claviger encrypt letter.txt | claviger decrypt | cmp - letter.txt   # key: CLAVIGER_KEY";
 
 pub const DECRYPT_EXAMPLES: &str = "\
--o writes a file with mode 0600, and only when the whole plaintext is verified. A pipe gets the beginning of a long \
-plaintext before its end is verified: do not act on it before this program has ended with exit code 0 (`set -o \
-pipefail` in a script).
+With -o, the file (mode 0600) appears only after the whole plaintext is verified. A pipe receives the start of a long \
+plaintext before the end is verified. Do not use that output until the command exits 0. In a script, use \
+`set -o pipefail`.
 
-A CiphertextBlob of the AWS API names its key, so it needs no --key. Give its encryption context with --context.
+A CiphertextBlob from the AWS API identifies its key, so you do not need --key. Pass its encryption context with \
+--context.
 
 Examples:
   claviger decrypt --key invoices letter.clav
@@ -61,7 +65,7 @@ Examples:
 pub struct EncryptArgs {
     #[command(flatten)]
     job: CryptArgs,
-    /// Hide the progress bar, which a terminal shows for more than 64 KiB.
+    /// Hide the progress bar, which appears on a terminal for more than 64 KiB.
     #[arg(long, short)]
     quiet: bool,
 }
@@ -70,35 +74,35 @@ pub struct EncryptArgs {
 #[derive(Args)]
 #[command(disable_version_flag = true)]
 pub struct DecryptArgs {
-    /// Only for RSA keys: the version that encrypted [default: the primary one].
+    /// For RSA keys only: the key version that encrypted the data [default: the primary version].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]
     job: CryptArgs,
-    /// Hide the progress bar, which a terminal shows for more than 64 KiB.
+    /// Hide the progress bar, which appears on a terminal for more than 64 KiB.
     #[arg(long, short)]
     quiet: bool,
 }
 
-/// Something from somewhere to somewhere, and the key for it.
+/// The input, the output and the key.
 #[derive(Args)]
 pub struct CryptArgs {
-    /// The file to read; without one, or with `-`, the standard input.
+    /// The file to read. Omit it or use `-` for standard input.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The key: `invoices`, or tenants/acme/keys/invoices.
+    /// The key's name, such as `invoices` or tenants/acme/keys/invoices.
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
-    /// A pair that decryption must repeat; may be given 64 times at most.
+    /// A pair of the encryption context. Decryption needs the same pairs as encryption. Can be used up to 64 times.
     #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     pub context: Vec<(String, String)>,
-    /// The file to write, whole or not at all; without one, or with `-`, the standard output.
+    /// The file to write atomically. Omit it or use `-` for standard output.
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Write and read ciphertexts as Base64 text, for mail, JSON and forms.
+    /// Read and write ciphertexts as Base64 text, for email, JSON and forms.
     #[arg(long)]
     pub base64: bool,
-    /// Replace an existing file without asking. Scripts are never asked.
+    /// Replace an existing file without asking. The command asks only on a terminal.
     #[arg(long)]
     force: bool,
 }

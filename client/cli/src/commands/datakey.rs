@@ -10,8 +10,9 @@ use data_encoding::BASE64;
 use serde_json::json;
 
 pub const DATAKEY_EXAMPLES: &str = "\
-Prints a new random key twice, in Base64: as it is, to encrypt your data with, and encrypted, to keep beside the \
-data. `claviger decrypt` opens the second one again. The cluster keeps neither.
+Generates a random data key, and prints a plaintext copy and an encrypted copy in Base64. Encrypt your data with the \
+plaintext copy, and store the encrypted copy next to the data. To get the data key back, pass the encrypted copy to \
+`claviger decrypt`. The cluster stores neither copy.
 
 Examples:
   claviger datakey --key invoices
@@ -19,7 +20,7 @@ Examples:
   claviger datakey --key invoices --without-plaintext";
 
 pub const RANDOM_EXAMPLES: &str = "\
-Prints random bytes of a node, in Base64.
+A node generates the random bytes, and the command prints them in Base64.
 
 Examples:
   claviger random
@@ -28,13 +29,13 @@ Examples:
 /// Which data key.
 #[derive(Args)]
 pub struct DataKeyArgs {
-    /// The key that encrypts it: `invoices`, or tenants/acme/keys/invoices.
+    /// The key that encrypts the data key, such as `invoices` or tenants/acme/keys/invoices.
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
-    /// A pair that decryption must repeat; may be given 64 times at most.
+    /// A pair of the encryption context. Decryption needs the same pairs as encryption. Can be used up to 64 times.
     #[arg(long = "context", short, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     context: Vec<(String, String)>,
-    /// Its length.
+    /// The length of the data key, in bytes.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(16..=1_024))]
     bytes: u32,
     /// Print only the encrypted data key.
@@ -45,7 +46,7 @@ pub struct DataKeyArgs {
 /// How many bytes.
 #[derive(Args)]
 pub struct RandomArgs {
-    /// How many.
+    /// The number of random bytes.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     bytes: u32,
 }

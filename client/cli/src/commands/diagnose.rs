@@ -7,8 +7,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 pub const EXAMPLES: &str = "\
-Checks how well every clavigerd on this host is protected from other programs. Needs no certificate and no root. \
-Exits with 1 if a measure is missing; `deploy/clavigerd.service` takes all of them.
+Checks how well each clavigerd process on this host is protected from other programs. You need neither a certificate \
+nor root privileges. The command exits 1 if a protection is missing. The systemd unit `deploy/clavigerd.service` \
+enables all of them.
 
 Examples:
   claviger operator diagnose

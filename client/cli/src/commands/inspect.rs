@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-Needs no node and no certificate. `claviger key show NAME --output json` shows a key's id. Only decryption proves \
-that a ciphertext is genuine: anybody can write any key id into a file.
+This command needs no node and no certificate. To see a key's ID, run `claviger key get NAME --output json`. Anyone \
+can write any key ID into a file, so only decryption proves that a ciphertext is genuine.
 
 Examples:
   claviger inspect letter.clav
@@ -27,10 +27,10 @@ Examples:
 /// Which ciphertexts.
 #[derive(Args)]
 pub struct InspectArgs {
-    /// The ciphertexts are Base64 text.
+    /// Read the ciphertexts as Base64 text.
     #[arg(long)]
     base64: bool,
-    /// Ciphertexts; `-` is the standard input.
+    /// The ciphertext files. Use `-` for standard input.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }

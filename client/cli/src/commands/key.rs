@@ -31,7 +31,8 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const EXAMPLES: &str = "\
-A short name means a key of the tenant in --tenant or CLAVIGER_TENANT. Without those, `invoices` is tenants/default/keys/invoices.
+A short key name refers to the tenant in --tenant or CLAVIGER_TENANT. By default, `invoices` means \
+tenants/default/keys/invoices.
 
 Examples:
   claviger key create invoices
@@ -54,7 +55,7 @@ Examples:
   claviger key update invoices --min-decrypt-version 3 --expected-revision 118";
 const ENABLE_EXAMPLES: &str = "Examples:\n  claviger key enable invoices\n  claviger key enable invoices --version 2";
 const DISABLE_EXAMPLES: &str = "\
-When this command has ended, every node refuses to use the key.
+After this command succeeds, every node refuses to use the key.
 
 Examples:
   claviger key disable invoices
@@ -72,16 +73,16 @@ pub enum KeyVerb {
     /// Show a key and its versions, without secret material.
     #[command(after_help = GET_EXAMPLES)]
     Get(KeyNameArgs),
-    /// List the keys of a tenant that you may see.
+    /// List the keys that you may see in a tenant.
     #[command(after_help = LIST_EXAMPLES)]
     List,
-    /// Change labels, rotation, protection, or the lowest version that still decrypts.
+    /// Change a key's labels, rotation schedule, protection, or minimum decryption version.
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(KeyUpdateArgs),
-    /// Add a version and encrypt with it from now on.
+    /// Add a new version, and make it the primary version.
     #[command(after_help = rotation::ROTATE_EXAMPLES)]
     Rotate(KeyNameArgs),
-    /// Give a signing key a next version, to publish before it signs.
+    /// Add a next version to a signing key, so that you can publish it before it signs.
     #[command(after_help = rotation::PREPARE_EXAMPLES)]
     Prepare(KeyNameArgs),
     /// Enable a disabled key, or one version.
@@ -90,19 +91,19 @@ pub enum KeyVerb {
     /// Disable a key, or one version, on every node.
     #[command(after_help = DISABLE_EXAMPLES)]
     Disable(versions::KeyOrVersionArgs),
-    /// Stop versions now, and delete their material after a waiting period.
+    /// Disable versions now, and delete their key material after a waiting period.
     #[command(after_help = versions::DESTROY_EXAMPLES)]
     Destroy(versions::KeyDestroyArgs),
-    /// Take a scheduled destruction back.
+    /// Cancel a scheduled destruction.
     #[command(after_help = versions::RESTORE_EXAMPLES)]
     Restore(versions::VersionSelectionArgs),
     /// Print the public key.
     #[command(after_help = public::EXAMPLES)]
     Public(public::PublicKeyArgs),
-    /// Bring in a key that was made elsewhere.
+    /// Import a key that was created elsewhere.
     #[command(after_help = transfer::IMPORT_EXAMPLES)]
     Import(transfer::KeyImportArgs),
-    /// Write a version of an exportable key to a file, wrapped for an RSA public key.
+    /// Write a version of an exportable key to a file, wrapped with an RSA public key.
     #[command(after_help = transfer::EXPORT_EXAMPLES)]
     Export(transfer::KeyExportArgs),
 }
@@ -110,7 +111,7 @@ pub enum KeyVerb {
 /// One key.
 #[derive(Args)]
 pub struct KeyNameArgs {
-    /// The key: `invoices`, or tenants/acme/keys/invoices.
+    /// The key's name, such as `invoices` or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
     name: String,
 }
@@ -118,25 +119,27 @@ pub struct KeyNameArgs {
 /// A new key.
 #[derive(Args)]
 pub struct KeyCreateArgs {
-    /// The key: `invoices`, or tenants/acme/keys/invoices.
+    /// The key's name, such as `invoices` or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
     name: String,
-    /// A label; may be repeated, 32 at most.
+    /// A label for the key. Can be used up to 32 times.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
-    /// What the key does, and how.
+    /// The key's algorithm, which also determines what the key can do.
     #[arg(long, short, value_name = "ALGORITHM", default_value = "aes_256_gcm", ignore_case = true, value_parser = algorithm_parser())]
     algorithm: Algorithm,
-    /// Add a version this often, or `never`; only for AES keys; for signing keys see `key prepare` [default: as the tenant says].
+    /// Rotate the key at this interval, or `never`. This works only for AES keys. For signing keys, see `key prepare`
+    /// [default: the tenant's setting].
     #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
     rotate_every: Option<Duration>,
-    /// How long `key destroy` can be taken back; cannot be changed later [default: as the tenant says, else 30].
+    /// The waiting period in which you can undo `key destroy`. You cannot change it later
+    /// [default: the tenant's setting, or 30].
     #[arg(long, value_name = "DAYS", value_parser = period::parse)]
     destroy_after: Option<Duration>,
     /// Refuse `key destroy` until the protection is removed.
     #[arg(long)]
     protected: bool,
-    /// Allow `key export`; cannot be changed later.
+    /// Allow `key export`. You cannot change this later.
     #[arg(long)]
     exportable: bool,
 }
@@ -145,25 +148,25 @@ pub struct KeyCreateArgs {
 #[derive(Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args(["labels", "no_labels", "min_decrypt_version", "rotate_every", "protected"])))]
 pub struct KeyUpdateArgs {
-    /// The key: `invoices`, or tenants/acme/keys/invoices.
+    /// The key's name, such as `invoices` or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
     name: String,
-    /// A label; may be repeated. These labels replace all existing ones.
+    /// A label for the key. Can be repeated. The new labels replace all existing labels.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
     /// Remove all labels.
     #[arg(long, conflicts_with = "labels")]
     no_labels: bool,
-    /// The lowest version that decrypts from now on.
+    /// Refuse to decrypt with versions below this one.
     #[arg(long, value_name = "N")]
     min_decrypt_version: Option<u32>,
-    /// Add a version this often, counted from the last rotation, or `never`.
+    /// Rotate the key at this interval, counted from the last rotation, or `never`.
     #[arg(long, value_name = "DAYS", value_parser = period::parse_or_never)]
     rotate_every: Option<Duration>,
-    /// Refuse `key destroy`; --protected=false allows it again.
+    /// Refuse `key destroy`. Use --protected=false to allow it again.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     protected: Option<bool>,
-    /// Change nothing unless the key is still at this revision.
+    /// Apply the change only if the key is still at this revision.
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     expected_revision: u64,
 }

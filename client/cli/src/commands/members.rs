@@ -23,44 +23,51 @@ use retirement::{check_not_last_open_node, confirm_if_node_answers, remaining_vo
 use voter_change::{VoterChange, unchanged_note};
 
 pub const MEMBERS_EXAMPLES: &str = "\
-Shows every node. `wanted` is the role that the node should have, `is` its role in Raft's membership now.
+Shows every node. The `wanted` column shows the role that the node should have. The `is` column shows its current role \
+in Raft.
 
 Examples:
   claviger operator members
   claviger operator members --output json";
 pub const JOIN_EXAMPLES: &str = "\
-Writes a join ticket: with it one node can join the cluster, once, under this number. Copy it to the new host, which \
-also needs a certificate for this number from the nodes' authority. Then start the node with the ticket:
+Writes a single-use join ticket, which lets one node join the cluster with this number. Copy the ticket to the new \
+host. The host also needs a peer certificate for this number. Then start the node with the ticket:
 
     clavigerd run --config clavigerd.toml --join node4.ticket
 
-The node begins as a learner: it stores the data, but does not vote. `claviger operator promote` lets it vote.
+The node joins as a learner, which stores the data but does not vote. To make it a voter, run \
+`claviger operator promote`.
 
 Examples:
   claviger operator join 4 --ticket node4.ticket
   claviger operator join 4 --ticket node4.ticket --hours 2";
 pub const PROMOTE_EXAMPLES: &str = "\
-Makes a learner a voter as soon as it has caught up. Three voters tolerate the loss of one, five the loss of two; a \
-fourth voter adds no safety. If you name several nodes, all become voters in one step, once all have caught up. Use \
-this to move the cluster to another region, and back.
+Makes a learner a voter as soon as it has caught up. Three voters tolerate one failure, and five voters tolerate two. \
+A fourth voter adds no fault tolerance.
+
+If you list several learners, the command waits until all have caught up, and then promotes them in one step. Use this \
+to move the cluster to another region and back.
 
 Examples:
   claviger operator promote 4
   claviger operator promote 4 --in-place-of 3    # 3 becomes a learner in the same step
   claviger operator promote 4,5,6 --in-place-of 1,2,3";
 pub const REMOVE_EXAMPLES: &str = "\
-Removes a node for ever: it stops voting, then it is retired, and the other nodes replace the root key. The node's \
-number, disk and identity key cannot be used again. The removed node may have kept the keys that it had: see \
-docs/members.md. If the node still answers, this command asks first; in a script, add --yes.
+Removes a node permanently. The node stops voting and is retired. Then the other nodes replace the root key. You \
+cannot reuse the node's number, disk or identity key. The removed node may still have copies of the keys (see \
+docs/members.md).
+
+If the node still responds, the command asks for confirmation. In a script, add --yes.
 
 Examples:
   claviger operator remove 3
-  claviger operator remove 3 --yes    # though it answers";
+  claviger operator remove 3 --yes    # even if it still responds";
 pub const REPLACE_EXAMPLES: &str = "\
-Replaces a node by a new one: writes a join ticket, waits until the new node has joined and caught up, makes it a \
-voter in place of the old one in one step, and retires the old one. The cluster never needs more votes than before. \
-If the command was interrupted, give it again: it continues. If the old node still answers, it asks first; in a \
-script, add --yes.
+Writes a join ticket, and waits until the new node has joined and caught up. The command then moves the old node's \
+vote to the new node in one step, and retires the old node. The quorum never grows during the replacement.
+
+If the command is interrupted, run it again to continue. If the old node still responds, the command asks for \
+confirmation. In a script, add --yes.
 
 Examples:
   claviger operator replace 3 --with 4 --ticket node4.ticket";
@@ -72,10 +79,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Log entries that a node may lack and still count as up to date: they may be on their way.
 const LAG_ENTRIES_MAX: u64 = 256;
 
-/// Leave to join.
+/// A join ticket to write.
 #[derive(Args)]
 pub struct JoinArgs {
-    /// The new node's number, which no node ever had.
+    /// The new node's number. It must never have been used in this cluster.
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..=NODE_MAX))]
     node: u64,
     /// The file for the join ticket.
@@ -86,7 +93,7 @@ pub struct JoinArgs {
     hours: u32,
 }
 
-/// Learners that are to vote.
+/// Learners to promote.
 #[derive(Args)]
 pub struct PromoteArgs {
     /// The learners' numbers, separated by commas.
@@ -95,7 +102,7 @@ pub struct PromoteArgs {
     /// Voters that become learners in the same step.
     #[arg(long, value_name = "N", value_delimiter = ',')]
     in_place_of: Vec<u64>,
-    /// Move the votes without asking, even if only one node votes afterwards.
+    /// Do not ask for confirmation, even if only one voter remains.
     #[arg(long)]
     yes: bool,
     /// How long to wait until it votes.
@@ -103,13 +110,13 @@ pub struct PromoteArgs {
     patience: WaitArgs,
 }
 
-/// A node that is to go.
+/// A node to remove.
 #[derive(Args)]
 pub struct RemoveNodeArgs {
     /// The node to remove.
     #[arg(value_name = "N")]
     node: u64,
-    /// Retire the node without asking, even if it answers.
+    /// Retire the node without asking, even if it still responds.
     #[arg(long)]
     yes: bool,
     /// How long to wait until it votes no more.
@@ -123,13 +130,13 @@ pub struct ReplaceNodeArgs {
     /// The node to replace.
     #[arg(value_name = "N")]
     node: u64,
-    /// The number of the new node, which no node ever had.
+    /// The new node's number. It must never have been used in this cluster.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=NODE_MAX))]
     with: u64,
     /// The file for the new node's join ticket.
     #[arg(long = "ticket", value_name = "FILE")]
     file: PathBuf,
-    /// Retire the old node without asking, even if it answers.
+    /// Retire the old node without asking, even if it still responds.
     #[arg(long)]
     yes: bool,
     /// How long to wait for the new node.
@@ -140,7 +147,7 @@ pub struct ReplaceNodeArgs {
 /// How long a verb waits for the cluster to follow.
 #[derive(Args)]
 pub struct WaitArgs {
-    /// Seconds to wait for each step. The cluster finishes a step even if this command has ended.
+    /// How many seconds to wait for each step. The cluster finishes a started step even after this command exits.
     #[arg(long = "wait", value_name = "N", default_value_t = 600)]
     seconds: u64,
 }
@@ -171,7 +178,7 @@ impl WaitArgs {
     }
 }
 
-const CONTINUE_HINT: &str = "`claviger operator members` shows the progress; give the same command again to continue";
+const CONTINUE_HINT: &str = "`claviger operator members` shows the progress; run the same command again to continue";
 
 /// What to do if a change of voters does not finish: it may wait for a node that is lost.
 fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
@@ -179,7 +186,7 @@ fn stalled_change_hint(status: &v1::GetClusterStatusResponse) -> String {
     match status.nodes.iter().find(awaited) {
         Some(one) => format!(
             "node {0} must become a voter first, and cannot be reached: if it is lost, run `claviger operator remove \
-             {0}`, then give the same command again",
+             {0}`, then run the same command again",
             one.node
         ),
         None => CONTINUE_HINT.to_owned(),

@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-Objects are the raw keys and secrets of KMIP clients. Auditors can list them, and administrators of the cluster or of the tenant also restore them. The other commands need \
-rights to the objects of the tenant: see `claviger role grant --help`.
+Objects are the raw keys and secrets of KMIP clients. Auditors can list objects. Cluster administrators and the \
+tenant's administrators can list and restore them. The other commands need rights to the tenant's objects (see \
+`claviger role grant --help`).
 
 Examples:
   claviger object list --tenant ceph
@@ -33,22 +34,22 @@ pub enum ObjectVerb {
     /// List the objects of a tenant, oldest first.
     #[command(after_help = EXAMPLES)]
     List(ObjectListArgs),
-    /// Show an object, without its material.
+    /// Show an object, without its key material.
     #[command(after_help = EXAMPLES)]
     Get(ObjectNameArgs),
-    /// Generate an active AES-256 key, for a client that cannot do so itself.
+    /// Generate an active AES-256 key, for a client that cannot create its own.
     #[command(after_help = EXAMPLES)]
     Create(ObjectNameArgs),
-    /// Write the material of an object to a file, in clear.
+    /// Write an object's key material to a file, unencrypted.
     #[command(after_help = EXAMPLES)]
     Export(ObjectExportArgs),
-    /// Stop nodes from encrypting with an object, for good. Clients can still fetch it, and encrypt themselves.
+    /// Permanently stop nodes from encrypting with an object. Clients can still fetch it and encrypt locally.
     #[command(after_help = EXAMPLES)]
     Revoke(ConfirmedObjectArgs),
-    /// End an object that is not active. Its material is deleted after the wait of its tenant.
+    /// Destroy an object that is not active. Its key material is deleted after the tenant's waiting period.
     #[command(after_help = EXAMPLES)]
     Destroy(ConfirmedObjectArgs),
-    /// Bring a destroyed object back, before its material is deleted.
+    /// Restore a destroyed object before its key material is deleted.
     #[command(after_help = EXAMPLES)]
     Restore(ObjectNameArgs),
 }
@@ -62,7 +63,7 @@ pub struct ObjectListArgs {
 
 #[derive(Args)]
 pub struct ObjectNameArgs {
-    /// A name of the object, or its id.
+    /// The object's name or ID.
     #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
 }
@@ -83,7 +84,7 @@ pub struct ObjectExportArgs {
 pub struct ConfirmedObjectArgs {
     #[command(flatten)]
     object: ObjectNameArgs,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
 }

@@ -30,11 +30,15 @@ Examples:
   claviger operator seal --all";
 
 const INIT_EXAMPLES: &str = "\
-Initializes the cluster, once, and writes one share file for each custodian, which only they can open; no other copy \
-exists. All nodes must run; ask any of them. Write down the lineage that it prints: it identifies the cluster for \
-ever. Give each custodian their file. After the first opening, the custodians whose shares were not needed prove \
-theirs with `claviger custodian rehearse`. No key can be created before all shares are proven: a share that does not \
-work would be missed when it is needed. --unproven-shares waives that for ever.
+Run this command once, against any node, while all nodes are running. It prints the cluster's lineage, which \
+identifies the cluster permanently. Write the lineage down.
+
+The command writes one share file for each custodian. Only that custodian can decrypt the file, and no other copy \
+exists. Give each custodian their file.
+
+You cannot create keys until all custodians have proven that they have their shares. This check finds a broken share \
+before you depend on it. Opening the cluster proves the shares that were used. The remaining custodians then run \
+`claviger custodian rehearse`. --unproven-shares turns this check off permanently.
 
 Examples:
   claviger operator init --threshold 2 --custodian alice.custodian.pub \\
@@ -45,49 +49,58 @@ Examples:
       --administrator spiffe://example.org/claviger/operator/ada   # test systems only
   claviger operator init --abandon    # clears an initialization that did not finish";
 const UNSEAL_EXAMPLES: &str = "\
-Starts an unseal ceremony, or finds the one that is running, and shows whose shares are missing. With --share and \
---private-file it does the same as `claviger custodian offer`.
+Starts an unseal ceremony, or finds the running one, and shows whose shares are missing. With --share and \
+--private-file, the command does the same as `claviger custodian offer`.
 
 Examples:
   claviger operator unseal
   claviger operator unseal --share alice.share --private-file alice.custodian";
 const SEAL_EXAMPLES: &str = "\
-Wipes the keys from memory: on every node with --all, else only on the node in --addr, while the others go on \
-serving. If a sealed node is being opened, this does not stop it: stop its process instead.
+Wipes the keys from memory. With --all, the command seals every node. Otherwise it seals only the node in --addr, and \
+the other nodes keep serving. The command does not interrupt a sealed node that is being opened. To prevent that node \
+from opening, stop its process.
 
 Examples:
   claviger operator seal --all
   claviger operator seal --addr 10.0.0.1:7001";
 const ROTATE_ROOT_EXAMPLES: &str = "\
-Replaces the root key. Custodians need not act: their shares open the new one, too. Open nodes go on serving. Keys \
-and ciphertexts stay as they are. All records are encrypted again in the background: the metric \
-claviger_barrier_terms is 1 when that is done. From then on the old root key opens no new snapshot. Some minutes \
-later each node has removed the old keys from its disk, too, and its log says so. Older copies still open with the \
-old root key: if an attacker may have both, rotate the keys as well.
+Replaces the root key. Custodians do not need to act, because their shares also unlock the new root key. Open nodes \
+keep serving. Your keys and ciphertexts do not change.
+
+The cluster re-encrypts all stored records in the background. When it has finished, the metric claviger_barrier_terms \
+is 1, and the old root key cannot decrypt new snapshots. A few minutes later, each node removes the old keys from its \
+disk and logs that it did.
+
+The old root key still decrypts older copies of the data. If an attacker may have both the old root key and such a \
+copy, rotate your keys too.
 
 Examples:
   claviger operator rotate-root";
 const ROTATE_BARRIER_EXAMPLES: &str = "\
-Replaces the key that encrypts all stored records: a new barrier term begins. This also happens every 90 days, with \
-each new root key, and when a node is removed. Older records are encrypted again in the background, a few at a time; \
-then the previous term's key is deleted. The root key stays: if an attacker may have it, use `claviger operator \
-rotate-root`, which does this, too.
+Replaces the barrier key, which encrypts all stored records. This starts a new barrier term. The cluster re-encrypts \
+older records gradually in the background, and then deletes the previous barrier key. The cluster also replaces the \
+barrier key automatically: every 90 days, with each new root key, and when a node is removed.
+
+The root key does not change. If an attacker may have the root key, run `claviger operator rotate-root`, which \
+replaces both keys.
 
 Examples:
   claviger operator rotate-barrier";
 const STATUS_EXAMPLES: &str = "\
-Asks every node in --addr whether it can answer, and which nodes it cannot reach. Exits with 0 if the cluster can \
-answer; with 1 if no node is reached; with 2 if an asked node is sealed or the cluster is not initialized; with 3 if \
-the asked nodes are open, but no node can answer.
+Asks every node in --addr whether it can serve requests, and which other nodes it cannot reach.
+
+The command exits 0 if the cluster can serve requests. It exits 1 if it reaches no node. It exits 2 if a node in \
+--addr is sealed, or if the cluster is not initialized. It exits 3 if the nodes in --addr are open, but no node can \
+serve requests.
 
 Examples:
   claviger operator status
-  claviger operator status --wait 60    # until all can answer, 60 s at most
-  claviger operator status --ready      # for the health check of one node
+  claviger operator status --wait 60    # wait up to 60 s for all nodes
+  claviger operator status --ready      # a health check for one node
   claviger operator status --watch
   claviger operator status --output json";
 const TRANSFER_EXAMPLES: &str = "\
-Makes the most up-to-date follower the leader. Use it before you stop the leader's host.
+Makes the most up-to-date follower the leader. Run this command before you shut down the leader's host.
 
 Examples:
   claviger operator transfer-leader";
@@ -101,7 +114,7 @@ pub enum OperatorVerb {
     /// Start an unseal ceremony, or show the one that is running.
     #[command(after_help = UNSEAL_EXAMPLES)]
     Unseal(UnsealArgs),
-    /// Seal a node, or all of them.
+    /// Seal one node or all nodes.
     #[command(after_help = SEAL_EXAMPLES)]
     Seal(SealArgs),
     /// Replace the root key.
@@ -116,16 +129,16 @@ pub enum OperatorVerb {
     /// Show, save and verify the signed transcripts of ceremonies.
     #[command(after_help = transcripts::EXAMPLES, subcommand)]
     Transcript(transcripts::TranscriptVerb),
-    /// Show who holds the shares, and when each was last proven.
+    /// Show who holds the shares, and when each share was last proven.
     #[command(after_help = prove_share::SHARES_EXAMPLES)]
     Shares,
-    /// Deal a new share to every custodian who holds one.
+    /// Issue a new share to every current custodian.
     #[command(after_help = reshare::REFRESH_EXAMPLES)]
     Refresh(reshare::RefreshArgs),
-    /// Deal new shares to other custodians, or with another threshold.
+    /// Issue new shares to change the custodians or the threshold.
     #[command(after_help = reshare::REKEY_EXAMPLES)]
     Rekey(reshare::RekeyArgs),
-    /// Show who has proven the new shares, and who has not.
+    /// Show which custodians have proven their new shares.
     #[command(after_help = reshare::RESHARING_EXAMPLES)]
     Resharing(reshare::ResharingArgs),
     /// Show the state of the nodes and the cluster.
@@ -146,13 +159,13 @@ pub enum OperatorVerb {
     /// Make a learner a voter.
     #[command(after_help = members::PROMOTE_EXAMPLES)]
     Promote(members::PromoteArgs),
-    /// Remove a node for ever.
+    /// Remove a node permanently.
     #[command(after_help = members::REMOVE_EXAMPLES)]
     Remove(members::RemoveNodeArgs),
-    /// Replace a node by a new one.
+    /// Replace a node with a new one.
     #[command(after_help = members::REPLACE_EXAMPLES)]
     Replace(members::ReplaceNodeArgs),
-    /// Continue the cluster with one node when most voters are lost.
+    /// Continue the cluster from one node after most voters are lost.
     #[command(after_help = recovery::EXAMPLES)]
     Recover(recovery::RecoverArgs),
     /// Save, check and restore snapshots.
@@ -163,35 +176,35 @@ pub enum OperatorVerb {
 /// A founding.
 #[derive(Args)]
 pub struct InitArgs {
-    /// How many shares open the cluster: 2 up to the number of custodians.
+    /// The number of shares needed to open the cluster, from 2 to the number of custodians.
     #[arg(long, value_name = "N", required_unless_present_any = ["static_slot", "abandon"])]
     threshold: Option<u32>,
-    /// A custodian's public file; repeated, once for each.
+    /// A custodian's public file. Repeat this option for each custodian.
     #[arg(long = "custodian", value_name = "FILE", required_unless_present_any = ["static_slot", "abandon"])]
     custodians: Vec<PathBuf>,
     #[command(flatten)]
     spares: SparesArgs,
-    /// The identity of an administrator; may be repeated.
+    /// The identity of an administrator. Can be repeated.
     #[arg(long = "administrator", value_name = "URI", required_unless_present = "abandon")]
     administrators: Vec<String>,
-    /// Initialize although you are not among the administrators. If their names are mistyped, the cluster never has an
-    /// administrator.
+    /// Initialize even though you are not one of the administrators. If their identities are mistyped, the cluster will
+    /// never have an administrator.
     #[arg(long)]
     without_me: bool,
-    /// The folder for the share files; created if it is missing.
+    /// The directory for the share files. It is created if needed.
     #[arg(long, value_name = "DIR", required_unless_present_any = ["static_slot", "abandon"])]
     out: Option<PathBuf>,
     /// Allow keys to be created before every custodian has proven their share.
     #[arg(long)]
     unproven_shares: bool,
-    /// Let one administrator alone add nodes and HSMs, and allow denied certificates again. Without this option these
-    /// calls need as many approvals as shares open the cluster; `claviger approval policy` changes that.
+    /// Let a single administrator add nodes and HSMs, and allow denied certificates again. By default, a threshold of
+    /// custodians must approve these operations. You can change this later with `claviger approval policy`.
     #[arg(long)]
     no_approvals: bool,
-    /// No custodians: the nodes' static slot opens the cluster. For test systems.
+    /// Open the cluster with the nodes' static key file instead of custodians. Use this only for test systems.
     #[arg(long, conflicts_with_all = ["threshold", "custodians", "out"])]
     static_slot: bool,
-    /// Clear an initialization that did not finish. Refused once the cluster is initialized.
+    /// Clear an initialization that did not finish. This fails if the cluster is already initialized.
     #[arg(long, conflicts_with_all = ["threshold", "custodians", "administrators", "out", "static_slot"])]
     abandon: bool,
 }
@@ -199,10 +212,10 @@ pub struct InitArgs {
 /// A ceremony, with or without a share.
 #[derive(Args)]
 pub struct UnsealArgs {
-    /// A share file to offer at once.
+    /// Also offer the share in this file.
     #[arg(long, value_name = "FILE", requires = "identity")]
     share: Option<PathBuf>,
-    /// The custodian's private file that opens it.
+    /// The custodian's private file, which decrypts the share file.
     #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE", requires = "share")]
     identity: Option<PathBuf>,
     #[command(flatten)]
@@ -212,7 +225,7 @@ pub struct UnsealArgs {
 /// What to seal.
 #[derive(Args)]
 pub struct SealArgs {
-    /// Every node of the cluster.
+    /// Seal every node of the cluster.
     #[arg(long)]
     all: bool,
 }
@@ -220,13 +233,14 @@ pub struct SealArgs {
 /// How to show the status.
 #[derive(Args)]
 pub struct StatusArgs {
-    /// Keep running, and show each change, until interrupted.
+    /// Keep running and show each change, until interrupted.
     #[arg(long)]
     watch: bool,
-    /// Only check that every node in --addr can answer, whatever the others do. Exits with 1 if one cannot. Writes no audit record.
+    /// Check only the nodes in --addr, and exit 1 if any of them cannot serve requests. This check writes no audit
+    /// record.
     #[arg(long, conflicts_with_all = ["watch", "wait"])]
     ready: bool,
-    /// Wait until every reachable node in --addr can answer and no member is sealed, N seconds at most.
+    /// Wait up to N seconds until no member is sealed and every reachable node in --addr can serve requests.
     #[arg(long, value_name = "N", conflicts_with = "watch", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     wait: Option<u64>,
 }

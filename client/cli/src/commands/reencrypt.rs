@@ -16,16 +16,18 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
-The cluster decrypts the ciphertext and encrypts it again; the plaintext never leaves the cluster. Use it after a \
-rotation, so that old versions of a key are no longer needed, or to change the key or the context of a ciphertext. \
-The old ciphertext stays valid. With the same key and context the right `reencrypt` is enough; otherwise you need `decrypt` to the \
-old key, and `encrypt` to the new one.
+The cluster decrypts the ciphertext and encrypts it again, so the plaintext never leaves the cluster. Use this command \
+after a rotation, so that you no longer need the old key versions. You can also use it to change a ciphertext's key or \
+context. The old ciphertext stays valid.
 
-Ciphertexts of more than 64 KiB are refused: decrypt them and encrypt them again. For a CiphertextBlob of the AWS API, use \
-AWS's ReEncrypt.
+If the key and the context stay the same, you need only the `reencrypt` right. Otherwise you need `decrypt` on the old \
+key and `encrypt` on the new key.
 
---in-place replaces many files with few calls, each file whole or not at all. Files that cannot be re-encrypted are \
-named and left unchanged.
+The command refuses ciphertexts of more than 64 KiB. Decrypt those and encrypt them again. For a CiphertextBlob from \
+the AWS API, use that API's ReEncrypt call.
+
+--in-place re-encrypts many files in batches, and replaces each file atomically. If a file cannot be re-encrypted, the \
+command reports it and leaves it unchanged.
 
 Examples:
   claviger reencrypt --key invoices letter.clav -o letter.new.clav
@@ -40,21 +42,21 @@ const TOO_LONG: &str = "is longer than 64 KiB and 128 bytes; decrypt it and encr
 #[derive(Args)]
 #[command(disable_version_flag = true)]
 pub struct ReEncryptArgs {
-    /// Only for RSA keys: the version that encrypted [default: the primary one].
+    /// For RSA keys only: the key version that encrypted the data [default: the primary version].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]
     job: CryptArgs,
-    /// The key to encrypt with [default: the same].
+    /// The key to encrypt with [default: the same key].
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
-    /// A pair of the new context, which replaces the old one; may be repeated.
+    /// A pair of the new encryption context, which replaces the old context. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     new_context: Vec<(String, String)>,
-    /// Give the new ciphertext no context.
+    /// Encrypt the new ciphertext without a context.
     #[arg(long, conflicts_with = "new_context")]
     no_context: bool,
-    /// Replace each of these files by its new ciphertext.
+    /// Replace each of these files with its new ciphertext.
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["file", "out", "base64", "force"])]
     in_place: Vec<PathBuf>,
 }
@@ -208,7 +210,7 @@ impl ReEncryptProgress {
         let message = format!("{} of {} {are} unchanged:\n  {left}", self.failures.len(), pluralize(all, "file"));
         let others = if self.done == 0 { "" } else { "; the others are done" };
         Err(Failure::new(message)
-            .with_next_step(format!("correct these errors, and give the command again for these files{others}")))
+            .with_next_step(format!("correct these errors, and run the command again for these files{others}")))
     }
 }
 

@@ -32,9 +32,12 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-For an auditor or an administrator. Each line is `shown`, `missing` or `not from here`, names the controls of PCI DSS, \
-ISO 27001, SOC 2, HIPAA and GDPR that it bears on, and has the command that shows it again. The report reads the audit \
-logs of all nodes in --addr. If records of a member are missing, it says so, and the exit status is 1.
+You must be an auditor or an administrator. Each line of the report has a status: `shown`, `missing`, or \
+`not from here` (you must supply that evidence yourself). The line also lists the related controls of PCI DSS, ISO \
+27001, SOC 2, HIPAA and GDPR, and a command that reproduces the evidence.
+
+The command reads the audit logs of all nodes in --addr. If a member's records are missing, the report says so, and \
+the command exits 1.
 
 Examples:
   claviger report
@@ -48,13 +51,13 @@ const SCOPE: &str = "This is evidence that the cluster can give of itself. It do
 /// Which period, and where to.
 #[derive(Args)]
 pub struct ReportArgs {
-    /// Also write the whole report to this file, as a page that prints well.
+    /// Also write the whole report to this file, as a printable HTML page.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Replace a file that is there.
+    /// Replace an existing file.
     #[arg(long, requires = "html")]
     force: bool,
-    /// The start of the period that is read from the audit logs: a date, or how long ago.
+    /// Read the audit logs from this time on. Pass a date, or an age such as 30d.
     #[arg(long, value_name = "TIME", default_value = "90d")]
     since: String,
 }

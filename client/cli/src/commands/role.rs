@@ -35,11 +35,15 @@ Examples:
   claviger role deny --file pki/app.crt";
 
 const GRANT_EXAMPLES: &str = "\
-Adds rights, and keeps those that are there. A RIGHT is KEY=USES, or a role: administrator, operator, custodian or auditor. KEY is \
-a name, a prefix such as 'orders-*', or '*' for all keys of the tenant; quote every `*`. USES are any of encrypt, decrypt, sign, \
-verify, reencrypt and manage. `reencrypt` moves a ciphertext to the newest version of its key, and cannot read it. `manage` lets a \
-program create, change, rotate and disable the keys, and schedule their destruction. '*=administer' makes an administrator of \
-the tenant.
+Adds rights, and keeps the existing ones. A RIGHT is either KEY=USES or a role. The roles are administrator, operator, \
+custodian and auditor.
+
+KEY is a key name, a prefix such as 'orders-*', or '*' for all keys of the tenant. Always quote `*` in the shell. USES \
+is a comma-separated list of encrypt, decrypt, sign, verify, reencrypt and manage.
+
+`reencrypt` lets a program move a ciphertext to the newest key version without seeing the plaintext. `manage` lets a \
+program create, change, rotate and disable the keys, and schedule their destruction. '*=administer' makes the identity \
+an administrator of the tenant.
 
 Examples:
   claviger role grant spiffe://example.org/claviger/service/app invoices=decrypt
@@ -48,15 +52,16 @@ Examples:
   claviger role grant spiffe://example.org/claviger/service/mysql --objects orders=create,export
   claviger role grant spiffe://example.org/claviger/operator/olga operator auditor";
 const REVOKE_EXAMPLES: &str = "\
-Removes these rights, and keeps all others. Write each RIGHT as it was granted. It warns if a prefix, '*' or a pattern still gives it.
+Removes the listed rights, and keeps all others. Write each RIGHT as it was granted. The command warns you if the \
+identity still has the right through a prefix, '*' or a pattern.
 
 Examples:
   claviger role revoke spiffe://example.org/claviger/service/app invoices=encrypt
   claviger role revoke spiffe://example.org/claviger/operator/olga auditor";
 const SET_EXAMPLES: &str = "\
-Replaces all rights of the identity, and shows the rights that it loses. With --tenant, and for a tenant administrator, it replaces \
-only the rights in that tenant. To add or remove single rights, use `claviger role grant` and `claviger role revoke`. An \
-administrator cannot use keys.
+Replaces all rights of the identity, and shows the rights that it loses. If you pass --tenant or are a tenant \
+administrator, the command replaces only the rights in that tenant. To add or remove individual rights, use \
+`claviger role grant` and `claviger role revoke`. An administrator cannot use keys.
 
 Examples:
   claviger role set spiffe://example.org/claviger/operator/olga --kind operator --kind auditor
@@ -65,28 +70,31 @@ Examples:
   claviger role set spiffe://example.org/claviger/service/batch \\
       --grant 'tenants/acme/keys/*=encrypt'";
 const GET_EXAMPLES: &str = "\
-For a workload it also shows the patterns that cover it.
+For a workload, the command also shows the patterns that match it.
 
 Examples:
   claviger role get spiffe://example.org/claviger/service/app
   claviger role get spiffe://example.org/ns/shop/sa/api";
 const LIST_EXAMPLES: &str = "\
-With --tenant, and for a tenant administrator, it shows only the rights in that tenant.
+If you pass --tenant or are a tenant administrator, the command shows only the rights in that tenant.
 
 Examples:
   claviger role list
   claviger role list --tenant shop --output json";
 const DELETE_EXAMPLES: &str = "\
-With --tenant, and for a tenant administrator, it removes only the rights in that tenant.
+If you pass --tenant or are a tenant administrator, the command removes only the rights in that tenant.
 
 Examples:
   claviger role delete spiffe://example.org/claviger/service/app";
 const DENY_EXAMPLES: &str = "\
-Name a certificate by the SHA-256 of its public key, which `claviger cert show` prints. A renewed certificate with \
-the same key is refused, too. A pod soon gets a new key, which is not refused: revoke its rights instead.
+Pass the certificate file or its key hash. The key hash is the SHA-256 of the public key, and `claviger cert show` \
+prints it. Nodes also refuse a renewed certificate that has the same key. Denying does not stop a pod for long, \
+because pods get new keys often. Revoke the pod's rights instead.
 
-The id of a credential works here, too: its tokens are refused until `claviger role allow`. Denying a certificate does not stop the \
-credentials of its identity, nor those that its holder has created: `claviger credential list --output json` shows both.
+You can also pass the ID of a credential. Nodes then refuse its tokens until you run `claviger role allow`.
+
+Denying a certificate does not block the credentials of the same identity, or credentials that the certificate's \
+holder created. To find both kinds, run `claviger credential list --output json`.
 
 Examples:
   claviger role deny --file pki/app.crt
@@ -96,8 +104,9 @@ Examples:
   claviger role allow --file pki/app.crt
   claviger role allow 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
 const DENIED_EXAMPLES: &str = "\
-The cluster knows only a certificate's key hash, not its holder. `claviger cert show FILE` prints the hash of a certificate, and \
-`claviger audit search --output json` that of each call. `claviger credential list --output json` has those of credentials.
+The cluster stores only the key hash of a denied certificate, not the name of its holder. `claviger cert show FILE` \
+prints a certificate's key hash. `claviger audit search --output json` shows the key hash of each caller. \
+`claviger credential list --output json` shows the key hashes of credentials.
 
 Examples:
   claviger role denied";
@@ -108,7 +117,7 @@ pub enum RoleVerb {
     /// Add rights to an identity, a workload or a pattern.
     #[command(after_help = GRANT_EXAMPLES)]
     Grant(GrantArgs),
-    /// Remove single rights.
+    /// Remove individual rights.
     #[command(after_help = REVOKE_EXAMPLES)]
     Revoke(RevokeArgs),
     /// Replace all roles and rights of an identity.
@@ -123,13 +132,13 @@ pub enum RoleVerb {
     /// Remove all roles and rights of an identity.
     #[command(after_help = DELETE_EXAMPLES)]
     Delete(IdentityArgs),
-    /// Refuse a certificate.
+    /// Block a certificate or a credential.
     #[command(after_help = DENY_EXAMPLES)]
     Deny(KeyHashArgs),
-    /// Accept a refused certificate again.
+    /// Unblock a denied certificate or credential.
     #[command(after_help = ALLOW_EXAMPLES)]
     Allow(KeyHashArgs),
-    /// List the refused certificates: their key hashes, who denied them, and when.
+    /// List the denied key hashes, with who denied them and when.
     #[command(after_help = DENIED_EXAMPLES)]
     Denied,
 }
@@ -150,7 +159,7 @@ pub struct GrantArgs {
     /// KEY=USES, as in `invoices=encrypt,decrypt`, or a role.
     #[arg(value_name = "RIGHT", required_unless_present = "objects")]
     rights: Vec<String>,
-    /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
+    /// Rights to a tenant's KMIP objects: create, use, export or destroy. Can be repeated.
     #[arg(long, value_name = "TENANT=RIGHTS", value_parser = object_rights_to_grant_text)]
     objects: Vec<String>,
 }
@@ -160,7 +169,7 @@ pub struct GrantArgs {
 pub struct RevokeArgs {
     #[command(flatten)]
     these: GrantArgs,
-    /// Remove the custodian's role even from a person who holds a share.
+    /// Remove the custodian role even if the person holds a share.
     #[arg(long)]
     drop_custodian: bool,
 }
@@ -170,16 +179,16 @@ pub struct RevokeArgs {
 pub struct RoleSetArgs {
     #[command(flatten)]
     grantee: IdentityArgs,
-    /// A role: administrator, operator, custodian or auditor; may be repeated.
+    /// A role: administrator, operator, custodian or auditor. Can be repeated.
     #[arg(long = "kind", value_name = "KIND", required_unless_present_any = ["grants", "objects"])]
     kinds: Vec<String>,
-    /// Keys and what may be done with them, as for `role grant`; may be repeated, 256 at most.
+    /// Keys and their allowed uses, as for `role grant`. Can be used up to 256 times.
     #[arg(long = "grant", value_name = "KEY=USES")]
     grants: Vec<String>,
-    /// Rights to the KMIP objects of a tenant: create, use, export, destroy; may be repeated.
+    /// Rights to a tenant's KMIP objects: create, use, export or destroy. Can be repeated.
     #[arg(long, value_name = "TENANT=RIGHTS", value_parser = object_rights_to_grant_text)]
     objects: Vec<String>,
-    /// Remove the custodian's role even from a person who holds a share.
+    /// Remove the custodian role even if the person holds a share.
     #[arg(long)]
     drop_custodian: bool,
 }
@@ -188,10 +197,10 @@ pub struct RoleSetArgs {
 #[derive(Args)]
 #[group(id = "which", required = true, multiple = false)]
 pub struct KeyHashArgs {
-    /// The key hash, 64 hexadecimal digits; or the id of a credential.
+    /// The key hash (64 hexadecimal digits), or the ID of a credential.
     #[arg(value_name = "KEY_HASH")]
     key_hash: Option<String>,
-    /// The certificate, in PEM.
+    /// The certificate file (PEM).
     #[arg(long = "file", value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -308,7 +317,7 @@ fn read_key_hash_and_uris(args: &KeyHashArgs, verb: &str) -> Result<(KeyHash, Ve
         (None, Some(file)) => {
             let caller = x509::read_certificates(file)?.into_iter().find(|facts| !facts.authority);
             let authority = || {
-                file_error(file, "holds only an authority's certificate")
+                file_error(file, "holds only a CA certificate")
                     .with_next_step("name the caller's own certificate")
             };
             caller.map(|facts| (facts.key_hash, facts.uris)).ok_or_else(authority)

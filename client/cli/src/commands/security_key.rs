@@ -18,8 +18,8 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
-While security keys are required, an administrator's dangerous calls need the PIN and a touch of a FIDO2 key. Make \
-one with `ssh-keygen -t ed25519-sk -O verify-required -f ~/.ssh/claviger`.
+When security keys are required, administrators must confirm dangerous operations with a FIDO2 key, by entering its \
+PIN and touching it. To set up a key, run `ssh-keygen -t ed25519-sk -O verify-required -f ~/.ssh/claviger`.
 
 Examples:
   claviger security-key add ~/.ssh/claviger.pub
@@ -27,8 +27,8 @@ Examples:
   claviger security-key require";
 const LIST_EXAMPLES: &str = "Examples:\n  claviger security-key list";
 const ADD_EXAMPLES: &str = "\
-Add a spare, too. While keys are required, an administrator who has one adds the first key of another. The keys of a \
-tenant administrator are always added and removed by an administrator of the cluster.
+Register a spare key too. When security keys are required, you cannot add your own first key. Ask an administrator who \
+already has a key to add it. Only a cluster administrator can add or remove the keys of a tenant administrator.
 
 Examples:
   claviger security-key add ~/.ssh/claviger.pub
@@ -37,22 +37,25 @@ const REMOVE_EXAMPLES: &str = "\
 Examples:
   claviger security-key remove SHA256:8Fq0kUeZm7rT2vXwB1nC5dH9jL3pS6yA4gKoIuEtMbc";
 const REPLACE_EXAMPLES: &str = "\
-For an administrator who has lost all security keys. As many custodians as open the cluster must approve the call; \
-then give the same command again. With a spare key, use `add` and `remove` instead. A tenant administrator asks an administrator \
-of the cluster to do that.
+Use this command if you are an administrator and have lost all your security keys. A threshold of custodians must \
+approve the request. After they approve it, run the same command again.
+
+If you still have a spare key, use `add` and `remove` instead. Tenant administrators must ask a cluster administrator \
+to add and remove their keys.
 
 Examples:
   claviger security-key replace ~/.ssh/claviger.pub";
 const TEST_EXAMPLES: &str = "\
-Signs a test message, and checks that the cluster would accept this key from you. It changes nothing. For a tenant \
-administrator it checks only the key itself.
+Signs a test message, and checks that the cluster would accept this key from you. The command changes nothing. For a \
+tenant administrator, it checks only that the key works.
 
 Examples:
   claviger security-key test
   claviger security-key test --security-key ~/.ssh/claviger-spare";
 const REQUIRE_EXAMPLES: &str = "\
-You confirm this call with your own key. Calls that stop something (seal, disable, deny) never need a key, nor does \
-creating or rotating a key. --off needs no key, but as many approvals as open the cluster.
+You must confirm this command with your own security key. Operations that stop something (seal, disable, deny) never \
+need a security key. Creating or rotating a key does not need one either. --off needs no security key, but a threshold \
+of custodians must approve it.
 
 Examples:
   claviger security-key require
@@ -65,7 +68,7 @@ const MAKE_KEY_HINT: &str = "make a key with `ssh-keygen -t ed25519-sk -O verify
 /// What to do with security keys.
 #[derive(Subcommand)]
 pub enum SecurityKeyVerb {
-    /// List the administrators' security keys, and say whether they are required.
+    /// List the administrators' security keys, and show whether they are required.
     #[command(after_help = LIST_EXAMPLES)]
     List,
     /// Register a security key.
@@ -74,20 +77,20 @@ pub enum SecurityKeyVerb {
     /// Remove a security key.
     #[command(after_help = REMOVE_EXAMPLES)]
     Remove {
-        /// The key's fingerprint, as `list` shows it.
+        /// The key's fingerprint, as shown by `list`.
         #[arg(value_name = "FINGERPRINT")]
         fingerprint: String,
     },
-    /// Replace lost security keys by a new one, with the approval of custodians.
+    /// Replace lost security keys with a new one. Custodians must approve this.
     #[command(after_help = REPLACE_EXAMPLES)]
     Replace(NewSecurityKeyArgs),
     /// Check that your security key works.
     #[command(after_help = TEST_EXAMPLES)]
     Test,
-    /// Require a security key for dangerous calls.
+    /// Require a security key for dangerous operations.
     #[command(after_help = REQUIRE_EXAMPLES)]
     Require {
-        /// Stop requiring one. Custodians must approve this.
+        /// Stop requiring security keys. Custodians must approve this.
         #[arg(long)]
         off: bool,
     },

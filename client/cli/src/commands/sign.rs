@@ -22,7 +22,8 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 
 pub const SIGN_EXAMPLES: &str = "\
-With ECDSA and RSA keys the file can have any size, and stays on this machine. Ed25519, ML-DSA and HMAC keys take 64 KiB at most.
+With ECDSA and RSA keys, the file can have any size, and it stays on this machine. Ed25519, ML-DSA and HMAC keys \
+accept up to 64 KiB.
 
 Examples:
   claviger sign --key releases app.tar -o app.sig
@@ -31,7 +32,7 @@ Examples:
   claviger sign --key releases --digest app.tar.sha256
   claviger sign --key releases app.tar --output json";
 pub const VERIFY_EXAMPLES: &str = "\
-Ends with 0 only if the signature is good.
+The command exits 0 only if the signature is valid.
 
 Examples:
   claviger verify --key releases --signature app.sig app.tar
@@ -46,13 +47,14 @@ Examples:
 /// Data, and the key for it.
 #[derive(Args)]
 struct SignedDataArgs {
-    /// The file to read; without one, or with `-`, the standard input.
+    /// The file to read. Omit it or use `-` for standard input.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The key: `releases`, or tenants/acme/keys/releases.
+    /// The key's name, such as `releases` or tenants/acme/keys/releases.
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
-    /// For ECDSA and RSA keys, in place of FILE: its digest in hexadecimal or Base64, or a file with the digest (`-`: the standard input).
+    /// For ECDSA and RSA keys: use this digest instead of FILE. Pass it in hexadecimal or Base64, or pass a file that
+    /// contains it. Use `-` for standard input.
     #[arg(long, value_name = "DIGEST", conflicts_with = "file", allow_hyphen_values = true)]
     digest: Option<String>,
 }
@@ -63,22 +65,23 @@ struct SignedDataArgs {
 pub struct SignDataArgs {
     #[command(flatten)]
     data: SignedDataArgs,
-    /// Write the signature to this file, as `openssl` reads it; without one, it is printed in Base64.
+    /// Write the signature to this file. By default, the command prints it in Base64.
     #[arg(long, short, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// The version that signs, from the lowest that verifies to the primary one [default: the primary one].
+    /// The key version to sign with. It must be able to verify, and must not be newer than the primary version
+    /// [default: the primary version].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
-    /// The form of the signature.
+    /// The format of the signature.
     #[arg(long, value_name = "FORMAT", default_value = "der")]
     format: SignatureFormatArg,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum SignatureFormatArg {
-    /// As `openssl` reads it.
+    /// The format that `openssl` reads.
     Der,
-    /// As in a JWT, in Base64url.
+    /// The format that JWTs use, in Base64url.
     Jws,
 }
 
@@ -88,10 +91,11 @@ enum SignatureFormatArg {
 pub struct VerifySignatureArgs {
     #[command(flatten)]
     data: SignedDataArgs,
-    /// The file with the signature, in DER or as in a JWT: as bytes, in hexadecimal or Base64, or the JSON of `claviger sign`.
+    /// The signature file. It can hold a DER or JWS signature as raw bytes, hexadecimal or Base64. It can also hold the
+    /// JSON output of `claviger sign`.
     #[arg(long, short, value_name = "FILE")]
     signature: PathBuf,
-    /// The version that signed [default: the primary one].
+    /// The key version that signed [default: the primary version].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
 }
@@ -100,13 +104,14 @@ pub struct VerifySignatureArgs {
 #[derive(Args)]
 #[command(disable_version_flag = true)]
 pub struct DecapsulateArgs {
-    /// The encapsulation; for ECDH the other party's public key, in PEM, DER, JWK or raw. Also in Base64 or hexadecimal.
+    /// The file with the encapsulation. For ECDH, pass the other party's public key (PEM, DER, JWK or raw). The file
+    /// can also be in Base64 or hexadecimal.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The key: `exchange`, or tenants/acme/keys/exchange.
+    /// The key's name, such as `exchange` or tenants/acme/keys/exchange.
     #[arg(long, short, env = "CLAVIGER_KEY", hide_env_values = true, value_name = "KEY")]
     key: Option<String>,
-    /// The version whose public key the other party has used. Required once the key has two.
+    /// The key version whose public key the other party used. Required if the key has more than one version.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
 }

@@ -23,17 +23,24 @@ Examples:
   claviger operator snapshot inspect monday.snapshot
   claviger operator snapshot restore monday.snapshot --addr 10.0.0.9:7001";
 const SAVE_EXAMPLES: &str = "\
-Writes the current state of the cluster to a file, which holds only ciphertext and public data. The data is checked \
-while it arrives, and the file appears only when it is whole. The command then reads the file back, and tells the \
-cluster, so that `claviger report` counts it. You can also save a sealed cluster. Only shares of the epoch that is printed open the file: keep them as long as the file.
+Writes the cluster's current state to a file. The file contains only ciphertext and public data. You can also save a \
+snapshot of a sealed cluster.
+
+The command checks the data as it arrives, and the file appears only when it is complete. The command then reads the \
+file back and notifies the cluster, so that `claviger report` counts the backup.
+
+The command prints the epoch of the shares. Only shares of that epoch can open the snapshot, so keep them as long as \
+you keep the file.
 
 Examples:
   claviger operator snapshot save --out monday.snapshot
-  claviger operator snapshot save --out monday.snapshot --force    # over the file of last week";
+  claviger operator snapshot save --out monday.snapshot --force    # replace last week's file";
 const INSPECT_EXAMPLES: &str = "\
-Checks a snapshot without a cluster: that it is whole, that its data matches its state hash, that its config chain \
-is complete, and that a member signed it. Exits with 1 if one of these is not so. Give --lineage, as `init` printed \
-it: else a snapshot of any cluster passes.
+Checks a snapshot offline. The file must be intact, its data must match its state hash, its config chain must be \
+complete, and a member must have signed it. The command exits 1 if any check fails.
+
+Pass --lineage to check that the snapshot comes from your cluster. Without it, a snapshot of any cluster passes. \
+`init` printed the lineage.
 
 Examples:
   claviger operator snapshot inspect monday.snapshot
@@ -41,14 +48,16 @@ Examples:
       --lineage 8d2c5f0a6e8c4b1f9b3a7d6e5c4f3a2b1c0d9e8f7a6b5c4d3e2f1a0b9c8d7e6f";
 
 const RESTORE_EXAMPLES: &str = "\
-Use this when no node is left. Sends a snapshot to the new node in --addr, which must not belong to a cluster. The \
-node checks the snapshot, and stores it as ciphertext. Then the custodians whose shares the file names must give the \
-node a mandate to continue; all nodes that the file names leave the cluster for ever. Changes after the snapshot are \
-lost: a key that was disabled since is enabled again.
+Use this command when all nodes are lost. It sends a snapshot to the new node in --addr, which must not belong to a \
+cluster. The node checks the snapshot and stores it, still encrypted. Then run `claviger operator recover`. The \
+custodians of the snapshot's shares must sign a mandate before the node continues.
+
+All nodes listed in the snapshot leave the cluster permanently. Changes made after the snapshot are lost. For example, \
+a key that you disabled after the snapshot is enabled again.
 
 Examples:
   claviger operator snapshot restore monday.snapshot --addr 10.0.0.9:7001
-  claviger operator recover --addr 10.0.0.9:7001    # then: asks the custodians";
+  claviger operator recover --addr 10.0.0.9:7001    # then ask the custodians";
 
 /// Bytes read at a time.
 const PIECE_BYTES: usize = 1 << 20;
@@ -59,10 +68,10 @@ pub enum SnapshotVerb {
     /// Save the state of the cluster to a file.
     #[command(after_help = SAVE_EXAMPLES)]
     Save(OutputFileArgs),
-    /// Check a snapshot file, and show what it holds.
+    /// Check a snapshot file, and show what it contains.
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(SnapshotInspectArgs),
-    /// Send a snapshot file to a new node, which continues from it.
+    /// Restore a snapshot file on a new node.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(SnapshotRestoreArgs),
 }
@@ -81,8 +90,8 @@ pub struct SnapshotInspectArgs {
     /// The file to read.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The lineage of the cluster that the file must belong to: 64 hexadecimal digits, or the 25 digits that are read
-    /// aloud.
+    /// Require that the file belongs to the cluster with this lineage: all 64 hexadecimal digits, or the 25-digit short
+    /// form.
     #[arg(long, value_name = "LINEAGE")]
     lineage: Option<LineageArg>,
 }

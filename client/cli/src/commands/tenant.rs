@@ -14,7 +14,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 pub const EXAMPLES: &str = "\
-A tenant need not be created. Settings that you leave out stay as they are, and 0 removes one.
+You do not need to create a tenant. `set` changes only the settings that you pass. To remove a setting, set it to 0.
 
 Examples:
   claviger tenant set acme --rotate-every 90 --destroy-after 30 --keys 1000
@@ -24,13 +24,13 @@ Examples:
 /// What to do with a tenant.
 #[derive(Subcommand)]
 pub enum TenantVerb {
-    /// List the tenants that have keys or that grants name; for a tenant administrator, their own.
+    /// List the tenants that have keys or appear in grants. Tenant administrators see only their own tenants.
     #[command(after_help = EXAMPLES)]
     List,
-    /// Show the policy of a tenant.
+    /// Show a tenant's policy.
     #[command(after_help = EXAMPLES)]
     Get(TenantNameArgs),
-    /// Change the policy of a tenant.
+    /// Change a tenant's policy.
     #[command(after_help = EXAMPLES)]
     Set(TenantSetArgs),
 }
@@ -38,7 +38,7 @@ pub enum TenantVerb {
 /// One tenant.
 #[derive(Args)]
 pub struct TenantNameArgs {
-    /// The tenant [default: as --tenant].
+    /// The tenant [default: the value of --tenant].
     #[arg(value_name = "TENANT")]
     name: Option<String>,
 }
@@ -49,16 +49,17 @@ pub struct TenantNameArgs {
 pub struct TenantSetArgs {
     #[command(flatten)]
     named: TenantNameArgs,
-    /// Rotate AES keys that are created from now on this often.
+    /// The default rotation interval for new AES keys.
     #[arg(long, group = "change", value_name = "DAYS", value_parser = period::parse_or_never)]
     rotate_every: Option<Duration>,
-    /// Let every version wait at least this long for its destruction, and keep destroyed objects restorable for this long.
+    /// The minimum waiting period before a key version is destroyed. Destroyed objects can also be restored for this
+    /// long.
     #[arg(long, group = "change", value_name = "DAYS", value_parser = period::parse)]
     destroy_after: Option<Duration>,
-    /// Allow at most this many keys.
+    /// The maximum number of keys.
     #[arg(long, group = "change", value_name = "N")]
     keys: Option<u32>,
-    /// Allow at most this many objects of KMIP clients.
+    /// The maximum number of KMIP objects.
     #[arg(long, group = "change", value_name = "N")]
     objects: Option<u32>,
 }

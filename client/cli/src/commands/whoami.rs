@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use std::path::Path;
 
 pub const EXAMPLES: &str = "\
-Shows your certificate, from --tls-cert, CLAVIGER_CERT or the configuration file, and asks the cluster for your \
-roles and rights, with the pattern that gives each. Without an address it asks no node. With a token, the cluster \
-names the identity.
+Shows your certificate, which comes from --tls-cert, CLAVIGER_CERT or the configuration file. If you use a token, the \
+cluster reports your identity instead. The command then asks the cluster for your roles and rights, and shows the \
+pattern that grants each one. If no address is set, it contacts no node.
 
 Examples:
   claviger whoami

@@ -24,7 +24,7 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
              give any program the use of the tenant's keys.)"
         }
         Operation::ExportKeyVersion => {
-            "\n(The holder of the private key to public_key gets this version for ever: disabling or destroying it here does not take it back.)"
+            "\n(The holder of the private key to public_key gets this version permanently: disabling or destroying it here does not take it back.)"
         }
         Operation::AddSlot => {
             "\n(From then on this node opens without custodians: through its HSM, or through a program that its configuration names. \

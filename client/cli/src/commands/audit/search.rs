@@ -25,17 +25,17 @@ use prost_types::Timestamp;
 use std::collections::BTreeSet;
 
 pub const EXAMPLES: &str = "\
-Asks every node in --addr, and shows the records that match all options, in the order of time. The log holds hashes \
-of names. They are shown as names as long as the cluster knows the key or the role.
+Searches every node in --addr, and shows the records that match all options, sorted by time. The log stores hashes \
+instead of names. The command shows the name if the cluster still knows the key or the role.
 
-Calls with a token are under the identity of its credential. --credential tells credentials apart, also deleted ones; it is \
-quicker together with --caller.
+A call with a token is logged under the identity of the token's credential. Use --credential to find the calls of one \
+credential, even a deleted one. That search is faster if you also pass --caller.
 
-TIME is a date (2026-12-01), a date with a time (2026-12-01T08:00:00Z), or how long ago: 30m, 12h, 7d, 4w. An \
-OPERATION is the name of a call, such as Encrypt or RotateKey; `decrypt` and `encrypt` stand for all calls that \
-decrypt or encrypt.
+TIME is a date (2026-12-01), a date and time (2026-12-01T08:00:00Z), or an age (30m, 12h, 7d, 4w). OPERATION is the \
+name of an API call, such as Encrypt or RotateKey. `decrypt` matches all calls that decrypt, and `encrypt` matches all \
+calls that encrypt.
 
-With --tenant it searches only that tenant's records. A tenant's administrator may also set CLAVIGER_TENANT.
+With --tenant, the command searches only that tenant's records. Tenant administrators can also set CLAVIGER_TENANT.
 
 Examples:
   claviger audit search --key invoices --operation decrypt --since 7d
@@ -52,34 +52,34 @@ pub fn is_idle_refresh(record: &v1::AuditPage) -> bool {
 /// What is looked for.
 #[derive(Args, Default)]
 pub struct SearchArgs {
-    /// Records about this key, and about rights to use it; or about a KMIP object, as tenants/TENANT/objects/ID.
+    /// Show records about this key and the rights to it. For a KMIP object, pass tenants/TENANT/objects/ID.
     #[arg(long, value_name = "NAME")]
     pub key: Option<String>,
-    /// Records about the roles and rights of this identity or pattern, and of the patterns above it.
+    /// Show records about the roles and rights of this identity or pattern, including broader patterns that match it.
     #[arg(long, value_name = "URI", conflicts_with = "key")]
     pub role: Option<String>,
-    /// Calls of this identity.
+    /// Show calls made by this identity.
     #[arg(long, value_name = "URI")]
     pub caller: Option<String>,
-    /// Calls with the tokens of this credential.
+    /// Show calls made with this credential's tokens.
     #[arg(long, value_name = "ID")]
     pub credential: Option<String>,
-    /// Calls of this kind; may be repeated.
+    /// Show calls of this operation. Can be repeated.
     #[arg(long = "operation", value_name = "OPERATION")]
     pub operations: Vec<String>,
-    /// Calls that change who may do what: roles, grants, denials, credentials, issuers and their keys.
+    /// Show calls that change access: roles, grants, denials, credentials, issuers and issuers' keys.
     #[arg(long, conflicts_with = "operations")]
     pub rights: bool,
-    /// Calls that were refused.
+    /// Show refused calls.
     #[arg(long)]
     pub refused: bool,
-    /// Records of this time and later.
+    /// Show records from this time on.
     #[arg(long, value_name = "TIME", default_value = "7d")]
     pub since: String,
-    /// Records before this time [default: now].
+    /// Show records before this time [default: now].
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Instead of the records, show how many calls each caller, key or address had.
+    /// Count the calls per caller, key or address, instead of showing the records.
     #[arg(long, value_enum, value_name = "FIELD")]
     pub by: Option<CountBy>,
 }

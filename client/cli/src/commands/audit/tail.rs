@@ -12,31 +12,33 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-Shows the last records of the node that answers. Each line: time, node, number, operation, outcome, caller, subject. \
-With --follow it shows those of every node in --addr, waits for a node that restarts, and goes on where it was.
+Shows the last records of the node that answers. Each line has the time, node, record number, operation, outcome, \
+caller and subject. With --follow, the command follows every node in --addr. If a node restarts, the command waits for \
+it and continues where it stopped.
 
-With --cursor and --out it feeds a log collector: it appends every record of every node to a file, at least once, \
-also across crashes. The first run begins with the oldest record. Without --follow it ends when it has caught up. \
-It ignores SIGHUP. In a container, mount the directories of both files, not the files.
+To feed a log collector, use --cursor and --out. The command appends every record of every node to a file at least \
+once, even after a crash. The first run starts at the oldest record. Without --follow, the command exits when it has \
+caught up. It ignores SIGHUP. In a container, mount the directories that contain the two files, not the files \
+themselves.
 
-With --tenant it shows only that tenant's records. A tenant's administrator may also set CLAVIGER_TENANT.
+With --tenant, the command shows only that tenant's records. Tenant administrators can also set CLAVIGER_TENANT.
 
 Examples:
   claviger audit tail
   claviger audit tail --last 100 --follow --addr 10.0.0.1:7001
-  claviger audit tail --output json     # one record a line
+  claviger audit tail --output json     # one record per line
   claviger audit tail --follow --cursor audit.cursor --out audit.jsonl";
 
 /// Which records.
 #[derive(Args)]
 pub struct TailArgs {
-    /// How many of a node's last records to show, 1,000 at most.
+    /// How many of a node's last records to show, up to 1,000.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=1_000))]
     last: u32,
-    /// Then show each new record, until interrupted.
+    /// Keep showing new records until interrupted.
     #[arg(long, short)]
     follow: bool,
-    /// Begin where this file says, and save there how far --out has come.
+    /// Resume from the position in this file, and save the progress there.
     #[arg(long, value_name = "FILE", requires = "out", conflicts_with = "last")]
     cursor: Option<PathBuf>,
     /// Append the records to this file, as JSON lines.

@@ -24,13 +24,15 @@ use state::UnusualState;
 use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
-Compares each hour with the 28 days before. It finds a caller that decrypts or is refused far more often than ever, \
-and one that decrypts with a key for the first time. It finds nothing in the first week of a log, nor with a key \
-that is new to a caller in the week after its rights changed. The exit status is 1 if records are missing, else 4 if \
-anything is found.
+Compares each hour with the previous 28 days. The command reports a caller that decrypts far more often than before, \
+is refused far more often than before, or decrypts with a key for the first time. It reports nothing for the first \
+week of a log. For one week after a caller's rights change, it ignores keys that are new to that caller.
 
-A FILE is the output of `claviger audit search --since 35d --output json`, without any other filter; - is the standard \
-input. Without files it asks all nodes in --addr.
+The command exits 1 if records are missing. Otherwise it exits 4 if it finds something, and 0 if not.
+
+By default, the command reads the logs of all nodes in --addr. To work offline, pass the output of \
+`claviger audit search --since 35d --output json` as FILE. Do not add other filters to that search. Use - for standard \
+input.
 
 Examples:
   claviger audit unusual
@@ -47,13 +49,15 @@ pub struct UnusualArgs {
     /// Exported records, in any order.
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Show findings of this time and later [default: 24h; all of an export].
+    /// Show findings from this time on [default: 24h, or the whole export].
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Keep the counts in this file: later runs read only new records, and show only new findings. Not for exports.
+    /// Keep the counts in this file, so that later runs read only new records and show only new findings. Cannot be
+    /// used with exported records.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["files", "since"])]
     state: Option<PathBuf>,
-    /// Write the number of the last day's findings to this file, for node_exporter. Not for exports.
+    /// Write the number of findings in the last day to this file, for node_exporter. Cannot be used with exported
+    /// records.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["files", "since"])]
     metrics: Option<PathBuf>,
 }

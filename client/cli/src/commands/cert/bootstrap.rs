@@ -17,14 +17,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
-Writes the authorities to DIR/callers and DIR/peers, the files of each node to DIR/node-N, and a folder such as \
-DIR/custodian-ada for each caller, with a config.toml for --config. Keep the authorities' keys away from the nodes.
+Writes the two CAs to DIR/callers and DIR/peers, and each node's files to DIR/node-N. Each caller gets a directory \
+such as DIR/custodian-ada, which includes a config.toml for --config. Keep the CAs' private keys off the nodes.
 
-It never replaces a key or a certificate. Run it again with more nodes or callers to add them; `claviger cert renew` renews. \
-A new node also gets the names that the other nodes share.
+The command never replaces a key or a certificate. To add nodes or callers, run it again with their names. A new node \
+also gets the host names that all other nodes have in common. To renew a certificate, use `claviger cert renew`.
 
-With --kubernetes, the nodes' certificates have the names of the Helm chart's Services, and \
-`kubectl apply --server-side -k DIR` creates or updates their Secrets, and that of `--service backup`.
+With --kubernetes, the nodes' certificates include the names of the Helm chart's Services. Then run \
+`kubectl apply --server-side -k DIR` to create or update the Secrets for the nodes and for `--service backup`.
 
 Examples:
   claviger cert bootstrap --out pki --domain example.org --dns keys.example.org --operator root
@@ -40,28 +40,28 @@ const KUSTOMIZATION: &str = "kustomization.yaml";
 /// A new cluster's certificates.
 #[derive(Args)]
 pub struct BootstrapArgs {
-    /// An empty folder, or one that this command has written; created if it is missing.
+    /// The output directory. It must be new, empty, or from an earlier run of this command.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The trust domain, such as example.org.
     #[arg(long, value_name = "DOMAIN")]
     domain: Segment,
-    /// The numbers of the nodes, separated by commas, as are the names below [default: 1,2,3 in an empty folder].
+    /// The node numbers, separated by commas [default: 1,2,3 in an empty directory].
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     nodes: Vec<u32>,
     /// The namespace and the release of the Helm chart.
     #[arg(long, value_name = "NAMESPACE/RELEASE", value_parser = parse_release)]
     kubernetes: Option<HelmRelease>,
-    /// DNS names or IP addresses for the certificate that each node shows to callers; may be repeated.
+    /// DNS names or IP addresses for the certificate that each node presents to callers. Can be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     dns: Vec<Host>,
-    /// Administrators, operators and auditors.
+    /// The names of administrators, operators and auditors, separated by commas.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     operator: Vec<Segment>,
-    /// Custodians. Each also needs the files of `claviger custodian keygen`.
+    /// The names of custodians, separated by commas. Each custodian must also run `claviger custodian keygen`.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     custodian: Vec<Segment>,
-    /// Programs.
+    /// The names of programs, separated by commas.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     service: Vec<Segment>,
 }
@@ -147,7 +147,7 @@ fn ensure_authorities(out: &Path) -> Result<bool, Failure> {
             create_ca(&CreateCaArgs { out, name: None, algorithm: Some(algorithm), days: 3_650, force: false })?;
         } else if !out.join("ca.key").exists() {
             return Err(file_error(&out.join("ca.key"), "is missing, and --out is not empty")
-                .with_next_step("put the authority back; for a new cluster, name an empty folder"));
+                .with_next_step("put the CA back; for a new cluster, name an empty directory"));
         }
     }
     Ok(is_empty)
@@ -192,9 +192,9 @@ fn ensure_node(
     shared: &[Host],
 ) -> Result<bool, Failure> {
     if folder.exists() && !folder.join("peer.key").exists() {
-        return Err(file_error(&folder.join("peer.key"), "is missing, and the node's data folder needs that key")
+        return Err(file_error(&folder.join("peer.key"), "is missing, and the node's data directory needs that key")
             .with_next_step(
-                "put it back; delete the node's folder only if it has never run, or has left the cluster",
+                "put it back; delete the node's directory only if it has never run, or has left the cluster",
             ));
     }
     let of_pod = args.kubernetes.as_ref().map(|release| release.dns_names(number)).unwrap_or_default();

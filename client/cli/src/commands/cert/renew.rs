@@ -18,8 +18,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
 pub const EXAMPLES: &str = "\
-Replaces the certificate in FILE, and keeps everything else in the file, its owner and its mode. A running node reads it \
-within five seconds. The key stays the same: if it has leaked, issue a new one instead.
+Replaces the certificate in FILE. The file keeps its other contents, its owner and its mode. A running node loads the \
+new certificate within five seconds. The private key stays the same. If the key has leaked, issue a certificate for a \
+new key instead.
 
 Examples:
   claviger cert renew pki/node1.crt --ca pki/peers
@@ -35,13 +36,13 @@ pub struct RenewArgs {
     /// The certificate (PEM). It may have expired.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The folder of the authority that signs, as create-ca made it.
+    /// The directory of the signing CA, as written by create-ca.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,
-    /// The authority that signed FILE, if that is another one: its folder, or its certificate.
+    /// When you change the CA: the directory or certificate of the old CA that signed FILE.
     #[arg(long, value_name = "DIR")]
     old_ca: Option<PathBuf>,
-    /// How long it is valid, in days [default: as long as before, at most as long as the authority].
+    /// How many days the certificate is valid. It cannot outlive the CA [default: the same as before].
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u64).range(1..=36_500))]
     days: Option<u64>,
 }
@@ -53,7 +54,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     let (place, der) = find_pem_certificates(&text).next().ok_or_else(unreadable)?;
     let (old, facts) = parse_der(&der).zip(x509::parse_certificate(&der)).ok_or_else(unreadable)?;
     if facts.authority {
-        return Err(file_error(file, "is the certificate of an authority")
+        return Err(file_error(file, "is the certificate of a CA")
             .with_next_step("make a new one, as the runbook change-authority says"));
     }
     let (issuer, signer) = load_certificate_authority(&args.ca)?;
@@ -67,16 +68,11 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
             _ if matches!(owner_identity(file, &facts), Ok(SpiffeId::Workload(_))) => {
                 "check --ca; a certificate from SPIRE, Istio or cert-manager is renewed by that issuer"
             }
-            None => "check --ca: callers and peers have different authorities; to change the authority, add --old-ca",
-            Some(_) => {
-                "check --old-ca; if that authority's certificate is gone, use `claviger cert issue --key KEY_FILE`"
-            }
+            None => "check --ca: callers and peers have different CAs; to change the CA, add --old-ca",
+            Some(_) => "check --old-ca; if that CA's certificate is gone, use `claviger cert issue --key KEY_FILE`",
         };
-        return Err(file_error(
-            file,
-            format!("was not signed by the authority that you named, but by {:?}", facts.issuer),
-        )
-        .with_next_step(next));
+        return Err(file_error(file, format!("was not signed by the CA that you named, but by {:?}", facts.issuer))
+            .with_next_step(next));
     };
     let owner = owner_identity(file, &facts)?;
     let mut lifetime_s =
@@ -103,7 +99,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     files::rewrite_keeping_permissions(file, whole.as_bytes())?;
     if args.days.is_none() && until_s == signer.not_after.0 / 1_000 {
         output::warn(
-            "the certificate ends when its authority does; the runbook change-authority says how to get a new one",
+            "the certificate expires when its CA does; the runbook change-authority says how to get a new one",
         );
     }
     for host in facts.hosts.iter().filter(|host| host.parse::<Host>().is_err()) {

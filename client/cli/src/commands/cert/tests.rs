@@ -135,7 +135,7 @@ fn an_authority_issues_for_keys_of_its_own_algorithm() {
         folder.path(),
         "claviger cert issue --ca @/peers --uri spiffe://d/claviger/node/1 --out @/n --key @/app.key",
     );
-    assert!(other.unwrap_err().message.contains("not that of the authority"));
+    assert!(other.unwrap_err().message.contains("differs from the CA's"));
     assert_eq!(renewed["public_key"], hex::encode(&*certificate.public_key().subject_public_key.data));
 }
 
@@ -292,10 +292,10 @@ fn refuses_to_renew_what_the_authority_has_not_signed() {
     .unwrap();
     let before = read_file(folder, "x.crt");
     for (words, expected) in [
-        ("@/x.crt --ca @/ca", "was not signed by the authority"),
-        ("@/x.crt --ca @/ca --old-ca @/x.crt", "was not signed by the authority"),
+        ("@/x.crt --ca @/ca", "was not signed by the CA"),
+        ("@/x.crt --ca @/ca --old-ca @/x.crt", "was not signed by the CA"),
         ("@/x.key --ca @/ca", "holds no certificate"),
-        ("@/ca/ca.crt --ca @/ca", "is the certificate of an authority"),
+        ("@/ca/ca.crt --ca @/ca", "is the certificate of a CA"),
     ] {
         let refused = run_cert_command(folder, &format!("claviger cert renew {words}")).unwrap_err();
         assert!(refused.message.contains(expected), "{words}: {}", refused.message);

@@ -278,7 +278,7 @@ fn add_own_and_nodes_certificates(
         if time.ms_since(now) < EXPIRES_SOON_MS {
             check
                 .findings
-                .push((time, html! { "Node " (node) ": a certificate or authority " (format_expiry(time, now)) "; " code { "clavigerd check" } " says which" }));
+                .push((time, html! { "Node " (node) ": a certificate or CA " (format_expiry(time, now)) "; " code { "clavigerd check" } " says which" }));
         }
     }
     let own = settings.certificate_path().and_then(|file| x509::read_certificates(&file)).unwrap_or_default();

@@ -18,25 +18,30 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
-An issuer signs JWTs: a Kubernetes cluster, a CI service, an OIDC provider or SPIRE. Its JWTs are accepted only for the subjects \
-that `claviger credential create --issuer` names. Nodes fetch nothing: you give them the issuer's public keys.
+An issuer is a service that signs JWTs, such as a Kubernetes cluster, a CI service, an OIDC provider or SPIRE. Nodes \
+accept its JWTs only for subjects that you add with `claviger credential create --issuer`. Nodes never fetch an \
+issuer's public keys, so you must upload them.
 
 Examples:
   claviger issuer set prod --iss https://k8s.example.org --audience claviger --keys jwks.json
   claviger issuer list
   kubectl get --raw /openid/v1/jwks | claviger issuer refresh prod -";
 const SET_EXAMPLES: &str = "\
-Creates the issuer, or replaces all its settings. So repeat every option that it has: only with --replace do those that you leave \
-out get their defaults. The subject claim cannot change while the issuer has subjects. If --iss changes, the subjects stay, \
-and belong to the new service: the command names them, and asks on a terminal.
+Creates the issuer, or replaces all its settings. When you change an issuer, repeat all its options. To reset the \
+omitted options to their defaults instead, add --replace.
 
---keys is a JSON Web Key Set or a SPIFFE bundle. Without it the stored keys stay, but you must give it when --iss changes, or a \
-refresher is replaced or removed. Keys that cannot be used are skipped and named.
+You cannot change the subject claim while the issuer has subjects. If you change --iss, the existing subjects move to \
+the new service. The command lists them, and asks for confirmation on a terminal.
 
-Without --refresher the keys are pinned, and JWTs fail when the issuer changes its key. A refresher replaces them without \
-approvals, so it can act as every subject of this issuer: guard its certificate accordingly, and give each issuer its own.
+--keys takes a JSON Web Key Set or a SPIFFE bundle. Without --keys, the issuer keeps its stored keys. --keys is \
+required when you change --iss, and when you replace or remove the refresher. The command skips unusable keys and \
+lists them.
 
-Custodians must approve the call, unless they have dropped that: give the same command again when they have.
+Without --refresher, the keys are pinned, so JWTs fail after the issuer rotates its key. A refresher can replace the \
+keys without approval. It can therefore act as any subject of this issuer. Protect its certificate well, and use a \
+separate refresher for each issuer.
+
+By default, custodians must approve the request. After they approve it, run the same command again.
 
 Examples:
   claviger issuer set prod --iss https://k8s.example.org --audience claviger --keys jwks.json
@@ -45,13 +50,14 @@ Examples:
       --refresher spiffe://example.org/claviger/service/jwks-github";
 const LIST_EXAMPLES: &str = "Examples:\n  claviger issuer list\n  claviger issuer list --output json";
 const DELETE_EXAMPLES: &str = "\
-Delete its subjects first: `claviger credential list` shows them.
+First delete the credentials of the issuer's subjects. `claviger credential list` shows them.
 
 Examples:
   claviger issuer delete prod";
 const REFRESH_EXAMPLES: &str = "\
-Run it each minute, with the certificate of the issuer's refresher. Keys that are not in the file are removed. If the set has not \
-changed, nothing is written. Keys that cannot be used are skipped and named; a set without any usable key is refused.
+Run this command every minute, with the certificate of the issuer's refresher. It removes stored keys that are not in \
+the file. If the keys have not changed, it writes nothing. It skips unusable keys and lists them. It fails if the file \
+has no usable key.
 
 Examples:
   claviger issuer refresh prod jwks.json
@@ -67,23 +73,23 @@ pub enum IssuerVerb {
     /// Create an issuer, or replace its settings.
     #[command(after_help = SET_EXAMPLES)]
     Set(IssuerSetArgs),
-    /// List the issuers, with the ids of their keys.
+    /// List the issuers and the IDs of their keys.
     #[command(after_help = LIST_EXAMPLES)]
     List,
     /// Delete an issuer that has no subjects.
     #[command(after_help = DELETE_EXAMPLES)]
     Delete {
-        /// The issuer.
+        /// The issuer's name.
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Replace an issuer's public keys, as its refresher.
+    /// Replace an issuer's public keys. Only its refresher can do this.
     #[command(after_help = REFRESH_EXAMPLES)]
     Refresh {
-        /// The issuer.
+        /// The issuer's name.
         #[arg(value_name = "NAME")]
         name: String,
-        /// A JSON Web Key Set or a SPIFFE bundle; `-` is the standard input.
+        /// A JSON Web Key Set or a SPIFFE bundle. Use `-` for standard input.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
@@ -95,28 +101,28 @@ pub struct IssuerSetArgs {
     /// Your name for the issuer.
     #[arg(value_name = "NAME")]
     name: String,
-    /// The claim `iss` of its JWTs, exactly [default: any or none, as in JWT-SVIDs].
+    /// The exact value of the `iss` claim [default: accept any value or none, as JWT-SVIDs need].
     #[arg(long, value_name = "URI", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     iss: Option<String>,
-    /// The claim `aud` must hold one of these; may be repeated, 8 at most.
+    /// An accepted value of the `aud` claim. Can be used up to 8 times.
     #[arg(long = "audience", value_name = "TEXT", required = true)]
     audiences: Vec<String>,
-    /// Its public keys; `-` is the standard input.
+    /// The file with the issuer's public keys. Use `-` for standard input.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// The claim that names the subject [default: sub].
+    /// The claim that identifies the subject [default: sub].
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     subject_claim: Option<String>,
-    /// Refuse a JWT this long after it was issued: 30s, 10min, 2h or 7d [default: 25h].
+    /// Refuse JWTs that are older than this, such as 30s, 10min, 2h or 7d [default: 25h].
     #[arg(long, value_name = "TIME", value_parser = parse_max_age)]
     max_age: Option<Duration>,
-    /// The identity that may replace the keys. It can act as every subject of this issuer.
+    /// The identity that may replace the keys. It can act as any subject of this issuer.
     #[arg(long, value_name = "URI")]
     refresher: Option<String>,
-    /// Reset the stored settings whose options are left out.
+    /// Reset omitted options to their defaults.
     #[arg(long)]
     replace: bool,
-    /// Do not ask before the issuer's subjects go to another --iss.
+    /// Do not ask for confirmation when --iss changes and the issuer has subjects.
     #[arg(long)]
     yes: bool,
 }

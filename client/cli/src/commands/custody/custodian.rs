@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
-A custodian holds one of the shares that open the cluster together. Before `claviger operator init` each custodian \
-makes a pair of files, and gives away the public one. `init` writes a share file for each, which only their private \
-file opens.
+A custodian holds one share. A threshold of shares opens the cluster. Before `claviger operator init`, each custodian \
+creates a private file and a public file, and hands over the public file. `init` then writes a share file for each \
+custodian. Only the custodian's private file can decrypt that share file.
 
 Examples:
   claviger custodian keygen --name spiffe://example.org/claviger/custodian/alice --out .
@@ -30,40 +30,46 @@ Examples:
   claviger custodian offer alice.share --private-file alice.custodian";
 
 const KEYGEN_EXAMPLES: &str = "\
-Writes NAME.custodian and NAME.custodian.pub. Keep NAME.custodian (mode 0600) secret, and keep a copy, apart from \
-your share. Give NAME.custodian.pub to the person who initializes the cluster. The files hold an age X25519 key \
-pair, which your share is encrypted to, and an Ed25519 key pair, which signs the duties of a custodian. Read these \
-duties, and give the public file away only if you agree.
+Writes the private file NAME.custodian (mode 0600) and the public file NAME.custodian.pub. Keep the private file \
+secret. Keep a copy of it, and store it separately from your share. Give the public file to the person who initializes \
+the cluster.
 
---openpgp encrypts the private file to a key of yours that gpg knows, for example on a smartcard. Commands that need \
-the file then call gpg, which asks you for the card's PIN.
+The files hold two key pairs. Your share will be encrypted to the age X25519 key. The Ed25519 key signs a statement of \
+a custodian's duties. Read these duties, and hand over the public file only if you accept them.
+
+--openpgp encrypts the private file to one of your gpg keys, for example a key on a smartcard. Commands that need the \
+file then run gpg, which asks for the card's PIN.
 
 Examples:
   claviger custodian keygen --name spiffe://example.org/claviger/custodian/alice --out keys
   claviger custodian keygen --name spiffe://example.org/claviger/custodian/alice --out keys \\
       --openpgp alice@example.org";
 const SHOW_EXAMPLES: &str = "\
-Shows the public part of a custodian's file or of a share file.
+Shows the public part of a custodian's public file, private file or share file.
 
 Examples:
   claviger custodian show alice.custodian.pub
   claviger custodian show alice.share";
 const VERIFY_EXAMPLES: &str = "\
-Checks that the share file is whole, that your private file opens it, and that it holds the share that its public \
-part names. This needs no node, but cannot tell whether the share opens the cluster: a new one does not yet, a \
-replaced one no longer does. --online asks the cluster. `claviger custodian rehearse` proves to the cluster that you \
-have your share.
+Checks that the share file is intact, that your private file decrypts it, and that the share matches the file's public \
+part. This check needs no node.
+
+An offline check cannot tell whether the share is in force. The share may be too new, or it may have been replaced. \
+Add --online to ask the cluster. To prove to the cluster that you have your share, run `claviger custodian rehearse`.
 
 Examples:
   claviger custodian verify alice.share --private-file alice.custodian
   claviger custodian verify alice.share --private-file alice.custodian --online";
 const OFFER_EXAMPLES: &str = "\
-Sends your share to the unseal ceremony that is running, or starts one. The cluster opens when enough shares have \
-arrived. Your certificate must be the custodian's own. The share is encrypted to the ceremony's one-time key, after \
-a check that a node of your own cluster signed that key. With --ceremony the share is sent only to the ceremony with \
-that number. One node keeps the shares in its memory until there are enough. If that node stops, all shares must be \
-offered again: with --stay this command does so by itself. The next ceremony has another number, so --stay and \
---ceremony exclude each other.
+Sends your share to the running unseal ceremony, or starts a ceremony. The cluster opens when enough shares have \
+arrived. You must connect with your own custodian certificate.
+
+The command checks that a node of your cluster signed the ceremony's one-time key, and then encrypts your share to \
+that key. With --ceremony, it sends the share only to the ceremony with that number.
+
+One node keeps the shares in memory until it has enough. If that node stops, all custodians must offer their shares \
+again in a new ceremony. With --stay, the command does this for you. The new ceremony has a different number, so you \
+cannot combine --stay with --ceremony.
 
 Examples:
   claviger custodian offer alice.share --private-file alice.custodian --stay
@@ -73,7 +79,7 @@ Examples:
 /// What a custodian does.
 #[derive(Subcommand)]
 pub enum CustodianVerb {
-    /// Make a custodian's keys.
+    /// Create a custodian's private file and public file.
     #[command(after_help = KEYGEN_EXAMPLES)]
     Keygen(KeygenArgs),
     /// Show the public part of a file.
@@ -82,7 +88,7 @@ pub enum CustodianVerb {
     /// Check a share.
     #[command(after_help = VERIFY_EXAMPLES)]
     Verify(ShareVerifyArgs),
-    /// Write a page to print, which holds a share file or a private file.
+    /// Write a printable backup of a share file or a private file.
     #[command(after_help = paper_backup::SHEET_EXAMPLES)]
     Sheet(paper_backup::SheetArgs),
     /// Restore a file from the lines of a printed page.
@@ -94,10 +100,10 @@ pub enum CustodianVerb {
     /// Prove to the cluster that you have your share.
     #[command(after_help = prove_share::REHEARSE_EXAMPLES)]
     Rehearse(prove_share::RehearseArgs),
-    /// Agree that one node continues the cluster when most nodes are lost.
+    /// Sign a recovery mandate, so that one node can continue after most nodes are lost.
     #[command(after_help = recovery::CONSENT_EXAMPLES)]
     Consent(ConsentArgs),
-    /// Prove your new share, and agree that the new shares replace the old ones.
+    /// Prove that you have your new share, and agree to replace the old shares.
     #[command(after_help = reshare::ACCEPT_EXAMPLES)]
     Accept(reshare::AcceptArgs),
 }
@@ -107,10 +113,10 @@ pub enum CustodianVerb {
 pub struct ShareVerifyArgs {
     #[command(flatten)]
     bring: ShareFileArgs,
-    /// Also ask the cluster whether this share opens it now. Your certificate must be the custodian's own.
+    /// Also ask the cluster whether this share is in force. You must connect with your own custodian certificate.
     #[arg(long)]
     online: bool,
-    /// Compare the share with a file that `claviger operator transcript save` wrote. Needs no node.
+    /// Compare the share offline with a file from `claviger operator transcript save`.
     #[arg(long, value_name = "FILE")]
     transcripts: Option<PathBuf>,
 }
@@ -120,10 +126,10 @@ pub struct ShareVerifyArgs {
 pub struct OfferArgs {
     #[command(flatten)]
     bring: ShareFileArgs,
-    /// Send the share only to the ceremony with this number, which the operator reads out.
+    /// Send the share only to the ceremony with this number, which the operator reads aloud.
     #[arg(long, value_name = "REQUEST", value_parser = parse_spoken_id::<CeremonyId>)]
     ceremony: Option<CeremonyId>,
-    /// Wait until the nodes are open, and send the share again if the node that has it stops.
+    /// Wait until the nodes are open. If the node that collects the shares stops, send the share again.
     #[arg(long, conflicts_with = "ceremony")]
     stay: bool,
     #[command(flatten)]
@@ -135,7 +141,8 @@ pub struct OfferArgs {
 pub struct ConsentArgs {
     #[command(flatten)]
     bring: ShareFileArgs,
-    /// Sign the mandate with this digest, which the operator reads out. Without this option the mandate is only shown.
+    /// Sign the mandate with this digest, which the operator reads aloud. Without this option, the command only shows
+    /// the mandate.
     #[arg(long, value_name = "DIGEST")]
     mandate: Option<String>,
 }
@@ -143,17 +150,16 @@ pub struct ConsentArgs {
 /// New keys.
 #[derive(Args)]
 pub struct KeygenArgs {
-    /// Who the custodian is, as in their certificate.
+    /// The custodian's identity, as it appears in their certificate.
     #[arg(long = "name", value_name = "URI")]
     identity: String,
-    /// The folder for the two files; created if it is missing.
+    /// The directory for the two files. It is created if needed.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Rename existing files, and write new ones. A share that was encrypted to the old keys opens only with the old
-    /// private file.
+    /// Rename existing files, and write new ones. You still need the old private file to decrypt your existing share.
     #[arg(long)]
     force: bool,
-    /// Encrypt the private file to this OpenPGP key of yours, named as gpg knows it.
+    /// Encrypt the private file to this OpenPGP key. Use any name that gpg accepts for your key.
     #[arg(long, value_name = "KEY")]
     openpgp: Option<String>,
 }

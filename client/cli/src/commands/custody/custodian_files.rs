@@ -78,7 +78,7 @@ pub fn generate_and_write_key_files(
     let (private_file, public_file) = key_file_paths(folder, &identity);
     files::refuse_existing(&[&private_file, &public_file], force).map_err(|error| {
         error.with_next_step(
-            "your share may need these keys: choose another folder for new ones; --force renames the old files",
+            "your share may need these keys: choose another directory for new ones; --force renames the old files",
         )
     })?;
     let age = x25519::Identity::generate();
@@ -192,7 +192,7 @@ pub fn read_custodians_and_check_threshold(
         false if count < threshold.saturating_add(SPARES_MIN as u32) && !spares.few_spares => {
             let lost = count - threshold + 1;
             let share = if lost == 1 { "share is lost" } else { "shares are lost" };
-            Err(Failure::new(format!("with {threshold} of {count}, all keys are lost for ever if {lost} {share}"))
+            Err(Failure::new(format!("with {threshold} of {count}, all keys are lost forever if {lost} {share}"))
                 .with_next_step(format!(
                     "name {} custodians or more, or accept that risk: --few-spares",
                     threshold + SPARES_MIN as u32
@@ -205,7 +205,8 @@ pub fn read_custodians_and_check_threshold(
 /// Whether so few shares may be dealt that the loss of two can be the end.
 #[derive(clap::Args, Clone, Copy, Default)]
 pub struct SparesArgs {
-    /// Allow fewer than two spare shares. If more shares are lost than are spare, all keys are lost.
+    /// Allow fewer than two spare shares above the threshold. If you lose more shares than you have spares, you lose
+    /// all keys.
     #[arg(long)]
     pub few_spares: bool,
 }

@@ -16,8 +16,9 @@ pub fn prepare_output_folder(folder: &Path, holders: &[&Identity]) -> Result<(),
     } else {
         holders.iter().map(|who| share_file_path(folder, who)).collect()
     };
-    files::refuse_existing(&taken.iter().map(PathBuf::as_path).collect::<Vec<_>>(), false)
-        .map_err(|error| error.with_next_step("choose another folder: the existing share file may be the only copy"))?;
+    files::refuse_existing(&taken.iter().map(PathBuf::as_path).collect::<Vec<_>>(), false).map_err(|error| {
+        error.with_next_step("choose another directory: the existing share file may be the only copy")
+    })?;
     let probe = folder.join(".claviger-probe");
     files::write_atomically(&probe, b"", ReadableBy::Owner)?;
     std::fs::remove_file(&probe).map_err(|e| file_error(&probe, e))

@@ -17,35 +17,41 @@ Examples:
   claviger operator slot require both
   claviger operator slot remove 3";
 const REQUIRE_EXAMPLES: &str = "\
-`either`, the default: custodians open the cluster, and each HSM with a slot opens its node without them. `both`: custodians open the cluster only at \
-a node whose HSM has a slot and answers, and no HSM opens a node alone, so no node opens itself after a power cut. Each change also brings a new root \
-key, as `claviger operator rotate-root` does.
+`either` is the default. Custodians can open the cluster, and each HSM with a slot can open its node without them.
 
-With `both`, all keys are lost if the last of those HSMs is lost, however many shares there are. Two nodes must have \
-one; keep a copy of such an HSM's key in another token, in a safe.
+With `both`, custodians can open the cluster only through a node whose HSM has a slot and responds. An HSM alone opens \
+nothing, so no node opens itself after a power failure. At least two nodes must have an HSM with a slot. If you lose \
+all these HSMs, you lose all keys, even if you still have every share. Copy one HSM's key to a spare token, and keep \
+that token in a safe.
+
+Each change also replaces the root key, as `claviger operator rotate-root` does.
 
 Examples:
   claviger operator slot require both
   claviger operator slot require either";
 const ADD_EXAMPLES: &str = "\
-Lets the HSM of the node in --addr open that node whenever it starts. A thief with the host, the HSM and its PIN \
-then has the keys. Custodians can still open the node, too. A node that was sealed by hand, and a cluster after \
-`seal --all`, stay sealed until custodians open them. A program under [hsm] in the node's configuration takes the place of an HSM.
+Adds a slot for the HSM of the node in --addr. The HSM then opens that node whenever the node starts. Custodians can \
+still open the node too. Instead of an HSM, you can set a program under [hsm] in the node's configuration.
+
+A thief who gets the host, the HSM and its PIN can read the keys. After a manual seal or `seal --all`, a node stays \
+sealed until custodians open it.
 
 Examples:
   claviger operator slot add --addr 10.0.0.1:7001";
 const LIST_EXAMPLES: &str = "\
-Lists the slots. Each holds the root key, locked by the custodians' shares, by a node's HSM or program, or by a key file. After \
-`seal --all` an HSM opens nothing until custodians have opened the cluster. Each node reports whether its key fits.
+Each slot holds an encrypted copy of the root key. A slot is unlocked by the custodians' shares, by a node's HSM or \
+program, or by a key file. Each node reports whether its key unlocks its slot. After `seal --all`, HSMs open no node \
+until custodians have opened the cluster.
 
 Examples:
   claviger operator slot list
   claviger operator slot list --output json";
 const REMOVE_EXAMPLES: &str = "\
-Removes the slot of an HSM, and replaces the root key, as `claviger operator rotate-root` does: an old copy of the \
-slot then opens no newer data. `claviger operator remove` removes a node's slots, too. After a break-in at a host, \
-remove its slot, even if the host is clean again, and add another. An attacker who copied the old slot and the data \
-can still read that data: rotate the keys, too.
+Removes an HSM's slot, and replaces the root key as `claviger operator rotate-root` does. An old copy of the slot then \
+cannot decrypt newer data. `claviger operator remove` also removes a node's slots.
+
+If a host was compromised, remove its slot and add a new one, even if you have cleaned the host. Rotate the keys too, \
+because an attacker who copied the old slot and the data can still read that data.
 
 Examples:
   claviger operator slot remove 3";
@@ -59,10 +65,10 @@ pub enum SlotVerb {
     /// List the slots that hold the root key.
     #[command(after_help = LIST_EXAMPLES)]
     List,
-    /// Choose whether custodians and an HSM open the cluster together, or either.
+    /// Choose whether opening needs both custodians and an HSM, or either one.
     #[command(after_help = REQUIRE_EXAMPLES)]
     Require(SlotRequireArgs),
-    /// Remove the slot of an HSM.
+    /// Remove an HSM's slot.
     #[command(after_help = REMOVE_EXAMPLES)]
     Remove(SlotRemoveArgs),
 }
@@ -70,7 +76,7 @@ pub enum SlotVerb {
 /// What it takes.
 #[derive(Args)]
 pub struct SlotRequireArgs {
-    /// Custodians and an HSM, or one of them.
+    /// Whether opening needs both custodians and an HSM, or either one.
     #[arg(value_name = "KIND")]
     what: SlotRequirement,
 }
@@ -85,7 +91,7 @@ enum SlotRequirement {
 /// Which.
 #[derive(Args)]
 pub struct SlotRemoveArgs {
-    /// Its number, as `list` shows it.
+    /// The slot's number, as shown by `list`.
     #[arg(value_name = "N")]
     slot: u32,
     /// Remove the slot without asking.

@@ -18,19 +18,20 @@ use std::sync::LazyLock;
 use zeroize::Zeroizing;
 
 pub const SHEET_EXAMPLES: &str = "\
-Writes a page to print (SVG: a browser prints it). The page holds the whole file, as a QR code and as lines to type. \
-A share file opens nothing without the custodian's private file: keep the two apart, on paper too, and print where \
-no other person can read the page.
+Writes an SVG page that you can print from a browser. The page contains the whole file, both as a QR code and as lines \
+of text. Print it where no other person can read it. A share file is useless without the custodian's private file, so \
+store the two separately, also on paper.
 
-To restore the file, scan the QR code with any program and save the text unchanged, or type the lines and use \
-`claviger custodian retype`.
+To restore the file, scan the QR code with any scanner app and save the text unchanged. You can also type the lines \
+and run `claviger custodian retype`.
 
 Examples:
   claviger custodian sheet alice.share --out alice-share.svg
   claviger custodian sheet alice.custodian --out alice-private.svg";
 pub const RETYPE_EXAMPLES: &str = "\
-Restores the file from the lines of a printed page, typed into a text file. You may type small letters, leave out \
-blanks, and type O for 0, and I or L for 1. The title may be copied with them. Mistyped lines are named.
+Type the lines of the printed page into a text file, and pass that file to this command. You can use lowercase \
+letters, omit spaces, and include the page's title. The command reads O as 0, and I or L as 1. It tells you which \
+lines have typing errors.
 
 Examples:
   claviger custodian retype typed.txt --out alice.share";
@@ -58,10 +59,10 @@ pub struct SheetArgs {
     /// A share file, or a custodian's private file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The page to write, with mode 0600.
+    /// The SVG file to write (mode 0600).
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Replace an existing file. A share file or a private file is renamed instead.
+    /// Replace an existing file. If that file is a share file or a private file, rename it instead.
     #[arg(long)]
     force: bool,
 }
@@ -72,10 +73,10 @@ pub struct RetypeArgs {
     /// The text file with the typed lines.
     #[arg(value_name = "TEXT")]
     lines: PathBuf,
-    /// The file to restore, with mode 0600.
+    /// Where to write the restored file (mode 0600).
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Replace an existing file. A share file or a private file is renamed instead.
+    /// Replace an existing file. If that file is a share file or a private file, rename it instead.
     #[arg(long)]
     force: bool,
 }

@@ -21,15 +21,17 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 pub const REHEARSE_EXAMPLES: &str = "\
-Proves to the cluster, with a signature, that you have your share. The share stays on this machine. This does not \
-open or stop anything. Do it when you have received your share, and once a year: with the files and the machine that \
-you would use in an emergency. Your certificate must be the custodian's own.
+Sends the cluster a signature that proves that you have your share. The share stays on this machine, and no node is \
+opened or stopped. You must connect with your own custodian certificate.
+
+Rehearse when you receive your share, and then once a year. Use the same files and the same machine that you would use \
+in an emergency.
 
 Examples:
   claviger custodian rehearse alice.share --private-file alice.custodian";
 pub const SHARES_EXAMPLES: &str = "\
-Shows who holds the shares that open the cluster, and when each holder last proved theirs: in a rehearsal, at an \
-opening, or when the share was new.
+Shows who holds the current shares, and when each custodian last proved that they have their share. Custodians prove \
+this when they rehearse, open the cluster, or accept a new share.
 
 Examples:
   claviger operator shares

@@ -23,26 +23,27 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 pub const EXAMPLES: &str = "\
-Use this when most voters and their disks are lost for good. The node in --addr asks the custodians for a mandate to \
-continue the cluster alone, with the data that it has. Choose the surviving node with the longest log: `claviger \
-operator status` shows it. A shorter log is refused, and so is any node while most voters answer. All other nodes \
-leave the cluster for ever, the lost ones too: if one comes back, it ends. Changes that this node never received are \
-lost.
+Use this command when a majority of the voters and their disks are permanently lost. The node in --addr asks the \
+custodians for a mandate to continue the cluster alone, with the data that it has. Changes that this node never \
+received are lost. All other nodes leave the cluster permanently. If a lost node comes back, it shuts down.
 
-If several nodes are left, name the others with --with: they stay as learners, and can become voters again later. \
-Name every node that still answers; each must answer, and none may have a longer log. All others leave. A second \
-region continues in this way when the first is lost.
+Choose the surviving node with the longest log, as shown by `claviger operator status`. The command refuses a node \
+with a shorter log. It also refuses to run while a majority of the voters responds.
 
-If the node continues from a restored snapshot, it first asks every member of that snapshot whether it still runs: \
-else there could be two clusters with the same keys. Name the members' addresses under [peers] in the node's \
-configuration. --unasked names members without an address that are lost for good; the custodians read that they were \
-not asked.
+If several nodes survive, list all the others with --with. They stay as learners, and you can promote them later. Each \
+of them must respond, and none may have a longer log than the node in --addr. This is also how a second region takes \
+over when the first region is lost.
 
---rehearsal only rehearses the restore of a snapshot: no node leaves the cluster. Use a host that reaches no node of \
-the cluster: if the rehearsing node reaches one, it ends.
+A node that continues from a restored snapshot first checks that no member of that snapshot is still running. This \
+prevents two clusters with the same keys. Put the members' addresses under [peers] in the node's configuration. If a \
+member is permanently lost and has no address, list it with --unasked. The mandate tells the custodians that these \
+members were not checked.
 
-Give the command again, with the same options, to see who has agreed. When enough custodians have, the node's \
-process ends. Start it again, open it, and let new nodes join.
+Use --rehearsal to practice restoring a snapshot. No node leaves the cluster. Rehearse on a host that cannot reach the \
+cluster, because the rehearsing node shuts down if it reaches a member.
+
+To see who has agreed, run the command again with the same options. When enough custodians have agreed, the node \
+exits. Start it again, open it, and add new nodes.
 
 Examples:
   claviger operator recover --addr 10.0.0.3:7001
@@ -51,9 +52,11 @@ Examples:
   claviger operator recover --addr 10.0.0.9:7001 --rehearsal
   claviger custodian consent alice.share --private-file alice.custodian --addr 10.0.0.3:7001";
 pub const CONSENT_EXAMPLES: &str = "\
-Signs a mandate for one node to continue the cluster, alone or with the nodes that it names. Your share signs, and \
-stays on this machine. Without --mandate it only shows the mandate: read which nodes stay, with which data, and that \
-all others leave. Then give the command again with --mandate and the digest that the operator reads out.
+Signs a mandate that lets one node continue the cluster, alone or with the other nodes that the mandate lists. The \
+command signs with your share, which stays on this machine.
+
+Without --mandate, the command only shows the mandate. Check which nodes stay and what data they have. All other nodes \
+will leave the cluster. Then run the command again with --mandate and the digest that the operator reads aloud.
 
 Examples:
   claviger custodian consent ada.share --private-file ada.custodian --addr node3:7001
@@ -63,13 +66,13 @@ Examples:
 /// What a node that goes on without a majority is told.
 #[derive(Args)]
 pub struct RecoverArgs {
-    /// Members of the restored snapshot that are lost for good and have no address under `[peers]`, such as 1,2,3.
+    /// The snapshot's members that are permanently lost and have no address under `[peers]`, such as 1,2,3.
     #[arg(long, value_name = "N", value_delimiter = ',')]
     unasked: Vec<u64>,
-    /// Only rehearse the restore of the node's snapshot. The custodians read that it is a rehearsal.
+    /// Only rehearse the restore of the node's snapshot. The mandate tells the custodians that this is a rehearsal.
     #[arg(long, conflicts_with_all = ["unasked", "with"])]
     rehearsal: bool,
-    /// All other members that still answer, such as 5,6. They stay as learners.
+    /// All other members that still respond, such as 5,6. They stay as learners.
     #[arg(long, value_name = "N", value_delimiter = ',', conflicts_with = "unasked")]
     with: Vec<u64>,
 }
@@ -142,7 +145,7 @@ pub async fn show_or_sign_recovery_mandate(
         description.json["signed_another"] = json!(true);
     }
     let Some(typed_digest) = typed_digest else {
-        let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, give \
+        let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, run \
                    the command again with --mandate DIGEST";
         let text = format!("{}\n{how}", description.text);
         return Ok(CommandReport::new(json!({ "mandate": description.json, "signed": false }), text));

@@ -26,53 +26,59 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 pub const REFRESH_EXAMPLES: &str = "\
-Deals a new share to every custodian who holds one now, and writes one file for each. The old shares open the \
-cluster until every holder has proven the new one, and as many agree as open the cluster; `claviger custodian \
-accept` does both. Then the new shares replace the old ones, all at once, together with the root key. Open nodes go \
-on serving. If that does not happen within a day, the old shares stay in force.
+Writes a new share file for every current custodian. Each custodian then runs `claviger custodian accept`, to prove \
+that they have the new share and to agree to the change.
 
-A snapshot opens only with the shares of its own epoch: save a new one afterwards, and only then destroy the old \
-share files.
+The new shares take effect when every custodian has proven theirs and a threshold of custodians has agreed. The \
+cluster then replaces all old shares and the root key in one step. Open nodes keep serving. If this does not happen \
+within one day, the old shares stay in force.
 
-Old shares still open older snapshots, and older copies of a node's disk. The nodes remove the old keys from their \
-own disks within minutes. If an attacker may have enough old shares and such a copy, rotate the keys as well.
+A snapshot opens only with the shares of its own epoch. After the change, save a new snapshot before you destroy the \
+old share files.
+
+Old shares still open older snapshots and older copies of a node's disk. The nodes remove the old keys from their own \
+disks within minutes. If an attacker may have such a copy and enough old shares, rotate the keys too.
 
 Examples:
   claviger operator refresh --out new-shares";
 pub const REKEY_EXAMPLES: &str = "\
-Like `claviger operator refresh`, but for other custodians or another threshold. Name everybody who should hold a \
-share, including those who hold one now: all others lose theirs.
+Works like `claviger operator refresh`, but also changes the custodians or the threshold. List every person who should \
+hold a share, including current custodians. Custodians that you leave out lose their shares.
 
 Examples:
   claviger operator rekey --threshold 2 --custodian alice.custodian.pub \\
       --custodian dave.custodian.pub --custodian erin.custodian.pub \\
       --custodian frank.custodian.pub --out new-shares";
 pub const RESHARING_EXAMPLES: &str = "\
-Shows the new shares that `refresh` or `rekey` dealt: who has proven theirs, who has not, and who agrees.
+Shows the progress of `refresh` or `rekey`: which custodians have proven their new shares, and which have agreed to \
+the change.
 
---without lets the new shares replace the old ones although a few holders cannot prove theirs. Use it only if the \
-old shares are gone, and while the cluster is open. As many old holders must have agreed as open the cluster, as \
-many new shares must be proven as will open it, and custodians must approve the call. Deal new shares to everybody \
-afterwards.
+--without puts the new shares in force even though some custodians cannot prove theirs. Use it only if the old shares \
+are lost and the cluster is still open. The number of old custodians who agreed must reach the old threshold. The \
+number of proven new shares must reach the new threshold. Custodians must also approve the request. Afterwards, issue \
+new shares to all custodians again.
 
 Examples:
   claviger operator resharing
   claviger operator resharing --without spiffe://example.org/claviger/custodian/dave";
 pub const ACCEPT_EXAMPLES: &str = "\
-Signs with your shares, which stay on this machine. The new share proves that you have it. The old share agrees that \
-the new ones replace the old ones: first read who will hold them, then sign with --resharing and the digest that the \
-operator reads out. If you have both shares, name both files.
+The command signs with your shares, which stay on this machine. If you have both a new and an old share, pass both \
+files.
+
+With the new share, you prove that you have received it. With the old share, you agree that the new shares replace the \
+old ones. Run the command first without --resharing, and check who will hold the new shares. To agree, run it again \
+with --resharing and the digest that the operator reads aloud.
 
 Examples:
   claviger custodian accept new-shares/alice.share alice.share --private-file alice.custodian
   claviger custodian accept new-shares/alice.share alice.share --private-file alice.custodian \\
       --resharing $DIGEST";
 
-/// What becomes of new shares that are on their way already.
+/// What happens to an unfinished resharing.
 #[derive(Args, Clone, Copy)]
 pub struct DiscardArgs {
-    /// Deal new shares although earlier new ones are not in force yet. The earlier ones become worthless, and everybody
-    /// must prove the newest ones.
+    /// Discard the shares of an unfinished `refresh` or `rekey`, and start again. All custodians must then prove the
+    /// newest shares.
     #[arg(long)]
     discard: bool,
 }
@@ -82,25 +88,25 @@ pub struct DiscardArgs {
 pub struct RefreshArgs {
     #[command(flatten)]
     anew: DiscardArgs,
-    /// The folder for the new share files; created if it is missing.
+    /// The directory for the new share files. It is created if needed.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
 
-/// New shares for whoever is named.
+/// New shares for the listed custodians.
 #[derive(Args)]
 pub struct RekeyArgs {
     #[command(flatten)]
     anew: DiscardArgs,
-    /// How many shares open the cluster from then on: 2 up to the number of custodians.
+    /// The new number of shares needed to open the cluster, from 2 to the number of custodians.
     #[arg(long, value_name = "N")]
     threshold: u32,
-    /// A custodian's public file; repeated, once for each.
+    /// A custodian's public file. Repeat this option for each custodian.
     #[arg(long = "custodian", value_name = "FILE", required = true)]
     custodians: Vec<PathBuf>,
     #[command(flatten)]
     spares: SparesArgs,
-    /// The folder for the new share files; created if it is missing.
+    /// The directory for the new share files. It is created if needed.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -108,8 +114,8 @@ pub struct RekeyArgs {
 /// New shares that were dealt.
 #[derive(Args)]
 pub struct ResharingArgs {
-    /// Let the new shares replace the old ones without this holder's proof. Repeat it for each holder who has not
-    /// proven theirs. Only for a cluster whose old shares are gone.
+    /// Put the new shares in force without this custodian's proof. Repeat this option for each missing proof. Use it
+    /// only if the old shares are lost.
     #[arg(long, value_name = "URI")]
     without: Vec<Identity>,
 }
@@ -123,8 +129,8 @@ pub struct AcceptArgs {
     /// The custodian's private file, NAME.custodian.
     #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
     identity: PathBuf,
-    /// Agree, with the old share, to the new shares with this digest, which the operator reads out. Without this option
-    /// they are only shown.
+    /// Use your old share to agree to the resharing with this digest, which the operator reads aloud. Without this
+    /// option, the command only shows the resharing.
     #[arg(long, value_name = "DIGEST")]
     resharing: Option<String>,
     #[command(flatten)]
@@ -282,7 +288,7 @@ pub async fn accept_new_shares(
     }
     let named = args.resharing.as_deref().map(|named| verified.check_typed_digest(named)).transpose()?.is_some();
     if given.old.is_some() && !named {
-        let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, give the command again with \
+        let how = "nothing is signed yet. If all of this is right, and the operator reads out the same digest, run the command again with \
                    --resharing DIGEST";
         return Ok(CommandReport::new(
             json!({ "resharing": description.json, "signed": false }),

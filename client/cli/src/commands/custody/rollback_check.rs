@@ -19,8 +19,8 @@ const FILE_BYTES_MAX: usize = 4_096;
 /// Whether a custodian believes a cluster that shows less than it did.
 #[derive(Args, Clone, Copy, Default)]
 pub struct RollbackArgs {
-    /// Continue although the cluster is older than when you last saw it. Only if the other custodians know why, and
-    /// agree.
+    /// Continue even though the cluster's state is older than when you last saw it. Use this only if the other
+    /// custodians know the reason and agree.
     #[arg(long)]
     rolled_back: bool,
 }

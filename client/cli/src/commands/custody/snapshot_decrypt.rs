@@ -28,12 +28,15 @@ Examples:
   claviger snapshot decrypt monday.snapshot --share ada.share --private-file ada.custodian \\
       --share ben.share --private-file ben.custodian letter.clav";
 const DECRYPT_EXAMPLES: &str = "\
-Use this only when no cluster is left and none can be built. It needs no node. Enough custodians to open the cluster \
-meet at one machine, with their shares of the snapshot's epoch (`claviger operator snapshot inspect` shows it). The \
-keys are held only in memory, but anyone who controls that machine can read them: use one without a network, and \
-destroy its disk afterwards.
+Use this command only if the cluster is lost and you cannot build a new one. It needs no node. A threshold of \
+custodians must meet at one machine, and bring the shares of the snapshot's epoch. \
+`claviger operator snapshot inspect` shows that epoch.
 
-Without ciphertexts it lists the keys. Plaintexts go to the standard output, one after the other, or into the folder of --out.
+The command keeps the keys only in memory, but anyone who controls the machine can read them. Use a machine without a \
+network, and destroy its disk afterwards.
+
+If you pass no ciphertexts, the command lists the keys. Otherwise it writes the plaintexts to standard output, one \
+after another, or to the directory in --out.
 
 Examples:
   claviger snapshot decrypt monday.snapshot --share ada.share --private-file ada.custodian \\
@@ -46,7 +49,7 @@ Examples:
 /// What is done with a snapshot and shares alone.
 #[derive(Subcommand)]
 pub enum SnapshotDecryptVerb {
-    /// Decrypt files with the keys of a snapshot, or list these keys.
+    /// Decrypt files with the keys in a snapshot, or list those keys.
     #[command(after_help = DECRYPT_EXAMPLES)]
     Decrypt(SnapshotDecryptArgs),
 }
@@ -54,19 +57,19 @@ pub enum SnapshotDecryptVerb {
 /// A snapshot, those who open it, and what they want to read.
 #[derive(Args)]
 pub struct SnapshotDecryptArgs {
-    /// The snapshot.
+    /// The snapshot file.
     #[arg(value_name = "FILE")]
     snapshot: PathBuf,
-    /// A custodian's share file; once for each custodian.
+    /// A custodian's share file. Repeat this option for each custodian.
     #[arg(long = "share", required = true, value_name = "SHARE_FILE")]
     shares: Vec<PathBuf>,
-    /// The private file that opens the share, in the same order.
+    /// A custodian's private file. Pass one for each --share, in the same order.
     #[arg(long = "private-file", visible_alias = "identity", required = true, value_name = "FILE")]
     identities: Vec<PathBuf>,
-    /// A pair that the ciphertexts were encrypted with; may be repeated.
+    /// A pair of the ciphertexts' encryption context. Can be repeated.
     #[arg(long, short, value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     context: Vec<(String, String)>,
-    /// Write each plaintext into this folder, under the name of its ciphertext without `.clav`, with mode 0600.
+    /// Write each plaintext to this directory (mode 0600). Each file is named after its ciphertext, without `.clav`.
     #[arg(long, short, value_name = "DIR")]
     out: Option<PathBuf>,
     /// The files to decrypt.

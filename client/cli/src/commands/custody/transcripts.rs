@@ -21,21 +21,22 @@ Examples:
   claviger operator transcript save --out 2026.transcripts
   claviger operator transcript verify 2026.transcripts";
 const SHOW_EXAMPLES: &str = "\
-Shows who opened the cluster in the last 64 ceremonies, and everybody who ever agreed to new shares or to a \
-recovery. This command verifies the signatures: each custodian signed with their share and with their own key, and \
-so did the node that hosted the ceremony. Only that node vouches for who began it.
+Shows who opened the cluster in the last 64 ceremonies, and who agreed to each resharing and each recovery. The \
+command verifies all signatures. Each custodian signs with both their share and their personal key. The node that \
+hosted the ceremony signs too. Only the node's signature confirms who started the ceremony.
 
 Examples:
   claviger operator transcript show
   claviger operator transcript show --output json";
 const SAVE_EXAMPLES: &str = "\
-The file holds no secret. The cluster keeps only the last 64 openings: save a file regularly, and archive it.
+The file contains no secrets. The cluster keeps only the last 64 unseal ceremonies, so save and archive the \
+transcripts regularly.
 
 Examples:
   claviger operator transcript save --out 2026.transcripts";
 const VERIFY_EXAMPLES: &str = "\
-Needs no node. Give --lineage, as `init` printed it and as every share file shows it: else the transcripts of any \
-cluster pass.
+This command needs no node. Pass --lineage to check that the transcripts come from your cluster. Without it, \
+transcripts from any cluster pass. `init` printed the lineage, and every share file shows it.
 
 Examples:
   claviger operator transcript verify 2026.transcripts
@@ -54,7 +55,7 @@ pub enum TranscriptVerb {
     /// Save the transcripts to a file, with all signatures.
     #[command(after_help = SAVE_EXAMPLES)]
     Save(OutputFileArgs),
-    /// Verify a saved file, offline, and show its contents.
+    /// Verify a saved file offline, and show its contents.
     #[command(after_help = VERIFY_EXAMPLES)]
     Verify(TranscriptVerifyArgs),
 }
@@ -65,8 +66,8 @@ pub struct TranscriptVerifyArgs {
     /// The file to read.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The lineage of the cluster that the file must belong to: 64 hexadecimal digits, or the 25 digits that are read
-    /// aloud.
+    /// Require that the file belongs to the cluster with this lineage: all 64 hexadecimal digits, or the 25-digit short
+    /// form.
     #[arg(long, value_name = "LINEAGE")]
     lineage: Option<LineageArg>,
 }

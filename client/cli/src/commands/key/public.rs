@@ -24,10 +24,10 @@ Examples:
 pub struct PublicKeyArgs {
     #[command(flatten)]
     key: KeyNameArgs,
-    /// The version [default: the primary one].
+    /// The key version [default: the primary version].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
-    /// How to write it.
+    /// The format of the public key.
     #[arg(long, value_name = "FORMAT", default_value = "pem")]
     format: KeyFormat,
 }
@@ -36,7 +36,7 @@ pub struct PublicKeyArgs {
 enum KeyFormat {
     Pem,
     Jwk,
-    /// The newest 16 versions that verify, the next one included.
+    /// The newest 16 versions that can verify, including the next version.
     Jwks,
 }
 

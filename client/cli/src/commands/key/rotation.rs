@@ -11,16 +11,20 @@ use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::time::UnixMs;
 
 pub const ROTATE_EXAMPLES: &str = "\
-Adds a version, which encrypts and signs from now on. Older versions still decrypt and verify, and sign with `claviger sign \
---version`. A signing key with a next version (`claviger key prepare`) moves on to that one, and gets another next version.
+Adds a new primary version, which encrypts and signs from now on. Older versions still decrypt and verify. To sign \
+with an older version, use `claviger sign --version`.
 
-The AWS API stays with version 1 of an asymmetric or HMAC key: for its clients, create a new key instead.
+If a signing key has a next version from `claviger key prepare`, that version becomes the primary version. The cluster \
+then prepares another next version.
+
+The AWS API always uses version 1 of an asymmetric or HMAC key. For AWS clients, create a new key instead of rotating.
 
 Examples:
   claviger key rotate invoices";
 pub const PREPARE_EXAMPLES: &str = "\
-The next version does not sign yet, so its public key can reach all verifiers first. From then on each rotation makes the next \
-version the primary one and prepares another, and the key can be rotated by schedule.
+The next version does not sign yet, so you have time to distribute its public key to all verifiers. From now on, each \
+rotation makes the next version the primary version and prepares another one. You can then also rotate the key on a \
+schedule.
 
 Examples:
   claviger key prepare tokens

@@ -15,7 +15,7 @@ pub enum SecretFormat {
     Hex,
     /// Base64 or Base64url.
     Base64,
-    /// Every byte of the file, line ends too.
+    /// Every byte of the file, including line endings.
     Raw,
 }
 

@@ -19,15 +19,17 @@ use serde_json::json;
 use std::path::PathBuf;
 
 pub const IMPORT_EXAMPLES: &str = "\
-FILE holds a private key in PEM, DER or JWK, or an AES or HMAC key: raw, as a JWK, or as --format says. It is wrapped on this machine, so \
-that only a node can read it. Importing under the name of an imported key adds a version.
+FILE can contain a private key in PEM, DER or JWK format. It can also contain an AES or HMAC key as raw bytes, as a \
+JWK, or in the encoding set by --format. The command wraps the key on this machine, so that only a node can read it. \
+If you import to the name of a previously imported key, the command adds a version to that key.
 
 Examples:
   claviger key create wrapper --algorithm rsa_oaep_4096_sha256_aes_256
   claviger key import releases private.pem --algorithm ec_sign_p256_sha256 --wrapping-key wrapper
   claviger key import hooks key.hex --format hex -a hmac_sha256 --wrapping-key wrapper";
 pub const EXPORT_EXAMPLES: &str = "\
-Custodians must approve each export. To move a key to another cluster, give the public key of a wrapping key there.
+Custodians must approve each export. To move a key to another cluster, create a wrapping key in that cluster, and pass \
+its public key with --to.
 
 Examples:
   claviger key export archive --version 1 --to wrapper.pem -o archive.wrapped";
@@ -37,25 +39,25 @@ Examples:
 pub struct KeyImportArgs {
     #[command(flatten)]
     key: KeyNameArgs,
-    /// The file with the key.
+    /// The file that contains the key.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// What the key does, and how.
+    /// The key's algorithm, which also determines what the key can do.
     #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithm_parser())]
     algorithm: Algorithm,
-    /// A key of the same tenant, with the algorithm rsa_oaep_4096_sha256_aes_256.
+    /// A key in the same tenant that has the algorithm rsa_oaep_4096_sha256_aes_256.
     #[arg(long, value_name = "KEY")]
     wrapping_key: String,
-    /// How FILE holds a bare key. Required for an AES or HMAC key as text, and for a seed or a scalar.
+    /// The encoding of a bare key in FILE. Required for an AES or HMAC key in text form, and for a seed or a scalar.
     #[arg(long, value_name = "FORMAT", conflicts_with = "wrapped")]
     format: Option<SecretFormat>,
-    /// FILE is wrapped already, by `key export` or by an HSM.
+    /// FILE is already wrapped, by `key export` or by an HSM.
     #[arg(long)]
     wrapped: bool,
-    /// As `key export` printed it. An AES key needs it to decrypt what it has encrypted before.
+    /// The version ID that `key export` printed. An AES key needs this ID to decrypt its existing ciphertexts.
     #[arg(long, value_name = "VERSION_ID")]
     version_id: Option<String>,
-    /// A label; may be repeated, 32 at most.
+    /// A label for the key. Can be used up to 32 times.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
 }
@@ -66,10 +68,10 @@ pub struct KeyImportArgs {
 pub struct KeyExportArgs {
     #[command(flatten)]
     key: KeyNameArgs,
-    /// The version.
+    /// The key version to export.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: u32,
-    /// The recipient's RSA public key of at least 3072 bits, or a certificate with it.
+    /// The recipient's RSA public key (at least 3072 bits), or a certificate that contains it.
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
     /// The file to write.

@@ -11,14 +11,15 @@ use clap::{ArgGroup, Args};
 use claviger_client::v1;
 
 pub const DESTROY_EXAMPLES: &str = "\
-Every node refuses the versions at once. `claviger key restore` brings them back until the waiting period ends, by default after \
-30 days. After that, nothing that they encrypted can be decrypted. `claviger key get` shows when each version was last used.
+Every node immediately refuses to use the versions. You can undo this with `claviger key restore` during the waiting \
+period, which is 30 days by default. After that period, data encrypted with these versions can never be decrypted. \
+`claviger key get` shows when each version was last used.
 
 Examples:
   claviger key destroy invoices --version 1
   claviger key destroy invoices --all";
 pub const RESTORE_EXAMPLES: &str = "\
-The versions are disabled afterwards.
+Restored versions are disabled. To use them again, run `claviger key enable`.
 
 Examples:
   claviger key restore invoices --version 1
@@ -30,7 +31,7 @@ Examples:
 pub struct KeyOrVersionArgs {
     #[command(flatten)]
     key: KeyNameArgs,
-    /// Only this version.
+    /// Change only this version.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
 }
@@ -41,10 +42,10 @@ pub struct KeyOrVersionArgs {
 pub struct VersionSelectionArgs {
     #[command(flatten)]
     key: KeyNameArgs,
-    /// This version.
+    /// Select this version.
     #[arg(long, group = "which", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
-    /// All versions.
+    /// Select all versions.
     #[arg(long, group = "which")]
     all: bool,
 }
@@ -54,7 +55,7 @@ pub struct VersionSelectionArgs {
 pub struct KeyDestroyArgs {
     #[command(flatten)]
     chosen: VersionSelectionArgs,
-    /// Do not ask. Scripts are never asked.
+    /// Do not ask for confirmation. The command asks only on a terminal.
     #[arg(long)]
     yes: bool,
 }

@@ -366,7 +366,7 @@ fn explain_refusal(call: &RightsCall, error: Error) -> Failure {
         (_, Error::Refused { reason, .. }) if reason == "stale" => {
             Failure::new("these rights were changed by another call at the same moment; this call changed nothing")
                 .with_reason("stale")
-                .with_next_step("give the command again")
+                .with_next_step("run the command again")
         }
         (RightsCall::AddGrants(_, rights) | RightsCall::RemoveGrants(_, rights), Error::Denied { .. })
             if rights.iter().any(Right::is_administer) =>
