@@ -33,6 +33,24 @@ def test_options() -> None:
     assert not is_listening(node.app.addr) and not Path(node.app.ca).exists()
 
 
+def test_a_column_is_encrypted(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    with start_dev_node() as node, claviger.Client(node.admin) as admin, claviger.Client(node.app) as client:
+        admin.create_key("customers")
+        for name, value in node.app_env.items():
+            monkeypatch.setenv(name, value)
+        recipe: dict[str, Any] = {}
+        exec(read_snippets("Encrypt a database column"), recipe)
+        assert capsys.readouterr().out == "ada@example.org\n"
+
+        context = recipe["email_context"]
+        ciphertexts = recipe["encrypt_emails"](client, {1: "ada", 2: "bob"})
+        admin.rotate_key("customers")
+        moved = client.re_encrypt("customers", ciphertexts[2], context(2))
+        assert moved.version == 2 and client.decrypt("customers", moved.ciphertext, context(2)) == b"bob"
+        with pytest.raises(claviger.RefusedError):
+            client.decrypt("customers", ciphertexts[1], context(2))
+
+
 def test_a_row_is_found_after_rotations() -> None:
     db = sqlite3.connect(":memory:")
     db.execute("CREATE TABLE customers (id INTEGER PRIMARY KEY, email BLOB, email_index BLOB)")

@@ -3,12 +3,15 @@
 import hashlib
 import hmac
 import json
+import re
+import sys
 import time
+from pathlib import Path
 
 import hvac
 import pytest
 import requests
-from conftest import APP, JwtIssuer, Node, base64url
+from conftest import APP, TOP, JwtIssuer, Node, base64url, run
 
 POD = "system:serviceaccount:shop:app"
 TEXT = "dGV4dA=="
@@ -206,3 +209,10 @@ def test_a_denied_or_deleted_credential_ends_its_login_tokens(node: Node, key: d
     node.admin("credential", "delete", made["id"])
     with pytest.raises(hvac.exceptions.Forbidden, match="not valid"):
         round_trip(vault)
+
+
+def test_the_manual_moves_a_program_from_vault(node: Node, tmp_path: Path) -> None:
+    section = (TOP / "docs/protocols/transit.md").read_text().split("\n## Move a program from Vault\n")[1].split("\n## ")[0]
+    commands, program = ("".join(re.findall(rf"```{language}\n(.*?)```", section, re.S)) for language in ("sh", "python"))
+    script = commands.replace("https://127.0.0.1:8443", node.token_url) + f"{sys.executable} -"
+    assert run("bash", "-euc", script, env=node.variables("me"), input=program, cwd=tmp_path).endswith("\nhello\n")
