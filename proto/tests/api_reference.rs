@@ -16,17 +16,26 @@ const FIRST_SERVICES: [&str; 2] = ["Crypto", "Keys"];
 const INTRODUCTION: &str = "\
 # gRPC API reference
 
-Every RPC of the package `claviger.v1`. To connect, see [the client libraries](../client/README.md); for failed calls, see [errors](errors.md).
-`make generate` writes this page from the [`.proto` files](../proto/proto/claviger/v1/) and the policy, so do not edit it.
+This page describes every RPC in the package `claviger.v1`. To connect, see [the client libraries](../client/README.md). To handle failed calls, see [errors](errors.md).
+[Concepts](concepts.md) explains terms such as [tenant](concepts.md#tenant), [context](concepts.md#context), [revision](concepts.md#revision),
+[custodian](concepts.md#custodian), [share](concepts.md#share), [ceremony](concepts.md#ceremony), [slot](concepts.md#slot),
+[mandate](concepts.md#mandate) and [lineage](concepts.md#lineage).
+
+Do not edit this page. `make generate` creates it from the [`.proto` files](../proto/proto/claviger/v1/) and the access rules in the code.
+
+Each RPC has these entries:
 
 | entry | meaning |
 |---|---|
-| Caller needs | the role or right that allows the call. Administrators can never use keys; a [tenant's administrator](teams.md) can read and manage its keys |
-| While sealed | whether a node answers before it has been [opened](ceremonies.md#opening-the-cluster) |
-| Feature level | the [level](formats.md#feature-levels) that introduced the call |
-| Retry | when a client [may send the call again](#retrypolicy). **If the request has a `request_id`, set it**, or a repeated change happens twice. The libraries create RSA keys at one node at a time, because that takes seconds |
-| Approval | whether [custodians must approve](ceremonies.md#approving-a-request) the call, and whether an administrator needs a [security key](security-keys.md) in a cluster that requires them |
-| Number | stands for the call in [stored records](formats.md#18-numbers-of-calls-and-reasons) |
+| Caller needs | The [role](concepts.md#role) or [right](concepts.md#right) that the caller must have. Administrators can never use keys. A [tenant administrator](teams.md) can view and manage the keys of that tenant. |
+| While sealed | Whether a [sealed](concepts.md#sealed-and-open) node serves the call. |
+| Feature level | The [feature level](concepts.md#feature-level) that introduced the call. |
+| Retry | When a client [may retry the call](#retrypolicy). |
+| Approval | Whether custodians must [approve](concepts.md#approval) the call. The entry also says if an administrator must confirm the call with a [security key](security-keys.md), in clusters that require security keys. |
+| Number | The number that identifies the call in [stored records](formats.md#18-numbers-of-calls-and-reasons). |
+
+**If a request has a `request_id` field, set it.** Otherwise, a retry can make the same change twice.
+Creating an RSA key takes seconds, so the client libraries send such a request to only one node at a time.
 ";
 
 #[test]
@@ -63,7 +72,7 @@ fn render_method(method: &MethodDescriptor) -> String {
     let sealed = match (is_allowed(NodeSealState::Sealed), is_allowed(NodeSealState::Open)) {
         (true, _) => "yes",
         (false, true) => "no",
-        (false, false) => "only on a node without a cluster",
+        (false, false) => "only on a node that does not belong to a cluster yet",
     };
     let mut text = format!("\n### {}\n\n{purpose}\n\n", method.name());
     text += &format!("- Caller needs: {}\n- While sealed: {sealed}\n", describe_callers(rule));
@@ -85,7 +94,9 @@ fn render_method(method: &MethodDescriptor) -> String {
 fn describe_callers(rule: &AccessRule) -> String {
     let denial = describe_required_right(rule.operation);
     match (rule.operation, rule.callers) {
-        (Operation::ConsentToResharing, _) => format!("a share to sign with; for `unproven`, {denial}"),
+        (Operation::ConsentToResharing, _) => {
+            format!("a share to sign with. To set `unproven`, the caller needs {denial}")
+        }
         (_, AllowedCallers::AnyCertificateOrToken) => "a certificate or a token that is not denied".into(),
         _ => denial,
     }
@@ -95,21 +106,21 @@ fn describe_callers(rule: &AccessRule) -> String {
 fn describe_approval(operation: Operation) -> &'static str {
     match (operation, operation.safeguard()) {
         (Operation::AddGrants, _) => {
-            "if the policy lists it, or lists `SetRole` and a cluster administrator calls; security key"
+            "if the approval policy lists the call. A cluster administrator also needs approval if the policy lists `SetRole`. Needs a security key."
         }
-        (Operation::RemoveGrants, _) => "no; security key if the call removes a person's security keys",
+        (Operation::RemoveGrants, _) => "no. Needs a security key if the call removes a person's security keys.",
         (Operation::RemoveSlot, _) => {
-            "if the policy lists it, if fewer than two slots would remain, or if both kinds of slot are required; security key"
+            "if the approval policy lists the call, if fewer than two slots would remain, or if both custodians and an HSM are required. Needs a security key."
         }
-        (Operation::BeginResharing, _) => "no; security key if the call discards pending shares",
-        (Operation::ConsentToResharing, _) => "with `unproven`",
-        (Operation::SetApprovalPolicy, _) => "if the call loosens the policy; security key",
+        (Operation::BeginResharing, _) => "no. Needs a security key if the call discards pending shares.",
+        (Operation::ConsentToResharing, _) => "only if `unproven` is set",
+        (Operation::SetApprovalPolicy, _) => "if the call makes the policy less strict. Needs a security key.",
         (Operation::ReplaceSecurityKeys, _) => "always",
-        (Operation::SetSecurityKeyPolicy, _) => "to stop requiring security keys; security key to start",
+        (Operation::SetSecurityKeyPolicy, _) => "only to turn the requirement off. Turning it on needs a security key.",
         (_, Safeguard::Unguarded) => "no",
-        (_, Safeguard::SecurityKey) => "no; security key",
-        (_, Safeguard::Approvable) => "if the policy lists it; security key",
-        (_, Safeguard::AlwaysApproved) => "always; security key",
+        (_, Safeguard::SecurityKey) => "no, but needs a security key",
+        (_, Safeguard::Approvable) => "if the approval policy lists the call. Needs a security key.",
+        (_, Safeguard::AlwaysApproved) => "always. Also needs a security key.",
     }
 }
 
