@@ -13,8 +13,12 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 
 def run_page(folder: Path, name: str, after: str, env: dict[str, str] | None = None) -> str:
-    """Runs "Try it", the page, and then `after`, in one shell. Its Python and HCL blocks are in `$BLOCKS`."""
-    text = (TOP / "docs/tokens.md").read_text() + (TOP / "docs" / name).read_text() + f"\n```sh\n{after}\n```\n"
+    """Runs the page and then `after` in one shell, after "Try it" if the page needs that. Its Python and HCL blocks are in `$BLOCKS`."""
+    text = (TOP / "docs" / name).read_text() + f"\n```sh\n{after}\n```\n"
+    if "tokens.md#try-it" in text:
+        text = (TOP / "docs/tokens.md").read_text() + text
+    # These tests bring an issuer. tests/e2e/pages/tokens-ci.sh runs the page's simulated one.
+    text = re.sub(r"### Without a CI service\n.*?(?=\n##)", "", text, flags=re.S)
     for port in "8443", "7004":
         text = text.replace(f"127.0.0.1:{port}", f"127.0.0.1:{free_port()}")
     text = text.replace("clavigerd dev ", f"clavigerd dev --listen 127.0.0.1:{free_port()} ")
@@ -39,7 +43,7 @@ def test_access_keys_and_the_agent(tmp_path: Path) -> None:
         cut -d_ -f2 app.key > role-id; cut -d_ -f3 app.key > secret-id
         bao agent -config "$BLOCKS/block.hcl" -exit-after-auth
         VAULT_TOKEN=$(cat token) bao write shop/encrypt/orders plaintext=AA==""")
-    assert out.count("vault:v1:") == 3
+    assert "\nit works\n" in out and out.count("vault:v1:") == 3
 
 
 def test_grpc_with_the_command_line_and_grpcio(tmp_path: Path) -> None:
@@ -73,7 +77,8 @@ def test_ci_job_and_the_systemd_refresher(tmp_path: Path) -> None:
         out = run_page(tmp_path, "tokens-ci.md", REFRESH_AS_APP.format(name="ci", claim="repository_id") + f"""
             FETCH='curl --fail {iss}/missing' {refresh} || echo "the fetch has failed"
             FETCH='curl --fail {iss}/next' {refresh}""", dict(ISS=iss, BASH_ENV=str(tmp_path / "start")))
-    assert out.count("vault:v1:") == 2 and "the fetch has failed\nthe keys of ci are replaced" in out
+    assert "Verified OK" in out and out.count("vault:v1:") == 2
+    assert "the fetch has failed\nthe keys of ci are replaced" in out
 
 
 def test_service_account_and_the_cronjob(tmp_path: Path) -> None:

@@ -66,7 +66,9 @@ fn a_team_is_taken_on_works_alone_and_is_refused_other_tenants_as_written() {
         let cluster = start_cluster(&text, &mesh).await;
         // A typing mistake fails too, so each refusal must have the right reason.
         let check_reason = " --output json 2> error && false\ncat error >&2; tail -n 1 error | jq --exit-status '.error.reason == \"denied\"'\n";
-        let page = [&prepare_callers(&cluster, &mesh), &text.replace(" && false\n", check_reason), CHECKS].concat();
+        // The sections before this one set up a development node: `pages/teams.sh` runs them.
+        let (_, steps) = text.split_once("\n## Take on a team\n").unwrap();
+        let page = [&prepare_callers(&cluster, &mesh), &steps.replace("  # denied\n", check_reason), CHECKS].concat();
         fs::write(cluster.folder.join("page.md"), page).unwrap();
         let trace = run_commands_of_doc_page(&cluster.folder.join("page.md"));
         assert!(trace.contains("claviger audit search --tenant bank --output json"), "{trace}");
