@@ -59,8 +59,8 @@ def format_list(lines: list[str]) -> list[str]:
 def read_help(command: list[str]) -> tuple[str, list[str]]:
     """The help, and the names of the subcommands."""
     text = subprocess.run([*command, "--help"], env={"COLUMNS": "1000"}, capture_output=True, text=True, check=True).stdout
-    listed = re.search(r"^Commands:\n(.*?)\n\n", text, re.M | re.S)
-    return text, [name for name in re.findall(r"^  (\S+)", listed[1] if listed else "", re.M) if name != "help"]
+    listed = "\n".join(re.findall(r"^Commands[ a-z]*:\n(.*?)\n\n", text, re.M | re.S))
+    return text, [name for name in re.findall(r"^  (\S+)", listed, re.M) if name != "help"]
 
 
 def format_subcommands(command: list[str], names: list[str]) -> list[str]:

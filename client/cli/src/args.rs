@@ -6,49 +6,13 @@ use crate::commands::{
     role, security_key, sign, tenant, version_and_completions, whoami,
 };
 use crate::global_args::GlobalArgs;
+use crate::help;
 use clap::{Parser, Subcommand};
-
-const ABOUT_LONG: &str = "\
-claviger is the command line of a Claviger cluster, a key store of three or five nodes that an organisation runs \
-itself.
-
-Your certificate identifies you; there are no passwords. The nodes' addresses and the files of your certificate come \
-from options, else from environment variables, else from the configuration file (by default \
-~/.config/claviger/config.toml):
-
-    addr = \"node1:7001,node2:7001,node3:7001\"
-    ca = \"ca.crt\"          # paths are relative to the configuration file
-    cert = \"me.crt\"
-    key_file = \"me.key\"
-    tenant = \"default\"     # of short key names: `invoices` means tenants/default/keys/invoices
-    key = \"invoices\"       # for encrypt, decrypt and reencrypt
-    output = \"table\"
-    deadline_ms = 10000
-
-A program can use keys with a token instead of a certificate: name its file with --token-file, CLAVIGER_TOKEN_FILE or `token_file`, \
-and the nodes' ports for tokens in `addr`.";
-
-const AFTER_HELP: &str = "\
-Exit codes:
-  0  done
-  1  not done; the error says what to do next
-  2  sealed, or not initialized yet; the error names the nodes
-  3  `operator status` only: no node can answer
-  4  `audit unusual` only: it has found something
-
-JSON output (--output json) has a stable format: names as in the .proto files, bytes as lowercase hexadecimal (data keys and random bytes as Base64), times \
-as RFC 3339 in UTC, enums as their last words (`open`, `enabled`, `key_user`). An error is then the last line of the standard error, in JSON with its `reason`.
-
-Examples:
-  claviger operator status
-  claviger key create invoices
-  claviger encrypt --key invoices letter.txt -o letter.clav
-  claviger decrypt --key invoices letter.clav";
 
 /// The command line of Claviger, a key store that an organisation runs itself.
 #[derive(Parser)]
 #[command(name = "claviger", version = claviger_version::VERSION_AND_COMMIT)]
-#[command(long_about = ABOUT_LONG, after_help = AFTER_HELP, max_term_width = 110)]
+#[command(after_help = help::EXAMPLES, after_long_help = help::CONFIGURATION, max_term_width = 110)]
 #[command(arg_required_else_help = true, propagate_version = true)]
 pub struct Cli {
     /// What every verb takes.
@@ -62,40 +26,40 @@ pub struct Cli {
 /// What can be done.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Make certificates for nodes and callers, and look at them.
+    /// Create, renew and inspect the certificates of nodes and callers.
     #[command(subcommand, arg_required_else_help = true, after_help = cert::EXAMPLES)]
     Cert(cert::CertVerb),
-    /// Initialize, open, seal and watch a cluster.
+    /// Initialize, open, seal, back up and monitor a cluster; manage its nodes.
     #[command(subcommand, arg_required_else_help = true, after_help = operator::EXAMPLES)]
     Operator(operator::OperatorVerb),
-    /// For custodians: make keys, check a share, offer it.
+    /// Create your private file, check your share, and offer it to open nodes.
     #[command(subcommand, arg_required_else_help = true, after_help = custodian::EXAMPLES)]
     Custodian(custodian::CustodianVerb),
-    /// Create, list, change, rotate, enable and disable keys.
+    /// Create, list, rotate, disable, destroy, import and export keys.
     #[command(subcommand, arg_required_else_help = true, after_help = key::EXAMPLES)]
     Key(key::KeyVerb),
-    /// Encrypt a file or the standard input with a key of the cluster.
+    /// Encrypt a file or standard input with a key of the cluster.
     #[command(after_help = crypt::ENCRYPT_EXAMPLES)]
     Encrypt(crypt::EncryptArgs),
     /// Decrypt a ciphertext that `encrypt` wrote.
     #[command(after_help = crypt::DECRYPT_EXAMPLES)]
     Decrypt(crypt::DecryptArgs),
-    /// Encrypt ciphertexts again, with the newest version of their key or with another key.
+    /// Re-encrypt ciphertexts with the newest key version, or with another key.
     #[command(name = "reencrypt", after_help = reencrypt::EXAMPLES)]
     ReEncrypt(reencrypt::ReEncryptArgs),
-    /// Make a data key, to encrypt with outside of the cluster.
+    /// Generate a data key, so that your program can encrypt data itself.
     #[command(name = "datakey", after_help = datakey::DATAKEY_EXAMPLES)]
     DataKey(datakey::DataKeyArgs),
     /// Sign a file, or compute its HMAC.
     #[command(after_help = sign::SIGN_EXAMPLES)]
     Sign(sign::SignDataArgs),
-    /// Check a signature or an HMAC.
+    /// Verify a signature or an HMAC.
     #[command(after_help = sign::VERIFY_EXAMPLES)]
     Verify(sign::VerifySignatureArgs),
-    /// Compute the shared secret of a key encapsulation, or of ECDH.
+    /// Compute the shared secret of a key encapsulation or an ECDH exchange.
     #[command(after_help = sign::DECAPSULATE_EXAMPLES)]
     Decapsulate(sign::DecapsulateArgs),
-    /// Set the defaults for a tenant's keys, and its quota.
+    /// List tenants, and set their key defaults and quotas.
     #[command(subcommand, after_help = tenant::EXAMPLES)]
     Tenant(tenant::TenantVerb),
     /// List, create and destroy the raw keys of KMIP clients.
@@ -107,31 +71,31 @@ pub enum Verb {
     /// Show which key a ciphertext needs, without asking a node.
     #[command(after_help = inspect::EXAMPLES)]
     Inspect(inspect::InspectArgs),
-    /// Show and change who may do what; refuse certificates.
+    /// Show, grant and revoke rights; deny certificates.
     #[command(subcommand, arg_required_else_help = true, after_help = role::EXAMPLES)]
     Role(role::RoleVerb),
-    /// Give programs without a certificate an access key, or accept their JWTs.
+    /// Let programs authenticate with an access key or a JWT.
     #[command(subcommand, arg_required_else_help = true, after_help = credential::EXAMPLES)]
     Credential(credential::CredentialVerb),
     /// Trust the JWTs of a Kubernetes cluster, a CI service or an OIDC provider.
     #[command(subcommand, arg_required_else_help = true, after_help = credential::issuer::EXAMPLES)]
     Issuer(credential::issuer::IssuerVerb),
-    /// Approve dangerous calls as a custodian; choose which calls need approvals.
+    /// Approve dangerous calls, and choose which calls need approval.
     #[command(subcommand, arg_required_else_help = true, after_help = approval::EXAMPLES)]
     Approval(approval::ApprovalVerb),
-    /// Register FIDO2 keys as the second factor of administrators, and require them.
+    /// Register and require FIDO2 keys as a second factor for administrators.
     #[command(subcommand, arg_required_else_help = true, after_help = security_key::EXAMPLES)]
     SecurityKey(security_key::SecurityKeyVerb),
     /// Search and read the audit logs of the nodes, and verify them offline.
     #[command(subcommand, arg_required_else_help = true, after_help = audit::EXAMPLES)]
     Audit(audit::AuditVerb),
-    /// List the evidence that the cluster has for PCI DSS, ISO 27001, SOC 2, HIPAA and GDPR.
+    /// Collect evidence for PCI DSS, ISO 27001, SOC 2, HIPAA and GDPR audits.
     #[command(after_help = report::EXAMPLES)]
     Report(report::ReportArgs),
-    /// Look at the cluster, its keys, access and audit log in your browser.
+    /// Show nodes, keys, rights and the audit log in your browser.
     #[command(after_help = console::EXAMPLES)]
     Console(console::ConsoleArgs),
-    /// Decrypt with a snapshot and custodians' shares when no cluster is left.
+    /// Decrypt data without a cluster, using a snapshot and custodians' shares.
     #[command(subcommand, arg_required_else_help = true, after_help = snapshot_decrypt::EXAMPLES)]
     Snapshot(snapshot_decrypt::SnapshotDecryptVerb),
     /// Show your identity, your roles and your rights.
@@ -322,9 +286,11 @@ mod tests {
     #[test]
     fn commands_in_documents_exist() {
         let (root, mut count) = (std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), 0);
-        for folder in ["", "docs", "deploy", "deploy/runbooks", "deploy/three-hosts"] {
+        for folder in ["", "docs", "docs/protocols", "deploy", "deploy/runbooks", "deploy/three-hosts"] {
             let files = std::fs::read_dir(root.join(folder)).unwrap().map(|file| file.unwrap().path());
-            for file in files.filter(|file| file.extension().is_some_and(|end| end == "md")) {
+            let pages = files.filter(|file| file.extension().is_some_and(|end| end == "md"));
+            // The reference is generated from the commands, and has placeholders.
+            for file in pages.filter(|page| !page.ends_with("commands.md")) {
                 for line in commands_in_text(&std::fs::read_to_string(&file).unwrap()) {
                     check_command_exists(line).unwrap_or_else(|word| panic!("{}: {line}: {word}", file.display()));
                     count += 1;

@@ -13,6 +13,7 @@ mod display;
 mod failure;
 mod files;
 mod global_args;
+mod help;
 mod html;
 mod input;
 mod intended_operation;
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
 }
 
 fn parse_command_line() -> Result<Cli, clap::Error> {
-    let matches = variables::ignore_empty(Cli::command()).try_get_matches()?;
+    let matches = variables::ignore_empty(help::group_commands(Cli::command())).try_get_matches()?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.global.is_tenant_typed = matches.value_source("tenant") == Some(ValueSource::CommandLine);
     Ok(cli)
