@@ -26,11 +26,18 @@ const (
 
 type ApprovalPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// From 1 to the share threshold.
+	// The number of custodians who must approve a call: from 1 up to the share threshold. It must be lower than the number of
+	// custodians.
 	Approvals uint32 `protobuf:"varint,1,opt,name=approvals,proto3" json:"approvals,omitempty"`
-	// RPC names, such as "SetRole". Allowed: UpdateKey, EnableKey, SetRole, DeleteRole, AllowCertificate, CreateJoinTicket,
-	// SetMemberRole, RetireMember, RotateRoot, AddSlot, RemoveSlot, RequireSlots, RotateBarrier. List both SetRole and DeleteRole, or
-	// neither. Adding CreateJoinTicket revokes the join tickets issued earlier.
+	// The names of the RPCs that need approval, such as "SetRole". List both SetRole and DeleteRole, or neither. Adding
+	// CreateJoinTicket revokes all existing join tickets.
+	//
+	// You can list these RPCs: UpdateKey, EnableKey, EnableKeyVersion, DestroyKeyVersion, ImportKey, ExportKeyVersion, UpdateTenant,
+	// SetRole, DeleteRole, AddGrants, AllowCertificate, CreateCredential, SetIssuer, CreateJoinTicket, SetMemberRole, RetireMember,
+	// RotateRoot, AddSlot, RemoveSlot, RequireSlots and RotateBarrier.
+	//
+	// Some entries also cover other RPCs. EnableKey covers EnableKeyVersion. SetRole covers ImportKey, CreateCredential, SetIssuer
+	// and AddSecurityKey, and also AddGrants when a cluster administrator calls it. DeleteRole covers RemoveSecurityKey.
 	Operations    []string `protobuf:"bytes,2,rep,name=operations,proto3" json:"operations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -83,7 +90,7 @@ func (x *ApprovalPolicy) GetOperations() []string {
 type Approval struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Custodian string                 `protobuf:"bytes,1,opt,name=custodian,proto3" json:"custodian,omitempty"`
-	// Ed25519 by the custodian's own key over the petition (docs/formats.md, "approval").
+	// An Ed25519 signature of the `petition`, created with the custodian's own key (docs/formats.md, "approval").
 	Signature     []byte                 `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
 	Time          *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -143,15 +150,16 @@ func (x *Approval) GetTime() *timestamppb.Timestamp {
 
 type ApprovalRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The call, its caller and its expiry, in canonical bytes (docs/formats.md, "approval"). The custodian's tool shows and signs
-	// them.
+	// The call, its caller and its expiry time, in the canonical encoding (docs/formats.md, "approval"). The custodian's tool
+	// displays and signs these bytes.
 	Petition  []byte      `protobuf:"bytes,1,opt,name=petition,proto3" json:"petition,omitempty"`
 	Approvals []*Approval `protobuf:"bytes,2,rep,name=approvals,proto3" json:"approvals,omitempty"`
-	// When the call was executed; unset while it is pending.
+	// The time when the cluster executed the call. Unset while the call is pending.
 	DoneTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=done_time,json=doneTime,proto3" json:"done_time,omitempty"`
-	// How many approvals the call needs. 0 if it can no longer run: it already ran, it expired, or the custodians changed.
+	// The number of approvals that the call needs. It is 0 if the call has already run, if it has expired, or if the custodians have
+	// changed.
 	Wanted uint32 `protobuf:"varint,4,opt,name=wanted,proto3" json:"wanted,omitempty"`
-	// Only in ListApprovals, for a pending SetIssuer that names an existing issuer. No signature covers it.
+	// The existing issuer that a pending SetIssuer call would replace. Only ListApprovals sets this field. The field is not signed.
 	ReplacedIssuer *ReplacedIssuer `protobuf:"bytes,5,opt,name=replaced_issuer,json=replacedIssuer,proto3" json:"replaced_issuer,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -222,12 +230,12 @@ func (x *ApprovalRequest) GetReplacedIssuer() *ReplacedIssuer {
 	return nil
 }
 
-// An issuer as it is stored now, with the credentials that will accept the JWTs of its new settings.
+// An issuer's current settings and credentials. After the change, these credentials will accept JWTs that match the new settings.
 type ReplacedIssuer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Without `key_ids`.
+	// The current settings, without `key_ids`.
 	Issuer *Issuer `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	// As many as fit into 16 KiB.
+	// The issuer's credentials. The list is truncated at 16 KiB.
 	Credentials     []*Credential `protobuf:"bytes,2,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	CredentialCount uint32        `protobuf:"varint,3,opt,name=credential_count,json=credentialCount,proto3" json:"credential_count,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -287,7 +295,7 @@ func (x *ReplacedIssuer) GetCredentialCount() uint32 {
 
 type ListApprovalsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// From an answer's next_page_token.
+	// The `next_page_token` of the previous response.
 	PageToken     []byte `protobuf:"bytes,1,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -332,12 +340,12 @@ func (x *ListApprovalsRequest) GetPageToken() []byte {
 
 type ListApprovalsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unset if no call needs approval.
+	// Unset if the cluster has no approval policy.
 	Policy *ApprovalPolicy `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
-	// At most 32.
+	// Up to 32 requests per page.
 	Requests      []*ApprovalRequest `protobuf:"bytes,2,rep,name=requests,proto3" json:"requests,omitempty"`
 	NextPageToken []byte             `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The canonical record of the custodians.
+	// The record that lists the custodians, in the canonical encoding.
 	Custodians    []byte        `protobuf:"bytes,4,opt,name=custodians,proto3" json:"custodians,omitempty"`
 	Proof         *ClusterProof `protobuf:"bytes,5,opt,name=proof,proto3" json:"proof,omitempty"`
 	Revision      uint64        `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -419,7 +427,7 @@ func (x *ListApprovalsResponse) GetRevision() uint64 {
 
 type ApproveRequestRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The ID of the pending call: the first 16 bytes of SHA-256 over the signed bytes.
+	// The ID of the pending call. It is the first 16 bytes of the SHA-256 hash of the signed bytes.
 	ApprovedId    []byte `protobuf:"bytes,1,opt,name=approved_id,json=approvedId,proto3" json:"approved_id,omitempty"`
 	Signature     []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -31,20 +31,20 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// A call that needs approval fails with FAILED_PRECONDITION and the reason `unapproved`. Repeat the call after enough custodians
-// have approved it: the cluster then executes it once. Only the request_id may differ. A call without a request_id cannot wait for
-// approval.
+// Manages calls that custodians must approve. Such a call first fails with FAILED_PRECONDITION and the reason `unapproved`. After
+// enough custodians have approved the call, send it again. The cluster then executes it once. The second request must be the same
+// as the first, except for its `request_id`. A call must have a `request_id` to wait for approval.
 type ApprovalsClient interface {
-	// Lists the approval policy, the pending calls and the executed calls. A tenant's administrator gets only their own calls, and
-	// neither `custodians` nor `proof`.
+	// Returns the approval policy, the pending calls and the executed calls. Tenant administrators see only their own calls, and do
+	// not get the fields `custodians` and `proof`.
 	ListApprovals(ctx context.Context, in *ListApprovalsRequest, opts ...grpc.CallOption) (*ListApprovalsResponse, error)
-	// Approves one call with a signature by the custodian's own key. A custodian cannot approve their own request.
+	// Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests.
 	ApproveRequest(ctx context.Context, in *ApproveRequestRequest, opts ...grpc.CallOption) (*ApproveRequestResponse, error)
-	// Withdraws a pending call and discards its approvals. A repeated call starts without approvals. A tenant's administrator can
-	// withdraw only their own calls.
+	// Withdraws a pending call and discards its approvals. If the caller sends the call again, it needs new approvals. Tenant
+	// administrators can withdraw only their own calls.
 	WithdrawRequest(ctx context.Context, in *WithdrawRequestRequest, opts ...grpc.CallOption) (*WithdrawRequestResponse, error)
-	// Sets which calls need approval, and from how many custodians. An administrator can tighten the policy alone. Removing calls or
-	// lowering the number of custodians itself needs approval.
+	// Sets which calls need approval, and how many custodians must approve them. An administrator can make the policy stricter
+	// without approval. Custodians must approve a change that removes calls from the policy or lowers the number of approvals.
 	SetApprovalPolicy(ctx context.Context, in *SetApprovalPolicyRequest, opts ...grpc.CallOption) (*SetApprovalPolicyResponse, error)
 }
 
@@ -100,20 +100,20 @@ func (c *approvalsClient) SetApprovalPolicy(ctx context.Context, in *SetApproval
 // All implementations must embed UnimplementedApprovalsServer
 // for forward compatibility.
 //
-// A call that needs approval fails with FAILED_PRECONDITION and the reason `unapproved`. Repeat the call after enough custodians
-// have approved it: the cluster then executes it once. Only the request_id may differ. A call without a request_id cannot wait for
-// approval.
+// Manages calls that custodians must approve. Such a call first fails with FAILED_PRECONDITION and the reason `unapproved`. After
+// enough custodians have approved the call, send it again. The cluster then executes it once. The second request must be the same
+// as the first, except for its `request_id`. A call must have a `request_id` to wait for approval.
 type ApprovalsServer interface {
-	// Lists the approval policy, the pending calls and the executed calls. A tenant's administrator gets only their own calls, and
-	// neither `custodians` nor `proof`.
+	// Returns the approval policy, the pending calls and the executed calls. Tenant administrators see only their own calls, and do
+	// not get the fields `custodians` and `proof`.
 	ListApprovals(context.Context, *ListApprovalsRequest) (*ListApprovalsResponse, error)
-	// Approves one call with a signature by the custodian's own key. A custodian cannot approve their own request.
+	// Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests.
 	ApproveRequest(context.Context, *ApproveRequestRequest) (*ApproveRequestResponse, error)
-	// Withdraws a pending call and discards its approvals. A repeated call starts without approvals. A tenant's administrator can
-	// withdraw only their own calls.
+	// Withdraws a pending call and discards its approvals. If the caller sends the call again, it needs new approvals. Tenant
+	// administrators can withdraw only their own calls.
 	WithdrawRequest(context.Context, *WithdrawRequestRequest) (*WithdrawRequestResponse, error)
-	// Sets which calls need approval, and from how many custodians. An administrator can tighten the policy alone. Removing calls or
-	// lowering the number of custodians itself needs approval.
+	// Sets which calls need approval, and how many custodians must approve them. An administrator can make the policy stricter
+	// without approval. Custodians must approve a change that removes calls from the policy or lowers the number of approvals.
 	SetApprovalPolicy(context.Context, *SetApprovalPolicyRequest) (*SetApprovalPolicyResponse, error)
 	mustEmbedUnimplementedApprovalsServer()
 }

@@ -24,17 +24,18 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Whether a client may send a call twice. If the request has a `request_id`, every attempt must carry the same one. For a stream,
-// the policy covers only opening it.
+// Says when a client may retry a call. If the request has a `request_id`, every attempt must use the same ID. For a streaming call,
+// the policy applies only to opening the stream.
 type RetryPolicy int32
 
 const (
 	RetryPolicy_RETRY_POLICY_UNSPECIFIED RetryPolicy = 0
-	// Safe to repeat at any time, even while another node still works on the call.
+	// You can retry at any time, even while another node is still working on the call.
 	RetryPolicy_RETRY_POLICY_ALWAYS RetryPolicy = 1
-	// Repeat only after the previous attempt has ended: the call is slow, or two nodes would each begin something.
+	// Retry only after the previous attempt has ended. These calls are slow, or two concurrent attempts would start the work twice.
 	RetryPolicy_RETRY_POLICY_SEQUENTIAL RetryPolicy = 2
-	// Repeat only if no node can have acted: the call was never sent, or it failed as `sealed`, `not_founded` or `leaving`.
+	// Retry only if no node can have executed the call. This is the case if the call was never sent, or if it failed with the reason
+	// `sealed`, `not_founded` or `leaving`.
 	RetryPolicy_RETRY_POLICY_ONLY_IF_UNSENT RetryPolicy = 3
 )
 
@@ -81,15 +82,16 @@ func (RetryPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_claviger_v1_common_proto_rawDescGZIP(), []int{0}
 }
 
-// How fresh a reading must be. Without options an answer is linearizable: as fresh as if there were one node.
+// Sets how fresh the data behind a response must be. By default, reads are linearizable: they see every completed change, as if the
+// cluster were a single node.
 type ReadOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node waits until its answer reflects at least this revision. 0: no minimum. A revision that the cluster never had fails
-	// with INVALID_ARGUMENT. A recovered or restored cluster continues above all earlier revisions, so an earlier revision counts as
-	// reached even if its change was lost.
+	// The node waits until it has reached at least this revision. 0 means no minimum. The call fails with INVALID_ARGUMENT if the
+	// cluster never had this revision. After a recovery or a restore, new revisions are higher than all earlier ones. An earlier
+	// revision then counts as reached, even if its change was lost.
 	MinRevision uint64 `protobuf:"varint,1,opt,name=min_revision,json=minRevision,proto3" json:"min_revision,omitempty"`
-	// The answer may be as stale as this many milliseconds, counted from the start of the node's last confirmed read
-	// round. 0: linearizable. Capped by the server at 2,000.
+	// Allows the node to use data that is up to this many milliseconds old. The age counts from the start of the node's last
+	// successful check that its data is current. 0 means a linearizable read. The node treats values above 2,000 as 2,000.
 	AllowStaleMs  uint32 `protobuf:"varint,2,opt,name=allow_stale_ms,json=allowStaleMs,proto3" json:"allow_stale_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -139,8 +141,9 @@ func (x *ReadOptions) GetAllowStaleMs() uint32 {
 	return 0
 }
 
-// One pair of an encryption context. Pairs are authenticated with the ciphertext and must be given again to decrypt.
-// Their order does not matter; a duplicate name is refused. At most 64 pairs and 8 KiB in all.
+// One name and value of an encryption context. The context is authenticated together with the ciphertext, so you must pass the same
+// pairs to decrypt. The order of the pairs does not matter, and each name must be unique. A context can have up to 64 pairs and 8
+// KiB in total.
 type ContextPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -193,7 +196,7 @@ func (x *ContextPair) GetValue() string {
 	return ""
 }
 
-// Wraps an encryption context for fields in which it is optional.
+// Wraps an encryption context, so that an unset context differs from an empty one.
 type EncryptionContext struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pairs         []*ContextPair         `protobuf:"bytes,1,rep,name=pairs,proto3" json:"pairs,omitempty"`
@@ -238,14 +241,14 @@ func (x *EncryptionContext) GetPairs() []*ContextPair {
 	return nil
 }
 
-// The error of one item among several. A call with only that item would fail with the same error.
+// The error of one item in a batch or a pipeline. A separate call for that item would fail with the same error.
 type ItemError struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The gRPC status code (google.rpc.Code).
 	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
-	// The reason, as in google.rpc.ErrorInfo: "disabled", "denied", "overloaded".
+	// The error reason, as in google.rpc.ErrorInfo. Examples are "disabled", "denied" and "overloaded".
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Human-readable.
+	// A human-readable description of the error.
 	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -302,16 +305,18 @@ func (x *ItemError) GetMessage() string {
 	return ""
 }
 
-// Proves the cluster's configuration to a client that knows the lineage. All fields are canonical (docs/formats.md, section 11).
+// Proves the cluster's configuration to a client that knows the lineage. All fields use the canonical encoding (docs/formats.md,
+// section 11).
 type ClusterProof struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The genesis. The lineage is its hash.
+	// The genesis record, which the cluster wrote when it was initialized. The lineage is the hash of this record.
 	Founding []byte `protobuf:"bytes,1,opt,name=founding,proto3" json:"founding,omitempty"`
-	// Every link of the config chain, each signed under the one before.
+	// All links of the config chain. The signatures on each link are checked against the previous link.
 	Links [][]byte `protobuf:"bytes,2,rep,name=links,proto3" json:"links,omitempty"`
-	// The member list that the last link names.
+	// The member list that the last link refers to.
 	Roster []byte `protobuf:"bytes,3,opt,name=roster,proto3" json:"roster,omitempty"`
-	// The number of records in each node's audit log, signed by that node. The number drops if the cluster's disks were rolled back.
+	// The number of records in each node's audit log, signed by that node. If a number decreases, the cluster's disks were rolled
+	// back.
 	AuditHeads    [][]byte `protobuf:"bytes,4,rep,name=audit_heads,json=auditHeads,proto3" json:"audit_heads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -25,15 +25,15 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// The JWTs that stand for a credential. All values match exactly.
+// Describes which JWTs belong to a credential. All values must match exactly.
 type Subject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the issuer.
 	Issuer string `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	// The value of the issuer's subject claim: 512 bytes at most. From feature level 8 on, up to 32 credentials with different `claims`
-	// can have the same value; docs/tokens.md says which of them a JWT gets.
+	// The required value of the issuer's subject claim, up to 512 bytes. From feature level 8, up to 32 credentials can have the same
+	// value if their `claims` differ. docs/tokens.md explains how the node chooses among them.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// Further claims that must have these values: 8 at most. See also `Credential.has_nested_claims`.
+	// Up to 8 more claims that the JWT must contain, with their required values. See also `Credential.has_nested_claims`.
 	Claims        map[string]string `protobuf:"bytes,3,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -92,25 +92,25 @@ func (x *Subject) GetClaims() map[string]string {
 
 type Credential struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// `CLAV` and 16 letters or digits.
+	// The credential's ID: `CLAV`, followed by 16 letters or digits.
 	Id       string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Identity string `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
-	// Stands for the credential in audit records and in DenyCertificate.
+	// Identifies the credential in audit records and in DenyCertificate.
 	KeyHash []byte `protobuf:"bytes,3,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`
-	// The tenant of names without an account in the API of AWS KMS. May be empty.
+	// The default tenant for the AWS KMS API. It applies to key names that contain no account ID. May be empty.
 	Tenant string `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	// The twelve digits of that tenant.
+	// The 12-digit AWS account ID of `tenant`.
 	AwsAccount string `protobuf:"bytes,5,opt,name=aws_account,json=awsAccount,proto3" json:"aws_account,omitempty"`
 	// Unset for an access key.
 	Subject *Subject `protobuf:"bytes,6,opt,name=subject,proto3" json:"subject,omitempty"`
-	// Unset if it never expires.
+	// Unset if the credential never expires.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	CreatedBy  string                 `protobuf:"bytes,8,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// The start of the day, in UTC, on which it was last used. Unset if no use is stored yet.
+	// The start of the day (UTC) on which the credential was last used. Unset if no use has been recorded yet.
 	LastUseTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=last_use_time,json=lastUseTime,proto3" json:"last_use_time,omitempty"`
-	// True for subjects that were created at feature level 8 or later: a claim also matches a member of a list, and a name that
-	// begins with `/` is a JSON pointer (RFC 6901). Otherwise only top-level claims with a single value match.
+	// True if the subject was created at feature level 8 or later. A required claim value then also matches an element of a list, and
+	// a claim name that starts with `/` is a JSON pointer (RFC 6901). If false, only top-level claims with a single value can match.
 	HasNestedClaims bool `protobuf:"varint,11,opt,name=has_nested_claims,json=hasNestedClaims,proto3" json:"has_nested_claims,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -225,14 +225,14 @@ func (x *Credential) GetHasNestedClaims() bool {
 
 type CreateCredentialRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An identity of the kind `service`, or a workload.
+	// The identity that the credential acts as. It must be an identity of the kind `service`, or a workload.
 	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	// As in Credential.
+	// The default tenant for the AWS KMS API. It applies to key names that contain no account ID. May be empty.
 	Tenant  string   `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	Subject *Subject `protobuf:"bytes,3,opt,name=subject,proto3" json:"subject,omitempty"`
-	// Unset: 90 days for an access key, and for ever for a subject. 100 years at most.
+	// How long the credential is valid, up to 100 years. If unset, an access key expires after 90 days, and a subject never expires.
 	Lifetime *durationpb.Duration `protobuf:"bytes,4,opt,name=lifetime,proto3" json:"lifetime,omitempty"`
-	// Excludes `lifetime`.
+	// If true, the credential never expires. You cannot combine this with `lifetime`.
 	NeverExpires  bool   `protobuf:"varint,5,opt,name=never_expires,json=neverExpires,proto3" json:"never_expires,omitempty"`
 	RequestId     []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -314,8 +314,8 @@ func (x *CreateCredentialRequest) GetRequestId() []byte {
 type CreateCredentialResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Credential *Credential            `protobuf:"bytes,1,opt,name=credential,proto3" json:"credential,omitempty"`
-	// Of an access key: 40 letters or digits. The token is `claviger_{id}_{secret}`. Only a repetition of this request within ten minutes
-	// gets it again, so keep its `request_id` random and out of logs.
+	// The secret of an access key: 40 letters or digits. The token is `claviger_{id}_{secret}`. The only way to get the secret again
+	// is to retry the same request within ten minutes. Therefore, use a random `request_id`, and do not log it.
 	Secret        string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
 	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -471,7 +471,7 @@ func (x *DeleteCredentialResponse) GetRevision() uint64 {
 
 type ListCredentialsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 0: 100. At most 256.
+	// The maximum number of credentials in a page, up to 256. 0 means 100.
 	PageSize      uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken     []byte `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -524,7 +524,7 @@ func (x *ListCredentialsRequest) GetPageToken() []byte {
 
 type ListCredentialsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In no useful order. Expired ones are listed until they are deleted.
+	// The credentials, in no particular order. Expired credentials stay in the list until you delete them.
 	Credentials []*Credential `protobuf:"bytes,1,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	// Empty on the last page.
 	NextPageToken []byte `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
@@ -587,17 +587,20 @@ func (x *ListCredentialsResponse) GetRevision() uint64 {
 type Issuer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The claim `iss` of its JWTs. Empty: any or none, as in JWT-SVIDs. No two issuers have the same pair of `iss` and key id.
+	// The required `iss` claim of the issuer's JWTs. If empty, a JWT can have any `iss` claim or none, which JWT-SVIDs need. Two
+	// issuers cannot have both the same `iss` and the same key ID.
 	Iss string `protobuf:"bytes,2,opt,name=iss,proto3" json:"iss,omitempty"`
-	// The claim `aud` must hold one of these: 1 to 8.
+	// 1 to 8 accepted audiences. A JWT's `aud` claim must contain one of them.
 	Audiences []string `protobuf:"bytes,3,rep,name=audiences,proto3" json:"audiences,omitempty"`
-	// Empty in a request: `sub`. It cannot change while the issuer has subjects.
+	// The name of the claim that identifies the subject. The default is `sub`. You cannot change it while the issuer has subjects.
 	SubjectClaim string `protobuf:"bytes,4,opt,name=subject_claim,json=subjectClaim,proto3" json:"subject_claim,omitempty"`
-	// A JWT is refused this long after its `iat`, whatever its `exp` says. Unset in a request: 25 hours.
+	// The maximum age of a JWT, counted from its `iat` claim. Nodes reject an older JWT even if its `exp` time has not passed. The
+	// default is 25 hours.
 	MaxAge *durationpb.Duration `protobuf:"bytes,5,opt,name=max_age,json=maxAge,proto3" json:"max_age,omitempty"`
-	// The identity that may call SetIssuerKeys. It can pose as each subject of this issuer. Empty: the keys are pinned.
+	// The identity that may call SetIssuerKeys. This identity can impersonate every subject of the issuer. If empty, the keys are
+	// pinned, and only SetIssuer can change them.
 	Refresher string `protobuf:"bytes,6,opt,name=refresher,proto3" json:"refresher,omitempty"`
-	// Only in answers: the `kid` of each stored key.
+	// The `kid` of each stored key. This field is set only in responses.
 	KeyIds        []string `protobuf:"bytes,7,rep,name=key_ids,json=keyIds,proto3" json:"key_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -685,8 +688,11 @@ func (x *Issuer) GetKeyIds() []string {
 type SetIssuerRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Issuer *Issuer                `protobuf:"bytes,1,opt,name=issuer,proto3" json:"issuer,omitempty"`
-	// A JSON Web Key Set (RFC 7517) of 64 KiB at most. Its first 64 usable signing keys are stored; 16 below feature level 8. Empty: the
-	// stored keys stay, unless `iss` changes or a refresher is replaced or removed; a new issuer then needs a refresher.
+	// A JSON Web Key Set (RFC 7517) of up to 64 KiB. The cluster stores the first 64 usable signing keys, or the first 16 below
+	// feature level 8.
+	//
+	// If empty, the issuer keeps its stored keys. You must send keys if you change `iss`, or if you replace or remove the refresher.
+	// A new issuer needs either keys or a refresher.
 	Keys          string `protobuf:"bytes,2,opt,name=keys,proto3" json:"keys,omitempty"`
 	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -746,10 +752,10 @@ func (x *SetIssuerRequest) GetRequestId() []byte {
 
 type SetIssuerResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many entries of the set were left out.
+	// The number of entries in the key set that the cluster did not store.
 	SkippedKeys uint32 `protobuf:"varint,1,opt,name=skipped_keys,json=skippedKeys,proto3" json:"skipped_keys,omitempty"`
 	Revision    uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The first 64 of them.
+	// The first 64 skipped entries.
 	Skipped       []*SkippedKey `protobuf:"bytes,3,rep,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -806,14 +812,14 @@ func (x *SetIssuerResponse) GetSkipped() []*SkippedKey {
 	return nil
 }
 
-// An entry of a key set that is not stored.
+// An entry of a key set that the cluster did not store.
 type SkippedKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its place in the list `keys`, from 1.
+	// The entry's position in the key set's `keys` list. Positions start at 1.
 	Position uint32 `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"`
-	// Empty if it has no valid `kid`.
+	// Empty if the entry has no valid `kid`.
 	KeyId string `protobuf:"bytes,2,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
-	// For people. Completes "the key".
+	// A human-readable reason. It is worded to follow the words "the key" in a sentence.
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1004,7 +1010,7 @@ func (*ListIssuersRequest) Descriptor() ([]byte, []int) {
 
 type ListIssuersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By name.
+	// The issuers, sorted by name.
 	Issuers       []*Issuer `protobuf:"bytes,1,rep,name=issuers,proto3" json:"issuers,omitempty"`
 	Revision      uint64    `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1058,7 +1064,7 @@ func (x *ListIssuersResponse) GetRevision() uint64 {
 type SetIssuerKeysRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As in SetIssuerRequest, and not empty.
+	// A JSON Web Key Set, as in SetIssuerRequest. It must not be empty.
 	Keys          string `protobuf:"bytes,2,opt,name=keys,proto3" json:"keys,omitempty"`
 	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1118,14 +1124,15 @@ func (x *SetIssuerKeysRequest) GetRequestId() []byte {
 
 type SetIssuerKeysResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// False if the issuer had these keys already. Nothing was written then.
+	// False if the issuer already had these keys. In that case, the call changed nothing.
 	Changed bool `protobuf:"varint,1,opt,name=changed,proto3" json:"changed,omitempty"`
-	// As in SetIssuerResponse.
+	// The number of entries in the key set that the cluster did not store.
 	SkippedKeys uint32        `protobuf:"varint,2,opt,name=skipped_keys,json=skippedKeys,proto3" json:"skipped_keys,omitempty"`
 	Revision    uint64        `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Skipped     []*SkippedKey `protobuf:"bytes,4,rep,name=skipped,proto3" json:"skipped,omitempty"`
-	// The `kid` of each key that is stored now, and of each that was stored before the call.
-	KeyIds        []string `protobuf:"bytes,5,rep,name=key_ids,json=keyIds,proto3" json:"key_ids,omitempty"`
+	// The `kid` of each key that is stored now.
+	KeyIds []string `protobuf:"bytes,5,rep,name=key_ids,json=keyIds,proto3" json:"key_ids,omitempty"`
+	// The `kid` of each key that was stored before the call.
 	FormerKeyIds  []string `protobuf:"bytes,6,rep,name=former_key_ids,json=formerKeyIds,proto3" json:"former_key_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1205,7 +1212,7 @@ func (x *SetIssuerKeysResponse) GetFormerKeyIds() []string {
 
 type LoginRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unset or more than an hour: an hour.
+	// How long the login token is valid. The default is one hour, and the node reduces longer values to one hour.
 	Lifetime      *durationpb.Duration `protobuf:"bytes,1,opt,name=lifetime,proto3" json:"lifetime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1251,7 +1258,8 @@ func (x *LoginRequest) GetLifetime() *durationpb.Duration {
 type LoginResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Token string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	// No later than the end of the credential, or of the login token that the call came with.
+	// The time when the login token expires. It is never later than the expiry of the credential. If the caller used a login token
+	// for this call, it is also never later than that token's expiry.
 	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

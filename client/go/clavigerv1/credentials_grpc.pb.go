@@ -35,24 +35,29 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// A credential stands for an identity, whose grants then apply. It works only at the ports in `[tokens]`, and only while that identity
-// has no cluster role and administers no tenant (docs/tokens.md). Needs feature level 7.
+// Manages credentials, which let programs authenticate without a certificate. A credential is an access key, or a subject of a JWT
+// issuer. A program that uses a credential acts as the credential's identity, and has that identity's grants.
+//
+// Credentials work only on the ports that are configured under `[tokens]`. A credential does not work while its identity has a
+// cluster role or administers a tenant (docs/tokens.md). Needs feature level 7.
 type CredentialsClient interface {
-	// Creates an access key, or a subject of an issuer: 4,096 at most. Waits for approvals unless the custodians have dropped that.
+	// Creates a credential: an access key, or a subject of an issuer. A cluster can have up to 4,096 credentials. By default,
+	// custodians must approve this call.
 	CreateCredential(ctx context.Context, in *CreateCredentialRequest, opts ...grpc.CallOption) (*CreateCredentialResponse, error)
-	// Ends the credential and all its tokens at once, on every node. Never waits.
+	// Deletes a credential. The credential and all its tokens stop working immediately on every node. This call never needs approval.
 	DeleteCredential(ctx context.Context, in *DeleteCredentialRequest, opts ...grpc.CallOption) (*DeleteCredentialResponse, error)
-	// All credentials, without their secrets, in pages.
+	// Lists all credentials, without their secrets. The list is paginated.
 	ListCredentials(ctx context.Context, in *ListCredentialsRequest, opts ...grpc.CallOption) (*ListCredentialsResponse, error)
-	// Creates an issuer, or replaces its settings: 32 at most. Waits for approvals like CreateCredential.
+	// Creates an issuer, or replaces the settings of an existing issuer. A cluster can have up to 32 issuers. By default, custodians
+	// must approve this call.
 	SetIssuer(ctx context.Context, in *SetIssuerRequest, opts ...grpc.CallOption) (*SetIssuerResponse, error)
-	// Refused while the issuer has subjects. Never waits.
+	// Deletes an issuer. The call fails while the issuer has subjects. It never needs approval.
 	DeleteIssuer(ctx context.Context, in *DeleteIssuerRequest, opts ...grpc.CallOption) (*DeleteIssuerResponse, error)
-	// All issuers, sorted by name.
+	// Lists all issuers, sorted by name.
 	ListIssuers(ctx context.Context, in *ListIssuersRequest, opts ...grpc.CallOption) (*ListIssuersResponse, error)
-	// Replaces the public keys of an issuer. Only its refresher may, with a certificate.
+	// Replaces the public keys of an issuer. Only the issuer's `refresher` can call it, and must authenticate with a certificate.
 	SetIssuerKeys(ctx context.Context, in *SetIssuerKeysRequest, opts ...grpc.CallOption) (*SetIssuerKeysResponse, error)
-	// Exchanges the caller's token for a login token. Nothing is stored.
+	// Exchanges the caller's token for a login token. The cluster does not store the login token.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 }
 
@@ -148,24 +153,29 @@ func (c *credentialsClient) Login(ctx context.Context, in *LoginRequest, opts ..
 // All implementations must embed UnimplementedCredentialsServer
 // for forward compatibility.
 //
-// A credential stands for an identity, whose grants then apply. It works only at the ports in `[tokens]`, and only while that identity
-// has no cluster role and administers no tenant (docs/tokens.md). Needs feature level 7.
+// Manages credentials, which let programs authenticate without a certificate. A credential is an access key, or a subject of a JWT
+// issuer. A program that uses a credential acts as the credential's identity, and has that identity's grants.
+//
+// Credentials work only on the ports that are configured under `[tokens]`. A credential does not work while its identity has a
+// cluster role or administers a tenant (docs/tokens.md). Needs feature level 7.
 type CredentialsServer interface {
-	// Creates an access key, or a subject of an issuer: 4,096 at most. Waits for approvals unless the custodians have dropped that.
+	// Creates a credential: an access key, or a subject of an issuer. A cluster can have up to 4,096 credentials. By default,
+	// custodians must approve this call.
 	CreateCredential(context.Context, *CreateCredentialRequest) (*CreateCredentialResponse, error)
-	// Ends the credential and all its tokens at once, on every node. Never waits.
+	// Deletes a credential. The credential and all its tokens stop working immediately on every node. This call never needs approval.
 	DeleteCredential(context.Context, *DeleteCredentialRequest) (*DeleteCredentialResponse, error)
-	// All credentials, without their secrets, in pages.
+	// Lists all credentials, without their secrets. The list is paginated.
 	ListCredentials(context.Context, *ListCredentialsRequest) (*ListCredentialsResponse, error)
-	// Creates an issuer, or replaces its settings: 32 at most. Waits for approvals like CreateCredential.
+	// Creates an issuer, or replaces the settings of an existing issuer. A cluster can have up to 32 issuers. By default, custodians
+	// must approve this call.
 	SetIssuer(context.Context, *SetIssuerRequest) (*SetIssuerResponse, error)
-	// Refused while the issuer has subjects. Never waits.
+	// Deletes an issuer. The call fails while the issuer has subjects. It never needs approval.
 	DeleteIssuer(context.Context, *DeleteIssuerRequest) (*DeleteIssuerResponse, error)
-	// All issuers, sorted by name.
+	// Lists all issuers, sorted by name.
 	ListIssuers(context.Context, *ListIssuersRequest) (*ListIssuersResponse, error)
-	// Replaces the public keys of an issuer. Only its refresher may, with a certificate.
+	// Replaces the public keys of an issuer. Only the issuer's `refresher` can call it, and must authenticate with a certificate.
 	SetIssuerKeys(context.Context, *SetIssuerKeysRequest) (*SetIssuerKeysResponse, error)
-	// Exchanges the caller's token for a login token. Nothing is stored.
+	// Exchanges the caller's token for a login token. The cluster does not store the login token.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
 	mustEmbedUnimplementedCredentialsServer()
 }

@@ -148,10 +148,10 @@ type CipherMode int32
 
 const (
 	CipherMode_CIPHER_MODE_UNSPECIFIED CipherMode = 0
-	// An IV of 12 bytes. The tag of 16 bytes follows the ciphertext.
+	// GCM with a 12-byte IV. The 16-byte tag follows the ciphertext.
 	CipherMode_CIPHER_MODE_GCM       CipherMode = 1
 	CipherMode_CIPHER_MODE_CBC_PKCS7 CipherMode = 2
-	// Without padding.
+	// CBC without padding.
 	CipherMode_CIPHER_MODE_CBC CipherMode = 3
 )
 
@@ -200,18 +200,19 @@ func (CipherMode) EnumDescriptor() ([]byte, []int) {
 
 type Object struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// tenants/{tenant}/objects/{id}. The id has 32 hexadecimal digits, and is KMIP's Unique Identifier.
+	// The object's name: `tenants/{tenant}/objects/{id}`. The ID has 32 hexadecimal digits. KMIP calls it the Unique Identifier.
 	Name  string      `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Kind  ObjectKind  `protobuf:"varint,2,opt,name=kind,proto3,enum=claviger.v1.ObjectKind" json:"kind,omitempty"`
 	State ObjectState `protobuf:"varint,3,opt,name=state,proto3,enum=claviger.v1.ObjectState" json:"state,omitempty"`
-	// 3 is AES; 9, 10 and 11 are HMAC with SHA-256, SHA-384 and SHA-512; 0 is none.
+	// The KMIP algorithm number: 3 for AES, 9 for HMAC-SHA256, 10 for HMAC-SHA384, 11 for HMAC-SHA512, or 0 for none.
 	Algorithm  uint32 `protobuf:"varint,4,opt,name=algorithm,proto3" json:"algorithm,omitempty"`
 	LengthBits uint32 `protobuf:"varint,5,opt,name=length_bits,json=lengthBits,proto3" json:"length_bits,omitempty"`
-	// 4 encrypts, 8 decrypts, 128 and 256 compute and verify MACs. 0 allows all.
+	// A bit mask of the allowed operations: 4 to encrypt, 8 to decrypt, 128 to compute MACs, and 256 to verify MACs. 0 allows all
+	// operations.
 	UsageMask uint32 `protobuf:"varint,6,opt,name=usage_mask,json=usageMask,proto3" json:"usage_mask,omitempty"`
-	// At most 8, of 1 to 255 bytes. Each belongs to one object of the tenant.
+	// Up to 8 names, each 1 to 255 bytes long. Each name must be unique within the tenant.
 	Names []string `protobuf:"bytes,7,rep,name=names,proto3" json:"names,omitempty"`
-	// At most 64, 16 KiB in all.
+	// Up to 64 attributes, with up to 16 KiB in total.
 	Attributes    []*ObjectAttribute     `protobuf:"bytes,8,rep,name=attributes,proto3" json:"attributes,omitempty"`
 	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	UpdateTime    *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=update_time,json=updateTime,proto3" json:"update_time,omitempty"`
@@ -322,7 +323,7 @@ func (x *Object) GetUpdateTime() *timestamppb.Timestamp {
 type ObjectAttribute struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 1 KiB at most. KMIP clients see it if it is an Attribute Value in TTLV.
+	// Up to 1 KiB. KMIP clients see the attribute only if this is a TTLV-encoded Attribute Value.
 	Value         []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -374,9 +375,9 @@ func (x *ObjectAttribute) GetValue() []byte {
 
 type CreateObjectRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// tenants/{tenant}
+	// The tenant: `tenants/{tenant}`.
 	Parent string `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	// Its state may be pre-active, the default, or active. Its name and times are ignored.
+	// The object to create. Its state can be pre-active (the default) or active. The node ignores `name` and the timestamps.
 	Object        *Object `protobuf:"bytes,2,opt,name=object,proto3" json:"object,omitempty"`
 	RequestId     []byte  `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -489,9 +490,9 @@ func (x *CreateObjectResponse) GetRevision() uint64 {
 type RegisterObjectRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Parent string                 `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	// As for CreateObject. A symmetric key, secret data, or opaque.
+	// The object to create, as in CreateObjectRequest. Its kind must be symmetric key, secret data or opaque.
 	Object *Object `protobuf:"bytes,2,opt,name=object,proto3" json:"object,omitempty"`
-	// 1 byte to 32 KiB.
+	// The key or secret: 1 byte to 32 KiB.
 	Material      []byte `protobuf:"bytes,3,opt,name=material,proto3" json:"material,omitempty"`
 	RequestId     []byte `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1266,9 +1267,9 @@ func (x *ListRestorableObjectsResponse) GetRevision() uint64 {
 
 type RestorableObject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As it was before its destruction.
+	// The object as it was before it was destroyed.
 	Object *Object `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"`
-	// When its material is deleted, at the earliest.
+	// The earliest time at which the cluster deletes the material.
 	DeleteTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=delete_time,json=deleteTime,proto3" json:"delete_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1321,7 +1322,8 @@ func (x *RestorableObject) GetDeleteTime() *timestamppb.Timestamp {
 type SetObjectQuotaRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Parent string                 `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	// 100,000 at most; 0 for no quota. From feature level 8, live and restorable objects together may be ten times as many.
+	// The maximum number of objects, up to 100,000. 0 means no quota. From feature level 8, the total of live and restorable objects
+	// is also limited, to ten times this number.
 	ObjectsMax    uint32 `protobuf:"varint,2,opt,name=objects_max,json=objectsMax,proto3" json:"objects_max,omitempty"`
 	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1530,10 +1532,10 @@ func (x *GetObjectResponse) GetRevision() uint64 {
 type ListObjectsRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Parent string                 `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	// 100 if 0; 256 at most.
+	// The maximum number of objects in a page, up to 256. 0 means 100.
 	PageSize  uint32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	PageToken []byte `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// Only the object that has this among its `names`.
+	// If set, the call returns only the object that has this name in its `names`.
 	Named         string `protobuf:"bytes,4,opt,name=named,proto3" json:"named,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1765,7 +1767,7 @@ type EncryptRawRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Mode  CipherMode             `protobuf:"varint,2,opt,name=mode,proto3,enum=claviger.v1.CipherMode" json:"mode,omitempty"`
-	// Leave it empty, and the node draws one.
+	// If empty, the node generates a random IV.
 	Iv             []byte `protobuf:"bytes,3,opt,name=iv,proto3" json:"iv,omitempty"`
 	AssociatedData []byte `protobuf:"bytes,4,opt,name=associated_data,json=associatedData,proto3" json:"associated_data,omitempty"`
 	Data           []byte `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
@@ -2029,10 +2031,10 @@ func (x *DecryptRawResponse) GetRevision() uint64 {
 type MacRawRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 0 for that of the object.
+	// The KMIP algorithm number. 0 means the object's own algorithm.
 	Algorithm uint32 `protobuf:"varint,2,opt,name=algorithm,proto3" json:"algorithm,omitempty"`
 	Data      []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
-	// When set, refused with the reason `bad_signature` unless this is the MAC.
+	// Set this to verify a MAC. The call fails with the reason `bad_signature` if the computed MAC is different.
 	Expected      []byte `protobuf:"bytes,4,opt,name=expected,proto3,oneof" json:"expected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -40,42 +40,49 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Managed objects: the raw keys and secrets of KMIP clients. They are stored apart from keys, and have rights of their own.
-// New programs should use `Keys` and `Crypto`: their material stays in the cluster, and their ciphertexts are harder to misuse.
-// Every read is linearizable. Numbers of algorithms and usage masks are those of KMIP 1.4, section 9.1.3.
+// Manages objects: the raw keys and secrets of KMIP clients. Objects are stored separately from keys, and have their own rights.
+// All reads are linearizable. Algorithm numbers and usage masks follow KMIP 1.4, section 9.1.3.
+//
+// New programs should use the services `Keys` and `Crypto` instead. With those services, key material stays in the cluster, and
+// ciphertexts are harder to misuse.
 type ObjectsClient interface {
-	// Generates a symmetric key. Needs the right `create`, as do the next three.
+	// Generates a symmetric key and stores it as an object. Needs the right `create`.
 	CreateObject(ctx context.Context, in *CreateObjectRequest, opts ...grpc.CallOption) (*CreateObjectResponse, error)
-	// Stores the caller's material.
+	// Stores a key or a secret that the caller provides. Needs the right `create`.
 	RegisterObject(ctx context.Context, in *RegisterObjectRequest, opts ...grpc.CallOption) (*RegisterObjectResponse, error)
-	// Replaces all names and attributes.
+	// Replaces all names and attributes of an object. Needs the right `create`.
 	UpdateObject(ctx context.Context, in *UpdateObjectRequest, opts ...grpc.CallOption) (*UpdateObjectResponse, error)
-	// Makes a pre-active object active, so that it can encrypt.
+	// Activates a pre-active object, so that you can encrypt with it. Needs the right `create`.
 	ActivateObject(ctx context.Context, in *ActivateObjectRequest, opts ...grpc.CallOption) (*ActivateObjectResponse, error)
-	// One object without its material, also a destroyed one. For callers with any right to objects, administrators and auditors.
+	// Returns one object without its material, even if the object is destroyed. Administrators, auditors and callers with any right
+	// to objects can call it.
 	GetObject(ctx context.Context, in *GetObjectRequest, opts ...grpc.CallOption) (*GetObjectResponse, error)
-	// Leaves out destroyed objects.
+	// Lists the objects of a tenant, except for destroyed objects.
 	ListObjects(ctx context.Context, in *ListObjectsRequest, opts ...grpc.CallOption) (*ListObjectsResponse, error)
-	// For good. Nodes then only decrypt and verify with the object. It can still be exported, and clients that do so may go on
-	// encrypting. Needs the right `destroy`.
+	// Revokes an object permanently. After that, nodes use the object only to decrypt and verify. Clients can still export the
+	// object, and the cluster cannot stop them from encrypting with the exported key. Needs the right `destroy`.
 	RevokeObject(ctx context.Context, in *RevokeObjectRequest, opts ...grpc.CallOption) (*RevokeObjectResponse, error)
-	// Ends the object and frees its names, at once. Refused for an active object. Needs the right `destroy`. The material is deleted after the
-	// tenant's `destroy_scheduled_duration`, or 30 days; below feature level 7 at once.
+	// Destroys an object. The object stops working immediately, and its names become available again. The call fails if the object is
+	// active. Needs the right `destroy`.
+	//
+	// The cluster deletes the material after the tenant's `destroy_scheduled_duration`, which defaults to 30 days. Below feature
+	// level 7, it deletes the material immediately.
 	DestroyObject(ctx context.Context, in *DestroyObjectRequest, opts ...grpc.CallOption) (*DestroyObjectResponse, error)
-	// Brings a destroyed object back as it was, without the names that others have taken meanwhile. For administrators. Needs feature
-	// level 7, as do the next two.
+	// Restores a destroyed object to its previous state. If another object has taken one of its names, the restored object loses that
+	// name. Only administrators can call it. Needs feature level 7.
 	RestoreObject(ctx context.Context, in *RestoreObjectRequest, opts ...grpc.CallOption) (*RestoreObjectResponse, error)
-	// The destroyed objects whose material is still kept, in pages. For administrators and auditors.
+	// Lists the destroyed objects whose material is not deleted yet. The list is paginated. Only administrators and auditors can call
+	// it. Needs feature level 7.
 	ListRestorableObjects(ctx context.Context, in *ListRestorableObjectsRequest, opts ...grpc.CallOption) (*ListRestorableObjectsResponse, error)
-	// Limits the number of a tenant's objects. For administrators.
+	// Sets the maximum number of objects in a tenant. Only cluster administrators can call it. Needs feature level 7.
 	SetObjectQuota(ctx context.Context, in *SetObjectQuotaRequest, opts ...grpc.CallOption) (*SetObjectQuotaResponse, error)
-	// The material in clear. Needs the right `export`.
+	// Returns an object's material in plaintext. Needs the right `export`.
 	ExportObject(ctx context.Context, in *ExportObjectRequest, opts ...grpc.CallOption) (*ExportObjectResponse, error)
-	// Plain AES on 64 KiB at most. Needs the right `use`, as do the next two.
+	// Encrypts up to 64 KiB with standard AES, without Claviger's ciphertext format. Needs the right `use`.
 	EncryptRaw(ctx context.Context, in *EncryptRawRequest, opts ...grpc.CallOption) (*EncryptRawResponse, error)
-	// Decrypts the output of EncryptRaw.
+	// Decrypts the output of EncryptRaw. Needs the right `use`.
 	DecryptRaw(ctx context.Context, in *DecryptRawRequest, opts ...grpc.CallOption) (*DecryptRawResponse, error)
-	// Computes or verifies an HMAC.
+	// Computes or verifies an HMAC. Needs the right `use`.
 	MacRaw(ctx context.Context, in *MacRawRequest, opts ...grpc.CallOption) (*MacRawResponse, error)
 }
 
@@ -241,42 +248,49 @@ func (c *objectsClient) MacRaw(ctx context.Context, in *MacRawRequest, opts ...g
 // All implementations must embed UnimplementedObjectsServer
 // for forward compatibility.
 //
-// Managed objects: the raw keys and secrets of KMIP clients. They are stored apart from keys, and have rights of their own.
-// New programs should use `Keys` and `Crypto`: their material stays in the cluster, and their ciphertexts are harder to misuse.
-// Every read is linearizable. Numbers of algorithms and usage masks are those of KMIP 1.4, section 9.1.3.
+// Manages objects: the raw keys and secrets of KMIP clients. Objects are stored separately from keys, and have their own rights.
+// All reads are linearizable. Algorithm numbers and usage masks follow KMIP 1.4, section 9.1.3.
+//
+// New programs should use the services `Keys` and `Crypto` instead. With those services, key material stays in the cluster, and
+// ciphertexts are harder to misuse.
 type ObjectsServer interface {
-	// Generates a symmetric key. Needs the right `create`, as do the next three.
+	// Generates a symmetric key and stores it as an object. Needs the right `create`.
 	CreateObject(context.Context, *CreateObjectRequest) (*CreateObjectResponse, error)
-	// Stores the caller's material.
+	// Stores a key or a secret that the caller provides. Needs the right `create`.
 	RegisterObject(context.Context, *RegisterObjectRequest) (*RegisterObjectResponse, error)
-	// Replaces all names and attributes.
+	// Replaces all names and attributes of an object. Needs the right `create`.
 	UpdateObject(context.Context, *UpdateObjectRequest) (*UpdateObjectResponse, error)
-	// Makes a pre-active object active, so that it can encrypt.
+	// Activates a pre-active object, so that you can encrypt with it. Needs the right `create`.
 	ActivateObject(context.Context, *ActivateObjectRequest) (*ActivateObjectResponse, error)
-	// One object without its material, also a destroyed one. For callers with any right to objects, administrators and auditors.
+	// Returns one object without its material, even if the object is destroyed. Administrators, auditors and callers with any right
+	// to objects can call it.
 	GetObject(context.Context, *GetObjectRequest) (*GetObjectResponse, error)
-	// Leaves out destroyed objects.
+	// Lists the objects of a tenant, except for destroyed objects.
 	ListObjects(context.Context, *ListObjectsRequest) (*ListObjectsResponse, error)
-	// For good. Nodes then only decrypt and verify with the object. It can still be exported, and clients that do so may go on
-	// encrypting. Needs the right `destroy`.
+	// Revokes an object permanently. After that, nodes use the object only to decrypt and verify. Clients can still export the
+	// object, and the cluster cannot stop them from encrypting with the exported key. Needs the right `destroy`.
 	RevokeObject(context.Context, *RevokeObjectRequest) (*RevokeObjectResponse, error)
-	// Ends the object and frees its names, at once. Refused for an active object. Needs the right `destroy`. The material is deleted after the
-	// tenant's `destroy_scheduled_duration`, or 30 days; below feature level 7 at once.
+	// Destroys an object. The object stops working immediately, and its names become available again. The call fails if the object is
+	// active. Needs the right `destroy`.
+	//
+	// The cluster deletes the material after the tenant's `destroy_scheduled_duration`, which defaults to 30 days. Below feature
+	// level 7, it deletes the material immediately.
 	DestroyObject(context.Context, *DestroyObjectRequest) (*DestroyObjectResponse, error)
-	// Brings a destroyed object back as it was, without the names that others have taken meanwhile. For administrators. Needs feature
-	// level 7, as do the next two.
+	// Restores a destroyed object to its previous state. If another object has taken one of its names, the restored object loses that
+	// name. Only administrators can call it. Needs feature level 7.
 	RestoreObject(context.Context, *RestoreObjectRequest) (*RestoreObjectResponse, error)
-	// The destroyed objects whose material is still kept, in pages. For administrators and auditors.
+	// Lists the destroyed objects whose material is not deleted yet. The list is paginated. Only administrators and auditors can call
+	// it. Needs feature level 7.
 	ListRestorableObjects(context.Context, *ListRestorableObjectsRequest) (*ListRestorableObjectsResponse, error)
-	// Limits the number of a tenant's objects. For administrators.
+	// Sets the maximum number of objects in a tenant. Only cluster administrators can call it. Needs feature level 7.
 	SetObjectQuota(context.Context, *SetObjectQuotaRequest) (*SetObjectQuotaResponse, error)
-	// The material in clear. Needs the right `export`.
+	// Returns an object's material in plaintext. Needs the right `export`.
 	ExportObject(context.Context, *ExportObjectRequest) (*ExportObjectResponse, error)
-	// Plain AES on 64 KiB at most. Needs the right `use`, as do the next two.
+	// Encrypts up to 64 KiB with standard AES, without Claviger's ciphertext format. Needs the right `use`.
 	EncryptRaw(context.Context, *EncryptRawRequest) (*EncryptRawResponse, error)
-	// Decrypts the output of EncryptRaw.
+	// Decrypts the output of EncryptRaw. Needs the right `use`.
 	DecryptRaw(context.Context, *DecryptRawRequest) (*DecryptRawResponse, error)
-	// Computes or verifies an HMAC.
+	// Computes or verifies an HMAC. Needs the right `use`.
 	MacRaw(context.Context, *MacRawRequest) (*MacRawResponse, error)
 	mustEmbedUnimplementedObjectsServer()
 }

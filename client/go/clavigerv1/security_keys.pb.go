@@ -26,11 +26,11 @@ const (
 
 type SecurityKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The administrator who holds it.
+	// The administrator who owns the security key.
 	Identity string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	// As in an OpenSSH `.pub` file, without a comment.
+	// The public key in the format of an OpenSSH `.pub` file, without the comment.
 	PublicKey string `protobuf:"bytes,2,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
-	// `SHA256:...`, as `ssh-keygen -l` prints it.
+	// The fingerprint, as `ssh-keygen -l` prints it: `SHA256:...`.
 	Fingerprint   string                 `protobuf:"bytes,3,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	AddedBy       string                 `protobuf:"bytes,4,opt,name=added_by,json=addedBy,proto3" json:"added_by,omitempty"`
 	AddTime       *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=add_time,json=addTime,proto3" json:"add_time,omitempty"`
@@ -141,9 +141,9 @@ func (*ListSecurityKeysRequest) Descriptor() ([]byte, []int) {
 
 type ListSecurityKeysResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Oldest first; 256 at most.
+	// Up to 1,024 security keys, oldest first.
 	Keys []*SecurityKey `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	// Since when security keys are required; unset while they are not.
+	// The time when the cluster started to require security keys. Unset if it does not require them.
 	RequiredTime  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=required_time,json=requiredTime,proto3" json:"required_time,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -204,7 +204,8 @@ func (x *ListSecurityKeysResponse) GetRevision() uint64 {
 type AddSecurityKeyRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Identity string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	// The line of an OpenSSH `.pub` file, of the type sk-ssh-ed25519@openssh.com or sk-ecdsa-sha2-nistp256@openssh.com.
+	// The content of an OpenSSH `.pub` file. The key type must be `sk-ssh-ed25519@openssh.com` or
+	// `sk-ecdsa-sha2-nistp256@openssh.com`.
 	PublicKey     string `protobuf:"bytes,2,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
 	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -309,7 +310,7 @@ func (x *AddSecurityKeyResponse) GetRevision() uint64 {
 type RemoveSecurityKeyRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Identity string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	// As in SecurityKey.
+	// The fingerprint, as `ssh-keygen -l` prints it: `SHA256:...`.
 	Fingerprint   string `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -414,7 +415,7 @@ func (x *RemoveSecurityKeyResponse) GetRevision() uint64 {
 type ReplaceSecurityKeysRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Identity string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
-	// As in AddSecurityKeyRequest.
+	// The new public key, in the same format as in AddSecurityKeyRequest.
 	PublicKey     string `protobuf:"bytes,2,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
 	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -518,7 +519,7 @@ func (x *ReplaceSecurityKeysResponse) GetRevision() uint64 {
 
 type SetSecurityKeyPolicyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Must be set. It is optional so that custodians see `false`, too.
+	// You must set this field. It is declared `optional` only so that custodians see the value `false` in the request.
 	Required      *bool  `protobuf:"varint,1,opt,name=required,proto3,oneof" json:"required,omitempty"`
 	RequestId     []byte `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -32,20 +32,23 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// While security keys are required, a dangerous call of an administrator fails with FAILED_PRECONDITION and the reason
-// `unconfirmed`. Sign it, and send the same request again with the signature in its metadata (docs/security-keys.md). Needs feature
-// level 6.
+// Manages the FIDO2 security keys of administrators. If the cluster requires security keys, an administrator's dangerous calls
+// first fail with FAILED_PRECONDITION and the reason `unconfirmed`. Sign the call with a security key. Then send the same request
+// again, with the signature in the gRPC metadata (docs/security-keys.md). Needs feature level 6.
 type SecurityKeysClient interface {
-	// All registered keys, and whether they are required.
+	// Lists all registered security keys, and says whether the cluster requires them.
 	ListSecurityKeys(ctx context.Context, in *ListSecurityKeysRequest, opts ...grpc.CallOption) (*ListSecurityKeysResponse, error)
-	// Registers a key for an administrator: 8 for each at most. It is removed when the identity loses that role.
+	// Registers a security key for an administrator. Each administrator can have up to 8 security keys. The cluster removes them when
+	// the identity loses the administrator role.
 	AddSecurityKey(ctx context.Context, in *AddSecurityKeyRequest, opts ...grpc.CallOption) (*AddSecurityKeyResponse, error)
 	// Removes one security key of an administrator.
 	RemoveSecurityKey(ctx context.Context, in *RemoveSecurityKeyRequest, opts ...grpc.CallOption) (*RemoveSecurityKeyResponse, error)
-	// Replaces all keys of an administrator by one. It needs no security key: as many custodians as open the cluster must approve it.
+	// Replaces all security keys of an administrator with one new key. This call needs no security key. Instead, custodians must
+	// approve it. The number of approvals must reach the share threshold. If the cluster has no spare custodians, one approval less
+	// is enough.
 	ReplaceSecurityKeys(ctx context.Context, in *ReplaceSecurityKeysRequest, opts ...grpc.CallOption) (*ReplaceSecurityKeysResponse, error)
-	// To require security keys, the caller must confirm the call with one, and the cluster must have custodians. To stop requiring them,
-	// as many custodians as open the cluster must approve.
+	// Sets whether the cluster requires security keys. To turn the requirement on, the cluster must have custodians, and you must
+	// confirm the call with a security key. To turn it off, custodians must approve the call, as for ReplaceSecurityKeys.
 	SetSecurityKeyPolicy(ctx context.Context, in *SetSecurityKeyPolicyRequest, opts ...grpc.CallOption) (*SetSecurityKeyPolicyResponse, error)
 }
 
@@ -111,20 +114,23 @@ func (c *securityKeysClient) SetSecurityKeyPolicy(ctx context.Context, in *SetSe
 // All implementations must embed UnimplementedSecurityKeysServer
 // for forward compatibility.
 //
-// While security keys are required, a dangerous call of an administrator fails with FAILED_PRECONDITION and the reason
-// `unconfirmed`. Sign it, and send the same request again with the signature in its metadata (docs/security-keys.md). Needs feature
-// level 6.
+// Manages the FIDO2 security keys of administrators. If the cluster requires security keys, an administrator's dangerous calls
+// first fail with FAILED_PRECONDITION and the reason `unconfirmed`. Sign the call with a security key. Then send the same request
+// again, with the signature in the gRPC metadata (docs/security-keys.md). Needs feature level 6.
 type SecurityKeysServer interface {
-	// All registered keys, and whether they are required.
+	// Lists all registered security keys, and says whether the cluster requires them.
 	ListSecurityKeys(context.Context, *ListSecurityKeysRequest) (*ListSecurityKeysResponse, error)
-	// Registers a key for an administrator: 8 for each at most. It is removed when the identity loses that role.
+	// Registers a security key for an administrator. Each administrator can have up to 8 security keys. The cluster removes them when
+	// the identity loses the administrator role.
 	AddSecurityKey(context.Context, *AddSecurityKeyRequest) (*AddSecurityKeyResponse, error)
 	// Removes one security key of an administrator.
 	RemoveSecurityKey(context.Context, *RemoveSecurityKeyRequest) (*RemoveSecurityKeyResponse, error)
-	// Replaces all keys of an administrator by one. It needs no security key: as many custodians as open the cluster must approve it.
+	// Replaces all security keys of an administrator with one new key. This call needs no security key. Instead, custodians must
+	// approve it. The number of approvals must reach the share threshold. If the cluster has no spare custodians, one approval less
+	// is enough.
 	ReplaceSecurityKeys(context.Context, *ReplaceSecurityKeysRequest) (*ReplaceSecurityKeysResponse, error)
-	// To require security keys, the caller must confirm the call with one, and the cluster must have custodians. To stop requiring them,
-	// as many custodians as open the cluster must approve.
+	// Sets whether the cluster requires security keys. To turn the requirement on, the cluster must have custodians, and you must
+	// confirm the call with a security key. To turn it off, custodians must approve the call, as for ReplaceSecurityKeys.
 	SetSecurityKeyPolicy(context.Context, *SetSecurityKeyPolicyRequest) (*SetSecurityKeyPolicyResponse, error)
 	mustEmbedUnimplementedSecurityKeysServer()
 }

@@ -6,9 +6,9 @@ from claviger.v1 import approvals_pb2 as claviger_dot_v1_dot_approvals__pb2
 
 
 class ApprovalsStub(object):
-    """A call that needs approval fails with FAILED_PRECONDITION and the reason `unapproved`. Repeat the call after enough custodians
-    have approved it: the cluster then executes it once. Only the request_id may differ. A call without a request_id cannot wait for
-    approval.
+    """Manages calls that custodians must approve. Such a call first fails with FAILED_PRECONDITION and the reason `unapproved`. After
+    enough custodians have approved the call, send it again. The cluster then executes it once. The second request must be the same
+    as the first, except for its `request_id`. A call must have a `request_id` to wait for approval.
     """
 
     def __init__(self, channel):
@@ -40,37 +40,37 @@ class ApprovalsStub(object):
 
 
 class ApprovalsServicer(object):
-    """A call that needs approval fails with FAILED_PRECONDITION and the reason `unapproved`. Repeat the call after enough custodians
-    have approved it: the cluster then executes it once. Only the request_id may differ. A call without a request_id cannot wait for
-    approval.
+    """Manages calls that custodians must approve. Such a call first fails with FAILED_PRECONDITION and the reason `unapproved`. After
+    enough custodians have approved the call, send it again. The cluster then executes it once. The second request must be the same
+    as the first, except for its `request_id`. A call must have a `request_id` to wait for approval.
     """
 
     def ListApprovals(self, request, context):
-        """Lists the approval policy, the pending calls and the executed calls. A tenant's administrator gets only their own calls, and
-        neither `custodians` nor `proof`.
+        """Returns the approval policy, the pending calls and the executed calls. Tenant administrators see only their own calls, and do
+        not get the fields `custodians` and `proof`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ApproveRequest(self, request, context):
-        """Approves one call with a signature by the custodian's own key. A custodian cannot approve their own request.
+        """Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WithdrawRequest(self, request, context):
-        """Withdraws a pending call and discards its approvals. A repeated call starts without approvals. A tenant's administrator can
-        withdraw only their own calls.
+        """Withdraws a pending call and discards its approvals. If the caller sends the call again, it needs new approvals. Tenant
+        administrators can withdraw only their own calls.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetApprovalPolicy(self, request, context):
-        """Sets which calls need approval, and from how many custodians. An administrator can tighten the policy alone. Removing calls or
-        lowering the number of custodians itself needs approval.
+        """Sets which calls need approval, and how many custodians must approve them. An administrator can make the policy stricter
+        without approval. Custodians must approve a change that removes calls from the policy or lowers the number of approvals.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -107,9 +107,9 @@ def add_ApprovalsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Approvals(object):
-    """A call that needs approval fails with FAILED_PRECONDITION and the reason `unapproved`. Repeat the call after enough custodians
-    have approved it: the cluster then executes it once. Only the request_id may differ. A call without a request_id cannot wait for
-    approval.
+    """Manages calls that custodians must approve. Such a call first fails with FAILED_PRECONDITION and the reason `unapproved`. After
+    enough custodians have approved the call, send it again. The cluster then executes it once. The second request must be the same
+    as the first, except for its `request_id`. A call must have a `request_id` to wait for approval.
     """
 
     @staticmethod

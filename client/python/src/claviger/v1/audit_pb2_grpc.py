@@ -35,23 +35,23 @@ class AuditServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def TailAudit(self, request, context):
-        """Streams the last records of this node's audit log. With `follow`, it then streams each new record. With `search`, it streams
-        the matching records of the whole log.
+        """Streams the newest records of this node's audit log. If you set `follow`, the node then sends each new record as it is written.
+        If you set `search`, the node sends the matching records from the whole log instead.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReadAudit(self, request, context):
-        """Streams the matching records of this node's audit log from a saved position on, or the records of one tenant. Sends only
-        records that are synced to disk. Needs feature level 7.
+        """Streams the records of this node's audit log, starting at a saved position. You can filter the records, or read only the
+        records of one tenant. The node sends only records that are synced to disk. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetAuditHead(self, request, context):
-        """The size and head of this node's audit log.
+        """Returns the number of records in this node's audit log, and the head of the log's hash chain.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -60,61 +60,65 @@ class ClusterServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetClusterStatus(self, request, context):
-        """Returns this node's view of every node. Needs no quorum.
+        """Returns the status of all nodes, as this node sees it. The call works without a quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeader(self, request, context):
-        """Transfers leadership to the most up-to-date follower. FAILED_PRECONDITION if this node is not the leader.
+        """Transfers leadership to the most up-to-date follower. Fails with FAILED_PRECONDITION if this node is not the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateJoinTicket(self, request, context):
-        """Issues a single-use ticket that lets one node join under one number. The node starts as a learner.
+        """Creates a single-use ticket that lets one node join the cluster with a given node number. The node joins as a learner.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetMemberRole(self, request, context):
-        """Makes a node a voter or a learner. Raft's membership follows automatically, and the status shows when it has. A new voter gets
-        its vote after it catches up. UNAVAILABLE while the previous change is in progress.
+        """Makes a node a voter or a learner. The cluster then updates the Raft membership automatically, and GetClusterStatus shows when
+        it has finished. A new voter starts to vote after it has caught up. The call fails with UNAVAILABLE while the previous change
+        is in progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RetireMember(self, request, context):
-        """Retires a learner permanently. The other nodes ignore it, and its number, disk and key cannot be reused. The cluster renews the
-        transaction key and the audit key.
+        """Removes a learner from the cluster permanently. The other nodes ignore the retired node, and you cannot reuse its number, disk
+        or key. The cluster also replaces its transaction key and its audit key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SaveSnapshot(self, request, context):
-        """Streams the state as a file: ciphertext, the config chain and the proofs of both. UNAVAILABLE while this node is already saving
-        two snapshots. The caller must start over if the download is interrupted or takes more than an hour.
+        """Streams a snapshot of the cluster's state as a file. The file contains the encrypted data, the config chain, and proofs for
+        both. The call fails with UNAVAILABLE if this node is already sending two snapshots. You must start again if the download is
+        interrupted or takes more than an hour.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConfirmSnapshot(self, request, context):
-        """Reports that the caller has stored a snapshot, read it back and checked it. The node only writes an audit record, on which
-        `claviger report` and the console rely. Works while the cluster is sealed. FAILED_PRECONDITION below feature level 8.
+        """Reports that the caller has stored a snapshot, read it back and verified it. The node only writes an audit record, which
+        `claviger report` and the console use. The call also works while the cluster is sealed. It fails with FAILED_PRECONDITION below
+        feature level 8.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RestoreSnapshot(self, request_iterator, context):
-        """Uploads a snapshot file to a node that belongs to no cluster. The node checks every byte before it answers. It uses the
-        snapshot only after the custodians give their mandate (`Seal/BeginRecovery`), and forgets it if it exits before then.
+        """Uploads a snapshot file to a node that does not belong to a cluster. The node verifies the whole file before it responds. It
+        uses the snapshot only after the custodians have signed a mandate (see BeginRecovery). If the node exits before then, you must
+        upload the snapshot again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

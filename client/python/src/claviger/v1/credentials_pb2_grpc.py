@@ -6,8 +6,11 @@ from claviger.v1 import credentials_pb2 as claviger_dot_v1_dot_credentials__pb2
 
 
 class CredentialsStub(object):
-    """A credential stands for an identity, whose grants then apply. It works only at the ports in `[tokens]`, and only while that identity
-    has no cluster role and administers no tenant (docs/tokens.md). Needs feature level 7.
+    """Manages credentials, which let programs authenticate without a certificate. A credential is an access key, or a subject of a JWT
+    issuer. A program that uses a credential acts as the credential's identity, and has that identity's grants.
+
+    Credentials work only on the ports that are configured under `[tokens]`. A credential does not work while its identity has a
+    cluster role or administers a tenant (docs/tokens.md). Needs feature level 7.
     """
 
     def __init__(self, channel):
@@ -59,61 +62,66 @@ class CredentialsStub(object):
 
 
 class CredentialsServicer(object):
-    """A credential stands for an identity, whose grants then apply. It works only at the ports in `[tokens]`, and only while that identity
-    has no cluster role and administers no tenant (docs/tokens.md). Needs feature level 7.
+    """Manages credentials, which let programs authenticate without a certificate. A credential is an access key, or a subject of a JWT
+    issuer. A program that uses a credential acts as the credential's identity, and has that identity's grants.
+
+    Credentials work only on the ports that are configured under `[tokens]`. A credential does not work while its identity has a
+    cluster role or administers a tenant (docs/tokens.md). Needs feature level 7.
     """
 
     def CreateCredential(self, request, context):
-        """Creates an access key, or a subject of an issuer: 4,096 at most. Waits for approvals unless the custodians have dropped that.
+        """Creates a credential: an access key, or a subject of an issuer. A cluster can have up to 4,096 credentials. By default,
+        custodians must approve this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteCredential(self, request, context):
-        """Ends the credential and all its tokens at once, on every node. Never waits.
+        """Deletes a credential. The credential and all its tokens stop working immediately on every node. This call never needs approval.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListCredentials(self, request, context):
-        """All credentials, without their secrets, in pages.
+        """Lists all credentials, without their secrets. The list is paginated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetIssuer(self, request, context):
-        """Creates an issuer, or replaces its settings: 32 at most. Waits for approvals like CreateCredential.
+        """Creates an issuer, or replaces the settings of an existing issuer. A cluster can have up to 32 issuers. By default, custodians
+        must approve this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteIssuer(self, request, context):
-        """Refused while the issuer has subjects. Never waits.
+        """Deletes an issuer. The call fails while the issuer has subjects. It never needs approval.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListIssuers(self, request, context):
-        """All issuers, sorted by name.
+        """Lists all issuers, sorted by name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetIssuerKeys(self, request, context):
-        """Replaces the public keys of an issuer. Only its refresher may, with a certificate.
+        """Replaces the public keys of an issuer. Only the issuer's `refresher` can call it, and must authenticate with a certificate.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Login(self, request, context):
-        """Exchanges the caller's token for a login token. Nothing is stored.
+        """Exchanges the caller's token for a login token. The cluster does not store the login token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -170,8 +178,11 @@ def add_CredentialsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Credentials(object):
-    """A credential stands for an identity, whose grants then apply. It works only at the ports in `[tokens]`, and only while that identity
-    has no cluster role and administers no tenant (docs/tokens.md). Needs feature level 7.
+    """Manages credentials, which let programs authenticate without a certificate. A credential is an access key, or a subject of a JWT
+    issuer. A program that uses a credential acts as the credential's identity, and has that identity's grants.
+
+    Credentials work only on the ports that are configured under `[tokens]`. A credential does not work while its identity has a
+    cluster role or administers a tenant (docs/tokens.md). Needs feature level 7.
     """
 
     @staticmethod

@@ -110,158 +110,175 @@ class CryptoServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Encrypt(self, request, context):
-        """Encrypts up to 64 KiB under the key's primary version. The ciphertext is 128 bytes longer.
-        An RSA key takes a few hundred bytes and no context, and makes a plain RSA-OAEP ciphertext.
+        """Encrypts up to 64 KiB with the key's primary version. The ciphertext is 128 bytes longer than the plaintext. An RSA key
+        encrypts only a few hundred bytes, accepts no context, and returns a standard RSA-OAEP ciphertext.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Decrypt(self, request, context):
-        """Decrypts what Encrypt made, with the same key and context. INVALID_ARGUMENT, and no word of why, for a ciphertext
-        that is not whole, of another key, or of another context.
+        """Decrypts a ciphertext from Encrypt. Pass the same key and context that you used to encrypt. The call fails with
+        INVALID_ARGUMENT if the ciphertext is damaged, or if the key or the context is wrong. The error does not say which of these
+        happened.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReEncrypt(self, request, context):
-        """Decrypts a ciphertext, and encrypts it again under the primary version of the same key or of another. The
-        plaintext never leaves the node. Needs the right to decrypt with the first key and to encrypt with the second, which
-        are one and the same where no destination is named. Errors are those of Decrypt and of Encrypt.
+        """Decrypts a ciphertext and encrypts it again with the primary version of the same key or of another key. The plaintext never
+        leaves the node. The caller needs the right `decrypt` for the source key and the right `encrypt` for the destination key. If
+        the key and the context stay the same, the right `reencrypt` is enough. The call returns the same errors as Decrypt and
+        Encrypt.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchEncrypt(self, request, context):
-        """Encrypts 1 to 100 messages, each with its own key and context, of at most 3 MiB of plaintext in all. The results
-        stand in the order of the requests; an item that is refused is refused alone. INVALID_ARGUMENT for a batch over
-        its bounds, PERMISSION_DENIED for a caller who may use no key at all: then nothing was done.
+        """Encrypts 1 to 100 messages, with up to 3 MiB of plaintext in total. Each message has its own key and context. The results are
+        in the same order as the requests. A failed item does not affect the other items.
+
+        The whole call fails with INVALID_ARGUMENT if the batch exceeds a limit, and with PERMISSION_DENIED if the caller has no right
+        to any key. In both cases, the node processes no items.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchDecrypt(self, request, context):
-        """Decrypts 1 to 100 ciphertexts of at most 3 MiB in all; as BatchEncrypt.
+        """Decrypts 1 to 100 ciphertexts, with up to 3 MiB in total. Results and errors work as in BatchEncrypt.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BatchReEncrypt(self, request, context):
-        """Re-encrypts 1 to 100 ciphertexts of at most 3 MiB in all; as BatchEncrypt.
+        """Re-encrypts 1 to 100 ciphertexts, with up to 3 MiB in total. Results and errors work as in BatchEncrypt.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Pipeline(self, request_iterator, context):
-        """Encrypts, decrypts and re-encrypts as long as the stream is open. Each request carries an id of the caller's choice,
-        which its one answer carries too; answers come in any order. Rights, the state of the key and the age of the reading
-        are looked at for every item. An item that is refused answers with its error, and the stream goes on.
+        """Encrypts, decrypts and re-encrypts many items over one long-lived stream. You choose an `id` for each request, and the node
+        sends one response with the same `id`. Responses can arrive in any order. For every item, the node checks the caller's rights,
+        the key's state and the freshness of its data. If an item fails, its response contains the error, and the stream continues.
 
-        The node has at most 256 items of one stream, or 4 MiB of them, at once; beyond that it reads no more until answers
-        are read. Where all streams of one caller have 32 MiB, it takes one item at a time from each. When the caller half-closes,
-        what was received is answered and the stream ends with OK. It ends likewise, but with INVALID_ARGUMENT after a frame
-        that cannot be read, PERMISSION_DENIED once the certificate is denied or no key may be used any more, and UNAVAILABLE
-        ("stopping") when the node stops: what was not answered by then was not received, and may be sent to another node.
-        RESOURCE_EXHAUSTED ("too_many") ends it when the caller reads no answer for 30 seconds while others wait.
+        The node keeps up to 256 items or 4 MiB in flight for each stream. At that limit, it stops reading requests until you read
+        responses. If all streams of one caller together have 32 MiB in flight, the node reads one item at a time from each stream.
+
+        When you half-close the stream, the node answers all requests that it has received, and ends the stream with OK. In three other
+        cases, the node also answers all received requests, but ends the stream with an error. The error is INVALID_ARGUMENT if the
+        node cannot parse a request. It is PERMISSION_DENIED if the caller's certificate is denied, or if the caller has lost all
+        rights to keys. It is UNAVAILABLE (reason `stopping`) if the node shuts down. The node has not processed the requests that got
+        no response, so you can send them to another node.
+
+        The stream ends with RESOURCE_EXHAUSTED (reason `too_many`) if responses are waiting and you read none for 30 seconds.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EncryptStream(self, request_iterator, context):
-        """Encrypts a plaintext of any size while it passes by, under the version that is primary when the stream opens. The
-        first request says what it is about; the others carry plaintext, in pieces of any size up to 128 KiB. The first
-        response carries the header, the others what comes behind it: written down one after the other they are the
-        ciphertext. Half-closing ends the plaintext.
+        """Encrypts a plaintext of any size as a stream. The node uses the key version that is primary when the stream opens. Send `start`
+        in the first request, and then the plaintext in pieces of up to 128 KiB. Half-close the stream after the last piece. The first
+        response contains the header, and the later responses contain the rest of the ciphertext. Concatenate them to get the full
+        ciphertext.
 
-        Only the status OK says that the ciphertext is whole. A stream that broke off cannot be resumed: start again.
-        Rights and the state of the key are looked at again while it runs: PERMISSION_DENIED or FAILED_PRECONDITION end it at
-        the next chunk. A rotation does not. Also ended: with DEADLINE_EXCEEDED when for 5 minutes nothing was sent and
-        nothing read, with UNAVAILABLE ("stopping") when the node stops. A node has at most 256 of these streams open, and
-        64 of one caller: RESOURCE_EXHAUSTED ("overloaded") beyond that.
+        The ciphertext is complete only if the stream ends with OK. You cannot resume an interrupted stream, so you must start again.
+
+        The node keeps checking the caller's rights and the key's state. If a check fails, the stream ends at the next chunk with
+        PERMISSION_DENIED or FAILED_PRECONDITION. A key rotation does not end the stream. The stream ends with DEADLINE_EXCEEDED if you
+        neither send nor read for 5 minutes. It ends with UNAVAILABLE (reason `stopping`) if the node shuts down. A node allows 256 of
+        these streams in total, and 64 per caller. Further streams fail with RESOURCE_EXHAUSTED (reason `overloaded`).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DecryptStream(self, request_iterator, context):
-        """Decrypts what EncryptStream made, with the same key and context. What comes back has been verified piece by piece, but
-        only the status OK says that there is nothing missing behind it: until then it must not be used. INVALID_ARGUMENT, and
-        no word of why, for a ciphertext that was changed, cut, put in another order or goes on behind its end, of another key,
-        or of another context. Otherwise as EncryptStream.
+        """Decrypts a ciphertext from EncryptStream. Pass the same key and context that you used to encrypt. The node verifies each piece
+        before it returns it, but the plaintext is complete only if the stream ends with OK. Do not use the plaintext before then.
+
+        The call fails with INVALID_ARGUMENT if the ciphertext was modified, truncated, reordered or extended, or if the key or the
+        context is wrong. The error does not say which of these happened. The limits and the other errors are the same as for
+        EncryptStream.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GenerateDataKey(self, request, context):
-        """Makes a data key: random bytes to encrypt with outside of the cluster, and their ciphertext under the key's primary version, to keep beside
-        the data. Decrypt opens that ciphertext.
+        """Generates a data key: a random key for encrypting data in your own program. The call returns the data key twice: as plaintext,
+        and encrypted with the key's primary version. Store the encrypted data key with your data. To get the plaintext again, pass the
+        encrypted data key to Decrypt.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GenerateRandomBytes(self, request, context):
-        """Random bytes of the node, for any use.
+        """Returns random bytes that the node generates. You can use them for any purpose.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GenerateFileKey(self, request, context):
-        """The header of a new stream and its message key, so that the caller can encrypt a file itself, without sending it to a node. The result is what
-        EncryptStream would make: either side reads what the other wrote. The message key opens this one ciphertext and no other.
-        Encrypt one plaintext with it, once: to start again, even with the same file, ask for a new one.
-        From feature level 7 on the key depends on the context: OpenMessageKey gives it only for the same one.
+        """Returns a header and a message key, so that you can encrypt a file without sending it to a node. The file has the same format
+        as the output of EncryptStream. You can decrypt it in your own program or with DecryptStream. The message key decrypts only
+        this one file.
+
+        Use each message key only once. If you have to start again, request a new message key, even for the same file. From feature
+        level 7, the message key depends on the context, and OpenMessageKey returns it only for the same context.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GenerateMessageKey(self, request, context):
-        """As GenerateFileKey, which new programs should call. This key never depends on the context: a caller with the right to decrypt can
-        read the file without knowing it.
+        """Works like GenerateFileKey, but the message key never depends on the context. A caller with the right `decrypt` can therefore
+        read the file without knowing the context. New programs should call GenerateFileKey.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OpenMessageKey(self, request, context):
-        """The message key of an existing stream, so that the caller can decrypt it. Refused as DecryptStream refuses its header.
+        """Returns the message key of an encrypted file, so that you can decrypt the file in your own program. The call fails in the same
+        cases in which DecryptStream rejects a header.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Sign(self, request, context):
-        """Signs with the key's primary version, or computes an HMAC. Keep the version beside the signature.
+        """Signs data or computes an HMAC with the key's primary version. Store the version number with the signature.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SignVersion(self, request, context):
-        """As Sign, with any enabled version from `min_decrypt_version` to the primary one, and in a chosen form. Needs feature level 7.
+        """Works like Sign, but lets you choose the key version and the signature format. You can choose any enabled version from
+        `min_decrypt_version` up to the primary version. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Verify(self, request, context):
-        """OK only if the signature or HMAC is good; else INVALID_ARGUMENT with the reason "bad_signature".
+        """Verifies a signature or an HMAC. The call returns OK only if the signature or HMAC is valid. An invalid one fails with
+        INVALID_ARGUMENT and the reason `bad_signature`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Decapsulate(self, request, context):
-        """The shared secret of a key encapsulation, or of ECDH. Needs the right to decrypt.
+        """Returns the shared secret of a key encapsulation or of an ECDH key agreement. Needs the right `decrypt`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

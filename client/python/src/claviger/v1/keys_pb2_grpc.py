@@ -115,137 +115,142 @@ class KeysServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def CreateKey(self, request, context):
-        """Makes a key with its first version. ALREADY_EXISTS when the name is taken.
+        """Creates a key and its first version. Fails with ALREADY_EXISTS if the name is taken.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetKey(self, request, context):
-        """One key, without its material.
+        """Returns a key's metadata, without the key material.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListKeys(self, request, context):
-        """The keys of a tenant that the caller may see, in pages.
+        """Lists the keys in a tenant that the caller is allowed to see. The list is paginated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateKey(self, request, context):
-        """Changes labels, the lowest version that still decrypts, the rotation period, or the protection.
+        """Changes a key's labels, minimum decryption version, rotation period or deletion protection.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EnableKey(self, request, context):
-        """Makes a disabled key work again.
+        """Enables a disabled key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DisableKey(self, request, context):
-        """Stops a key on every node: a request received after the answer is refused everywhere.
+        """Disables a key. After this call returns, every node rejects new requests that use the key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RotateKey(self, request, context):
-        """Adds a version and encrypts with it from now on. Older versions still decrypt. If the key has a next version, that one becomes
-        the primary one, and the added version is the next one; a next version that is not enabled is only replaced.
+        """Adds a key version and makes it the primary version. Older versions can still decrypt.
+
+        Rotation works differently if the key has a next version (see PrepareKeyVersion). The next version then becomes primary, and
+        the added version becomes the new next version. If the old next version is not enabled, the added version replaces it, and the
+        primary version does not change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PrepareKeyVersion(self, request, context):
-        """Gives an asymmetric signing key a next version, unless it has an enabled one: a version above the primary one, whose public
-        key can be published before it signs. Needs feature level 7.
+        """Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
+        publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetPublicKeySet(self, request, context):
-        """The public keys of the newest 16 versions that verify, the next one included, as a JWK Set (RFC 7517 section 5). Needs
-        feature level 7.
+        """Returns a key's public keys as a JWK Set (RFC 7517 section 5). The set contains the newest 16 versions that can verify,
+        including the next version. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetPublicKey(self, request, context):
-        """The public key of an enabled version.
+        """Returns the public key of an enabled key version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EnableKeyVersion(self, request, context):
-        """Makes a disabled version work again.
+        """Enables a disabled key version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DisableKeyVersion(self, request, context):
-        """Stops one version on every node, as DisableKey stops all.
+        """Disables one key version. Like DisableKey, it takes effect on every node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DestroyKeyVersion(self, request, context):
-        """Stops versions at once, and deletes their material after the key's `destroy_scheduled_duration`. Refuses a protected key,
-        and the primary version alone.
+        """Schedules one or all versions of a key for destruction. The versions stop working immediately. The cluster deletes their
+        material after the key's `destroy_scheduled_duration`. The call fails if the key has deletion protection. You can destroy the
+        primary version only together with all other versions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RestoreKeyVersion(self, request, context):
-        """Takes a scheduled destruction back. The versions are disabled then.
+        """Cancels the scheduled destruction of one or all versions of a key. The restored versions are disabled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ImportKey(self, request, context):
-        """Makes a key of material from outside, or adds a version to a key that was made so.
+        """Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExportKeyVersion(self, request, context):
-        """Wraps a version of an exportable key for an RSA public key. Where the cluster has custodians, they must approve each export.
+        """Exports one version of an exportable key, wrapped with an RSA public key that you provide. If the cluster has custodians, they
+        must approve each export.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTenants(self, request, context):
-        """The tenants that have keys, in pages. For administrators and auditors. Needs feature level 6.
+        """Lists the tenants that have keys. The list is paginated. Only administrators and auditors can call it. Needs feature level 6.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetTenant(self, request, context):
-        """The policy of a tenant. Every tenant has one, at first with nothing set.
+        """Returns a tenant's policy. Every tenant has a policy, which is empty at first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateTenant(self, request, context):
-        """Changes the fields that are present.
+        """Changes a tenant's policy. Only the fields that you set are changed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -6,9 +6,11 @@ from claviger.v1 import objects_pb2 as claviger_dot_v1_dot_objects__pb2
 
 
 class ObjectsStub(object):
-    """Managed objects: the raw keys and secrets of KMIP clients. They are stored apart from keys, and have rights of their own.
-    New programs should use `Keys` and `Crypto`: their material stays in the cluster, and their ciphertexts are harder to misuse.
-    Every read is linearizable. Numbers of algorithms and usage masks are those of KMIP 1.4, section 9.1.3.
+    """Manages objects: the raw keys and secrets of KMIP clients. Objects are stored separately from keys, and have their own rights.
+    All reads are linearizable. Algorithm numbers and usage masks follow KMIP 1.4, section 9.1.3.
+
+    New programs should use the services `Keys` and `Crypto` instead. With those services, key material stays in the cluster, and
+    ciphertexts are harder to misuse.
     """
 
     def __init__(self, channel):
@@ -95,114 +97,121 @@ class ObjectsStub(object):
 
 
 class ObjectsServicer(object):
-    """Managed objects: the raw keys and secrets of KMIP clients. They are stored apart from keys, and have rights of their own.
-    New programs should use `Keys` and `Crypto`: their material stays in the cluster, and their ciphertexts are harder to misuse.
-    Every read is linearizable. Numbers of algorithms and usage masks are those of KMIP 1.4, section 9.1.3.
+    """Manages objects: the raw keys and secrets of KMIP clients. Objects are stored separately from keys, and have their own rights.
+    All reads are linearizable. Algorithm numbers and usage masks follow KMIP 1.4, section 9.1.3.
+
+    New programs should use the services `Keys` and `Crypto` instead. With those services, key material stays in the cluster, and
+    ciphertexts are harder to misuse.
     """
 
     def CreateObject(self, request, context):
-        """Generates a symmetric key. Needs the right `create`, as do the next three.
+        """Generates a symmetric key and stores it as an object. Needs the right `create`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RegisterObject(self, request, context):
-        """Stores the caller's material.
+        """Stores a key or a secret that the caller provides. Needs the right `create`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UpdateObject(self, request, context):
-        """Replaces all names and attributes.
+        """Replaces all names and attributes of an object. Needs the right `create`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ActivateObject(self, request, context):
-        """Makes a pre-active object active, so that it can encrypt.
+        """Activates a pre-active object, so that you can encrypt with it. Needs the right `create`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetObject(self, request, context):
-        """One object without its material, also a destroyed one. For callers with any right to objects, administrators and auditors.
+        """Returns one object without its material, even if the object is destroyed. Administrators, auditors and callers with any right
+        to objects can call it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListObjects(self, request, context):
-        """Leaves out destroyed objects.
+        """Lists the objects of a tenant, except for destroyed objects.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevokeObject(self, request, context):
-        """For good. Nodes then only decrypt and verify with the object. It can still be exported, and clients that do so may go on
-        encrypting. Needs the right `destroy`.
+        """Revokes an object permanently. After that, nodes use the object only to decrypt and verify. Clients can still export the
+        object, and the cluster cannot stop them from encrypting with the exported key. Needs the right `destroy`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DestroyObject(self, request, context):
-        """Ends the object and frees its names, at once. Refused for an active object. Needs the right `destroy`. The material is deleted after the
-        tenant's `destroy_scheduled_duration`, or 30 days; below feature level 7 at once.
+        """Destroys an object. The object stops working immediately, and its names become available again. The call fails if the object is
+        active. Needs the right `destroy`.
+
+        The cluster deletes the material after the tenant's `destroy_scheduled_duration`, which defaults to 30 days. Below feature
+        level 7, it deletes the material immediately.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RestoreObject(self, request, context):
-        """Brings a destroyed object back as it was, without the names that others have taken meanwhile. For administrators. Needs feature
-        level 7, as do the next two.
+        """Restores a destroyed object to its previous state. If another object has taken one of its names, the restored object loses that
+        name. Only administrators can call it. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRestorableObjects(self, request, context):
-        """The destroyed objects whose material is still kept, in pages. For administrators and auditors.
+        """Lists the destroyed objects whose material is not deleted yet. The list is paginated. Only administrators and auditors can call
+        it. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetObjectQuota(self, request, context):
-        """Limits the number of a tenant's objects. For administrators.
+        """Sets the maximum number of objects in a tenant. Only cluster administrators can call it. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ExportObject(self, request, context):
-        """The material in clear. Needs the right `export`.
+        """Returns an object's material in plaintext. Needs the right `export`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def EncryptRaw(self, request, context):
-        """Plain AES on 64 KiB at most. Needs the right `use`, as do the next two.
+        """Encrypts up to 64 KiB with standard AES, without Claviger's ciphertext format. Needs the right `use`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DecryptRaw(self, request, context):
-        """Decrypts the output of EncryptRaw.
+        """Decrypts the output of EncryptRaw. Needs the right `use`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def MacRaw(self, request, context):
-        """Computes or verifies an HMAC.
+        """Computes or verifies an HMAC. Needs the right `use`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -294,9 +303,11 @@ def add_ObjectsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Objects(object):
-    """Managed objects: the raw keys and secrets of KMIP clients. They are stored apart from keys, and have rights of their own.
-    New programs should use `Keys` and `Crypto`: their material stays in the cluster, and their ciphertexts are harder to misuse.
-    Every read is linearizable. Numbers of algorithms and usage masks are those of KMIP 1.4, section 9.1.3.
+    """Manages objects: the raw keys and secrets of KMIP clients. Objects are stored separately from keys, and have their own rights.
+    All reads are linearizable. Algorithm numbers and usage masks follow KMIP 1.4, section 9.1.3.
+
+    New programs should use the services `Keys` and `Crypto` instead. With those services, key material stays in the cluster, and
+    ciphertexts are harder to misuse.
     """
 
     @staticmethod

@@ -75,79 +75,86 @@ class RolesServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def SetRole(self, request, context):
-        """Gives an identity its roles and keys; replaces what it had. SetRole, GetRole and ListRoles do not know the rights `reencrypt` and
-        `administer`: SetRole keeps them, unless the identity becomes an administrator, and the other two leave them out.
+        """Replaces the roles and key rights of an identity.
+
+        This call cannot set the rights `reencrypt` and `administer`. The identity keeps those two rights, unless the call makes it an
+        administrator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetRole(self, request, context):
-        """The roles and rights of one identity.
+        """Returns the roles and rights of one identity. The response omits the rights `reencrypt` and `administer`. Use ListGrants to see
+        them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListRoles(self, request, context):
-        """Holders of other roles come before those that are only key users.
+        """Lists identities with their roles and rights. Identities that are only key users come last. The response omits the rights
+        `reencrypt` and `administer`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRole(self, request, context):
-        """Takes everything from an identity. With `expected_revision` it takes only what GetRole shows, and so keeps `reencrypt` and `administer`.
+        """Removes all roles and rights from an identity. If you set `expected_revision`, the call removes only the roles and rights that
+        GetRole returns. The identity then keeps `reencrypt` and `administer`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DenyCertificate(self, request, context):
-        """Refuses a certificate by the SHA-256 of its public key, renewed ones with the same key too.
+        """Blocks a certificate, identified by the SHA-256 hash of its public key. This also blocks renewed certificates that have the
+        same key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AllowCertificate(self, request, context):
-        """Takes a denial back.
+        """Allows a denied certificate again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListDeniedCertificates(self, request, context):
-        """The key hashes of all denied certificates.
+        """Lists the key hashes of all denied certificates.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddGrants(self, request, context):
-        """Adds rights in one tenant, and leaves all other rights of the grantee as they are. For administrators of the cluster or of that tenant.
-        Only the former can give `administer`. This call and the following ones need feature level 7.
+        """Grants rights in one tenant. The grantee's other rights do not change. Cluster administrators and the tenant's administrators
+        can call it, but only cluster administrators can grant `administer`. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveGrants(self, request, context):
-        """Takes rights in one tenant. A right that the grantee does not have under exactly this `resource` is skipped, so check the answer.
+        """Revokes rights in one tenant. The `resource` must match an existing grant exactly. Otherwise, the call skips that right without
+        an error, so check the response. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListGrants(self, request, context):
-        """The grants in one tenant, in all tenants, or of one grantee, in pages.
+        """Lists the grants in one tenant, in all tenants, or for one grantee. The list is paginated. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetCaller(self, request, context):
-        """The caller's own identity, roles and rights. Needs no role.
+        """Returns the caller's own identity, roles and rights. The caller needs no role. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -135,142 +135,150 @@ class SealServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def GetSealStatus(self, request, context):
-        """Returns this node's own status. Needs a trusted certificate, but no role and no quorum.
+        """Returns the status of this node. The caller needs a trusted certificate, but no role. The call works without a quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Initialize(self, request, context):
-        """Founds the cluster: deals the shares and returns them, each sealed to its custodian. Succeeds only once.
+        """Initializes a new cluster. The call creates the shares and returns them, each encrypted for its custodian. It succeeds only
+        once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AbandonInitialize(self, request, context):
-        """Cleans up after an interrupted Initialize. Refused once the log holds a founding.
+        """Cleans up after an interrupted Initialize. The call fails if the Raft log already contains the initialization.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BeginUnseal(self, request, context):
-        """Starts an unseal ceremony hosted by this node, or returns the running ceremony.
+        """Starts an unseal ceremony with this node as the host. If a ceremony is already running, the call returns that ceremony.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetCeremony(self, request, context):
-        """The ceremony's progress, from any node.
+        """Returns the progress of a ceremony. You can send this call to any node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OfferShare(self, request, context):
-        """Offers one share, sealed to the ceremony's one-time key. Checked at once, on its own.
+        """Submits one share, encrypted with the ceremony's one-time key. The node verifies the share immediately, without waiting for
+        other shares.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BeginRecovery(self, request, context):
-        """Asks the custodians for a mandate to start the next generation from this node's state, alone or with the members in `stay`. Use
-        it when most voters are lost, or when only the snapshot restored to this node is left. Needs no quorum. Refused if a majority
-        of voters answers or another survivor has a longer log. A repeated call returns the mandate's progress.
+        """Starts a recovery, and creates a mandate for the custodians to sign. The mandate allows this node to start the cluster's next
+        generation from its own data, alone or with the members in `stay`. Use this call if most voters are lost, or if you have only a
+        snapshot and have restored it to this node.
+
+        The call works without a quorum. It fails if a majority of the voters responds, or if another surviving node has a longer log.
+        Send the call again to get the mandate's progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetRecovery(self, request, context):
-        """Returns the requested mandate, for custodians to sign.
+        """Returns the pending mandate, so that custodians can sign it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConsentToRecovery(self, request, context):
-        """Adds one custodian's signature to the mandate. The node exits after the last required signature. After a restart it runs alone,
-        and is unsealed like any other node.
+        """Adds one custodian's signature to the mandate. The node exits when it has enough signatures. After you restart the node, it is
+        the only voter, and you open it like any other sealed node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RotateRoot(self, request, context):
-        """Replaces the root key. The same slots lock the new key, so the same shares open it. No ceremony is needed, and all nodes keep
-        serving. Keys and ciphertexts do not change. UNAVAILABLE if an open node does not accept the new root key.
+        """Replaces the root key. The existing slots protect the new root key, so the existing shares still open the cluster. No ceremony
+        is needed, and all nodes keep serving. Keys and ciphertexts do not change. The call fails with UNAVAILABLE if an open node does
+        not accept the new root key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddSlot(self, request, context):
-        """Adds a slot in which this node's HSM locks the root key. The HSM then opens the node unattended when it starts. After SealNode
-        or SealAll, the HSM does not open the node until custodians have opened it.
+        """Adds a slot in which this node's HSM protects the root key. The HSM then opens the node automatically when the node starts.
+        After SealNode or SealAll, custodians must open the node once before the HSM can open it again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListSlots(self, request, context):
-        """Lists all slots that lock the root key.
+        """Lists all slots that protect the root key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveSlot(self, request, context):
-        """Removes an HSM's slot. Also replaces the root key, as RotateRoot does, because that HSM may have unlocked the old one.
+        """Removes an HSM's slot. The call also rotates the root key, because that HSM may have seen the old root key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RequireSlots(self, request, context):
-        """Sets whether opening the cluster needs both custodians and an HSM, or either. Also replaces the root key, as RotateRoot does.
+        """Sets whether custodians and an HSM must open the cluster together, or whether either is enough. The call also rotates the root
+        key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RotateBarrier(self, request, context):
-        """Starts a new barrier term for sealing records. The cluster reseals existing records in the background. It also rotates the
-        barrier automatically every 90 days and with each new root key.
+        """Rotates the barrier key, which encrypts the stored records. The cluster re-encrypts existing records in the background. It also
+        rotates the barrier key automatically every 90 days, and whenever the root key changes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListShares(self, request, context):
-        """Lists the holder of each share, and when each share was last proven.
+        """Lists the holder of each share, and when the holder last proved that they have it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ProveShare(self, request, context):
-        """Proves with a signature that a custodian has their share. This neither sends the share nor unseals anything.
+        """Proves with a signature that a custodian still has their share. The call does not send the share, and does not open any node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTranscripts(self, request, context):
-        """Returns the custodians' signed actions: the last 64 unseal ceremonies, and their consents to new shares or to a recovery.
+        """Returns the signed records of what custodians did. They cover the last 64 unseal ceremonies, and the custodians' consents to
+        new shares and to recoveries.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def BeginResharing(self, request, context):
-        """Deals new shares, optionally to other holders or with another threshold. The new shares take effect when every new holder has
-        proven theirs and a threshold of current holders has agreed, which must happen within a day. They then replace the old shares
-        atomically, and the root key changes. Until then only the old shares open the cluster. A repeated call invalidates any pending
-        shares.
+        """Creates new shares, optionally for other holders or with another threshold. Within one day, every new holder must prove that
+        they have their share, and enough current holders must consent to reach the current threshold. The new shares then replace the
+        old shares atomically, and the root key changes. Until then, only the old shares open the cluster. If you send the call again,
+        it invalidates the pending shares.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -284,23 +292,23 @@ class SealServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ConsentToResharing(self, request, context):
-        """Submits a custodian's signatures: proof of the new share, consent with the old share, or both. A repeated signature counts
-        once.
+        """Submits a custodian's signatures for a resharing. The custodian can prove that they have the new share, consent with the old
+        share, or do both. A signature counts only once, even if you send it again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SealNode(self, request, context):
-        """Seals this node. The node wipes its keys before it answers.
+        """Seals this node. The node erases its keys from memory before it responds.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SealAll(self, request, context):
-        """Seals every node of the region. After the answer, no node serves a new request, with one exception: a node that has not learned
-        of the seal may serve callers who allow staleness, for as long as they allow.
+        """Seals every node in the region. After this call returns, no node serves new requests, with one exception. A node that has not
+        yet learned of the seal can still serve callers that set `allow_stale_ms`, until that time has passed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -6,9 +6,9 @@ from claviger.v1 import security_keys_pb2 as claviger_dot_v1_dot_security__keys_
 
 
 class SecurityKeysStub(object):
-    """While security keys are required, a dangerous call of an administrator fails with FAILED_PRECONDITION and the reason
-    `unconfirmed`. Sign it, and send the same request again with the signature in its metadata (docs/security-keys.md). Needs feature
-    level 6.
+    """Manages the FIDO2 security keys of administrators. If the cluster requires security keys, an administrator's dangerous calls
+    first fail with FAILED_PRECONDITION and the reason `unconfirmed`. Sign the call with a security key. Then send the same request
+    again, with the signature in the gRPC metadata (docs/security-keys.md). Needs feature level 6.
     """
 
     def __init__(self, channel):
@@ -45,20 +45,21 @@ class SecurityKeysStub(object):
 
 
 class SecurityKeysServicer(object):
-    """While security keys are required, a dangerous call of an administrator fails with FAILED_PRECONDITION and the reason
-    `unconfirmed`. Sign it, and send the same request again with the signature in its metadata (docs/security-keys.md). Needs feature
-    level 6.
+    """Manages the FIDO2 security keys of administrators. If the cluster requires security keys, an administrator's dangerous calls
+    first fail with FAILED_PRECONDITION and the reason `unconfirmed`. Sign the call with a security key. Then send the same request
+    again, with the signature in the gRPC metadata (docs/security-keys.md). Needs feature level 6.
     """
 
     def ListSecurityKeys(self, request, context):
-        """All registered keys, and whether they are required.
+        """Lists all registered security keys, and says whether the cluster requires them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddSecurityKey(self, request, context):
-        """Registers a key for an administrator: 8 for each at most. It is removed when the identity loses that role.
+        """Registers a security key for an administrator. Each administrator can have up to 8 security keys. The cluster removes them when
+        the identity loses the administrator role.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -72,15 +73,17 @@ class SecurityKeysServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ReplaceSecurityKeys(self, request, context):
-        """Replaces all keys of an administrator by one. It needs no security key: as many custodians as open the cluster must approve it.
+        """Replaces all security keys of an administrator with one new key. This call needs no security key. Instead, custodians must
+        approve it. The number of approvals must reach the share threshold. If the cluster has no spare custodians, one approval less
+        is enough.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetSecurityKeyPolicy(self, request, context):
-        """To require security keys, the caller must confirm the call with one, and the cluster must have custodians. To stop requiring them,
-        as many custodians as open the cluster must approve.
+        """Sets whether the cluster requires security keys. To turn the requirement on, the cluster must have custodians, and you must
+        confirm the call with a security key. To turn it off, custodians must approve the call, as for ReplaceSecurityKeys.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -122,9 +125,9 @@ def add_SecurityKeysServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class SecurityKeys(object):
-    """While security keys are required, a dangerous call of an administrator fails with FAILED_PRECONDITION and the reason
-    `unconfirmed`. Sign it, and send the same request again with the signature in its metadata (docs/security-keys.md). Needs feature
-    level 6.
+    """Manages the FIDO2 security keys of administrators. If the cluster requires security keys, an administrator's dangerous calls
+    first fail with FAILED_PRECONDITION and the reason `unconfirmed`. Sign the call with a security key. Then send the same request
+    again, with the signature in the gRPC metadata (docs/security-keys.md). Needs feature level 6.
     """
 
     @staticmethod
