@@ -182,8 +182,9 @@ files: setup ## Many gigabytes through pipes and real nodes, in constant memory 
 	CLAVIGER_FILES_GIB=$(or $(GIB),16) $(CARGO) test $(WORKSPACE) $(PROFILE) --test e2e files::
 
 .PHONY: generate
-generate: setup ## Write docs/api.md and the Go and Python stubs, after a change of the .proto files or the policy
+generate: setup ## Write docs/api.md, docs/commands.md and the Go and Python stubs, after a change of the .proto files, the policy or the help
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --test api_reference
+	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --bin claviger command_reference
 	cd client/go && go generate ./...
 	client/python/generate.sh
 
@@ -206,7 +207,7 @@ deploy-check: setup ## Alert rules and their tests, dashboard, compose file, Hel
 	$(PROMTOOL) test rules deploy/prometheus/*.test.yml
 	/usr/bin/python3 deploy/check.py $(PROMTOOL)
 	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
-	shellcheck .ci/run .ci/setup tools/{cargo,rocksdb-version} deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run \
+	shellcheck .ci/run .ci/setup tools/{cargo,rocksdb-version} deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run tests/e2e/pages/run \
 		tests/protocols/{setup,isolate} tests/{libraries,deploy}/setup client/*/generate.sh $(wildcard tests/products/setup tests/products/*/setup)
 	deploy/rolling-restart.test.sh
 
