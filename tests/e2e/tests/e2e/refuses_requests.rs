@@ -323,8 +323,14 @@ fn refuses_disabled_keys_on_every_node() {
         }
         admin.keys().enable_key(EnableKeyRequest { name: KEY.into(), ..Default::default() }).await.unwrap();
         let after = admin.keys().get_key(GetKeyRequest { name: KEY.into(), ..Default::default() }).await.unwrap();
-        let versions =
-            |answer: tonic::Response<claviger_proto::v1::GetKeyResponse>| answer.into_inner().key.unwrap().versions;
+        // Nodes store the last use in the background, so the encryption above may show only in the second answer.
+        let versions = |answer: tonic::Response<claviger_proto::v1::GetKeyResponse>| {
+            let mut versions = answer.into_inner().key.unwrap().versions;
+            for version in &mut versions {
+                version.last_use_time = None;
+            }
+            versions
+        };
         assert_eq!(versions(before), versions(after));
         for (_, connection) in &connections {
             let opened = connection.crypto().decrypt(decrypt_request(&sealed, vec![])).await.unwrap().into_inner();
