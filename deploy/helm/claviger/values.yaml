@@ -8,10 +8,17 @@ region: main
 # The operators who may initialize the cluster: `root` stands for spiffe://DOMAIN/claviger/operator/root.
 founders: [root]
 
+# For a parent chart's `condition: claviger.enabled`.
+enabled: true
+# Helm passes a parent chart's global values here. This chart reads none of them.
+global: {}
+# Replaces the release's name (RELEASE below) in the names of all resources. It cannot change after the installation.
+fullnameOverride: ""
+
 image:
   # Required. deploy/docker/Dockerfile builds the image.
   repository: ""
-  # Empty: the chart's version.
+  # Empty: the chart's version. To pin a digest, write TAG@sha256:DIGEST.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -23,7 +30,7 @@ joining: []
 # Numbers that have left the cluster. An upgrade deletes a StatefulSet only if its number is here.
 retired: []
 
-# Further settings of clavigerd.toml, by section: deploy/clavigerd.example.toml has all. For example:
+# More settings for clavigerd.toml, by section, as listed in deploy/clavigerd.example.toml. Unknown settings are refused. For example:
 #   audit: { keep_days: 400 }
 #   hsm: { program: [/etc/unwrap/run] }
 #   tls.workloads: { example.org: /etc/mesh/ca.crt }
@@ -40,6 +47,13 @@ ports:
 service:
   type: ClusterIP
   annotations: {}
+  # Tells a service mesh such as Istio to pass connections through unchanged. Nodes must see the caller's own TLS handshake.
+  appProtocol: tcp
+  # For a load balancer. Also allow its callers in networkPolicy.callersFrom.
+  externalTrafficPolicy: ""
+  loadBalancerClass: ""
+  loadBalancerIP: ""
+  loadBalancerSourceRanges: []
 
 # Without it, each node's files are in the Secrets RELEASE-N and RELEASE-N-key, which `claviger cert bootstrap` prepares.
 certManager:
@@ -65,24 +79,55 @@ resources:
 
 # false lets nodes share a host, which then takes the cluster down with it: only for trials.
 oneNodePerHost: true
+# Added to the rule of oneNodePerHost. The backup and the audit feed get only its nodeAffinity.
+affinity: {}
+# Empty: spread the nodes over zones if possible. A constraint without a labelSelector selects the nodes.
+topologySpreadConstraints: []
+priorityClassName: ""
+
+# These five apply to all pods: the nodes, the backup and the audit feed.
 nodeSelector: {}
 tolerations: []
-priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
-# An existing service account, for a cloud identity that `hsm.program` uses. Empty: the pods get no token.
+# Your fields are merged into the defaults below, and null removes a field. Pods need an fsGroup to read their private keys.
+# podSecurityContext:
+#   runAsUser: 10001
+#   runAsGroup: 10001
+#   fsGroup: 10001
+#   runAsNonRoot: true
+#   fsGroupChangePolicy: OnRootMismatch
+#   seccompProfile: { type: RuntimeDefault }
+
+# true removes the default runAsUser, runAsGroup and fsGroup, so that OpenShift can assign them.
+openshift: false
+
+# The nodes' service account, for a cloud identity that `hsm.program` uses. Without an account, the pods get no token.
+serviceAccount:
+  create: false
+  # The default for a created account is RELEASE.
+  name: ""
+  annotations: {}
+# The same as serviceAccount.name.
 serviceAccountName: ""
+
+# For the nodes' pods. A pod leaves the Service while any of its containers is not ready.
+extraContainers: []
+extraInitContainers: []
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
-# Each list holds peers of a NetworkPolicy; an empty one lets nothing in. The nodes and the backups always reach the nodes.
+# Each list holds peers of a NetworkPolicy; an empty one lets nothing in. The chart's own pods always reach the nodes.
 networkPolicy:
   enabled: true
   callersFrom:
     - namespaceSelector: {}
-  # Nodes of a second region.
-  peersFrom: []
+  # Add the nodes of a second region here. Keep this entry: it lets a restore in another namespace notice that this cluster still runs.
+  peersFrom:
+    - namespaceSelector: {}
+      podSelector:
+        matchLabels: { app.kubernetes.io/name: claviger, app.kubernetes.io/component: node }
   metricsFrom:
     - namespaceSelector:
         matchLabels: { kubernetes.io/metadata.name: monitoring }
@@ -102,9 +147,33 @@ backup:
   args: [--keep, 48h, --keep-daily, 35d, --old-shares, 7d]
   # A Secret whose entries become variables, such as AWS_REGION and AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
+  # As for the nodes. The default name is RELEASE-backup.
+  serviceAccount: { create: false, name: "", annotations: {} }
   serviceAccountName: ""
+  # Merged into the top-level podLabels and podAnnotations. null removes an entry.
+  podLabels: {}
+  podAnnotations: {}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   resources:
     requests: { cpu: 100m, memory: 128Mi }
+
+# A Deployment that copies the audit records of all nodes to its volume `audit`. Its identity spiffe://DOMAIN/claviger/service/audit
+# needs the role auditor. Its files are in the Secret RELEASE-audit.
+auditFeed:
+  enabled: false
+  size: 10Gi
+  # Older files are deleted, whether or not the collector has read them.
+  keepDays: 14
+  # Your log collector, and the volumes for its configuration.
+  extraContainers: []
+  extraVolumes: []
+  serviceAccountName: ""
+  podLabels: {}
+  podAnnotations: {}
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
 
 # For the Prometheus operator: a PodMonitor, the alert rules, and the dashboard as a ConfigMap for Grafana's sidecar. The nodes then serve
 # their metrics at port 7003, without TLS.

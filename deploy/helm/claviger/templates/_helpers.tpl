@@ -1,3 +1,21 @@
+{{/*
+`helm upgrade --reuse-values` uses the defaults of the installed chart instead of our values.yaml. So every template must also work
+when the values that 0.3.0 did not have are absent.
+*/}}
+
+{{- define "claviger.fullname" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{/* Merges a list of maps into JSON. Later maps win, and null removes a key. */}}
+{{- define "claviger.overlay" -}}
+{{- $result := dict -}}
+{{- range . }}{{ range $key, $value := . -}}
+{{- if kindIs "invalid" $value }}{{ $_ := unset $result $key }}{{ else }}{{ $_ := set $result $key $value }}{{ end -}}
+{{- end }}{{ end -}}
+{{- toJson $result -}}
+{{- end }}
+
 {{/* Selects the pods of all nodes, and no others. */}}
 {{- define "claviger.nodeSelector" -}}
 app.kubernetes.io/name: claviger
@@ -20,10 +38,26 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* What the pods of nodes and backups share. Takes the top context and a service account's name. */}}
+{{/* A pod's labels and annotations. Takes the top context, the component's values, and the labels that selectors depend on. */}}
+{{- define "claviger.podMetadata" -}}
+{{- $top := index . 0 -}}
+{{- $own := index . 1 -}}
+{{- $release := dict "app.kubernetes.io/name" "claviger" "app.kubernetes.io/instance" $top.Release.Name -}}
+labels: {{- include "claviger.overlay" (list $top.Values.podLabels $own.podLabels $release (index . 2)) | fromJson | toYaml | nindent 2 }}
+annotations: {{ include "claviger.overlay" (list $top.Values.podAnnotations $own.podAnnotations) }}
+{{- end }}
+
+{{/* Empty if the component has no service account. Takes the component's values, and the default name of a created account. */}}
+{{- define "claviger.serviceAccountName" -}}
+{{- $own := index . 0 -}}
+{{- $account := $own.serviceAccount | default dict -}}
+{{- $account.name | default $own.serviceAccountName | default (ternary (index . 1) "" (not (empty $account.create))) -}}
+{{- end }}
+
+{{/* The fields that all pods share. Takes the top context, the component's values, and the component's name. */}}
 {{- define "claviger.pod" -}}
 {{- $top := index . 0 -}}
-{{- with index . 1 -}}
+{{- with include "claviger.serviceAccountName" (rest .) -}}
 serviceAccountName: {{ . | quote }}
 {{- else -}}
 automountServiceAccountToken: false
@@ -32,14 +66,35 @@ enableServiceLinks: false
 imagePullSecrets: {{ toJson $top.Values.image.pullSecrets }}
 nodeSelector: {{ toJson $top.Values.nodeSelector }}
 tolerations: {{ toJson $top.Values.tolerations }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  # This group reads the keys, which root owns.
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: { type: RuntimeDefault }
+{{- /* These defaults are not in values.yaml, because Helm would then drop a null before we see it. */}}
+{{- $restricted := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- $user := dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 }}
+{{- $isNull := and (hasKey $top.Values "podSecurityContext") (kindIs "invalid" $top.Values.podSecurityContext) }}
+{{- if or $top.Values.openshift $isNull }}{{ $user = dict }}{{ end }}
+securityContext: {{- include "claviger.overlay" (list $restricted $user $top.Values.podSecurityContext) | fromJson | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* The nodes' affinity as JSON: `affinity`, plus the rule of `oneNodePerHost`. */}}
+{{- define "claviger.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) -}}
+{{- if .Values.oneNodePerHost -}}
+{{- $anti := $affinity.podAntiAffinity | default dict -}}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $selector := dict "matchLabels" (include "claviger.nodeSelector" . | fromYaml) -}}
+{{- $rules := append (get $anti $required | default list) (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) -}}
+{{- $_ := set $affinity "podAntiAffinity" (set $anti $required $rules) -}}
+{{- end -}}
+{{- toJson $affinity -}}
+{{- end }}
+
+{{/* The variables with which the backup and the audit feed reach every node. */}}
+{{- define "claviger.clientEnv" -}}
+{{- $addresses := list -}}
+{{- range .Values.nodes }}{{ $addresses = append $addresses (printf "%s:7001" (include "claviger.host" (list $ .))) }}{{ end -}}
+- { name: CLAVIGER_ADDR, value: {{ join "," $addresses | quote }} }
+- { name: CLAVIGER_CA, value: /etc/claviger/ca.crt }
+- { name: CLAVIGER_CERT, value: /etc/claviger/tls.crt }
+- { name: CLAVIGER_KEY_FILE, value: /etc/claviger/tls.key }
 {{- end }}
 
 {{/* The ports for callers that are on, as JSON from name to number. */}}
@@ -52,8 +107,8 @@ securityContext:
 
 {{/* A node's own name, which also resolves while it is not ready. Takes the top context and its number. */}}
 {{- define "claviger.host" -}}
-{{- $release := (index . 0).Release.Name -}}
-{{- printf "%s-%d-0.%s-nodes" $release (int (index . 1)) $release -}}
+{{- $fullname := include "claviger.fullname" (index . 0) -}}
+{{- printf "%s-%d-0.%s-nodes" $fullname (int (index . 1)) $fullname -}}
 {{- end }}
 
 {{- define "claviger.identity" -}}

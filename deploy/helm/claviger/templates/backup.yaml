@@ -1,14 +1,14 @@
+{{- $fullname := include "claviger.fullname" . }}
 {{- with .Values.backup }}
 {{- if .enabled }}
 {{- if not (ternary (empty .to) (contains "://" .to) (not (empty .claimName))) }}
 {{- fail "backup.to must be a bucket; or set backup.claimName instead" }}
 {{- end }}
-{{- $addresses := list }}
-{{- range $.Values.nodes }}{{ $addresses = append $addresses (printf "%s:7001" (include "claviger.host" (list $ .))) }}{{ end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ $.Release.Name }}-backup
+  name: {{ $fullname }}-backup
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" $ | nindent 4 }}
 spec:
   schedule: {{ .schedule | quote }}
@@ -20,11 +20,13 @@ spec:
       activeDeadlineSeconds: {{ max 3600 (mul .everyMinutes 60) }}
       template:
         metadata:
-          labels:
-            {{- include "claviger.labels" $ | nindent 12 }}
-            app.kubernetes.io/component: backup
+          {{- $labels := dict "app.kubernetes.io/component" "backup" "app.kubernetes.io/version" $.Chart.AppVersion }}
+          {{- include "claviger.podMetadata" (list $ . $labels) | nindent 10 }}
         spec:
-          {{- include "claviger.pod" (list $ .serviceAccountName) | nindent 10 }}
+          {{- include "claviger.pod" (list $ . (print $fullname "-backup")) | nindent 10 }}
+          {{- with ($.Values.affinity).nodeAffinity }}
+          affinity: { nodeAffinity: {{ toJson . }} }
+          {{- end }}
           restartPolicy: Never
           containers:
             - name: backup
@@ -32,12 +34,10 @@ spec:
               command: [claviger-backup]
               args: {{ concat (list "once" "--every" (printf "%dmin" (int .everyMinutes))) .args | toJson }}
               env:
-                - { name: CLAVIGER_ADDR, value: {{ join "," $addresses | quote }} }
-                - { name: CLAVIGER_CA, value: /etc/claviger/ca.crt }
-                - { name: CLAVIGER_CERT, value: /etc/claviger/tls.crt }
-                - { name: CLAVIGER_KEY_FILE, value: /etc/claviger/tls.key }
+                {{- include "claviger.clientEnv" $ | nindent 16 }}
                 - { name: CLAVIGER_LINEAGE, value: {{ required "backup.lineage is missing: `claviger operator status` shows it" .lineage | quote }} }
                 - { name: CLAVIGER_BACKUP_TO, value: {{ .to | default "/backups" | quote }} }
+                {{- with .extraEnv }}{{ toYaml . | nindent 16 }}{{ end }}
               {{- with .credentialsSecret }}
               envFrom: [{ secretRef: { name: {{ . | quote }} } }]
               {{- end }}
@@ -47,11 +47,13 @@ spec:
                 # A snapshot lies here while it is uploaded.
                 - { name: tmp, mountPath: /tmp }
                 {{- if .claimName }}
-                - { name: backups, mountPath: /backups, subPath: {{ $.Release.Name }} }
+                - { name: backups, mountPath: /backups, subPath: {{ $fullname }} }
                 {{- end }}
+                {{- with .extraVolumeMounts }}{{ toYaml . | nindent 16 }}{{ end }}
           volumes:
-            - { name: tls, secret: { secretName: {{ $.Release.Name }}-backup, defaultMode: 288 } } # 0440
+            - { name: tls, secret: { secretName: {{ $fullname }}-backup, defaultMode: 288 } } # 0440
             - { name: tmp, emptyDir: {} }
+            {{- with .extraVolumes }}{{ toYaml . | nindent 12 }}{{ end }}
             {{- with .claimName }}
             - { name: backups, persistentVolumeClaim: { claimName: {{ . | quote }} } }
             {{- end }}

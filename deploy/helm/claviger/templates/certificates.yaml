@@ -6,10 +6,13 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ index . 1 }}
+  namespace: {{ $top.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" $top | nindent 4 }}
   {{- if eq (index . 3).privateKey.rotationPolicy "Never" }}
   # cert-manager may delete the Secret with its Certificate, and the node's volume is useless without that key.
-  annotations: { helm.sh/resource-policy: keep }
+  annotations: { helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: Prune=false }
+  {{- else if hasPrefix "node/" (index . 2) }}
+  annotations: { argocd.argoproj.io/sync-options: Prune=false }
   {{- end }}
 spec:
   secretName: {{ index . 1 }}
@@ -18,6 +21,7 @@ spec:
   {{- toYaml (index . 3) | nindent 2 }}
 {{- end }}
 
+{{- $fullname := include "claviger.fullname" . }}
 {{- with .Values.certManager }}
 {{- if .enabled }}
 {{- if not (and .callersIssuer.name .peersIssuer.name) }}{{ fail "certManager needs callersIssuer.name and peersIssuer.name" }}{{ end }}
@@ -32,20 +36,20 @@ spec:
 {{- $settings := . }}
 {{- range $.Values.nodes }}
 {{- $names := append $settings.dnsNames "localhost" }}
-{{- range $host := list $.Release.Name (include "claviger.host" (list $ .)) }}
+{{- range $host := list $fullname (include "claviger.host" (list $ .)) }}
 {{- $qualified := printf "%s.%s" $host $.Release.Namespace }}
 {{- $names = concat $names (list $host $qualified (print $qualified ".svc") (print $qualified ".svc." $settings.clusterDomain)) }}
 {{- end }}
-{{- $name := printf "%s-%d" $.Release.Name (int .) }}
+{{- $name := printf "%s-%d" $fullname (int .) }}
 {{- $identity := printf "node/%d" (int .) }}
 {{- $server := dict "issuerRef" $settings.callersIssuer "privateKey" $callerKey "usages" $usages "dnsNames" $names "ipAddresses" (list "127.0.0.1") }}
 {{- include "claviger.certificate" (list $ (print $name "-server") $identity $server) }}
 {{- $peer := dict "issuerRef" $settings.peersIssuer "privateKey" $peerKey "usages" $usages }}
 {{- include "claviger.certificate" (list $ (print $name "-peer") $identity $peer) }}
 {{- end }}
-{{- if $.Values.backup.enabled }}
-{{- $backup := dict "issuerRef" .callersIssuer "privateKey" $callerKey "usages" (list "digital signature" "client auth") }}
-{{- include "claviger.certificate" (list $ (print $.Release.Name "-backup") "service/backup" $backup) }}
+{{- $client := dict "issuerRef" .callersIssuer "privateKey" $callerKey "usages" (list "digital signature" "client auth") }}
+{{- range $service, $own := dict "backup" $.Values.backup "audit" ($.Values.auditFeed | default dict) }}
+{{- if $own.enabled }}{{ include "claviger.certificate" (list $ (print $fullname "-" $service) (print "service/" $service) $client) }}{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}

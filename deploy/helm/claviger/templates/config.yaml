@@ -1,17 +1,8 @@
-{{- /* The names of pods, and a label that Kubernetes derives from them, have 63 characters at most. */}}
-{{- if gt (len .Release.Name) 40 }}{{ fail "the name of the release must have 40 characters at most" }}{{ end }}
+{{- $fullname := include "claviger.fullname" . }}
+{{- /* With the namespace, so that a node that restores a backup in another namespace notices if these nodes still run. */}}
 {{- $peers := dict }}
-{{- range .Values.nodes }}{{ $_ := set $peers (toString (int .)) (printf "%s:7002" (include "claviger.host" (list $ .))) }}{{ end }}
-{{- range .Values.joining }}
-{{- if not (hasKey $peers (toString (int .))) }}{{ fail (printf "node %d is in `joining`, and not in `nodes`" (int .)) }}{{ end }}
-{{- end }}
-{{- /* Outdated values must not delete a node that runs. */}}
-{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
-{{- $labels := .spec.selector.matchLabels | default dict }}
-{{- $number := get $labels "claviger/node" }}
-{{- if and $number (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (not (hasKey $peers $number)) (not (has $number (toStrings $.Values.retired))) }}
-{{- fail (printf "node %s exists, and is not in `nodes`: add it there; once it has left the cluster, list it in `retired`" $number) }}
-{{- end }}
+{{- range .Values.nodes }}
+{{- $_ := set $peers (toString (int .)) (printf "%s.%s.svc:7002" (include "claviger.host" (list $ .)) $.Release.Namespace) }}
 {{- end }}
 {{- $founders := list }}
 {{- range .Values.founders }}{{ $founders = append $founders (include "claviger.identity" (list $ (print "operator/" .))) }}{{ end }}
@@ -37,7 +28,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $fullname }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" . | nindent 4 }}
 data:
   {{- /* Not toToml, which writes 90 as 90.0. Texts, numbers and lists of JSON are valid TOML. */}}

@@ -1,3 +1,4 @@
+{{- $fullname := include "claviger.fullname" . }}
 {{- with .Values.monitoring }}
 {{- if .enabled }}
 {{- $labels := merge (dict) .labels (include "claviger.labels" $ | fromYaml) }}
@@ -5,7 +6,8 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ $.Release.Name }}
+  name: {{ $fullname }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{ toJson $labels }}
 spec:
   selector:
@@ -30,7 +32,7 @@ spec:
 {{- end }}
 {{- end }}
 {{- if $.Values.backup.enabled }}
-{{- $job := printf `{namespace="%s",cronjob="%s-backup"}` $.Release.Namespace $.Release.Name }}
+{{- $job := printf `{namespace="%s",cronjob="%s-backup"}` $.Release.Namespace $fullname }}
 {{- $last := printf "max by (namespace, cronjob) (kube_cronjob_status_last_successful_time%s or kube_cronjob_created%s)" $job $job }}
 {{- $groups = append $groups (dict "name" "claviger-backup-job" "rules" (list (dict
   "alert" "ClavigerBackupJobFails"
@@ -48,7 +50,8 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ $.Release.Name }}
+  name: {{ $fullname }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{ toJson $labels }}
 spec:
   groups: {{- toYaml . | nindent 4 }}
@@ -58,7 +61,8 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $.Release.Name }}-dashboard
+  name: {{ $fullname }}-dashboard
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{ merge (dict) .dashboardLabels $labels | toJson }}
 data:
   claviger.json: {{ $.Files.Get "files/claviger.json" | toJson }}

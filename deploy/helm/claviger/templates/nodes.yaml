@@ -1,16 +1,20 @@
+{{- $fullname := include "claviger.fullname" . }}
 {{- /* A StatefulSet for each node: it has its own certificates, and one that lost its volume is replaced under a new number. */}}
 {{- range $number := .Values.nodes }}
-{{- $name := printf "%s-%d" $.Release.Name (int $number) }}
+{{- $name := printf "%s-%d" $fullname (int $number) }}
 {{- $joins := has (toString $number) (toStrings $.Values.joining) }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" $ | nindent 4 }}
+  # Argo CD renders without `lookup`, so checks.yaml cannot always stop outdated values from deleting a node.
+  annotations: { argocd.argoproj.io/sync-options: Prune=false }
 spec:
   replicas: 1
-  serviceName: {{ $.Release.Name }}-nodes
+  serviceName: {{ $fullname }}-nodes
   selector:
     matchLabels:
       {{- include "claviger.nodeSelector" $ | nindent 6 }}
@@ -20,13 +24,10 @@ spec:
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   template:
     metadata:
-      labels:
-        {{- include "claviger.nodeSelector" $ | nindent 8 }}
-        claviger/node: "{{ int $number }}"
-        {{- with $.Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
-      annotations: {{ toJson $.Values.podAnnotations }}
+      {{- $labels := dict "app.kubernetes.io/component" "node" "claviger/node" (toString (int $number)) }}
+      {{- include "claviger.podMetadata" (list $ dict $labels) | nindent 6 }}
     spec:
-      {{- include "claviger.pod" (list $ $.Values.serviceAccountName) | nindent 6 }}
+      {{- include "claviger.pod" (list $ $.Values $fullname) | nindent 6 }}
       {{- with $.Values.priorityClassName }}
       priorityClassName: {{ . | quote }}
       {{- end }}
@@ -36,20 +37,20 @@ spec:
       {{- end }}
       # Requests end, the lead is handed over, keys are wiped.
       terminationGracePeriodSeconds: 60
-      {{- if $.Values.oneNodePerHost }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "claviger.nodeSelector" $ | nindent 18 }}
-      {{- end }}
+      affinity: {{- include "claviger.affinity" $ | fromJson | toYaml | nindent 8 }}
       topologySpreadConstraints:
+        {{- range $.Values.topologySpreadConstraints }}
+        - {{ include "claviger.overlay" (list (dict "labelSelector" (dict "matchLabels" (include "claviger.nodeSelector" $ | fromYaml))) .) }}
+        {{- else }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{- include "claviger.nodeSelector" $ | nindent 14 }}
+        {{- end }}
+      {{- with $.Values.extraInitContainers }}
+      initContainers: {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: clavigerd
           {{- include "claviger.image" $ | nindent 10 }}
@@ -82,12 +83,13 @@ spec:
             - { name: data, mountPath: /var/lib/claviger }
             - { name: configuration, mountPath: /etc/claviger, readOnly: true }
             {{- with $.Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+        {{- with $.Values.extraContainers }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
         - name: configuration
           projected:
             defaultMode: 288 # 0440
             sources:
-              - configMap: { name: {{ $.Release.Name }} }
+              - configMap: { name: {{ $fullname }} }
               {{- if $.Values.certManager.enabled }}
               {{- range $use, $authority := dict "server" "callers" "peer" "peers" }}
               - secret:
@@ -106,7 +108,10 @@ spec:
               {{- end }}
         {{- with $.Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
-    - metadata:
+    # The API server adds apiVersion and kind. Without them here, Argo CD reports a difference forever.
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
@@ -121,7 +126,8 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $fullname }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" . | nindent 4 }}
 spec:
   minAvailable: {{ sub (len .Values.nodes) 1 }}
