@@ -28,7 +28,7 @@ def run_page(folder: Path, name: str, after: str, env: dict[str, str] | None = N
     return run(TOP / "docs/tour.sh", folder / "page.md", env={"BLOCKS": str(folder), "TOP": str(TOP)} | (env or {}))
 
 
-# A development node keeps no authority, so its program stands in for the refresher.
+# A development node cannot issue certificates, so its program stands in for the refresher.
 REFRESH_AS_APP = """
 claviger issuer set {name} --replace --keys jwks.json --subject-claim {claim} --audience claviger \\
     --refresher spiffe://dev.claviger/claviger/service/app
@@ -107,8 +107,12 @@ def test_service_account_and_the_cronjob(tmp_path: Path) -> None:
         "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
         "--service-cluster-ip-range=10.0.0.0/24",
     ):
-        for command in "create namespace shop", "create serviceaccount app --namespace shop", f"create -f {cronjob}":
+        for command in "create namespace shop", "create serviceaccount app --namespace shop":
             run("kubectl", *command.split(), env=env, cwd=tmp_path)
+        install = re.findall(r"^\$ (.*)", (TOP / "docs/tokens-kubernetes.md").read_text(), re.M)
+        (tmp_path / "deploy").symlink_to(TOP / "deploy")
+        installed = run("bash", "-euc", "\n".join(["claviger cert create-ca --out pki", *install]), env=env, cwd=tmp_path)
+        assert "secret/claviger-refresher created" in installed and "cronjob.batch/" in installed
         out = run_page(tmp_path, "tokens-kubernetes.md", REFRESH_AS_APP.format(name="prod", claim="sub") + f"""
             kubectl create token app --namespace shop | tr -d '\\n' > token; cp "$BLOCKS/apiserver.crt" ca.crt; rm jwks.json
             {fetch}

@@ -51,7 +51,13 @@ def needs(program: str) -> None:
 def needs_isolation() -> None:
     """Cloud clients may ignore their endpoint setting, so they run only where `isolate` has made a network namespace."""
     if not os.environ.get("CLAVIGER_TEST_ISOLATED"):
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("cloud clients run only under tests/protocols/isolate")
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("this test runs only under tests/protocols/isolate")
+
+
+@pytest.fixture
+def own_network() -> None:
+    """For tests that listen on the manual's addresses."""
+    needs_isolation()
 
 
 @contextlib.contextmanager

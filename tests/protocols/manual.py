@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import sys
 import textwrap
 import time
 from collections.abc import Callable, Iterator
@@ -39,6 +40,7 @@ class Cluster(Node):
 
     def __init__(self, folder: Path):
         super().__init__(folder)
+        self.grpc, self.kmip, self.transit = 7001, 5696, 8200
         self.ca = str(folder / "ca.crt")
         self.exported: dict[str, str] = {}
         self.process = contextlib.ExitStack()
@@ -77,12 +79,16 @@ class Cluster(Node):
         (block,) = self.read_blocks(page, heading, language)
         return block
 
-    def shell(self, lines: str) -> None:
-        """Runs the lines as the administrator, and adds to `exported` the variables that they export."""
+    def shell(self, lines: str) -> str:
+        """Runs the lines as the administrator, and returns their output. Adds to `exported` the variables that they export."""
         script = f"env -0 > .before\n{lines}\nenv -0 > .after"
-        run("bash", "-euo", "pipefail", "-c", script, env=self.variables() | self.exported, cwd=self.folder)
+        output = run("bash", "-euo", "pipefail", "-c", script, env=self.variables() | self.exported, cwd=self.folder)
         before, after = (set((self.folder / name).read_text().split("\0")) for name in (".before", ".after"))
         self.exported |= dict(variable.split("=", 1) for variable in after - before)
+        return output
+
+    def python(self, program: str) -> str:
+        return run(sys.executable, "-c", program, env=self.product_variables(), cwd=self.folder)
 
     def issue_certificate(self, name: str) -> None:
         self.shell(self.read_blocks("protocols", "Set up a cluster", "sh")[1].replace("NAME", name))

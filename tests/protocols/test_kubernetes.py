@@ -1,7 +1,11 @@
-"""The KMS plugin: with the real kube-apiserver and etcd, and alone."""
+"""The KMS plugin: with the real kube-apiserver and etcd as docs/protocols/kubernetes.md says, and alone."""
+
+# A parameter has the name of its imported fixture.
+# ruff: noqa: F811
 
 import base64
 import contextlib
+import json
 import re
 import signal
 import stat
@@ -12,6 +16,7 @@ import pytest
 import requests
 from conftest import TOP, Node, free_port, needs, run, running
 from google.protobuf.wrappers_pb2 import BytesValue
+from manual import Cluster, cluster
 
 
 def call(socket: Path, method: str, first_field: bytes = b"") -> bytes:
@@ -20,11 +25,11 @@ def call(socket: Path, method: str, first_field: bytes = b"") -> bytes:
         return rpc(BytesValue(value=first_field).SerializeToString(), timeout=20)
 
 
-def plugin(node: Node, key: str, socket: Path, cluster: str = "prod") -> contextlib.AbstractContextManager:
+def plugin(node: Node, key: str, socket: Path, cluster: str = "prod", who: str = "app") -> contextlib.AbstractContextManager:
     log = node.folder / "plugin.log"
     log.write_text("")
     command = "claviger-kms-plugin", "--socket", socket, "--key", key, "--context", f"cluster={cluster}"
-    return running(log, lambda: "serving" in log.read_text(), *command, env=node.variables())
+    return running(log, lambda: "serving" in log.read_text(), *command, env=node.variables(who))
 
 
 @pytest.fixture
@@ -32,27 +37,38 @@ def key(node: Node, tenant: str) -> str:
     return node.admin("key", "create", f"tenants/{tenant}/keys/etcd")["key"]["name"]
 
 
-def test_the_apiserver_stores_secrets_encrypted_and_reads_them_after_a_rotation(node: Node, key: str, tmp_path: Path):
+@pytest.mark.usefixtures("own_network")
+def test_the_apiserver_stores_secrets_encrypted_and_reads_them_after_a_rotation(cluster: Cluster, tmp_path: Path):
     needs("kube-apiserver")
-    socket, port = node.folder / "kms.sock", free_port()
+    needs("kubectl")
+    create_key, rewrite_secrets = cluster.read_blocks("protocols/kubernetes", "Encrypt Kubernetes secrets", "sh")
+    cluster.issue_certificate("kubernetes")
+    cluster.shell(create_key)
+    key, socket, port = "tenants/kubernetes/keys/etcd", tmp_path / "kms.sock", free_port()
+    (tmp_path / ".kube").mkdir()
+    (tmp_path / ".kube/config").write_text(json.dumps({
+        "apiVersion": "v1", "kind": "Config", "current-context": "test",
+        "clusters": [dict(name="test", cluster={"server": f"https://localhost:{port}", "certificate-authority": cluster.ca})],
+        "users": [dict(name="test", user=dict(token="test"))], "contexts": [dict(name="test", context=dict(cluster="test", user="test"))],
+    }))
     etcd, peers = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     config = (TOP / "deploy/kubernetes/kms/encryption.yml").read_text()
     (tmp_path / "encryption.yml").write_text(config.replace("/run/claviger-kms/kms.sock", str(socket)))
     (tmp_path / "tokens").write_text("test,test,1,system:masters\n")
     run("openssl", "genrsa", "-out", tmp_path / "accounts.key")
     api = lambda method, path, **more: requests.request(
-        method, f"https://127.0.0.1:{port}/{path}", verify=node.ca, headers=dict(Authorization="Bearer test"), **more
+        method, f"https://localhost:{port}/{path}", verify=cluster.ca, headers=dict(Authorization="Bearer test"), **more
     )
     apiserver = lambda: running(
         tmp_path / "apiserver.log", lambda: api("GET", "readyz").ok and api("GET", "api/v1/namespaces/default").ok,
         "kube-apiserver", f"--etcd-servers={etcd}", "--encryption-provider-config=encryption.yml",
         "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
-        f"--secure-port={port}", f"--tls-cert-file={node.tls}/server.pem", f"--tls-private-key-file={node.tls}/server.key",
+        f"--secure-port={port}", "--tls-cert-file=pki/node1-server.crt", "--tls-private-key-file=pki/node1-server.key",
         "--token-auth-file=tokens", "--service-account-issuer=test", "--service-account-key-file=accounts.key",
         "--service-account-signing-key-file=accounts.key", "--service-cluster-ip-range=10.0.0.0/24",
     )
-    secrets, key_id = "api/v1/namespaces/default/secrets", node.admin("key", "get", key)["key"]["id"]
-    with plugin(node, key, socket), running(
+    secrets, key_id = "api/v1/namespaces/default/secrets", cluster.admin("key", "get", key)["key"]["id"]
+    with plugin(cluster, key, socket, who="kubernetes"), running(
         tmp_path / "etcd.log", lambda: requests.get(f"{etcd}/health").ok, "etcd",
         f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", f"--listen-peer-urls={peers}",
     ):
@@ -61,11 +77,13 @@ def test_the_apiserver_stores_secrets_encrypted_and_reads_them_after_a_rotation(
                 secret = dict(metadata=dict(name=f"s{version}"), stringData=dict(password="two reams of paper"))
                 api("POST", secrets, json=secret).raise_for_status()
                 assert base64.b64decode(api("GET", f"{secrets}/s1").json()["data"]["password"]) == b"two reams of paper"
-            place = base64.b64encode(b"/registry/secrets/default/s%d" % version).decode()
+                cluster.shell(rewrite_secrets)
+            # Only the page's commands move the first secret to version 2.
+            place = base64.b64encode(b"/registry/secrets/default/s1").decode()
             stored = base64.b64decode(requests.post(f"{etcd}/v3/kv/range", json=dict(key=place)).json()["kvs"][0]["value"])
             assert stored.startswith(b"k8s:enc:kms:v2:claviger:") and b"reams" not in stored
             assert f"{key_id}.{version}".encode() in stored
-            node.admin("key", "rotate", key)
+            cluster.admin("key", "rotate", key)
 
 
 def test_the_socket_the_context_and_refusals(node: Node, key: str):
