@@ -4,18 +4,21 @@
 #   deploy/rolling-restart.sh [-n] NODE=PLACE...
 #
 #   NODE    a node's number
-#   PLACE   ssh:HOST, where the unit clavigerd runs (UNIT names another), or unit:UNIT on this host
+#   PLACE   ssh:HOST for the unit clavigerd on that host (set UNIT for another name), or unit:UNIT for a unit on this host
 #   -n      check whether the restart could begin, and restart nothing
 #
 #   deploy/rolling-restart.sh 1=ssh:claviger-1.example.org 2=ssh:claviger-2.example.org 3=ssh:claviger-3.example.org
 #
 # Needs `claviger` with the certificate of an operator and all nodes in CLAVIGER_ADDR (or in its configuration file), jq, and
-# permission to restart the units (SYSTEMCTL="sudo -n systemctl" where you are not root).
+# permission to restart the units (if you are not root, set SYSTEMCTL="sudo -n systemctl").
 #
-# A restarted node is sealed. Unless `[unseal] by_peers` lets its peers open it, each node needs a ceremony with a threshold of
-# custodians, so have them ready. The script says when it needs them, and waits WAIT_OPEN_S seconds (an hour, the lifetime of a
-# ceremony). It asks for them only after the node has caught up, because a ceremony skips a lagging node. A node with a static slot
-# or an HSM slot opens itself: the script asks for custodians only if it is still sealed after WAIT_HSM_S seconds.
+# A restarted node is sealed. The script waits until the node has caught up, because a ceremony skips a lagging node. Then it gives
+# the node time to open automatically. If the node stays sealed, the script asks for custodians, so have enough of them ready.
+# These variables set the longest waits, in seconds:
+#
+#   WAIT_HSM_S     for the node's HSM or unwrap program (90)
+#   WAIT_PEERS_S   for its peers, which open it if `[unseal] by_peers` is set (5)
+#   WAIT_OPEN_S    for the custodians (3600, the lifetime of a ceremony)
 #
 # The script stops at the first problem and does not touch the remaining nodes. Fix the problem, then run it again with those nodes.
 set -euo pipefail
@@ -25,7 +28,10 @@ WAIT_OPEN_S=${WAIT_OPEN_S:-3600}
 # The unit may take 45 s to stop and ten minutes to start; then it must catch up.
 WAIT_CAUGHT_UP_S=${WAIT_CAUGHT_UP_S:-600}
 WAIT_LEAD_S=${WAIT_LEAD_S:-30}
-WAIT_HSM_S=${WAIT_HSM_S:-20}
+# A starting node runs its unwrap program twice, and each run may take 30 s.
+WAIT_HSM_S=${WAIT_HSM_S:-90}
+# A sealed node asks its peers every 2 s. The status does not show `by_peers`, so this wait applies to every node.
+WAIT_PEERS_S=${WAIT_PEERS_S:-5}
 LOOK_EVERY_S=${LOOK_EVERY_S:-2}
 read -ra SYSTEMCTL <<<"${SYSTEMCTL:-systemctl}"
 
@@ -41,7 +47,7 @@ main() {
     only_look=yes
     shift
   fi
-  [ $# -gt 0 ] || stop "which nodes? $0 [-n] NODE=ssh:HOST... or NODE=unit:UNIT..."
+  [ $# -gt 0 ] || stop "name the nodes to restart: $0 [-n] NODE=ssh:HOST... or NODE=unit:UNIT..."
   command -v jq >/dev/null || stop "jq is missing: install it"
   read_places "$@"
   must_be_whole
@@ -57,7 +63,7 @@ read_places() {
   for argument in "$@"; do
     node=${argument%%=*} place=${argument#*=}
     [[ $node =~ ^[1-9][0-9]*$ && $place =~ ^(ssh|unit):[A-Za-z0-9_@][A-Za-z0-9_.@:-]*$ ]] ||
-      stop "$argument: wanted NODE=ssh:HOST or NODE=unit:UNIT, as 1=ssh:claviger-1.example.org"
+      stop "$argument: expected NODE=ssh:HOST or NODE=unit:UNIT, such as 1=ssh:claviger-1.example.org"
     [ -z "${places[$node]:-}" ] || stop "node $node is named twice"
     places[$node]=$place
     order+=("$node")
@@ -65,22 +71,24 @@ read_places() {
 }
 
 restart() {
-  local node=$1 pid target
+  local node=$1 pid target hsm_before
   must_be_whole
+  # Read this now: after the restart, the node reports no HSM until its unwrap program has finished once.
+  hsm_before=$(hsm_state "$node")
   hand_over "$node"
   pid=$(node_says "$node" .pid)
   say "node $node restarts"
-  control "$node" restart || stop "node $node: systemctl could not restart it; \`journalctl -u\` its unit says why"
-  await "$WAIT_CAUGHT_UP_S" answers_anew "$node" "$pid" ||
-    stop "node $node does not answer after its restart; its log says why, \`claviger operator status\` how the others see it"
+  control "$node" restart || stop "node $node: systemctl could not restart it; read the log of its unit with \`journalctl -u\`"
+  await "$WAIT_CAUGHT_UP_S" answers_with_new_pid "$node" "$pid" ||
+    stop "node $node does not answer after its restart; read its log, and run \`claviger operator status\`"
   target=$(ask '[.cluster.nodes[] | select(.reachable) | .applied_index] | max')
   await "$WAIT_CAUGHT_UP_S" has_applied "$node" "$target" ||
-    stop "node $node has not caught up to entry $target; \`claviger operator status\` shows how far it is"
-  if [ "$(node_says "$node" .state)" = sealed ] && ! opens_itself "$node"; then
+    stop "node $node has not caught up to entry $target; \`claviger operator status\` shows its progress"
+  if [ "$(node_says "$node" .state)" = sealed ] && ! opens_itself "$node" "$hsm_before"; then
     call_custodians "$node"
   fi
   await "$WAIT_OPEN_S" whole ||
-    stop "node $node was restarted, and the cluster is not whole: $(trouble)"
+    stop "node $node was restarted, but the cluster is not healthy: $(trouble)"
   say "node $node is open and has caught up"
 }
 
@@ -88,15 +96,20 @@ restart() {
 hand_over() {
   local node=$1
   [ "$(ask .cluster.leader)" = "$node" ] || return 0
-  say "node $node leads: it hands over"
-  claviger operator transfer-leader >/dev/null || stop "node $node leads and does not hand over"
-  await "$WAIT_LEAD_S" is_led_by_another "$node" || stop "node $node still leads, $WAIT_LEAD_S s after it was to hand over"
+  say "node $node is the leader; transferring leadership"
+  claviger operator transfer-leader >/dev/null || stop "node $node could not transfer leadership; run \`claviger operator status\`"
+  await "$WAIT_LEAD_S" is_led_by_another "$node" ||
+    stop "node $node has no successor as leader after $WAIT_LEAD_S s; run \`claviger operator status\`"
 }
 
-# A node whose HSM can be used may have a slot for it.
+# Waits while the node may still open without custodians. Fails if the node stays sealed.
 opens_itself() {
-  [ "$(ask "first(.endpoints[].seal // empty | select(.node == $1)) | .hsm // empty")" = ready ] || return 1
-  await "$WAIT_HSM_S" is_open "$1"
+  local node=$1 hsm_before=$2
+  if [ -n "$hsm_before$(hsm_state "$node")" ]; then
+    say "node $node has caught up; waiting up to $WAIT_HSM_S s for its HSM or unwrap program"
+    await "$WAIT_HSM_S" hsm_has_finished "$node" || say "node $node is still sealed after $WAIT_HSM_S s; its log says why"
+  fi
+  await "$WAIT_PEERS_S" is_open "$node"
 }
 
 call_custodians() {
@@ -105,8 +118,8 @@ call_custodians() {
     say "node $node has caught up and opens itself with its static slot"
     return
   fi
-  say "node $node has caught up and is SEALED. Custodians open it now, $(ask \
-    '[.endpoints[].seal // empty] | first | "\(.threshold) of \(.shares)"'), each with:"
+  say "node $node has caught up and is SEALED. Custodians open it now. $(ask \
+    '[.endpoints[].seal // empty] | first | "\(.threshold) of \(.shares)"') custodians must each run:"
   say "    claviger custodian offer SHARE_FILE --private-file FILE"
 }
 
@@ -119,7 +132,7 @@ look() {
   silence=
   case $code:$status in
     "0:{"* | "2:{"* | "3:{"*) ;;
-    *) silence=${status:-claviger ended with $code} status=null ;;
+    *) silence=${status:-claviger exited $code} status=null ;;
   esac
   [ -z "$silence" ]
 }
@@ -128,13 +141,19 @@ ask() { jq -r "$1" <<<"$status"; }
 
 node_says() { ask "first(.cluster.nodes[]? | select(.node == $1)) | $2"; }
 
+# Prints the node's `auto_unseal`, or nothing if the node reports no HSM. Falls back to `hsm`, because `auto_unseal` is empty until the
+# node has tried its slots, and on nodes before 0.4.0.
+hsm_state() {
+  ask "first(.cluster.nodes[]?, .endpoints[]?.seal | select(.node == $1) | .auto_unseal, .hsm | values | select(. != \"\"))"
+}
+
 # Prints the first problem, or nothing if the cluster is healthy.
 trouble() {
   if [ -n "$silence" ]; then
     jq -Rr '(fromjson? | .error? | "claviger: \(.message)" + if .next then "; \(.next)" else "" end) // .' <<<"$silence"
     return
   fi
-  ask 'if .cluster == null then "no node tells how the cluster is"
+  ask 'if .cluster == null then "no node reports the status of the cluster"
     elif .cluster.leader == 0 then "there is no leader"
     else [ (.cluster.nodes[] | select(.wanted != "retired") | if .reachable | not then "node \(.node) is unreachable"
                                elif .state != "open" then "node \(.node) is \(.state)"
@@ -151,12 +170,15 @@ whole() { look && [ -z "$(trouble)" ]; }
 
 is_led_by_another() { look && [ "$(ask '.cluster.leader // 0')" != 0 ] && [ "$(ask .cluster.leader)" != "$1" ]; }
 
-answers_anew() {
+answers_with_new_pid() {
   look && [ "$(ask '.cluster.leader // 0')" != 0 ] && [ "$(node_says "$1" .reachable)" = true ] &&
     [ "$(node_says "$1" .pid)" != "$2" ]
 }
 
 is_open() { look && [ "$(node_says "$1" .state)" = open ]; }
+
+# True if the node is open, or if waiting cannot help. `hsm_away` is not final, because the node retries.
+hsm_has_finished() { is_open "$1" || [[ $(hsm_state "$1") =~ ^(needs_custodians|no_slot|wrong_key|no_hsm)$ ]]; }
 
 has_applied() { look && [ "$(node_says "$1" ".reachable and .applied_index >= $2")" = true ]; }
 
@@ -169,15 +191,15 @@ await() {
   done
 }
 
-must_be_whole() { whole || stop "the cluster is not whole, so nothing is restarted: $(trouble)"; }
+must_be_whole() { whole || stop "the cluster is not healthy, so nothing is restarted: $(trouble)"; }
 
 # With a wrong PLACE, the script would restart a different node from the one that gave up leadership.
 must_be_at_its_place() {
   local node=$1 told found
   told=$(node_says "$node" .pid)
   [ -n "$told" ] || stop "the cluster has no node $node"
-  found=$(control "$node" show --property MainPID --value) || stop "node $node: ${places[$node]} cannot be asked"
-  [ "$told" = "$found" ] || stop "node $node is process $told, and ${places[$node]} runs process $found: is it another node's?"
+  found=$(control "$node" show --property MainPID --value) || stop "node $node: cannot run systemctl for ${places[$node]}"
+  [ "$told" = "$found" ] || stop "node $node is process $told, but ${places[$node]} runs process $found; check NODE=PLACE"
 }
 
 control() {

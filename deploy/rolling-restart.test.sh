@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Stories of rolling-restart.sh, told by a claviger and a systemctl that are played here: no node runs. Part of
-# `make deploy-check`.
+# Tests the decisions of rolling-restart.sh with a simulated claviger and systemctl. Part of `make deploy-check`.
+# tests/e2e/tests/e2e/rolling_restart.rs runs the script against real nodes.
 set -euo pipefail
 
 script=$(realpath "$(dirname "$0")")/rolling-restart.sh
@@ -8,7 +8,8 @@ stage=$(mktemp -d "${TMPDIR:-/tmp}/claviger-rolling-XXXXXX")
 trap 'rm -rf "$stage"' EXIT
 failed=0
 
-# The cluster is a file. At every look a node that lags catches up, and custodians open one that has, if they are there.
+# The cluster is a JSON file, and each status call advances it by one step. A lagging node catches up. A sealed node then applies the next
+# change from its list `steps`, or opens if the file `custodians` exists.
 cat >"$stage/claviger" <<'PLAY'
 #!/usr/bin/env bash
 cluster=$(<cluster)
@@ -20,9 +21,10 @@ case "$*" in
     jq -c . <<<"$cluster"
     there=$([ -e custodians ] && echo true || echo false)
     jq --argjson there "$there" '.cluster.nodes[] |= (if .applied_index < 9 then .applied_index += 3 | .reachable = true
+      elif .state == "sealed" and .steps[0] then . + .steps[0] | del(.steps[0])
       elif .state == "sealed" and $there then .state = "open" else . end)' <<<"$cluster" >cluster
     [ -z "$(jq '.cluster.nodes[] | select(.state == "sealed")' <<<"$cluster")" ] || exit 2 ;;
-  *) echo "no such part: $*" >&2; exit 1 ;;
+  *) echo "unexpected command: $*" >&2; exit 1 ;;
 esac
 PLAY
 cat >"$stage/systemctl" <<'PLAY'
@@ -34,13 +36,14 @@ case $1 in
     [ ! -e broken ] || exit 1
     echo "restarted $node" >>done
     cluster=$(<cluster)
-    jq ".cluster.nodes[$node - 1] += {pid: (1000 + $node), state: \"sealed\", applied_index: 0, reachable: false}" \
+    jq ".cluster.nodes[$node - 1] += {pid: (1000 + $node), state: \"sealed\", applied_index: 0, reachable: false, auto_unseal: \"\"}
+      | .endpoints[].seal.hsm = \"\"" \
       <<<"$cluster" >cluster ;;
 esac
 PLAY
 chmod +x "$stage/claviger" "$stage/systemctl"
 
-# A cluster of three, all well, led by node 2; `with` changes it.
+# Creates a healthy cluster of three nodes, led by node 2. The second argument is a jq filter that changes it.
 begin() {
   rm -f "$stage"/{custodians,broken,done}
   touch "$stage/done"
@@ -49,11 +52,11 @@ begin() {
     | '"${2:-.}" >"$stage/cluster"
 }
 
-# What was said at the end, and what was done.
+# Runs the script. Prints its last line and its actions, and keeps all output in the file `output`.
 play() {
   local said
   said=$(cd "$stage" && PATH=$stage:$PATH LOOK_EVERY_S=0.01 WAIT_OPEN_S=${WAIT:-20} WAIT_CAUGHT_UP_S=20 \
-    "$script" "$@" 2>&1 | tail -n 1) || true
+    WAIT_PEERS_S=${WAIT_PEERS_S:-0} "$script" "$@" 2>&1 | tee output | tail -n 1) || true
   echo "$said / $(paste -sd, "$stage/done")"
 }
 
@@ -76,20 +79,20 @@ is "all are restarted, one after the other, the leader after it handed over" \
   "$(play "${all[@]}")"
 
 begin
-is "a look restarts nothing" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
+is "-n restarts nothing" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
 
 begin
-is "nobody opens the first: the others are left alone" \
-  "node 1 was restarted, and the cluster is not whole: node 1 is sealed / restarted 1" "$(WAIT=1 play "${all[@]}")"
+is "if the first node stays sealed, the others are not restarted" \
+  "node 1 was restarted, but the cluster is not healthy: node 1 is sealed / restarted 1" "$(WAIT=1 play "${all[@]}")"
 
 begin . '.cluster.nodes[2].state = "sealed"'
-is "a sealed node is no beginning" "nothing is restarted: node 3 is sealed / " "$(WAIT=1 play 1=unit:node-1)"
+is "a sealed node stops it" "nothing is restarted: node 3 is sealed / " "$(WAIT=1 play 1=unit:node-1)"
 
 begin . '.cluster.nodes[2].reachable = false'
-is "nor is a node that is away" "nothing is restarted: node 3 is unreachable / " "$(WAIT=1 play 1=unit:node-1)"
+is "an unreachable node stops it" "nothing is restarted: node 3 is unreachable / " "$(WAIT=1 play 1=unit:node-1)"
 
 begin . '.cluster.nodes += [{node: 4, wanted: "retired", state: "sealed", applied_index: 9, reachable: false}]'
-is "one that was removed is not waited for" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
+is "a removed node is ignored" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
 
 begin . '.cluster.nodes[2] += {serving: false, not_serving_reason: "behind"}'
 is "an open node that cannot answer stops it" "nothing is restarted: node 3 cannot answer (behind) / " "$(WAIT=1 play 1=unit:node-1)"
@@ -98,25 +101,54 @@ begin . '.endpoints[0] += {cannot_reach: [3], seal: {node: 2}}'
 is "a broken link stops it" "nothing is restarted: node 2 cannot reach node 3 / " "$(WAIT=1 play 1=unit:node-1)"
 
 begin . '.endpoints += [{endpoint: "b:1", error: "timed out while connecting", no_member: true}]'
-is "the address of a retired node does not" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
+is "the address of a retired node is ignored" "nodes 1 2 3 can be restarted / " "$(play -n "${all[@]}")"
 
 begin . '.cluster.leader = 0'
-is "nor a cluster without a leader" "nothing is restarted: there is no leader / " "$(WAIT=1 play 1=unit:node-1)"
+is "a missing leader stops it" "nothing is restarted: there is no leader / " "$(WAIT=1 play 1=unit:node-1)"
 
 begin . '.endpoints += [{endpoint: "b:1", error: "the audit log cannot be written"}]'
-is "nor a node that answers with an error" "b:1: the audit log cannot be written / " "$(WAIT=1 play 1=unit:node-1)"
+is "an error from a node stops it" "b:1: the audit log cannot be written / " "$(WAIT=1 play 1=unit:node-1)"
 
 begin
-is "a node at another's place is refused" "node 1 is process 101, and unit:node-2 runs process 102" "$(play 1=unit:node-2)"
+is "another node's unit is refused" "node 1 is process 101, but unit:node-2 runs process 102" "$(play 1=unit:node-2)"
 
 begin
-is "a node that the cluster has not is refused" "the cluster has no node 4 / " "$(play 4=unit:node-4)"
+is "an unknown node is refused" "the cluster has no node 4 / " "$(play 4=unit:node-4)"
 
 begin
-is "a place that is none is refused" "1=node-1: wanted NODE=ssh:HOST or NODE=unit:UNIT" "$(play 1=node-1)"
+is "a malformed place is refused" "1=node-1: expected NODE=ssh:HOST or NODE=unit:UNIT" "$(play 1=node-1)"
 
 begin
 touch "$stage/broken"
-is "a unit that does not start ends it" "node 1: systemctl could not restart it" "$(play "${all[@]}")"
+is "a unit that does not start stops it" "node 1: systemctl could not restart it" "$(play "${all[@]}")"
+
+# Restarts node 1, and counts the requests for custodians and the waits for an HSM that timed out.
+count_requests() {
+  local result
+  result=$(play 1=unit:node-1)
+  echo "asked $(grep -c Custodians "$stage/output"), timed out $(grep -c 'still sealed' "$stage/output"), $result"
+}
+unattended="asked 0, timed out 0, rolling-restart: done"
+slow='{}, {}, {}, {}, {state: "open"}'
+
+begin . ".cluster.nodes[0] += {auto_unseal: \"ready\", steps: [$slow]}"
+is "a slow unwrap program needs no custodians" "$unattended" "$(count_requests)"
+
+begin . ".cluster.nodes[0] += {auto_unseal: \"ready\", steps: [{auto_unseal: \"hsm_away\"}, $slow]}"
+is "an unwrap program that fails once needs no custodians" "$unattended" "$(count_requests)"
+
+begin . ".endpoints[0].seal += {node: 1, hsm: \"ready\"} | .cluster.nodes[0].steps = [$slow]"
+is "a node that reports only the field hsm needs no custodians" "$unattended" "$(count_requests)"
+
+begin . ".cluster.nodes[0].steps = [$slow]"
+is "a node that its peers open needs no custodians" "$unattended" "$(WAIT_PEERS_S=20 count_requests)"
+
+for state in needs_custodians no_slot wrong_key no_hsm; do
+  begin . ".cluster.nodes[0] += {auto_unseal: \"ready\", steps: [{auto_unseal: \"$state\"}]}"
+  is "$state ends the wait for the HSM" "asked 1, timed out 0" "$(WAIT=0 count_requests)"
+done
+
+begin . '.cluster.nodes[0].auto_unseal = "ready"'
+is "an HSM that never answers needs custodians" "asked 1, timed out 1" "$(WAIT=0 WAIT_HSM_S=1 count_requests)"
 
 exit $failed
