@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# A node, its command line and the backup program, from the top of the repository:
+# The node, the command line, the backup program and the Kubernetes plugin. Build the image from the top of the repository:
 #   docker build -f deploy/docker/Dockerfile --build-arg CLAVIGER_COMMIT="$(git rev-parse --short=12 HEAD)" -t claviger .
 
 FROM rust:1.95-slim-bookworm AS build
@@ -10,15 +10,15 @@ RUN .ci/setup build && rm -rf /var/lib/apt/lists/*
 COPY . .
 # For `--version`: .git is not copied.
 ARG CLAVIGER_COMMIT
-# One step, since what is in the caches is not in the image.
+# Copy the programs in the same step, because later steps cannot see the caches.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --locked --release -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin \
     && install -D -t /out target/release/clavigerd target/release/claviger target/release/claviger-backup target/release/claviger-kms-plugin
 
 FROM debian:bookworm-slim
-# Its owner is what a new volume gets.
+# A new volume inherits this directory's owner.
 RUN install -d -o 10001 -g 10001 -m 0700 /var/lib/claviger
-# What claviger-backup trusts clouds by.
+# claviger-backup verifies cloud storage endpoints with these CAs.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/clavigerd /out/claviger /out/claviger-backup /out/claviger-kms-plugin /usr/bin/
 USER 10001:10001

@@ -1,4 +1,4 @@
-# The three hosts of ../three-hosts/, as containers: the same configuration, the same names. README.md says how to begin.
+# Three nodes on one host, with the configuration in ../three-hosts/. README.md explains how to start them.
 
 name: claviger
 
@@ -6,12 +6,12 @@ x-node: &node
   image: claviger
   build: { context: ../.., dockerfile: deploy/docker/Dockerfile }
   restart: unless-stopped
-  # Requests end, the lead is handed over, keys are wiped.
+  # Time for the node to finish its requests, transfer the leadership and wipe its keys.
   stop_grace_period: 45s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # No core dumps, and no swap: a key in memory must not reach a disk. The node locks all of its memory where it may.
+  # No core dumps, and no swap: a key in memory must not reach a disk. The node locks all of its memory if the limit allows that.
   ulimits: { core: 0, nofile: 65536, memlock: -1 }
   mem_limit: 2g
   memswap_limit: 2g
@@ -19,8 +19,8 @@ x-node: &node
     # For `claviger` in the container: the health check, and `docker compose exec node-1 claviger operator status`.
     CLAVIGER_ADDR: 127.0.0.1:7001
     CLAVIGER_CA: /etc/claviger/tls/callers-ca.pem
-    CLAVIGER_CERT: /etc/claviger/tls/health.pem
-    CLAVIGER_KEY_FILE: /etc/claviger/tls/health.key
+    CLAVIGER_CERT: /etc/claviger/tls/server.pem
+    CLAVIGER_KEY_FILE: /etc/claviger/tls/server.key
   # Healthy means that this node can answer. Nothing restarts an unhealthy node, and it keeps its name and its ports.
   healthcheck:
     test: [CMD, /usr/bin/claviger, operator, status, --ready, --deadline-ms, "1500"]
@@ -61,7 +61,7 @@ services:
 networks:
   nodes:
 
-# Each node's own. A node whose volume is lost is not brought back under its old number.
+# If a node loses its volume, replace it with a node that has a new number: see ../runbooks/lost-node.md.
 volumes:
   node-1:
   node-2:
