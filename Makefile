@@ -133,6 +133,16 @@ test-deploy: setup ## The Helm chart on a real control plane, and nodes that a T
 	$(PROGRAMS)
 	export CLAVIGER_TEST_DEPLOY="$(DEPLOY)" PATH="$(DEPLOY)/bin:$$PATH"; $(PYTEST) -p conftest tests/deploy
 
+HOSTS = $(abspath $(TARGET))/tools/hosts
+
+.PHONY: test-hosts
+test-hosts: setup ## The package under systemd, the image under Compose, and the chart's pods; not in CI (root; FROM and ONLY as above)
+	tests/hosts/setup "$(HOSTS)"
+	$(if $(FROM),,$(PROGRAMS))
+	CLAVIGER_TEST_HOSTS="$(HOSTS)" CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(TARGET)/ci))" PATH="$$PATH:$(CLIENTS)/conda/bin" \
+		PYTHONPATH="$(CLIENTS)/python:tests/protocols:tests/deploy:tests/hosts" tests/hosts/isolate \
+		/usr/bin/python3 -B -m pytest -p no:cacheprovider -p host_fixtures --basetemp /run/tests --tb=short -ra -k "$(ONLY)" tests/hosts
+
 LIBRARY_TOOLS = $(abspath $(TARGET))/tools/libraries
 LIBRARY_ENV = PATH="$(LIBRARY_TOOLS)/python/bin:$(LIBRARY_TOOLS)/go/bin:$$PATH" PYTHONPATH="$(CURDIR)/client/python/src" PYTHONDONTWRITEBYTECODE=1
 LIBRARY_PYTEST = pytest -p no:cacheprovider --tb=short -ra
@@ -208,7 +218,7 @@ deploy-check: setup ## Alert rules and their tests, dashboard, compose file, Hel
 	/usr/bin/python3 deploy/check.py $(PROMTOOL)
 	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
 	shellcheck .ci/run .ci/setup tools/{cargo,rocksdb-version} deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run tests/e2e/pages/run \
-		tests/protocols/{setup,isolate} tests/{libraries,deploy}/setup client/*/generate.sh $(wildcard tests/products/setup tests/products/*/setup)
+		tests/{protocols,hosts}/{setup,isolate} tests/{libraries,deploy}/setup client/*/generate.sh $(wildcard tests/products/setup tests/products/*/setup)
 	deploy/rolling-restart.test.sh
 
 .PHONY: sim

@@ -7,7 +7,8 @@
 #   OUT        the folder for the two files
 #
 # DEBFULLNAME and DEBEMAIL say who maintains the package, as for Debian's own tools. The programs may need only libraries of Debian's
-# packages; check.sh lifts that with FOR_THIS_MACHINE=1, because its package is thrown away.
+# packages; tests lift that with FOR_THIS_MACHINE=1, because they throw their package away. They can also set QUICK=1, which leaves out the
+# tar file, the libraries' licences, and the source files that the manual links to.
 set -euo pipefail
 umask 022
 
@@ -45,12 +46,12 @@ make_tree() {
   for program in clavigerd claviger claviger-backup claviger-kms-plugin; do
     strip --strip-unneeded -o "$tree/bin/$program" "$programs/$program"
   done
-  deploy/package/links.py > "$work/linked"
+  [ -n "${QUICK:-}" ] || deploy/package/links.py > "$work/linked"
   printf '%s\n' client/examples docs deploy proto/proto >> "$work/linked"
   deploy/package/files.py < "$work/linked" > "$work/packed"
   tar --create --null --files-from="$work/packed" | tar --extract --no-same-permissions -C "$tree"
   deploy/package/man.py "$programs" "$tree/man"
-  deploy/package/licences.py clavigerd claviger-cli claviger-backup claviger-kms-plugin > "$tree/LICENSES-of-libraries.txt"
+  [ -n "${QUICK:-}" ] || deploy/package/licences.py clavigerd claviger-cli claviger-backup claviger-kms-plugin > "$tree/LICENSES-of-libraries.txt"
 }
 
 make_root() {
@@ -133,6 +134,6 @@ make_tree
 make_root
 describe
 rm -f "$out"/claviger[-_]*
-tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
+[ -n "${QUICK:-}" ] || tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
 dpkg-deb --root-owner-group --build "$root" "$out" >/dev/null
-ls "$out/$name.tar.gz" "$out"/claviger_"$debian_version"_*.deb
+ls "$out"/claviger[-_]*
