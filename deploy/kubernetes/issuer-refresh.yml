@@ -19,6 +19,7 @@ spec:
           restartPolicy: Never
           securityContext:
             runAsNonRoot: true
+            # On OpenShift, delete the next two lines.
             runAsUser: 10001
             fsGroup: 10001
             seccompProfile: { type: RuntimeDefault }

@@ -10,8 +10,20 @@ backup: { enabled: true, to: s3://acme-keys/prod, lineage: "00", credentialsSecr
 monitoring: { enabled: true, labels: { release: prometheus } }
 networkPolicy: { peersFrom: [{ ipBlock: { cidr: 10.2.0.0/16 } }] }
 config: { hsm: { program: [/etc/unwrap/run] } }
-serviceAccountName: unwrap
+serviceAccount: { create: true, annotations: { example.org/role: unwrap } }
 podLabels: { team: security }
 extraEnv: [{ name: AWS_REGION, value: eu-west-1 }]
 extraVolumes: [{ name: unwrap, configMap: { name: unwrap } }]
 extraVolumeMounts: [{ name: unwrap, mountPath: /etc/unwrap }]
+podAnnotations: { example.org/owner: security }
+podSecurityContext: { supplementalGroups: [1000680000] }
+service: { type: LoadBalancer, externalTrafficPolicy: Local, loadBalancerSourceRanges: [10.3.0.0/16] }
+extraContainers: [{ name: sidecar, image: registry.example.org/sidecar }]
+extraInitContainers: [{ name: prepare, image: registry.example.org/prepare }]
+auditFeed: { enabled: true, extraContainers: [{ name: collector, image: registry.example.org/collector }] }
+topologySpreadConstraints: [{ topologyKey: rack, maxSkew: 1, whenUnsatisfiable: DoNotSchedule }]
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution: { nodeSelectorTerms: [{ matchExpressions: [{ key: pool, operator: In, values: [keys] }] }] }
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution: [{ topologyKey: rack, labelSelector: { matchLabels: { app: builds } } }]

@@ -1,4 +1,4 @@
-"""The real API server, controllers and scheduler of Kubernetes on loopback, with four hosts and some volumes."""
+"""The real API server, controllers and scheduler of Kubernetes on loopback, with five hosts and some volumes."""
 
 import contextlib
 import json
@@ -13,7 +13,8 @@ import requests
 from conftest import ENVIRONMENT, TOP, free_port, run, running
 
 CONTROLLERS = (
-    "statefulset,endpointslice,disruption,job,serviceaccount,garbagecollector,persistentvolume-binder,pvc-protection,pv-protection"
+    "statefulset,deployment,replicaset,endpointslice,disruption,job,serviceaccount,garbagecollector,"
+    "persistentvolume-binder,pvc-protection,pv-protection"
 )
 # Every pod must meet the strictest Pod Security Standard.
 ADMISSION = dict(apiVersion="apiserver.config.k8s.io/v1", kind="AdmissionConfiguration", plugins=[dict(
@@ -90,7 +91,7 @@ class ControlPlane:
 
     def _add_hosts_and_volumes(self) -> None:
         room = dict(cpu="8", memory="16Gi", pods="20")
-        for name in (f"host-{number}" for number in range(4)):
+        for name in (f"host-{number}" for number in range(5)):
             host = dict(metadata=dict(name=name, labels={"kubernetes.io/hostname": name}), status=dict(capacity=room, allocatable=room))
             self.api("POST", "api/v1/nodes", host).raise_for_status()
         for name in (f"volume-{number}" for number in range(8)):

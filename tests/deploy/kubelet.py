@@ -52,7 +52,7 @@ class Pod:
         self.env = dict(PATH=f"/programs:{SYSTEM_PATH}") | {one["name"]: one["value"] for one in self.container["env"]}
         user = self.spec["securityContext"]
         self.as_user = "setpriv", f"--reuid={user['runAsUser']}", f"--regid={user['runAsGroup']}", f"--groups={user['fsGroup']}", "--no-new-privs"
-        self.log, self.status = folder / "log", {}
+        self.log, self.status, self.starts = folder / "log", {}, 0
 
     def start(self, volumes: dict[str, Path], hosts: Path) -> None:
         self.sandbox = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo && exec sleep 1800"], stdout=subprocess.PIPE)
@@ -69,15 +69,19 @@ class Pod:
             source.mkdir(exist_ok=True)
             source.chmod(volumes[one["name"]].stat().st_mode)
             mounts.append((source, one["mountPath"], one.get("readOnly", False)))
-        lines = ["mkdir root", "mount -t tmpfs -o mode=755 root root", "cd root", "mkdir dev proc", "ln -s usr/bin usr/lib usr/lib64 ."]
+        lines = ["mkdir -p root", "mount -t tmpfs -o mode=755 root root", "cd root", "mkdir dev proc", "ln -s usr/bin usr/lib usr/lib64 ."]
         for source, target, is_read_only in mounts:
             lines.append(f"mkdir -p .{target}" if os.path.isdir(source) else f"install -D /dev/null .{target}")
             lines.append(f"mount --bind {'-o ro' if is_read_only else ''} {source} .{target}")
         lines += ["mount --rbind /dev dev", "mount -t proc proc proc", "mount -o remount,ro ."]
         lines.append("exec chroot . " + shlex.join([*self.as_user, *self.container["command"], *self.container["args"]]))
+        self.command = ["nsenter", "-t", str(self.sandbox.pid), "-n", "unshare", "--mount", "sh", "-ec", "\n".join(lines)]
+        self._start_container()
+
+    def _start_container(self) -> None:
         with self.log.open("a") as log:
-            command = ["nsenter", "-t", str(self.sandbox.pid), "-n", "unshare", "--mount", "sh", "-ec", "\n".join(lines)]
-            self.process = subprocess.Popen(command, env=self.env, cwd=self.folder, stdout=log, stderr=log, umask=0o022)
+            self.process = subprocess.Popen(self.command, env=self.env, cwd=self.folder, stdout=log, stderr=log, umask=0o022)
+        self.starts += 1
 
     def execute(self, *command: str, timeout: int = 60) -> subprocess.CompletedProcess:
         enter = "nsenter", "-t", str(self.process.pid), "-n", "-m", "-r"
@@ -88,6 +92,9 @@ class Pod:
         if code is None and probe:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 is_ready = self.execute(*probe["exec"]["command"], timeout=probe["timeoutSeconds"]).returncode == 0
+        # A container that a test has killed with a signal stays down, like one on a lost host.
+        if code is not None and code >= 0 and self.spec["restartPolicy"] == "Always":
+            self._start_container()
         has_ended = code is not None and self.spec["restartPolicy"] == "Never"
         phase = ("Failed" if code else "Succeeded") if has_ended else "Running"
         return dict(phase=phase, podIP=self.address, podIPs=[dict(ip=self.address)], conditions=[dict(type="Ready", status=str(is_ready))])
@@ -96,6 +103,7 @@ class Pod:
         self.process.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
             self.process.wait(grace_seconds)
+        ip(f"link delete pod{self.number}")
         for process in (self.process, self.sandbox):
             process.kill()
             process.wait()
@@ -120,7 +128,8 @@ class Kubelet:
             self.ended.set()
             thread.join()
             for pod in self.pods.values():
-                pod.stop(0)
+                pod.stop(1)
+            ip("link delete pods")
 
     def wait_until(self, what: str, condition: object) -> None:
         try:
@@ -170,6 +179,10 @@ class Kubelet:
             os.chown(folder, 0, group)
             folder.chmod(0o2775)
             return folder
+        if volume["name"].startswith("kube-api-access-"):
+            # Our programs never call the API server, so the account's token is left out.
+            folder.mkdir(parents=True, exist_ok=True)
+            return folder
         files, settings = {}, volume.get("projected") or volume["secret"]
         for source in settings.get("sources") or [dict(secret=dict(name=settings["secretName"]))]:
             ((kind, wanted),) = source.items()
@@ -191,8 +204,10 @@ class Kubelet:
 
     def _write_hosts(self, namespace: str) -> Path:
         lines = ["127.0.0.1 localhost"]
-        for service in (one["metadata"]["name"] for one in self.control.items(f"api/v1/namespaces/{namespace}/services")):
-            lines += (f"{address} {pod}.{service}" for pod, address in self.ready_addresses(namespace, service).items())
+        for service in (one["metadata"] for one in self.control.items("api/v1/services") if one["spec"]["clusterIP"] == "None"):
+            for pod, address in self.ready_addresses(service["namespace"], service["name"]).items():
+                name = f"{pod}.{service['name']}"
+                lines.append(f"{address} {name}.{service['namespace']}.svc {name if service['namespace'] == namespace else ''}")
         file, text = self.folder / f"hosts-{namespace}", "\n".join(lines) + "\n"
         if not file.exists() or file.read_text() != text:
             file.write_text(text)
@@ -200,7 +215,7 @@ class Kubelet:
         return file
 
     @contextlib.contextmanager
-    def port_forward(self, namespace: str, name: str, port: int) -> Iterator[None]:
+    def port_forward(self, namespace: str, name: str, port: int, local_port: int | None = None) -> Iterator[None]:
         """Stands in for `kubectl port-forward`, which needs a real kubelet."""
         def copy(source: socket.socket, target: socket.socket) -> None:
             with contextlib.suppress(OSError), source:
@@ -219,7 +234,9 @@ class Kubelet:
                     for pair in ((near, far), (far, near)):
                         threading.Thread(target=copy, args=pair, daemon=True).start()
 
-        with socket.create_server(("127.0.0.1", port)) as listener:
+        with socket.create_server(("127.0.0.1", local_port or port)) as listener:
             threading.Thread(target=serve, daemon=True).start()
-            yield
-            listener.shutdown(socket.SHUT_RDWR)
+            try:
+                yield
+            finally:
+                listener.shutdown(socket.SHUT_RDWR)

@@ -4,7 +4,6 @@ import base64
 import datetime
 import ipaddress
 import json
-import os
 import socket
 import ssl
 from collections.abc import Iterator
@@ -12,66 +11,29 @@ from collections.abc import Iterator
 import pytest
 import requests
 import yaml
-from conftest import needs_isolation
+from chart_pages import (
+    CHART, NAMESPACE, OPERATIONS, PAGE, ROOT, UPGRADE, follow, forwarded, installed, node_state, open_node, save_backup, wait_for_ready_nodes,
+)
+from conftest import TOP
 from control_plane import ControlPlane, read_block
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from kubelet import Kubelet
 
-PAGE, CHART, NAMESPACE = "kubernetes.md", "deploy/helm/claviger", "claviger"
-ROOT = "claviger --config pki/operator-root/config.toml"
-UPGRADE = f"helm upgrade claviger {CHART} -n {NAMESPACE} -f values.yaml"
 REQUIRED = "--set cluster=acme,domain=example.org,image.repository=registry.example.org/claviger"
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 
 
 @pytest.fixture(scope="module")
 def kubelet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubelet]:
-    needs_isolation()
-    assert os.geteuid() == 0, "pods need root"
-    with ControlPlane(tmp_path_factory.mktemp("kubernetes")).started() as control, Kubelet(control).started() as kubelet:
+    with installed(tmp_path_factory.mktemp("kubernetes")) as kubelet:
         yield kubelet
 
 
-def wait_for_ready_nodes(kubelet: Kubelet, *numbers: int) -> None:
-    wanted = {f"claviger-{number}-0" for number in numbers}
-    kubelet.wait_until(f"the Service leads to {wanted}", lambda: set(kubelet.ready_addresses(NAMESPACE, "claviger")) == wanted)
-
-
-def open_node(kubelet: Kubelet, number: int) -> None:
-    kubelet.wait_until("the node waits for shares", lambda: "sealed" in node_state(kubelet, number))
-    address = kubelet.pods[NAMESPACE, f"claviger-{number}-0"].address
-    for who in ("ben", "dan"):
-        offer = f"custodian offer shares/{who}.share --identity people/{who}.custodian --addr {address}:7001"
-        kubelet.control.shell(f"claviger --config pki/custodian-{who}/config.toml {offer}")
-
-
-def node_state(kubelet: Kubelet, number: int, namespace: str = NAMESPACE) -> str:
-    """The state of that node, as `kubectl exec` would show it."""
-    pod = kubelet.pods.get((namespace, f"claviger-{number}-0"))
-    printed = pod.execute("claviger", "operator", "status", "--output", "json").stdout if pod else ""
-    return json.loads(printed)["endpoints"][0]["seal"]["state"] if printed else ""
-
-
-@pytest.fixture(scope="module")
-def cluster(kubelet: Kubelet) -> Iterator[ControlPlane]:
-    control = kubelet.control
-    (control.folder / "values.yaml").write_text(read_block(PAGE, "Before you begin", "yaml"))
-    control.shell("for who in ada ben cleo dan; do claviger custodian keygen --name spiffe://example.org/claviger/custodian/$who --out people; done")
-    commands = [line for line in read_block(PAGE, "Install", "sh").replace("\\\n", "").splitlines() if not line.startswith("#")]
-    assert len(commands) <= 8
-    with kubelet.port_forward(NAMESPACE, "claviger-1-0", 7001):
-        for command in commands:
-            if "operator init" in command:
-                kubelet.wait_until("init finds a quorum", lambda: control.try_shell(command).returncode == 0)
-            elif "port-forward claviger-1-0 7001" not in command:
-                control.shell(command)
-        wait_for_ready_nodes(kubelet, 1, 2, 3)
-        for who in ("ben", "dan"):
-            control.shell(f"claviger --config pki/custodian-{who}/config.toml custodian rehearse shares/{who}.share --identity people/{who}.custodian")
-        control.shell(f"{ROOT} key create invoices")
-        yield control
+@pytest.fixture
+def cluster(kubelet: Kubelet) -> ControlPlane:
+    return kubelet.control
 
 
 def test_programs_of_other_namespaces_reach_each_port_under_the_service_name(cluster: ControlPlane, kubelet: Kubelet):
@@ -87,6 +49,13 @@ def test_programs_of_other_namespaces_reach_each_port_under_the_service_name(clu
     policy = cluster.api("GET", f"apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/networkpolicies/claviger").json()["spec"]
     allowed = sorted(port["port"] for rule in policy["ingress"] if rule["from"] for port in rule["ports"])
     assert allowed == [5696, 7001, 7002, 7003, 7004, 8200, 8443, 8444]
+
+
+def test_the_api_server_accepts_all_values(cluster: ControlPlane):
+    render = f"helm template all {CHART} -f {TOP}/tests/deploy/all-values.yaml"
+    accepted = json.loads(cluster.shell(f"{render} | kubectl apply --server-side --dry-run=server -o json -f -"))["items"]
+    (service,) = (one["spec"] for one in accepted if one["kind"] == "Service" and one["metadata"]["name"] == "all")
+    assert (service["externalTrafficPolicy"], service["loadBalancerSourceRanges"]) == ("Local", ["10.3.0.0/16"])
 
 
 def test_metrics_rules_and_dashboard(cluster: ControlPlane, kubelet: Kubelet):
@@ -106,13 +75,8 @@ def test_metrics_rules_and_dashboard(cluster: ControlPlane, kubelet: Kubelet):
 
 def test_a_backup_runs_and_an_upgrade_restarts_no_node(cluster: ControlPlane, kubelet: Kubelet):
     before = {name: pod.process.pid for name, pod in kubelet.pods.items()}
-    claim = dict(metadata=dict(name="backups"), spec=dict(accessModes=["ReadWriteOnce"], resources=dict(requests=dict(storage="1Gi"))))
-    cluster.api("POST", f"api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims", claim).raise_for_status()
-    lineage = json.loads(cluster.shell(f"{ROOT} operator status --output json"))["cluster"]["lineage"]
-    script = read_block(PAGE, "Backups", "sh").replace("to: s3://acme-keys/prod, credentialsSecret: s3", "claimName: backups")
-    cluster.shell(f"LINEAGE={lineage}\n{script}\n{UPGRADE} --set image.tag=next")
-    job = lambda: cluster.api("GET", f"apis/batch/v1/namespaces/{NAMESPACE}/jobs/first-backup").json()["status"]
-    kubelet.wait_until("the job ends", lambda: job().get("succeeded"))
+    save_backup(kubelet)
+    cluster.shell(f"{UPGRADE} --set image.tag=next")
     assert len(cluster.shell(f"claviger-backup list --to kubelet/{NAMESPACE}/backups/claviger").splitlines()) == 1
     assert before.items() <= {name: pod.process.pid for name, pod in kubelet.pods.items()}.items()
     rules = cluster.items(f"apis/monitoring.coreos.com/v1/namespaces/{NAMESPACE}/prometheusrules")[0]["spec"]
@@ -120,8 +84,32 @@ def test_a_backup_runs_and_an_upgrade_restarts_no_node(cluster: ControlPlane, ku
     cluster.shell("promtool check rules rules.json && grep -q ClavigerBackupJobFails rules.json && ! grep -q ClavigerBackupsMissing rules.json")
 
 
+def test_the_audit_feed_copies_every_node_and_deletes_only_old_files(cluster: ControlPlane, kubelet: Kubelet):
+    folder = kubelet.folder / NAMESPACE / "claviger-audit"
+    cluster.shell(f"mkdir {folder} && cd {folder} && touch -d '16 days ago' audit.jsonl.old && touch -d '13 days ago' audit.jsonl.recent")
+    follow(cluster, read_block(PAGE, "The audit feed", "sh"))
+    records = lambda: [json.loads(line) for file in folder.glob("audit.jsonl*") for line in file.read_text().split("\n")[:-1]]
+    kubelet.wait_until("records of all nodes", lambda: {record["node"] for record in records()} == {1, 2, 3})
+    assert (folder / "audit.jsonl.recent").exists() and not (folder / "audit.jsonl.old").exists()
+    # SIGALRM tells `timeout` that its 24 hours have passed.
+    feed = next(pod for (_, name), pod in kubelet.pods.items() if name.startswith("claviger-audit"))
+    starts = feed.starts
+    cluster.shell(f"timer=$(pgrep -P {feed.process.pid}) && kill -ALRM $timer && tail --pid $timer -f /dev/null && {ROOT} key rotate invoices")
+    kubelet.wait_until("the feed continues", lambda: "rotate" in json.dumps(records()).lower())
+    assert feed.starts == starts
+
+
+def test_the_report_and_doctor_reach_every_node(cluster: ControlPlane, kubelet: Kubelet):
+    assert cluster.try_shell(f"{ROOT} report").returncode == 1
+    with forwarded(kubelet, read_block(PAGE, "Check the cluster", "sh")) as script:
+        cluster.shell(f"{script.strip()} --output json > doctor.json || [ $? = 4 ]")
+    doctor = json.loads((cluster.folder / "doctor.json").read_text())
+    assert doctor["complete"], doctor
+    assert {one["check"] for one in doctor["findings"] if one["severity"] != "note"} == {"administrators", "approvals"}, doctor
+
+
 def test_renewed_certificates_reach_running_nodes(cluster: ControlPlane, kubelet: Kubelet):
-    cluster.shell(read_block(PAGE, "Renew certificates", "sh"))
+    cluster.shell(read_block(OPERATIONS, "Renew certificates", "sh"))
     for number in (1, 2, 3):
         kubelet.wait_until("a reload", lambda: "certificates were read again" in kubelet.pods[NAMESPACE, f"claviger-{number}-0"].log.read_text())
     wait_for_ready_nodes(kubelet, 1, 2, 3)
@@ -144,17 +132,11 @@ def test_a_sealed_node_is_not_ready_and_blocks_the_next_eviction(cluster: Contro
 def test_a_lost_node_is_replaced(cluster: ControlPlane, kubelet: Kubelet):
     assert "node 2 exists, and is not in `nodes`" in cluster.try_shell(f"{UPGRADE} --set 'nodes={{1,3}}'").stderr
     kubelet.pods[NAMESPACE, "claviger-2-0"].process.kill()
-    script = read_block(PAGE, "Replace a node", "sh")
-    join = next(line for line in script.splitlines() if "operator join" in line)
-    cluster.try_shell(f"export CLAVIGER_CONFIG=pki/operator-root/config.toml; {join}")
-    request = json.loads(cluster.shell(f"{ROOT} approval list --output json"))["requests"][0]["request"]
-    for who in ("ada", "ben"):
-        cluster.shell(f"claviger --config pki/custodian-{who}/config.toml approval sign {request} --identity people/{who}.custodian --yes")
-    cluster.shell(script)
+    follow(cluster, read_block(OPERATIONS, "Replace a node", "sh"))
     open_node(kubelet, 4)
     wait_for_ready_nodes(kubelet, 1, 3, 4)
     cluster.shell(f"{ROOT} key get invoices --addr {kubelet.pods[NAMESPACE, 'claviger-4-0'].address}:7001")
-    cluster.shell(read_block(PAGE, "Renew certificates", "sh"))
+    cluster.shell(read_block(OPERATIONS, "Renew certificates", "sh"))
 
 
 def test_the_files_of_another_folder_do_not_replace_the_key_of_a_node(cluster: ControlPlane):
@@ -204,18 +186,3 @@ def test_a_node_takes_the_certificates_of_cert_manager_and_their_renewal(cluster
     log = kubelet.pods["managed", "claviger-1-0"].log
     kubelet.wait_until("a reload", lambda: "certificates were read again" in log.read_text())
     assert node_state(kubelet, 1, "managed") == "uninitialized" and "could not be read" not in log.read_text()
-
-
-@pytest.mark.parametrize("values, message", [
-    ("--set cluster=", "cluster is missing"),
-    ("--set replicas=3", "replicas"),
-    ("--set ports.transit=443", "transit"),
-    ("--set ports.transit=8200,ports.kmip=8200", "are the same"),
-    ("--set 'joining={4}'", "node 4 is in `joining`"),
-    ("--set config.node.data_dir=/tmp", "off the volume"),
-    ("--set backup.enabled=true,backup.to=/tmp/x,backup.lineage=a", "backup.to must be"),
-    ("--set certManager.enabled=true,certManager.callersIssuer.name=a,certManager.peersIssuer.name=a", "two authorities"),
-])
-def test_bad_values_are_refused(kubelet: Kubelet, values: str, message: str):
-    ended = kubelet.control.try_shell(f"helm template claviger {CHART} {REQUIRED} {values}")
-    assert ended.returncode != 0 and message in ended.stderr, ended.stderr
