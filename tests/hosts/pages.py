@@ -21,3 +21,8 @@ def read_section(page: str, heading: str, language: str = "sh") -> str:
     lines = "".join(lines for found, _, lines in read_blocks(page, language) if found.lstrip("0123456789. ") == heading)
     assert lines, f"{page} has no {language} block under {heading}"
     return lines
+
+
+def read_unit_examples(unit: str) -> list[str]:
+    """The indented blocks in the comment at the top of a systemd unit."""
+    return [re.sub(r"^#   ", "", block, flags=re.M) for block in re.findall(r"(?:^#   .*\n)+", (TOP / "deploy" / unit).read_text(), re.M)]
