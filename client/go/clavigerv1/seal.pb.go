@@ -218,8 +218,16 @@ type GetSealStatusResponse struct {
 	NotServingReason string `protobuf:"bytes,21,opt,name=not_serving_reason,json=notServingReason,proto3" json:"not_serving_reason,omitempty"`
 	// The earliest expiry time among the node's certificates and CAs.
 	CertificateExpireTime *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=certificate_expire_time,json=certificateExpireTime,proto3" json:"certificate_expire_time,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// The free space on the node's data disk, measured every few seconds. Unset if the caller has no cluster role.
+	DiskFreeBytes *uint64 `protobuf:"varint,26,opt,name=disk_free_bytes,json=diskFreeBytes,proto3,oneof" json:"disk_free_bytes,omitempty"`
+	// The size of the node's database, without the audit log. Set together with `disk_free_bytes`.
+	DatabaseBytes *uint64 `protobuf:"varint,27,opt,name=database_bytes,json=databaseBytes,proto3,oneof" json:"database_bytes,omitempty"`
+	// True if this node is collecting signatures for a recovery. See GetRecovery.
+	HasRecovery *bool `protobuf:"varint,28,opt,name=has_recovery,json=hasRecovery,proto3,oneof" json:"has_recovery,omitempty"`
+	// True if new shares are waiting to be proven. See GetResharing. Unset if the node is sealed, or the caller has no cluster role.
+	HasResharing  *bool `protobuf:"varint,29,opt,name=has_resharing,json=hasResharing,proto3,oneof" json:"has_resharing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetSealStatusResponse) Reset() {
@@ -411,6 +419,34 @@ func (x *GetSealStatusResponse) GetCertificateExpireTime() *timestamppb.Timestam
 		return x.CertificateExpireTime
 	}
 	return nil
+}
+
+func (x *GetSealStatusResponse) GetDiskFreeBytes() uint64 {
+	if x != nil && x.DiskFreeBytes != nil {
+		return *x.DiskFreeBytes
+	}
+	return 0
+}
+
+func (x *GetSealStatusResponse) GetDatabaseBytes() uint64 {
+	if x != nil && x.DatabaseBytes != nil {
+		return *x.DatabaseBytes
+	}
+	return 0
+}
+
+func (x *GetSealStatusResponse) GetHasRecovery() bool {
+	if x != nil && x.HasRecovery != nil {
+		return *x.HasRecovery
+	}
+	return false
+}
+
+func (x *GetSealStatusResponse) GetHasResharing() bool {
+	if x != nil && x.HasResharing != nil {
+		return *x.HasResharing
+	}
+	return false
 }
 
 type HeldShare struct {
@@ -3686,7 +3722,7 @@ var File_claviger_v1_seal_proto protoreflect.FileDescriptor
 const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\n" +
 	"\x16claviger/v1/seal.proto\x12\vclaviger.v1\x1a\x1bclaviger/v1/approvals.proto\x1a\x18claviger/v1/common.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x16\n" +
-	"\x14GetSealStatusRequest\"\xa7\x06\n" +
+	"\x14GetSealStatusRequest\"\x9c\b\n" +
 	"\x15GetSealStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.claviger.v1.SealStateR\x05state\x12\x18\n" +
@@ -3716,9 +3752,17 @@ const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\trehearsal\x18\x13 \x01(\bR\trehearsal\x12\x1d\n" +
 	"\aserving\x18\x14 \x01(\bH\x00R\aserving\x88\x01\x01\x12,\n" +
 	"\x12not_serving_reason\x18\x15 \x01(\tR\x10notServingReason\x12R\n" +
-	"\x17certificate_expire_time\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTimeB\n" +
+	"\x17certificate_expire_time\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12+\n" +
+	"\x0fdisk_free_bytes\x18\x1a \x01(\x04H\x01R\rdiskFreeBytes\x88\x01\x01\x12*\n" +
+	"\x0edatabase_bytes\x18\x1b \x01(\x04H\x02R\rdatabaseBytes\x88\x01\x01\x12&\n" +
+	"\fhas_recovery\x18\x1c \x01(\bH\x03R\vhasRecovery\x88\x01\x01\x12(\n" +
+	"\rhas_resharing\x18\x1d \x01(\bH\x04R\fhasResharing\x88\x01\x01B\n" +
 	"\n" +
-	"\b_serving\"=\n" +
+	"\b_servingB\x12\n" +
+	"\x10_disk_free_bytesB\x11\n" +
+	"\x0f_database_bytesB\x0f\n" +
+	"\r_has_recoveryB\x10\n" +
+	"\x0e_has_resharing\"=\n" +
 	"\tHeldShare\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x1a\n" +
 	"\bchecksum\x18\x02 \x01(\fR\bchecksum\"\x82\x01\n" +

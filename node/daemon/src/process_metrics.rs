@@ -9,6 +9,9 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::time::Duration;
+
+const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CertificateLabel {
@@ -66,4 +69,16 @@ pub fn metrics_renderer(node: Arc<Node>, tls: Arc<LiveTls>, disk: Arc<RocksDisk>
         metrics.update(&tls, &disk);
         node.metrics_text()
     })
+}
+
+/// Keeps the disk usage in the node's status current. A status call does not measure it, because a disk can hang.
+pub async fn report_disk_usage_forever(node: Arc<Node>, disk: Arc<RocksDisk>) {
+    loop {
+        let disk = disk.clone();
+        let measured = tokio::task::spawn_blocking(move || (disk.free_bytes(), disk.database_bytes()));
+        if let Ok((Ok(free_bytes), Ok(database_bytes))) = measured.await {
+            node.set_disk_usage(free_bytes, database_bytes);
+        }
+        tokio::time::sleep(DISK_USAGE_INTERVAL).await;
+    }
 }

@@ -108,6 +108,7 @@ async fn run_node(
     let (reporter, reloaded) = (node.clone(), tls.clone());
     let report_reload = move |failed| reporter.set_certificate_status(failed, reloaded.first_expiry());
     let tls_watcher = tokio::spawn(tls.reload_on_file_change_or_sighup(hangup, report_reload));
+    let disk_watcher = tokio::spawn(crate::process_metrics::report_disk_usage_forever(node.clone(), disk.clone()));
     if let Some(dev_folder) = &dev_folder {
         node.init_cluster_without_caller(dev_folder.init_request())
             .await
@@ -140,6 +141,7 @@ async fn run_node(
         return outcome;
     }
     tls_watcher.abort();
+    disk_watcher.abort();
     running.stop_callers_node_then_peers(&node).await;
     outcome
 }

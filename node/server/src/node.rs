@@ -13,7 +13,9 @@ use crate::metrics::{Metrics, NodeMetricsSample};
 use crate::node_exit::NodeExit;
 use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
-use crate::service::{CallLimits, CertificateStatus, ClockWatch, ClusterProbe, FeatureLevelWatch, Service, WorkerPool};
+use crate::service::{
+    CallLimits, CertificateStatus, ClockWatch, ClusterProbe, DiskUsage, FeatureLevelWatch, Service, WorkerPool,
+};
 use crate::unsealer::{InitOutcome, InitRequest, Unsealer};
 use claviger_core::audit::AuditRecord;
 use claviger_core::error::Error;
@@ -129,6 +131,7 @@ impl Node {
             limits: CallLimits::new(),
             probe: ClusterProbe::new(ledger.clone(), env.clock.clone()),
             certificate_status: Default::default(),
+            disk_usage: Default::default(),
             clock_watch,
             clocks_compared_at: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
@@ -210,6 +213,11 @@ impl Node {
     /// in use expires.
     pub fn set_certificate_status(&self, reload_failed: bool, expiry: Option<UnixMs>) {
         *self.service.certificate_status.lock() = CertificateStatus { reload_failed, expiry };
+    }
+
+    /// Notes for the status how full the data disk is.
+    pub fn set_disk_usage(&self, free_bytes: u64, database_bytes: u64) {
+        *self.service.disk_usage.lock() = Some(DiskUsage { free_bytes, database_bytes });
     }
 
     /// True if the node's keys are in memory.

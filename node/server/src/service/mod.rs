@@ -47,7 +47,7 @@ pub(crate) use cluster_time::tick_cluster_time_loop;
 pub(crate) use feature_level::FeatureLevelWatch;
 pub(crate) use health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
 pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
-pub(crate) use node_status::CertificateStatus;
+pub(crate) use node_status::{CertificateStatus, DiskUsage};
 
 pub use crate::send_tracker::STREAM_IDLE_MS_MAX;
 pub use approvals::ApprovalsPage;
@@ -131,6 +131,7 @@ pub struct Service {
     pub(crate) limits: CallLimits,
     pub(crate) probe: ClusterProbe,
     pub(crate) certificate_status: parking_lot::Mutex<CertificateStatus>,
+    pub(crate) disk_usage: parking_lot::Mutex<Option<DiskUsage>>,
     pub(crate) clock_watch: ClockWatch,
     /// When the voters were last asked for their clocks because cluster time differed from ours. Locked while they are asked.
     pub(crate) clocks_compared_at: tokio::sync::Mutex<Option<Duration>>,

@@ -1,12 +1,13 @@
 //! The seal status of a node.
 
 use super::Unsealer;
-use crate::service::{AutoUnsealState, RequestContext};
+use crate::service::{AutoUnsealState, DiskUsage, RequestContext};
 use claviger_core::cluster::member_list::ShareHolder;
 use claviger_core::custody::ceremony::CeremonyProgress;
+use claviger_core::decide;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::Segment;
-use claviger_core::policy::action::{GetCeremony, GetSealStatus};
+use claviger_core::policy::action::{GetCeremony, GetSealStatus, ListSlots};
 use claviger_core::policy::{Cluster, NodeSealState};
 use claviger_core::time::UnixMs;
 use claviger_ledger::LedgerStatus;
@@ -44,6 +45,11 @@ pub struct SealStatus {
     pub rehearsal: bool,
     /// When the first of its certificates and authorities expires.
     pub certificate_expiry: Option<UnixMs>,
+    /// None for a caller without a cluster role.
+    pub disk_usage: Option<DiskUsage>,
+    pub has_recovery: bool,
+    /// None on a sealed node, and for a caller without a cluster role.
+    pub has_resharing: Option<bool>,
     pub version: &'static str,
     pub commit: &'static str,
 }
@@ -51,6 +57,7 @@ pub struct SealStatus {
 impl Unsealer {
     /// Needs no quorum.
     pub async fn get_seal_status(&self, ctx: &RequestContext, (): ()) -> Result<SealStatus, Error> {
+        let has_recovery = self.recovery.lock().is_some();
         let view = self.service.ledger.view();
         let opened = self.service.seal.unsealed_keys().ok();
         let caller = ctx.caller()?;
@@ -58,6 +65,12 @@ impl Unsealer {
         // The list of present and missing custodians would tell a thief whom to target next.
         let may_see_ceremony =
             self.service.authorizer.authorize::<GetCeremony>(caller, Cluster, &view, opened.as_deref()).is_ok();
+        let has_role =
+            self.service.authorizer.authorize::<ListSlots>(caller, Cluster, &view, opened.as_deref()).is_ok();
+        let resharing = opened.as_ref().filter(|_| has_role).and_then(|keys| {
+            decide::pending_or_agreed_resharing(&keys.txn_ctx(&view, self.service.env.clock.now())).ok()
+        });
+        let disk_usage = self.service.disk_usage.lock().filter(|_| has_role);
         let custodians = self.service.read_custodians_record(&view);
         let config = view.newest_config().map(|signed_config| &signed_config.config);
         Ok(SealStatus {
@@ -78,6 +91,9 @@ impl Unsealer {
             sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
             rehearsal: self.service.ledger.is_restore_rehearsal(),
             certificate_expiry: self.service.certificate_status.lock().expiry,
+            disk_usage,
+            has_recovery,
+            has_resharing: resharing.map(|pending| pending.is_some()),
             version: self.service.config.version,
             commit: self.service.config.commit,
         })

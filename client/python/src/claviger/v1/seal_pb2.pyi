@@ -223,13 +223,17 @@ class GetSealStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetSealStatusResponse(_message.Message):
-    __slots__ = ["auto_unseal", "ceremony", "certificate_expire_time", "cluster", "commit", "generation", "held", "hsm", "lineage", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "serving", "share_epoch", "shares", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for"]
+    __slots__ = ["auto_unseal", "ceremony", "certificate_expire_time", "cluster", "commit", "database_bytes", "disk_free_bytes", "generation", "has_recovery", "has_resharing", "held", "hsm", "lineage", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "serving", "share_epoch", "shares", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for"]
     AUTO_UNSEAL_FIELD_NUMBER: _ClassVar[int]
     CEREMONY_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
+    HAS_RECOVERY_FIELD_NUMBER: _ClassVar[int]
+    HAS_RESHARING_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
     HSM_FIELD_NUMBER: _ClassVar[int]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
@@ -252,7 +256,11 @@ class GetSealStatusResponse(_message.Message):
     certificate_expire_time: _timestamp_pb2.Timestamp
     cluster: str
     commit: str
+    database_bytes: int
+    disk_free_bytes: int
     generation: int
+    has_recovery: bool
+    has_resharing: bool
     held: HeldShare
     hsm: str
     lineage: bytes
@@ -270,7 +278,7 @@ class GetSealStatusResponse(_message.Message):
     threshold: int
     version: str
     waits_for: str
-    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., disk_free_bytes: _Optional[int] = ..., database_bytes: _Optional[int] = ..., has_recovery: bool = ..., has_resharing: bool = ...) -> None: ...
 
 class HeldShare(_message.Message):
     __slots__ = ["checksum", "index"]

@@ -64,6 +64,10 @@ pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSea
         auto_unseal: status.auto_unseal.map_or("", AutoUnsealState::as_str).into(),
         stays_sealed: status.sealed_reason,
         certificate_expire_time: status.certificate_expiry.map(super::timestamp_to_proto),
+        disk_free_bytes: status.disk_usage.map(|usage| usage.free_bytes),
+        database_bytes: status.disk_usage.map(|usage| usage.database_bytes),
+        has_recovery: Some(status.has_recovery),
+        has_resharing: status.has_resharing,
     }
 }
 
