@@ -68,7 +68,6 @@ def test_page_with_reboot_backup_and_restore(boot: Boot, package: Path) -> None:
     cluster.check_decrypts(4)
     cluster.workstation.run("sed -i '/^[123] = /d' plan.toml; claviger plan plan.toml --out acme")
     cluster.follow(START_BACKUPS)
-    cluster.backup.run(read_section(PAGE, "After the restore"))
     # A single voter is the only problem left.
     cluster.workstation.run("claviger doctor --skip nodes")
 

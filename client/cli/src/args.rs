@@ -2,8 +2,8 @@
 
 use crate::commands::custody::{custodian, snapshot_decrypt};
 use crate::commands::{
-    approval, audit, cert, console, credential, crypt, datakey, inspect, key, object, operator, reencrypt, report,
-    role, security_key, sign, tenant, version_and_completions, whoami,
+    approval, audit, cert, console, credential, crypt, datakey, doctor, inspect, key, object, operator, plan,
+    reencrypt, report, role, security_key, sign, tenant, version_and_completions, whoami,
 };
 use crate::global_args::GlobalArgs;
 use crate::help;
@@ -29,6 +29,12 @@ pub enum Verb {
     /// Create, renew and inspect the certificates of nodes and callers.
     #[command(subcommand, arg_required_else_help = true, after_help = cert::EXAMPLES)]
     Cert(cert::CertVerb),
+    /// Check the plan of a cluster, and write the files for its hosts and people.
+    #[command(after_help = plan::EXAMPLES)]
+    Plan(plan::PlanArgs),
+    /// List what is unsafe in the cluster now, and how to fix it.
+    #[command(after_help = doctor::EXAMPLES)]
+    Doctor(doctor::DoctorArgs),
     /// Initialize, open, seal, back up and monitor a cluster; manage its nodes.
     #[command(subcommand, arg_required_else_help = true, after_help = operator::EXAMPLES)]
     Operator(operator::OperatorVerb),
@@ -118,7 +124,12 @@ impl Verb {
     /// True if the verb refuses `--tenant`, which would seem to limit it.
     pub fn covers_whole_cluster(&self) -> bool {
         match self {
-            Verb::Operator(_) | Verb::Approval(_) | Verb::Report(_) | Verb::Issuer(_) => true,
+            Verb::Operator(_)
+            | Verb::Approval(_)
+            | Verb::Report(_)
+            | Verb::Issuer(_)
+            | Verb::Plan(_)
+            | Verb::Doctor(_) => true,
             Verb::Credential(verb) => matches!(verb, credential::CredentialVerb::Delete { .. }),
             Verb::SecurityKey(verb) => !matches!(verb, security_key::SecurityKeyVerb::Test),
             Verb::Role(verb) => {

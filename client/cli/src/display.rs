@@ -238,6 +238,24 @@ pub fn format_time_left(until: UnixMs, now: UnixMs) -> String {
     }
 }
 
+/// "in 3 days", "5 hours ago".
+pub fn format_relative(time: UnixMs, now: UnixMs) -> String {
+    let minutes = time.0.abs_diff(now.0) / 60_000;
+    let span = match minutes {
+        0 => "less than a minute".to_owned(),
+        1..120 => pluralize(minutes, "minute"),
+        120..2_880 => pluralize(minutes / 60, "hour"),
+        _ => pluralize(minutes / 1_440, "day"),
+    };
+    if time > now { format!("in {span}") } else { format!("{span} ago") }
+}
+
+/// `operator/olga` for one of our own identities. A workload keeps its domain, because there can be several.
+pub fn short_identity(uri: &str) -> &str {
+    let rest = uri.strip_prefix("spiffe://").unwrap_or(uri);
+    rest.split_once('/').and_then(|(_, path)| path.strip_prefix("claviger/")).unwrap_or(rest)
+}
+
 /// All digits, in groups of four, to be read out. The first digits are not enough: an attacker could make another
 /// number that begins with them.
 pub fn group_digits_in_fours(digits: &str) -> String {

@@ -17,6 +17,8 @@ pub const EXIT_SEALED: u8 = 2;
 pub const EXIT_NOT_SERVING: u8 = 3;
 /// Only for `audit unusual`: it has found something.
 pub const EXIT_UNUSUAL: u8 = 4;
+/// Only for `doctor`: something is unsafe.
+pub const EXIT_UNSAFE: u8 = 4;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {

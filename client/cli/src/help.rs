@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["encrypt", "decrypt", "reencrypt", "sign", "verify", "datakey", "decapsulate", "random", "inspect"],
     ),
     ("Commands for administrators", &["key", "role", "credential", "issuer", "tenant", "object", "security-key"]),
-    ("Commands for operators", &["operator", "cert", "console"]),
+    ("Commands for operators", &["plan", "doctor", "operator", "cert", "console"]),
     ("Commands for custodians", &["custodian", "approval", "snapshot"]),
     ("Commands for auditors", &["audit", "report"]),
     ("Commands for everyone", &["whoami", "version", "completions"]),
@@ -54,7 +54,7 @@ Exit codes:
   1  failure; the error says what to do next
   2  a node is sealed or not initialized; the error names the nodes
   3  `operator status` only: no node can answer
-  4  `audit unusual` only: it found unusual use
+  4  `doctor` found something unsafe, or `audit unusual` found unusual use
 
 Examples:
   claviger operator status

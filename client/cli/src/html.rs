@@ -1,5 +1,6 @@
 //! The parts that all HTML pages share. `maud` escapes every value, so names from a node stay text.
 
+use crate::display::short_identity;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 
 const STYLE: &str = include_str!("html/style.css");
@@ -49,7 +50,33 @@ pub fn table<C: Render>(caption: &str, head: &[&str], rows: &[Vec<C>]) -> Markup
 
 /// Names and their values. Leaves out empty values.
 pub fn definition_list(facts: &[(&str, String)]) -> Markup {
-    html! { dl { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { (value) } } } }
+    html! { dl { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { (readable(value)) } } } }
+}
+
+/// Shortens the identities, times and states among the words of a text. A tooltip has the exact value.
+pub fn readable(text: &str) -> Markup {
+    html! {
+        @for piece in text.split_inclusive(char::is_whitespace) {
+            @let word = piece.trim_end().trim_end_matches([',', ';', '.']);
+            @match shorten_word(word) {
+                Some(short) => span.value title=(word) { (short) },
+                None => (word),
+            }
+            (&piece[word.len()..])
+        }
+    }
+}
+
+fn shorten_word(word: &str) -> Option<String> {
+    if word.starts_with("spiffe://") {
+        return Some(short_identity(word).into());
+    }
+    if word == "destroy_scheduled" {
+        return Some("scheduled for destruction".into());
+    }
+    let shape = word.replace(|c: char| c.is_ascii_digit(), "0");
+    let is_time = ["0000-00-00T00:00:00Z", "0000-00-00T00:00:00.000Z"].contains(&shape.as_str());
+    is_time.then(|| format!("{} {} UTC", &word[..10], &word[11..19]))
 }
 
 /// A line for a shell. One click selects all of it.
@@ -79,5 +106,5 @@ impl Tone {
 
 /// A state, as a word on its colour.
 pub fn badge(tone: Tone, word: &str) -> Markup {
-    html! { span class={ "badge " (tone.class()) } { (word) } }
+    html! { span class={ "badge " (tone.class()) } { (readable(word)) } }
 }

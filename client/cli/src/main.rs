@@ -1,7 +1,7 @@
 //! claviger: the command line. Each verb has its own module; this file calls it and prints the result.
 //!
 //! Exit codes: 0 success, 1 failure, 2 the cluster is sealed or not initialized, 3 a status in which no node can answer,
-//! 4 unusual use was found.
+//! 4 unusual use or an unsafe state was found.
 
 mod args;
 mod base64;
@@ -37,8 +37,8 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, ValueEnum};
 use claviger_host::variables;
 use commands::{
-    approval, audit, cert, console, credential, crypt, custody, datakey, inspect, key, object, operator, reencrypt,
-    report, role, security_key, sign, tenant, version_and_completions, whoami,
+    approval, audit, cert, console, credential, crypt, custody, datakey, doctor, inspect, key, object, operator, plan,
+    reencrypt, report, role, security_key, sign, tenant, version_and_completions, whoami,
 };
 use failure::Failure;
 use global_args::GlobalArgs;
@@ -129,6 +129,8 @@ fn dispatch(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<Command
     let report = runtime.block_on(async {
         match verb {
             Verb::Cert(verb) => cert::run(verb),
+            Verb::Plan(verb) => plan::run(&verb),
+            Verb::Doctor(verb) => doctor::run(&verb, settings).await,
             Verb::Operator(verb) => operator::run(verb, settings, out).await,
             Verb::Custodian(verb) => custody::custodian::run(verb, settings, out).await,
             Verb::Key(verb) => key::run(verb, settings).await,

@@ -239,11 +239,15 @@ fn read_config_file(path: &Path) -> Result<CliConfigFile, Failure> {
 }
 
 /// `file:line: error`, with the name of the key.
-fn toml_error_with_location(path: &Path, text: &str, error: &toml::de::Error) -> Failure {
+pub fn toml_error_with_location(path: &Path, text: &str, error: &toml::de::Error) -> Failure {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
     let (line, key) =
         (before.matches('\n').count() + 1, error.span().and_then(|span| toml_key_at_offset(text, span.start)));
-    let key = key.map(|key| format!("`{key}`: ")).unwrap_or_default();
+    // A missing field is reported at the start of its table, where another key may be.
+    let key = key
+        .filter(|_| !error.message().starts_with("missing field"))
+        .map(|key| format!("`{key}`: "))
+        .unwrap_or_default();
     Failure::new(format!("{}:{line}: {key}{}", path.display(), error.message()))
 }
 

@@ -15,7 +15,7 @@ use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
-use claviger_core::approval::{Approval, PendingApproval};
+use claviger_core::approval::{Approval, ApprovalPolicy, PendingApproval};
 use claviger_core::codec::Canonical;
 use claviger_core::name::{KeyHash, RequestId, Signature};
 use claviger_core::policy::Operation;
@@ -59,9 +59,9 @@ requests. The approvals of the request are removed too.
 Examples:
   claviger approval withdraw 6f1c2a0b9d8e4f7730a1b2c3d4e5f607";
 const POLICY_EXAMPLES: &str = "\
-Without options, the command shows the policy. With options, it replaces the whole policy. One administrator can add \
-operations or raise the number of approvals. Custodians must approve a change that removes operations or lowers the \
-number.
+Without options, the command shows the policy. --add adds an operation to it. The other options replace the whole \
+policy. One administrator can add operations or raise the number of approvals. Custodians must approve a change that \
+removes operations or lowers the number.
 
 The policy can list these operations: {can_wait}.
 
@@ -81,6 +81,7 @@ Otherwise a node stops voting before its removal is approved.
 
 Examples:
   claviger approval policy
+  claviger approval policy --add DestroyKeyVersion
   claviger approval policy --approvals 2 --operation CreateJoinTicket --operation AddSlot \\
       --operation AllowCertificate --operation SetRole --operation DeleteRole
   claviger approval policy --approvals 2 --operation CreateJoinTicket --without CreateCredential
@@ -155,11 +156,15 @@ pub struct PolicyArgs {
     /// Remove all operations from the policy.
     #[arg(long, conflicts_with_all = ["approvals", "operations", "without"])]
     none: bool,
+    /// Add this operation, and keep the rest of the policy. An empty policy gets the number of approvals that a new
+    /// cluster has. Can be repeated.
+    #[arg(long, value_name = "OPERATION", value_parser = parse_operation, conflicts_with_all = ["approvals", "operations", "without", "none"])]
+    add: Vec<Operation>,
 }
 
 impl PolicyArgs {
     pub fn is_change(&self) -> bool {
-        self.none || self.approvals.is_some()
+        self.none || self.approvals.is_some() || !self.add.is_empty()
     }
 }
 
@@ -203,6 +208,7 @@ pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> R
             let policy = ApprovalRequestList::fetch(&settings.new_client()?).await?.policy();
             Ok(CommandReport::new(json!({ "policy": policy_json(&policy) }), policy_text(&policy)))
         }
+        ApprovalVerb::Policy(args) if !args.add.is_empty() => add_to_policy(&args.add, &settings.new_client()?).await,
         ApprovalVerb::Policy(args) => set_policy(&args, settings).await,
     }
 }
@@ -504,7 +510,28 @@ async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<Command
         operations.extend(unnamed.map(|one| one.as_str().to_owned()).filter(|name| adds_both || before.contains(name)));
     }
     // The API requires a number even if the policy lists no calls.
-    let policy = v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations };
+    store_policy(v1::ApprovalPolicy { approvals: args.approvals.unwrap_or(1), operations }, &client).await
+}
+
+async fn add_to_policy(added: &[Operation], client: &Client) -> Result<CommandReport, Failure> {
+    let mut policy = client.approvals(Default::default()).await?.policy.unwrap_or_default();
+    if policy.operations.is_empty() {
+        let seal = client.seal_status().await?;
+        let default =
+            ApprovalPolicy::default_for_new_cluster(seal.threshold.try_into().unwrap_or(u8::MAX), seal.shares as usize);
+        let default =
+            default.ok_or_else(|| Failure::new("this cluster has no custodians who could approve requests"))?;
+        policy.approvals = default.required_approvals().into();
+    }
+    for name in added.iter().map(|operation| operation.as_str().to_owned()) {
+        if !policy.operations.contains(&name) {
+            policy.operations.push(name);
+        }
+    }
+    store_policy(policy, client).await
+}
+
+async fn store_policy(policy: v1::ApprovalPolicy, client: &Client) -> Result<CommandReport, Failure> {
     let revision = client.set_approval_policy(policy.clone()).await?.revision;
     let text = format!("from now on {}", policy_text(&policy));
     Ok(CommandReport::new(json!({ "policy": policy_json(&policy), "revision": revision }), text))

@@ -267,6 +267,7 @@ mod follow;
 pub mod logs;
 pub mod progress;
 pub mod record_format;
+pub mod scan;
 pub mod scope;
 pub mod search;
 mod tail;

@@ -3,8 +3,8 @@
 //! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 for callers whose TLS
 //! libraries require it.
 
-mod bootstrap;
-mod host;
+pub mod bootstrap;
+pub mod host;
 mod renew;
 mod signing_request;
 

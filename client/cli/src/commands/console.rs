@@ -11,7 +11,6 @@ mod key_use;
 mod keys;
 mod layout;
 mod login;
-mod scan;
 
 use crate::commands::audit::progress::ReadProgress;
 use crate::commands::report::{self, EvidenceReport};
@@ -184,7 +183,7 @@ async fn report_page(client: &Client, query: &Query) -> Markup {
         ),
         Some(since) => EvidenceReport::gather(client, since, ReadProgress::hidden()).await.map(|(evidence, _)| {
             let command = format!("claviger report --since {} --html report.html", crate::display::shell_quote(since));
-            html! { p { "To keep it as a file: " (crate::html::shell_command(&command)) } (report::page::render_body(&evidence)) }
+            html! { p { "To keep it as a file: " (crate::html::shell_command(&command)) } (report::page::render_body(&evidence, crate::html::readable)) }
         }),
     };
     html! {

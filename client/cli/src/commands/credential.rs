@@ -1,7 +1,7 @@
 //! `claviger credential`: access keys, and the subjects of JWT issuers, for programs without a certificate.
 
 pub mod issuer;
-mod risks;
+pub mod risks;
 mod token_output;
 
 use crate::clock;

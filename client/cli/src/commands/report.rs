@@ -13,8 +13,6 @@ mod organisation;
 mod other_tenants;
 pub mod page;
 
-pub use keys::rotation_age;
-
 use crate::clock;
 use crate::commands::audit::progress::ReadProgress;
 use crate::commands::audit::search::parse_time;

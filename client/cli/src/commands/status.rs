@@ -1,6 +1,6 @@
 //! The status of the nodes and of the cluster.
 
-use crate::commands::audit::logs::format_nodes;
+use crate::commands::audit::logs::{OTHERS_WAIT, format_nodes};
 use crate::commands::members::{member_state_label, table_with_locations, wanted_role_label};
 use crate::display::{ceremony_json, ceremony_text, is_ceremony_running, seal_state_label};
 use crate::failure::{EXIT_FAILED, EXIT_NOT_SERVING, EXIT_SEALED, Failure};
@@ -22,8 +22,6 @@ pub use auto_unseal::describe_auto_unseal_problem;
 use auto_unseal::{describe_auto_unseal, opens_itself};
 use availability::{not_serving_reason_in_words, self_reported_not_serving_reason};
 
-/// Longest wait for the other nodes after the first one has answered. A node waits a second for its silent peers.
-pub const OTHERS_WAIT: Duration = Duration::from_millis(1_500);
 /// Pause between two reads of a status that is watched or awaited, in milliseconds.
 const WATCH_MS: u64 = 500;
 /// Longest time that nodes may take to seal themselves.

@@ -43,6 +43,11 @@ impl OwnRights {
         self.may_change_roles() || self.may_have_role(v1::RoleKind::Auditor)
     }
 
+    /// True for the roles that may list slots and shares, and below feature level 7.
+    pub fn has_cluster_role(&self) -> bool {
+        self.may_read_cluster() || self.is_custodian() || self.may_have_role(v1::RoleKind::Operator)
+    }
+
     /// False below feature level 7.
     pub fn is_custodian(&self) -> bool {
         self.answer.is_some() && self.may_have_role(v1::RoleKind::Custodian)

@@ -5,6 +5,7 @@ mod commands;
 mod errors;
 mod home;
 mod openpgp;
+mod plan;
 mod roles;
 mod snapshot_decrypt;
 mod unusual;

@@ -96,16 +96,23 @@ async fn console_shows_ceremony_progress_while_the_cluster_is_sealed() {
     let ada = &cluster.custodians[0];
     ada.offer_share(cluster.node(1).unwrap().client_address(), &cluster.share_path(ada)).unwrap();
     let text = browser.wait_for_text("Ceremony: 1 of 3 shares.").unwrap();
-    assert!(text.contains("custodian/ada\thas come") && text.contains("custodian/ben\tmissing"), "{text}");
+    assert!(text.contains("custodian/ada\toffered") && text.contains("custodian/ben\tmissing"), "{text}");
     assert_accessible(&browser);
     cluster.open_with_shares().await.unwrap();
     // The checks come with the last update, once every node answers.
-    assert!(browser.wait_for_text("No call waits for custodians.").unwrap().contains("3 of 3 nodes open, 0 sealed."));
+    assert!(
+        browser.wait_for_text("can destroy keys without approval").unwrap().contains("3 of 3 nodes open, 0 sealed.")
+    );
     assert_eq!(
         browser.evaluate_javascript("document.querySelector('[role=status]').textContent").unwrap(),
         "3 of 3 nodes open, 0 sealed."
     );
-    follow_link_and_assert_page(&browser, "Ceremonies", "ada, ben, cleo");
+    follow_link_and_assert_page(
+        &browser,
+        "Ceremonies",
+        "claviger custodian rehearse eve.share --private-file eve.custodian",
+    );
+    assert!(browser.page_text().unwrap().contains("ada, ben, cleo"));
     let text = follow_link_and_assert_page(&browser, "Access", "No call waits.");
     assert!(
         text.contains("custodian/eve may not call ListRoles"),
@@ -138,10 +145,10 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     let browser = console.open_in_new_browser(&cluster.folder, false);
     let text = browser.wait_for_text("3 of 3 nodes open").unwrap();
     for expected in [
-        "acme/orders, version 1: is destroyed in 29 days",
+        "Version 1 of acme/orders will be destroyed in 29 days",
         "RotateRoot by operator/root: needs 2 more approvals",
-        "No snapshot was fetched in 7 days.",
-        "No rotation is overdue, among 2 keys.",
+        "No backup was verified in the last 7 days.",
+        "claviger key restore tenants/acme/keys/orders --version 1",
     ] {
         assert!(text.contains(expected), "no {expected:?} in:\n{text}");
     }
@@ -156,7 +163,7 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
 
     follow_link_and_assert_page(&browser, "Ceremonies", "Any 3 of these open the cluster");
     follow_link_and_assert_page(&browser, "Keys", "invoices\tenabled\taes_256_gcm");
-    follow_link_and_assert_page(&browser, "acme", "orders\tenabled 1 version destroy_scheduled");
+    follow_link_and_assert_page(&browser, "acme", "orders\tenabled 1 version scheduled for destruction");
     browser.tab_to("Tenant").unwrap();
     browser.press_keys("default").unwrap();
     follow_link_and_assert_page(&browser, "Show keys", "Tenant default");
@@ -176,6 +183,7 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     follow_link_and_assert_page(&browser, "Make the report", "2 approvals of each call of RotateRoot");
 
     let calls = run_line_expecting_success(&root, &format!("audit search --caller {viewer} --output csv"));
+    assert!(!calls.contains("no_ceremony") && !calls.contains("denied"), "looking causes no refusal: {calls}");
     let calls: BTreeSet<&str> = calls.lines().skip(1).filter_map(|line| line.split(',').nth(3)).collect();
     assert!(
         calls.len() > 10
@@ -188,7 +196,8 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     follow_link_and_assert_page(&browser, "Overview", "A snapshot was stored and read back");
     cluster.node_mut(3).unwrap().kill().unwrap();
     follow_link_and_assert_page(&browser, "Keys", "invoices\tdisabled");
-    follow_link_and_assert_page(&browser, "Audit log", "Every field is optional");
+    let text = follow_link_and_assert_page(&browser, "Audit log", "reads of your own");
+    assert!(text.contains("\tDisableKey\tok\toperator/root") && !text.contains("\toperator/viewer\t"), "{text}");
     follow_link_and_assert_page(&browser, "Search", "records of node 3 are missing");
     let text = follow_link_and_assert_page(&browser, "Overview", "2 of 3 nodes open");
     assert!(text.contains("Degraded") && text.contains("3\tunreachable"), "{text}");

@@ -11,6 +11,7 @@ mod credentials;
 mod custody;
 mod demo;
 mod dev;
+mod doctor;
 mod examples;
 mod fairness;
 mod files;

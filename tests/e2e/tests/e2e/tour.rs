@@ -56,6 +56,11 @@ fn pages_with_a_script_work_as_written() {
     }
 }
 
+#[test]
+fn the_steps_of_a_plan_build_a_safe_cluster_and_grow_it() {
+    run_with_our_programs(Command::new(format!("{PAGE_SCRIPTS}/run")).arg(format!("{PAGE_SCRIPTS}/cluster/plan.sh")));
+}
+
 /// Setup before the commands of the page about the audit log.
 const AUDIT_SETUP: &str = r#"
 ```sh

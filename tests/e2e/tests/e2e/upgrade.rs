@@ -110,6 +110,9 @@ impl Upgrade {
         check_all_open_nodes_decrypt(&self.cluster).await.unwrap();
         let answers = encrypt_at_all_token_ports(&self.cluster, id, TEST_KEY, &self.access_key).await.unwrap();
         assert_eq!(answers, [const { TokenAnswer::Served }; 3]);
+        let doctor = self.new_cli_as(&self.cluster.auditor).run(&["doctor"]).unwrap().text();
+        let is_mixed = self.cluster.nodes.iter().any(|node| node.program != self.cluster.nodes[0].program);
+        assert_eq!(doctor.contains("versions: The nodes run different versions"), is_mixed, "{doctor}");
         for worker in &self.workers {
             worker.wait_for_more_successes(20).await.unwrap();
         }

@@ -10,6 +10,9 @@ use futures_util::future::join_all;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+/// Longest wait for the other nodes after the first one has answered. A node waits a second for its silent peers.
+pub const OTHERS_WAIT: Duration = Duration::from_millis(1_500);
+
 /// One search, at every node in `--addr`.
 pub struct MergedLogs {
     client: Client,

@@ -34,6 +34,8 @@ Examples:
 const NODE_FILES: [&str; 6] = ["server.pem", "server.key", "callers-ca.pem", "peer.pem", "peer.key", "peers-ca.pem"];
 /// The names that a Secret of the type `kubernetes.io/tls` has.
 const CALLER_FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
+/// The lines of a caller's config.toml that name these files.
+pub const CALLER_CONFIG: &str = "ca = \"ca.crt\"\ncert = \"tls.crt\"\nkey_file = \"tls.key\"\n";
 
 const KUSTOMIZATION: &str = "kustomization.yaml";
 
@@ -139,7 +141,7 @@ pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
 
 /// Makes them only in an empty folder: new authorities beside old certificates would split the cluster. True if
 /// they are new.
-fn ensure_authorities(out: &Path) -> Result<bool, Failure> {
+pub fn ensure_authorities(out: &Path) -> Result<bool, Failure> {
     let is_empty = std::fs::read_dir(out).map_or(true, |mut entries| entries.next().is_none());
     for (name, algorithm) in [("callers", CertAlgorithm::P256), ("peers", CertAlgorithm::Ed25519)] {
         let out = out.join(name);
@@ -191,12 +193,6 @@ fn ensure_node(
     number: u32,
     shared: &[Host],
 ) -> Result<bool, Failure> {
-    if folder.exists() && !folder.join("peer.key").exists() {
-        return Err(file_error(&folder.join("peer.key"), "is missing, and the node's data directory needs that key")
-            .with_next_step(
-                "put it back; delete the node's directory only if it has never run, or has left the cluster",
-            ));
-    }
     let of_pod = args.kubernetes.as_ref().map(|release| release.dns_names(number)).unwrap_or_default();
     let mut hosts: Vec<Host> = of_pod.into_iter().map(Host::Name).collect();
     hosts.extend(args.dns.iter().cloned().chain([Host::Address([127, 0, 0, 1].into())]));
@@ -204,17 +200,33 @@ fn ensure_node(
         let given: Vec<String> = hosts.iter().map(Host::to_string).collect();
         hosts.extend(shared.iter().filter(|host| !host.is_among(&given)).cloned());
     }
+    ensure_node_certificates(&args.out, folder, owner, &hosts)
+}
+
+/// `out` holds the CAs. True if a certificate is new.
+pub fn ensure_node_certificates(out: &Path, folder: &Path, owner: &SpiffeId, hosts: &[Host]) -> Result<bool, Failure> {
+    if folder.exists() && !folder.join("peer.key").exists() {
+        return Err(file_error(&folder.join("peer.key"), "is missing, and the node's data directory needs that key")
+            .with_next_step(
+                "put it back; delete the node's directory only if it has never run, or has left the cluster",
+            ));
+    }
     let [server, peer] = [&NODE_FILES[..3], &NODE_FILES[3..]];
-    Ok(ensure_certificate(&args.out.join("peers"), (folder, peer), owner, &[])?
-        | ensure_certificate(&args.out.join("callers"), (folder, server), owner, &hosts)?)
+    Ok(ensure_certificate(&out.join("peers"), (folder, peer), owner, &[])?
+        | ensure_certificate(&out.join("callers"), (folder, server), owner, hosts)?)
+}
+
+/// `out` holds the CAs. True if the certificate is new.
+pub fn ensure_caller_certificate(out: &Path, folder: &Path, owner: &SpiffeId) -> Result<bool, Failure> {
+    ensure_certificate(&out.join("callers"), (folder, &CALLER_FILES), owner, &[])
 }
 
 fn ensure_caller(args: &BootstrapArgs, folder: &Path, owner: &SpiffeId) -> Result<bool, Failure> {
-    let is_new = ensure_certificate(&args.out.join("callers"), (folder, &CALLER_FILES), owner, &[])?;
+    let is_new = ensure_caller_certificate(&args.out, folder, owner)?;
     let config = folder.join("config.toml");
     if !config.exists() {
         let addr = if args.kubernetes.is_some() { "addr = \"127.0.0.1:7001\"\n" } else { "" };
-        let text = format!("{addr}ca = \"ca.crt\"\ncert = \"tls.crt\"\nkey_file = \"tls.key\"\n");
+        let text = format!("{addr}{CALLER_CONFIG}");
         files::write_atomically(&config, text.as_bytes(), ReadableBy::Anyone)?;
     }
     Ok(is_new)

@@ -1,13 +1,15 @@
 //! Who may do what: calls that wait for custodians, roles, credentials, security keys and denied certificates.
 
-use super::layout::{command_list, link, row_with_command, section_or_error, table_or_empty_note};
+use super::layout::{
+    command_list, custodian_file_names, link, row_with_command, section_or_error, table_or_empty_note,
+};
 use crate::commands::approval::{ApprovalRequestList, policy_text};
 use crate::commands::credential::{self, issuer};
 use crate::commands::role;
 use crate::commands::security_key::administrators_without_key;
 use crate::display::{format_key_hash, format_timestamp_seconds, join_short_names, shell_quote};
 use crate::failure::Failure;
-use crate::html::{Tone, badge};
+use crate::html::{Tone, badge, readable};
 use crate::rights::GranteeRights;
 use crate::rights::read::{OwnRights, fetch_denied_certificates, list_grantees};
 use crate::settings::CliSettings;
@@ -63,10 +65,10 @@ async fn approvals_section(client: &Client) -> Result<Markup, Failure> {
         @if waiting.is_empty() { p { "No call waits." } }
         @for call in waiting {
             @let number = call.pending.approval_id();
-            h3 id={ "call-" (number) } { (badge(Tone::Warning, "waiting")) " " (call.pending.operation.as_str()) ", asked by " (call.pending.requester) }
+            h3 id={ "call-" (number) } { (badge(Tone::Warning, "waiting")) " " (call.pending.operation.as_str()) ", asked by " (readable(&call.pending.requester.to_string())) }
             (section_or_error(None, call.to_text().map(|text| html! { pre { (text) (call.next_step_hint()) } })))
             (command_list(&[
-                ("Read and approve it", format!("claviger approval sign {number} --private-file FILE")),
+                ("Read and approve it", format!("claviger approval sign {number} --private-file {}", custodian_file_names(client)[1])),
                 ("Withdraw it", format!("claviger approval withdraw {number}")),
             ]))
         }
@@ -81,14 +83,7 @@ fn role_table(roles: &[GranteeRights], tenant: Option<Segment>) -> Markup {
         let texts = role.to_row().into_iter().skip(1).map(|words| words.replace(' ', "\n"));
         let mut row = row_with_command(texts, format!("claviger role delete {}{limit}", shell_quote(&role.grantee)));
         let calls = link("audit", &[("caller", &role.grantee), ("since", "7d")], &role.grantee);
-        row.insert(
-            0,
-            if role.is_pattern() {
-                html! { (role.grantee) }
-            } else {
-                calls
-            },
-        );
+        row.insert(0, if role.is_pattern() { readable(&role.grantee) } else { calls });
         row
     });
     html! {
@@ -133,7 +128,7 @@ async fn security_keys_section(client: &Client, roles: &[GranteeRights]) -> Resu
     });
     Ok(html! {
         @match answer.required_time {
-            Some(since) => { p { "Dangerous calls need a security key since " (format_timestamp_seconds(Some(&since))) "." } }
+            Some(since) => { p { "Dangerous calls need a security key since " (readable(&format_timestamp_seconds(Some(&since)))) "." } }
             None => { p { "Security keys are not required." } (command_list(&[("Require them", "claviger security-key require".into())])) }
         }
         (table_or_empty_note("Administrators", &["administrator", "security key", "added", "command"], keys.chain(none), ""))

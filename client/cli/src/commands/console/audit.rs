@@ -2,17 +2,19 @@
 
 use super::chart::CallChart;
 use super::layout::{Query, link, section_or_error, state_badge, table_or_empty_note, text_input};
-use super::scan::{fetch_newest, scan};
 use crate::clock;
 use crate::commands::audit::record_format::call_details;
+use crate::commands::audit::scan::{fetch_newest, scan};
 use crate::commands::audit::scope::tenant_to_read;
 use crate::commands::audit::search::{SearchArgs, build_search};
-use crate::display::{audit_record_subjects, format_timestamp, pluralize, shell_quote, to_unix_ms};
+use crate::display::{audit_record_subjects, format_timestamp, pluralize, shell_quote, short_identity, to_unix_ms};
 use crate::failure::Failure;
-use crate::html::shell_command;
+use crate::html::{readable, shell_command};
 use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
 use claviger_client::{Client, v1};
+use claviger_core::name::IdentityKind;
+use claviger_core::policy::Operation;
 use maud::{Markup, html};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,7 +28,7 @@ const DEFAULT_SINCE: &str = "24h";
 /// The names in the form are those of the command's options.
 const FIELDS: [(&str, &str); 5] = [
     ("key", "Key"),
-    ("caller", "Caller (spiffe://…)"),
+    ("caller", "Caller (service/app, or a URI)"),
     ("operation", "Call (decrypt, RotateKey, …)"),
     ("since", "From (2026-12-01, 7d, 12h, …)"),
     ("until", "Until"),
@@ -38,6 +40,7 @@ pub async fn render_page(client: &Client, settings: &CliSettings, query: &Query)
         form action="audit" role="search" {
             @for (name, label) in FIELDS { (text_input(name, label, value(name))) }
             label.check { input type="checkbox" name="refused" checked[query.non_empty_value("refused").is_some()]; " Only refused calls" }
+            label.check { input type="checkbox" name="reads" checked[query.non_empty_value("reads").is_some()]; " Include my own reads" }
             button type="submit" { "Search" }
         }
         p.note { "Every field is optional. Times are in UTC." }
@@ -45,11 +48,33 @@ pub async fn render_page(client: &Client, settings: &CliSettings, query: &Query)
     }
 }
 
+/// True for the successful calls that looking at the console causes. None of them returns key material.
+fn is_console_read(record: &v1::AuditPage) -> bool {
+    use Operation::{
+        GetCaller, GetClusterStatus, GetKey, GetRecovery, GetResharing, GetSealStatus, ReadAudit, TailAudit,
+    };
+    let reads = [GetCaller, GetClusterStatus, GetKey, GetRecovery, GetResharing, GetSealStatus, ReadAudit, TailAudit];
+    record.outcome == "ok"
+        && (record.operation.starts_with("List") || reads.iter().any(|read| read.as_str() == record.operation))
+}
+
+/// Takes an identity in the short form that the pages show. `own` is the viewer's URI.
+fn expand_identity(typed: &str, own: &str) -> String {
+    match typed.split_once('/') {
+        Some((kind, _)) if kind.parse::<IdentityKind>().is_ok() => {
+            format!("{}{typed}", own.trim_end_matches(short_identity(own)))
+        }
+        Some(_) if !typed.contains("://") => format!("spiffe://{typed}"),
+        _ => typed.to_owned(),
+    }
+}
+
 async fn records_section(client: &Client, settings: &CliSettings, query: &Query) -> Result<Markup, Failure> {
     let owned = |name| query.non_empty_value(name).map(str::to_owned);
+    let caller = query.non_empty_value("caller").map(|typed| expand_identity(typed, client.identity()));
     let args = SearchArgs {
         key: owned("key"),
-        caller: owned("caller"),
+        caller: caller.clone(),
         operations: owned("operation").into_iter().collect(),
         refused: query.non_empty_value("refused").is_some(),
         since: owned("since").unwrap_or_else(|| DEFAULT_SINCE.into()),
@@ -68,7 +93,15 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
     let (mut found, mut has_earlier) = (VecDeque::<v1::AuditPage>::new(), false);
     let limit = if query.non_empty_value("all").is_some() { Duration::MAX } else { READ_TIME_MAX };
     let scope = (&search, tenant.as_ref());
+    let hides_own_reads = ["reads", "caller", "operation"].iter().all(|name| query.non_empty_value(name).is_none());
+    let is_hidden =
+        |record: &v1::AuditPage| hides_own_reads && record.caller == client.identity() && is_console_read(record);
+    let mut hidden = 0_usize;
     let gaps = scan(client, scope, limit, |record| {
+        if is_hidden(&record) {
+            hidden += 1;
+            return;
+        }
         chart.add_record(&record);
         found.push_back(record);
         while found.len() > PAGE_ROWS && found[0].time != found[found.len() - PAGE_ROWS].time {
@@ -77,13 +110,18 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
     })
     .await?;
     if gaps.is_none() {
-        let newest = fetch_newest(client, scope, PAGE_ROWS as u32).await;
+        let mut newest = fetch_newest(client, scope, PAGE_ROWS as u32).await;
+        newest.retain(|record| !is_hidden(record));
         if !newest.is_empty() {
             (found, has_earlier) = (newest.into(), false);
         }
     }
-    let filters =
-        ["key", "caller", "operation"].into_iter().filter_map(|name| Some((name, query.non_empty_value(name)?)));
+    let filters = [
+        ("key", query.non_empty_value("key")),
+        ("caller", caller.as_deref()),
+        ("operation", query.non_empty_value("operation")),
+    ];
+    let filters = filters.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let options: String = filters
         .clone()
         .chain([("since", &*args.since)])
@@ -96,17 +134,21 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         let mut details = call_details(record);
         details.push(format!("node {}, record {}", record.node, record.number));
         vec![
-            html! { (format_timestamp(record.time.as_ref())) },
+            readable(&format_timestamp(record.time.as_ref())),
             html! { (record.operation) @if record.count > 1 { " ×" (record.count) } },
             state_badge(&record.outcome),
-            html! { (record.caller) },
-            html! { div.wrapped { (subject) " " (detail) div.note { (details.join("; ")) } } },
+            readable(&record.caller),
+            html! { div.wrapped { (readable(&subject)) " " (readable(&detail)) div.note { (details.join("; ")) } } },
         ]
     };
     let head = ["time", "call", "outcome", "caller", "about"];
     let since = format_timestamp(search.since.as_ref());
     let link_to_same_search = |more: &[(&str, Option<&str>)], text: &str| {
-        let kept = [("since", Some(&*since)), ("refused", query.non_empty_value("refused"))];
+        let kept = [
+            ("since", Some(&*since)),
+            ("refused", query.non_empty_value("refused")),
+            ("reads", query.non_empty_value("reads")),
+        ];
         let mut pairs: Vec<(&str, &str)> = Vec::new();
         filters.clone().for_each(|pair| pairs.push(pair));
         pairs.extend(kept.iter().chain(more).filter_map(|(name, value)| Some((*name, (*value)?))));
@@ -123,6 +165,7 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
             }
         }
         @if let Some(tenant) = &tenant { p { "Only records of the tenant " (tenant.as_str()) "." } }
+        @if hidden > 0 { p.note { "This leaves out " (pluralize(hidden, "read")) " of your own, such as the console's calls." } }
         (chart.render(gaps.is_some()))
         (table_or_empty_note(&format!("{}, newest first", pluralize(found.len(), "record")), &head, found.iter().rev().map(row), if gaps.is_some() { "No record matches." } else { "" }))
         @if has_earlier {

@@ -1,21 +1,32 @@
 //! The custodians: who holds a share, what they are asked to sign, and what they have done.
 
-use super::layout::{command_list, row_with_state, section_or_error, table_or_empty_note, text_cells};
+use super::layout::{
+    command_list, custodian_file_names, row_with_state, section_or_error, table_or_empty_note, text_cells,
+};
+use crate::commands::audit::logs::OTHERS_WAIT;
 use crate::commands::custody::transcripts::{self, describe_action, join_names};
-use crate::commands::status::OTHERS_WAIT;
+use crate::commands::status::fetch_each_seal_status;
 use crate::display::{format_time_to_the_second, format_timestamp_seconds};
 use crate::failure::Failure;
-use crate::html::{Tone, badge};
+use crate::html::{Tone, badge, readable};
 use claviger_client::{Client, Error, v1};
 use claviger_core::cluster::config_chain::compute_lineage;
 use maud::{Markup, html};
 
 pub async fn render_page(client: &Client) -> Markup {
+    // Asking for a resharing or a recovery that does not exist would leave a refused call in the audit log. Nodes before 0.4.0
+    // do not say whether they have one.
+    let statuses = fetch_each_seal_status(client).await;
+    let resharing = statuses.iter().filter_map(|(_, status)| status.as_ref().ok()?.has_resharing).max();
+    let recovering = client.each().into_iter().zip(&statuses);
+    let recovering =
+        recovering.filter(|(_, (_, status))| status.as_ref().is_ok_and(|status| status.has_recovery != Some(false)));
+    let recovering: Vec<Client> = recovering.map(|((_, node), _)| node).collect();
     html! {
         p { "The page " a href="./" { "Overview" } " shows the ceremony that opens sealed nodes." }
         (section_or_error(Some("Shares"), shares_section(client).await))
-        (section_or_error(Some("New shares"), resharing_section(client).await))
-        (section_or_error(Some("Recovery"), Ok(recovery_section(client).await)))
+        (section_or_error(Some("New shares"), if resharing == Some(false) { Ok(render_no_resharing()) } else { resharing_section(client).await }))
+        (section_or_error(Some("Recovery"), Ok(recovery_section(&recovering).await)))
         (section_or_error(Some("History"), history_section(client).await))
     }
 }
@@ -26,15 +37,16 @@ async fn shares_section(client: &Client) -> Result<Markup, Failure> {
     }
     let answer = client.shares().await?;
     let row = |share: &v1::Share| {
-        let proven = share.proven_time.map(|time| html! { (format_timestamp_seconds(Some(&time))) });
+        let proven = share.proven_time.map(|time| readable(&format_timestamp_seconds(Some(&time))));
         let counts =
             if share.barred { badge(Tone::Bad, "no: its holder has lost the role") } else { badge(Tone::Good, "yes") };
-        vec![html! { (share.holder) }, html! { (share.index) }, proven.unwrap_or(badge(Tone::Warning, "never")), counts]
+        vec![readable(&share.holder), html! { (share.index) }, proven.unwrap_or(badge(Tone::Warning, "never")), counts]
     };
+    let [share, private] = custodian_file_names(client);
     let caption = format!("Any {} of these open the cluster", answer.threshold);
     Ok(html! {
         (table_or_empty_note(&caption, &["custodian", "share", "last proven", "counts"], answer.shares.iter().map(row), ""))
-        (command_list(&[("Prove yours", "claviger custodian rehearse SHARE_FILE --private-file FILE".into())]))
+        (command_list(&[("Prove a share", format!("claviger custodian rehearse {share} --private-file {private}"))]))
     })
 }
 
@@ -46,15 +58,17 @@ fn signers_table(caption: &str, signed: &[v1::Signer], missing: &[String]) -> Ma
     table_or_empty_note(caption, &["custodian", "signature", "time"], signed.chain(missing), "")
 }
 
+fn render_no_resharing() -> Markup {
+    html! { p { "No new shares are waiting." } (command_list(&[("Issue new shares", "claviger operator rekey --help".into())])) }
+}
+
 async fn resharing_section(client: &Client) -> Result<Markup, Failure> {
     let resharing = match client.resharing().await {
         Err(Error::Refused { reason, .. }) if reason == "no_ceremony" => {
             // A node also answers `no_ceremony` to callers without a role. This call gives them a permission error
             // instead.
             client.slots().await?;
-            return Ok(
-                html! { p { "No new shares are on their way." } (command_list(&[("Deal some", "claviger operator rekey --help".into())])) },
-            );
+            return Ok(render_no_resharing());
         }
         answer => answer?.resharing.unwrap_or_default(),
     };
@@ -67,8 +81,11 @@ async fn resharing_section(client: &Client) -> Result<Markup, Failure> {
 }
 
 /// Only the node that would go on alone knows of a recovery.
-async fn recovery_section(client: &Client) -> Markup {
-    let results = client.ask_each(OTHERS_WAIT, |node| async move { node.recovery().await }).await;
+async fn recovery_section(nodes: &[Client]) -> Markup {
+    let mut results = Vec::new();
+    for node in nodes {
+        results.extend(node.ask_each(OTHERS_WAIT, |node| async move { node.recovery().await }).await);
+    }
     let found: Vec<_> =
         results.into_iter().filter_map(|(address, result)| Some((address, result.ok()?.recovery?))).collect();
     html! {

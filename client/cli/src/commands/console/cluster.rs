@@ -1,16 +1,22 @@
 //! The first page: whether the cluster answers, the ceremony that opens it, what needs attention, and the nodes.
 
 use super::attention::render_checks;
-use super::layout::{command_list, row_with_state, section_or_error, table_or_empty_note, text_cells};
+use super::layout::{
+    command_list, custodian_file_names, row_with_state, section_or_error, table_or_empty_note, text_cells,
+};
 use crate::clock;
+use crate::commands::audit::logs::format_nodes;
+use crate::commands::checks::Severity;
+use crate::commands::checks::nodes::{check_restarts, find_rehearsals, next_node_number};
 use crate::commands::members::member_state_label;
 use crate::commands::status::{GatheredStatus, endpoint_row, version_and_commit};
 use crate::display::{format_time_to_the_second, format_timestamp_seconds, group_digits_in_fours, pluralize};
 use crate::failure::Failure;
-use crate::html::{Tone, badge, definition_list};
+use crate::html::{Tone, badge, definition_list, readable};
 use crate::settings::CliSettings;
 use claviger_client::{Client, v1};
 use maud::{Markup, html};
+use std::collections::BTreeSet;
 
 pub async fn render_page(client: &Client, settings: &CliSettings) -> Markup {
     html! {
@@ -37,13 +43,13 @@ pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first
             div class={ "banner " (tone.class()) } { (badge(tone, word)) " " span id="summary" { (summary) } }
             @for warning in warnings { p.alert { (warning) } }
             @if let Ok(status) = &status && (status.running_ceremony().is_some() || sealed_node_count(status) > 0) {
-                (section_or_error(Some("Ceremony"), Ok(ceremony_section(status.running_ceremony()))))
+                (section_or_error(Some("Ceremony"), Ok(ceremony_section(client, status.running_ceremony()))))
             }
         }
         @if is_first || !is_changing {
             div id="checks" {
-                (render_checks(client, settings, status.as_ref().ok()).await)
-                p.note { "Checked at " (format_time_to_the_second(clock::now())) ". " a href="./" { "Check again" } }
+                @if let Ok(status) = &status { (render_checks(client, settings, status).await) }
+                p.note { "Checked at " (readable(&format_time_to_the_second(clock::now()))) ". " a href="./" { "Check again" } }
             }
         }
         div id="nodes" { (section_or_error(Some("Nodes"), nodes_section(status))) }
@@ -52,27 +58,10 @@ pub async fn render_live_parts(client: &Client, settings: &CliSettings, is_first
 
 /// What is wrong with nodes that may still be serving.
 fn node_warnings(status: &GatheredStatus) -> Vec<String> {
-    let mut warnings = status.describe_broken_links();
-    for node in status.seal_statuses() {
-        if node.rehearsal {
-            warnings
-                .push(format!("Node {} holds a restored copy for a rehearsal. It is not the real cluster.", node.node));
-        }
-        if node.hsm == "away" {
-            warnings.push(format!(
-                "Node {} cannot use its HSM, and would stay sealed after a restart. Its log says why.",
-                node.node
-            ));
-        }
-    }
-    let working = status.members().filter(|node| node.auto_unseal != "hsm_away");
-    warnings.extend(working.filter_map(crate::commands::status::describe_auto_unseal_problem));
-    let stuck = status.members().filter(|node| node.reload_failed);
-    warnings
-        .extend(stuck.map(|node| {
-            format!("Node {} cannot use its new certificate files, and would not start again.", node.node)
-        }));
-    warnings
+    let members: Vec<_> = status.members().cloned().collect();
+    let restarts = check_restarts(status, &members).findings.into_iter().filter(|one| one.severity != Severity::Note);
+    let findings = find_rehearsals(status).chain(restarts).map(|finding| finding.message);
+    status.describe_broken_links().into_iter().chain(findings).collect()
 }
 
 fn sealed_node_count(status: &GatheredStatus) -> usize {
@@ -106,16 +95,17 @@ fn summarize_health(status: &GatheredStatus) -> (bool, String) {
     (open == all && open > 0 && status.describe_not_serving().is_none(), text)
 }
 
-fn ceremony_section(running: Option<&v1::Ceremony>) -> Markup {
-    let offer = "claviger custodian offer SHARE_FILE --private-file FILE";
+fn ceremony_section(client: &Client, running: Option<&v1::Ceremony>) -> Markup {
+    let [share, private] = custodian_file_names(client);
+    let offer = format!("claviger custodian offer {share} --private-file {private}");
     let Some(ceremony) = running else {
         return html! {
             p { "No ceremony runs that you may see: nodes show one only to custodians, operators and administrators. The first share begins one." }
-            (command_list(&[("Begin one", "claviger operator unseal".into()), ("Offer a share", offer.into())]))
+            (command_list(&[("Begin one", "claviger operator unseal".into()), ("Offer a share", offer)]))
         };
     };
     let accepted = ceremony.accepted.iter().map(|share| {
-        row_with_state([share.holder.clone(), "has come".into(), format_timestamp_seconds(share.time.as_ref())], 1)
+        row_with_state([share.holder.clone(), "offered".into(), format_timestamp_seconds(share.time.as_ref())], 1)
     });
     let missing =
         ceremony.missing.iter().map(|holder| row_with_state([holder.clone(), "missing".into(), String::new()], 1));
@@ -127,18 +117,31 @@ fn ceremony_section(running: Option<&v1::Ceremony>) -> Markup {
             ("Begun by", ceremony.opener.clone()),
             ("Ends", format_timestamp_seconds(ceremony.expire_time.as_ref())),
         ]))
-        (table_or_empty_note("Custodians", &["custodian", "share", "time"], accepted.chain(missing), "No share has come yet."))
+        (table_or_empty_note("Custodians", &["custodian", "share", "time"], accepted.chain(missing), "No share was offered yet."))
         (command_list(&[("Offer a share", format!("{offer} --ceremony {number}"))]))
+    }
+}
+
+fn describe_opening(status: &GatheredStatus, seal: &v1::GetSealStatusResponse) -> String {
+    let nodes_in = |state: &str| {
+        let asked = status.seal_statuses().filter(|node| node.auto_unseal == state).map(|node| node.node);
+        BTreeSet::from_iter(
+            status.members().filter(|node| node.auto_unseal == state).map(|node| node.node).chain(asked),
+        )
+    };
+    let (automatic, shares) = (nodes_in("ready"), format!("any {} of {} shares", seal.threshold, seal.shares));
+    match seal.shares {
+        0 => seal.slot_kind.clone(),
+        _ if !nodes_in("with_custodians").is_empty() => format!("an HSM together with {shares}"),
+        _ if automatic.is_empty() => shares,
+        _ => format!("an HSM or a program, automatically, on {}; otherwise {shares}", format_nodes(automatic.iter())),
     }
 }
 
 fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Failure> {
     let status = status?;
     let first = status.seal_statuses().next().cloned().unwrap_or_default();
-    let opened_by = match first.shares {
-        0 => first.slot_kind,
-        shares => format!("any {} of {shares} shares", first.threshold),
-    };
+    let (opened_by, next) = (describe_opening(&status, &first), next_node_number(&status));
     let member = |node: &v1::NodeStatus| {
         let (state, votes) = (member_state_label(node).to_owned(), if node.votes { "yes" } else { "no" }.to_owned());
         row_with_state(
@@ -164,7 +167,7 @@ fn nodes_section(status: Result<GatheredStatus, Failure>) -> Result<Markup, Fail
         ]))
         (table_or_empty_note("Addresses that were asked", &["address", "node", "answer"], status.nodes.iter().map(endpoint_row).map(text_cells), ""))
         (command_list(&[
-            ("Add a node", "claviger operator join NUMBER --ticket FILE".into()),
+            ("Add a node", format!("claviger operator join {next} --ticket node{next}.ticket")),
             ("Replace a lost node", "claviger operator replace --help".into()),
             ("Stop all use of keys", "claviger operator seal --all".into()),
         ]))

@@ -2,8 +2,8 @@
 
 use super::chart::{CallChart, CallCount};
 use super::layout::{link, table_or_empty_note, text_cells};
-use super::scan::scan;
 use crate::clock;
+use crate::commands::audit::scan::scan;
 use crate::display::{format_timestamp_seconds, to_timestamp};
 use crate::failure::Failure;
 use crate::rights::read::OwnRights;

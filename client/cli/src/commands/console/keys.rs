@@ -5,8 +5,8 @@ use super::layout::{
     Query, command_list, link, row_with_command, section_or_error, state_badge, table_or_empty_note, text_cells,
     text_input,
 };
+use crate::commands::checks::keys::rotation_age;
 use crate::commands::key;
-use crate::commands::report::rotation_age;
 use crate::display::{
     algorithm_label, format_timestamp_seconds, key_row, last_use_date, pluralize, shell_quote, version_state_label,
 };

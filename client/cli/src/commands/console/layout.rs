@@ -1,8 +1,9 @@
 //! The frame of every page of the console, and the parts that its pages share.
 
-use crate::display::is_refusal_outcome;
+use crate::display::{is_refusal_outcome, shell_quote, short_identity};
 use crate::failure::Failure;
 use crate::html::{self, Tone};
+use claviger_client::Client;
 use maud::{Markup, html};
 
 /// No script runs but our own file, and nothing is loaded from elsewhere.
@@ -22,7 +23,7 @@ pub fn wrap_in_page_frame(name: &str, title: &str, (cluster, identity): (&str, &
     let page = html! {
         header { div {
             a.skip href="#main" { "Skip to the content" }
-            div.brand { "Claviger " strong { (cluster) } " " span.note { "Read-only, as " (identity) } }
+            div.brand { "Claviger " strong { (cluster) } " " span.note { "Read-only, as " (html::readable(identity)) } }
             nav aria-label="Pages" {
                 @for (path, title) in PAGES { " " a href={ "./" (path) } aria-current=[(path == current).then_some("page")] { (title) } }
             }
@@ -35,7 +36,7 @@ pub fn wrap_in_page_frame(name: &str, title: &str, (cluster, identity): (&str, &
 /// A state of a node, key, version or share, or the outcome of a call, in its colour.
 pub fn state_badge(state: &str) -> Markup {
     let tone = match state {
-        "open" | "enabled" | "ok" | "has come" | "signed" => Tone::Good,
+        "open" | "enabled" | "ok" | "offered" | "signed" => Tone::Good,
         _ if state.starts_with("opened_by") => Tone::Good,
         "sealed" | "unreachable" | "open, cannot answer" | crate::commands::members::NO_DATA_LABEL => Tone::Bad,
         _ if state.ends_with("destroy_scheduled") || is_refusal_outcome(state) && state != "disabled" => Tone::Bad,
@@ -48,11 +49,7 @@ pub fn state_badge(state: &str) -> Markup {
 /// Cells of text, of which the one at `column` is a state.
 pub fn row_with_state(texts: impl IntoIterator<Item = String>, column: usize) -> Vec<Markup> {
     let cell = |(place, text): (usize, String)| {
-        if place == column {
-            state_badge(&text)
-        } else {
-            html! { (text) }
-        }
+        if place == column { state_badge(&text) } else { html::readable(&text) }
     };
     texts.into_iter().enumerate().map(cell).collect()
 }
@@ -77,7 +74,7 @@ pub fn section_or_error(title: Option<&str>, body: Result<Markup, Failure>) -> M
 }
 
 /// Renders the parts between backticks as code.
-fn render_backticks_as_code(text: &str) -> Markup {
+pub fn render_backticks_as_code(text: &str) -> Markup {
     html! { @for (number, part) in text.split('`').enumerate() { @if number % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
@@ -98,7 +95,7 @@ pub fn table_or_empty_note(
 
 /// Cells of text.
 pub fn text_cells(texts: impl IntoIterator<Item = String>) -> Vec<Markup> {
-    texts.into_iter().map(|text| html! { (text) }).collect()
+    texts.into_iter().map(|text| html::readable(&text)).collect()
 }
 
 /// Cells of text, and a last one with a command, if there is one.
@@ -113,10 +110,16 @@ pub fn command_list(all: &[(&str, String)]) -> Markup {
     html! { dl { @for (purpose, line) in all { dt { (purpose) } dd { (html::shell_command(line)) } } } }
 }
 
+/// The usual names of the viewer's share file and private file, or placeholders if the viewer is not a custodian.
+pub fn custodian_file_names(client: &Client) -> [String; 2] {
+    let name = short_identity(client.identity()).strip_prefix("custodian/").unwrap_or("NAME");
+    ["share", "custodian"].map(|extension| shell_quote(&format!("{name}.{extension}")))
+}
+
 /// A link to another page of the console.
 pub fn link(page: &str, query: &[(&str, &str)], text: &str) -> Markup {
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
-    html! { a href={ "./" (page) "?" (query) } { (text) } }
+    html! { a href={ "./" (page) "?" (query) } { (html::readable(text)) } }
 }
 
 pub fn text_input(name: &str, label: &str, value: &str) -> Markup {

@@ -35,6 +35,11 @@ pub fn check_issuer(issuer: &v1::Issuer, stored: &[v1::Issuer]) -> Vec<String> {
     for audience in issuer.audiences.iter().filter(|audience| audience.contains(',')) {
         warnings.push(format!("{audience:?} is one audience with a comma in it. For several, repeat --audience"));
     }
+    for audience in issuer.audiences.iter().filter(|audience| audience.starts_with("https://kubernetes.default.svc")) {
+        warnings.push(format!(
+            "{audience:?} is the audience of every pod's default token, which other services see too. Use --audience claviger"
+        ));
+    }
     if is_shared_claim(claim) {
         warnings.push(describe_shared_subject_claim(claim));
     }
@@ -168,6 +173,7 @@ mod tests {
             (issuer("project_path"), "--subject-claim project_id"),
             (issuer("/user/email"), "top-level"),
             (v1::Issuer { audiences: vec!["a,b".into()], ..issuer("sub") }, "repeat --audience"),
+            (v1::Issuer { audiences: vec!["https://kubernetes.default.svc".into()], ..issuer("sub") }, "default token"),
             (refreshed("prod"), ""),
             (refreshed("staging"), "also the refresher of prod"),
         ] {

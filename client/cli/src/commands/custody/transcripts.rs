@@ -170,7 +170,7 @@ pub fn describe_action(action: &CustodianAction) -> String {
         CustodianAction::Opened { host, opener, .. } => {
             format!("opened at node {host} (begun by {}), with shares of", opener.name)
         }
-        CustodianAction::AcceptedDuties(epoch) => format!("shares of epoch {epoch}; their duties have signed"),
+        CustodianAction::AcceptedDuties(epoch) => format!("duties for the shares of epoch {epoch}, accepted by"),
         CustodianAction::Reshared { epoch, opener } => {
             format!("new shares dealt, epoch {epoch} (begun by {}), agreed to by", opener.name)
         }

@@ -1,10 +1,11 @@
 //! What the report keeps of the audit records of its period. It reads them once, oldest first.
 
 use crate::commands::audit::search::is_idle_refresh;
+use crate::commands::checks::backups::BackupHistory;
 use crate::display::{is_refusal_outcome, to_unix_ms};
 use crate::rights::resource_covers;
 use claviger_client::v1;
-use claviger_core::policy::{AuditCategory, Operation};
+use claviger_core::policy::AuditCategory;
 use claviger_core::time::UnixMs;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +19,7 @@ pub struct AuditActivity {
     pub rights: Vec<v1::AuditPage>,
     /// By caller and outcome: how many calls, and when the last one was.
     pub refusals: BTreeMap<(String, String), (u64, UnixMs)>,
-    /// The last request for a snapshot, which may have been lost afterwards.
-    pub last_snapshot: Option<v1::AuditPage>,
-    /// The last report of a caller that it has stored a snapshot and read it back.
-    pub last_confirmed_snapshot: Option<v1::AuditPage>,
+    pub backups: BackupHistory,
 }
 
 impl AuditActivity {
@@ -57,12 +55,7 @@ impl AuditActivity {
             self.changed_grantees.insert(record.resource_name.clone());
             self.rights.push(record.clone());
         }
-        if record.operation == Operation::SaveSnapshot.as_str() {
-            self.last_snapshot = Some(record.clone());
-        }
-        if record.operation == Operation::ConfirmSnapshot.as_str() {
-            self.last_confirmed_snapshot = Some(record.clone());
-        }
+        self.backups.add_record(record);
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
+use crate::commands::checks::nodes::ReplicaCounts;
 use crate::commands::members::member_state_label;
 use crate::commands::snapshot::{can_confirm_snapshots, why_snapshot_is_unconfirmed};
-use crate::display::{format_timestamp_seconds, to_unix_ms};
+use crate::display::format_timestamp_seconds;
 use claviger_client::v1;
 use claviger_core::time::DAY_MS;
 
@@ -13,13 +14,8 @@ pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
 }
 
 fn replicas_evidence(facts: &ClusterFacts) -> EvidenceLine {
-    let voters = facts.members.iter().filter(|node| node.votes).count();
-    // A voter with an empty disk answers, but does not vote. A sealed one votes, but serves no call.
-    let answering = || facts.members.iter().filter(|node| node.reachable);
-    let working = answering().filter(|node| node.votes && node.state() != v1::SealState::Uninitialized).count();
-    let open = answering().filter(|node| node.state() == v1::SealState::Open).count();
-    // Nodes before 0.3.0 do not say whether they can answer.
-    let stuck = answering().filter(|node| node.state() == v1::SealState::Open && node.serving == Some(false)).count();
+    let counts = ReplicaCounts::of(&facts.members);
+    let ReplicaCounts { voters, working_voters: working, open, stuck } = counts;
     let stuck_note = if stuck == 0 { String::new() } else { format!(" Open nodes that cannot answer: {stuck}.") };
     let finding = format!(
         "Voters that take part: {working} of {voters}. Nodes that are open: {open} of {}.{stuck_note}",
@@ -36,7 +32,7 @@ fn replicas_evidence(facts: &ClusterFacts) -> EvidenceLine {
         ]
     };
     EvidenceLine::new("replicas", "The cluster can lose a node", ["", "A.8.14", "A1.2", "", "32(1)(b)"])
-        .with_status_and_finding(working > voters / 2 + 1 && open - stuck > 1, finding)
+        .with_status_and_finding(counts.can_lose_a_node(), finding)
         .with_command("claviger operator status")
         .with_details_table(&["node", "votes", "state", "location", "release"], facts.members.iter().map(row))
 }
@@ -51,25 +47,23 @@ fn snapshot_evidence(facts: &ClusterFacts) -> EvidenceLine {
         true => "--operation SaveSnapshot --operation ConfirmSnapshot",
         false => "--operation SaveSnapshot",
     }));
-    let time = |record: &v1::AuditPage| to_unix_ms(record.time.as_ref());
     let time_text = |record: &v1::AuditPage| format_timestamp_seconds(record.time.as_ref());
-    let confirmed = facts.activity.last_confirmed_snapshot.as_ref();
+    let backups = &facts.activity.backups;
     let mut sentences = Vec::new();
-    if let Some(record) = confirmed {
+    if let Some(record) = &backups.confirmed {
         sentences.push(format!(
             "{} reported at {} that it had stored one and read it back. The cluster cannot see whether that copy still exists.",
             record.caller,
             time_text(record)
         ));
     }
-    let is_later = |asked: &&v1::AuditPage| confirmed.is_none_or(|confirmed| time(asked) > time(confirmed));
-    if let Some(record) = facts.activity.last_snapshot.as_ref().filter(is_later) {
+    if let Some(record) = backups.unconfirmed() {
         let why = why_snapshot_is_unconfirmed(&facts.members);
         sentences.push(format!("{} last asked for one at {}. {why}", record.caller, time_text(record)));
     }
     if sentences.is_empty() {
         sentences.push("No snapshot was saved in the period.".into());
     }
-    let is_recent = confirmed.is_some_and(|record| facts.now.ms_since(time(record)) <= 7 * DAY_MS);
+    let is_recent = backups.has_backup_within(7 * DAY_MS, facts.now);
     facts.add_log_coverage_to_line(line.with_status_and_finding(is_recent, sentences.join(" ")))
 }

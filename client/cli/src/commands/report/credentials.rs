@@ -3,14 +3,11 @@
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use super::other_tenants;
+use crate::commands::checks::access::{UNUSED_DAYS_MAX, find_issuer_risks, is_unused, never_expires};
+use crate::commands::checks::custody::is_in_policy;
 use crate::commands::credential::{self, issuer};
-use crate::display::{pluralize, pluralize_with_is_or_are, to_unix_ms};
-use claviger_client::v1;
+use crate::display::{pluralize, pluralize_with_is_or_are};
 use claviger_core::policy::Operation;
-use claviger_core::time::UnixMs;
-
-const UNUSED_DAYS_MAX: u64 = 90;
-const DAY_MS: u64 = 86_400_000;
 
 pub fn evidence_lines(facts: &ClusterFacts) -> [EvidenceLine; 3] {
     [
@@ -18,17 +15,6 @@ pub fn evidence_lines(facts: &ClusterFacts) -> [EvidenceLine; 3] {
         issuers_evidence(facts),
         other_tenants::evidence_line(&facts.credentials, &facts.roles),
     ]
-}
-
-fn never_expires(credential: &v1::Credential) -> bool {
-    credential.subject.is_none() && credential.expire_time.is_none()
-}
-
-/// An expired credential gives no access any more.
-fn is_unused(credential: &v1::Credential, now: UnixMs) -> bool {
-    let last_active = to_unix_ms(credential.last_use_time.or(credential.create_time).as_ref());
-    let works = credential.expire_time.is_none_or(|end| to_unix_ms(Some(&end)) > now);
-    works && now.0.saturating_sub(last_active.0) > UNUSED_DAYS_MAX * DAY_MS
 }
 
 fn credentials_evidence(facts: &ClusterFacts) -> EvidenceLine {
@@ -51,9 +37,8 @@ fn credentials_evidence(facts: &ClusterFacts) -> EvidenceLine {
         );
     }
     if facts.has_credential_calls {
-        let policy = facts.approvals.policy().operations;
-        let waits =
-            |call: Operation| policy.iter().any(|name| name == call.as_str() || name == Operation::SetRole.as_str());
+        let policy = facts.approvals.policy();
+        let waits = |call: Operation| is_in_policy(&policy, call) || is_in_policy(&policy, Operation::SetRole);
         finding += match waits(Operation::CreateCredential) && waits(Operation::SetIssuer) {
             true => " Custodians must approve new credentials and issuers.",
             false => {
@@ -73,28 +58,12 @@ fn issuers_evidence(facts: &ClusterFacts) -> EvidenceLine {
     if !facts.issuers.is_empty() {
         finding += " An issuer, and its refresher, can act as each of its subjects.";
     }
+    let risks = find_issuer_risks(&facts.issuers, &facts.credentials).len();
+    if risks > 0 {
+        finding += &format!(" `claviger doctor` lists {} in their setup.", pluralize(risks, "risk"));
+    }
     EvidenceLine::new("issuers", "Issuers of JWTs are named", ["7.2.5", "A.8.5", "CC6.1", "164.312(d)", ""])
         .with_status_and_finding(true, finding)
         .with_command("claviger issuer list")
         .with_details_table(&issuer::COLUMNS, facts.issuers.iter().map(issuer::issuer_row))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::display::to_timestamp;
-
-    #[test]
-    fn credential_is_unused_90_days_after_its_last_use_or_creation() {
-        let day = |number: u64| Some(to_timestamp(UnixMs(number * DAY_MS)));
-        let is_unused_on_day_100 = |create_time, last_use_time, expire_time| {
-            is_unused(
-                &v1::Credential { create_time, last_use_time, expire_time, ..Default::default() },
-                UnixMs(100 * DAY_MS),
-            )
-        };
-        assert!(is_unused_on_day_100(day(1), None, None) && is_unused_on_day_100(day(1), day(9), day(101)));
-        assert!(!is_unused_on_day_100(day(10), None, None) && !is_unused_on_day_100(day(1), day(10), None));
-        assert!(!is_unused_on_day_100(day(1), None, day(91)), "it has expired");
-    }
 }

@@ -2,15 +2,13 @@
 
 use super::evidence_line::{EvidenceLine, EvidenceStatus};
 use super::facts::ClusterFacts;
+use crate::commands::checks::custody::{WITHOUT_CUSTODIANS, is_in_policy, is_share_proven};
 use crate::commands::custody::transcripts::{describe_action, join_names};
-use crate::display::{format_time_to_the_second, format_timestamp_seconds, join_short_names, pluralize, to_unix_ms};
+use crate::display::{format_time_to_the_second, format_timestamp_seconds, join_short_names, pluralize};
 use claviger_client::v1;
 use claviger_core::cluster::config_chain::compute_lineage;
 use claviger_core::custody::transcript::{CustodianAction, ProvenAction};
 use claviger_core::policy::Operation;
-use claviger_core::time::DAY_MS;
-
-const WITHOUT_CUSTODIANS: &str = "This cluster has no custodians: a key file beside its data opens it.";
 
 pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
     vec![
@@ -101,11 +99,12 @@ fn shares_verified_evidence(facts: &ClusterFacts) -> EvidenceLine {
     if facts.shares.is_empty() {
         return line.with_status_and_finding(false, WITHOUT_CUSTODIANS).with_command("claviger operator status");
     }
-    let is_good = |share: &&v1::Share| {
-        !share.barred && facts.now.ms_since(to_unix_ms(share.proven_time.as_ref())) <= 365 * DAY_MS
-    };
-    let others: Vec<String> =
-        facts.shares.iter().filter(|share| !is_good(share)).map(|share| share.holder.clone()).collect();
+    let others: Vec<String> = facts
+        .shares
+        .iter()
+        .filter(|share| !is_share_proven(share, facts.now))
+        .map(|share| share.holder.clone())
+        .collect();
     let proven = facts.shares.len() - others.len();
     let have = if proven == 1 { "has" } else { "have" };
     let mut finding = format!("{proven} of {} {have}.", pluralize(facts.shares.len(), "custodian"));
@@ -138,8 +137,9 @@ fn approvals_evidence(facts: &ClusterFacts) -> EvidenceLine {
             join_short_names(&policy.operations)
         ),
     };
-    let wanted = [Operation::SetRole, Operation::DestroyKeyVersion].map(|call| call.as_str().to_owned());
-    let unlisted: Vec<String> = wanted.into_iter().filter(|call| !policy.operations.contains(call)).collect();
+    let unlisted =
+        [Operation::SetRole, Operation::DestroyKeyVersion].into_iter().filter(|call| !is_in_policy(&policy, *call));
+    let unlisted: Vec<String> = unlisted.map(|call| call.as_str().to_owned()).collect();
     if !unlisted.is_empty() {
         finding += &format!(" One administrator alone can call {}.", join_short_names(&unlisted));
     }

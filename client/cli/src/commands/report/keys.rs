@@ -2,17 +2,16 @@
 
 use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
+use crate::commands::checks::keys::rotation_age;
 use crate::display::{
     algorithm_label, format_timestamp_seconds, key_state_label, pluralize, pluralize_with_is_or_are, shell_quote,
-    to_unix_ms, version_state_label,
+    version_state_label,
 };
 use crate::period;
 use claviger_client::v1;
 use claviger_core::time::{DAY_MS, UnixMs};
 use std::collections::BTreeMap;
 
-/// The standards leave a key's period to its owner. For AES keys without a schedule the report takes a year, in milliseconds.
-const UNSCHEDULED_MS: u64 = 365 * DAY_MS;
 /// Tenants that get a command of their own in a line, at most.
 const COMMANDS_MAX: usize = 3;
 
@@ -45,27 +44,6 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
             format!("There {keys} in {tenants}, stored encrypted under the root key. KMIP objects are not counted."),
         )
         .with_details_table(&["tenant", "algorithm", "keys", "exportable"], rows)
-}
-
-/// The age of a key's newest version.
-pub struct RotationAge {
-    pub version: u32,
-    pub ms: u64,
-    pub is_overdue: bool,
-}
-
-/// None for a key that is not in use.
-pub fn rotation_age(key: &v1::Key, now: UnixMs) -> Option<RotationAge> {
-    let works = crate::display::primary_version(key).is_some_and(|primary| version_state_label(primary) == "enabled");
-    let newest = key.versions.last().filter(|_| works && key.state() == v1::KeyState::Enabled)?;
-    let ms = now.ms_since(to_unix_ms(newest.create_time.as_ref()));
-    // A schedule may be a little late, for example while the cluster is sealed.
-    // With other algorithms than AES, a rotation breaks verifiers and senders that were not told: their owner decides when.
-    let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
-    let unscheduled_ms = if is_aes { UNSCHEDULED_MS } else { u64::MAX };
-    let allowed_ms =
-        key.rotation_period.map_or(unscheduled_ms, |period| period.seconds.unsigned_abs() * 1_000 + DAY_MS);
-    Some(RotationAge { version: newest.number, ms, is_overdue: ms > allowed_ms })
 }
 
 fn rotation_evidence<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -> EvidenceLine {

@@ -11,12 +11,12 @@ const ROWS_MAX: usize = 200;
 
 pub fn render_document(evidence: &EvidenceReport) -> String {
     let title = format!("Evidence for audits: cluster {}", evidence.cluster);
-    let page = html! { main { h1 { (title) } (render_body(evidence)) } };
+    let page = html! { main { h1 { (title) } (render_body(evidence, |text| html! { (text) })) } };
     html::document(&title, "default-src 'none'; style-src 'unsafe-inline'", &page)
 }
 
-/// Everything below the title.
-pub fn render_body(evidence: &EvidenceReport) -> Markup {
+/// Everything below the title. `show` renders findings and details: a printed report needs their exact values.
+pub fn render_body(evidence: &EvidenceReport, show: fn(&str) -> Markup) -> Markup {
     let count = |status: EvidenceStatus| {
         format!("{} {}", evidence.evidence_lines().filter(|line| line.status == status).count(), status.label())
     };
@@ -39,7 +39,7 @@ pub fn render_body(evidence: &EvidenceReport) -> Markup {
         (html::table("Evidence, and the controls that it bears on", &head, &evidence.evidence_lines().map(row).collect::<Vec<_>>()))
         @for (area, lines) in &evidence.areas {
             h2 { (area) }
-            @for line in lines { (render_evidence_line(line)) }
+            @for line in lines { (render_evidence_line(line, show)) }
         }
     }
 }
@@ -53,19 +53,20 @@ fn render_status(line: &EvidenceLine) -> Markup {
     html::badge(tone, line.status.label())
 }
 
-fn render_evidence_line(line: &EvidenceLine) -> Markup {
+fn render_evidence_line(line: &EvidenceLine, show: fn(&str) -> Markup) -> Markup {
     let (shown, more) = line.rows.split_at(line.rows.len().min(ROWS_MAX));
+    let shown: Vec<Vec<Markup>> = shown.iter().map(|row| row.iter().map(|cell| show(cell)).collect()).collect();
     html! {
         h3 id=(line.id) { (line.title) ": " (render_status(line)) }
-        p { (line.finding) }
+        p { (show(&line.finding)) }
         @if !line.commands.is_empty() {
             dl {
-                @if let Some(since) = line.since { dt { "Since" } dd { (format_time_to_the_second(since)) } }
+                @if let Some(since) = line.since { dt { "Since" } dd { (show(&format_time_to_the_second(since))) } }
                 dt { "To see it again" }
                 dd { @for command in &line.commands { (html::shell_command(command)) } }
             }
         }
-        @if !shown.is_empty() { (html::table(&format!("Details: {}", line.title), line.columns, shown)) }
+        @if !shown.is_empty() { (html::table(&format!("Details: {}", line.title), line.columns, &shown)) }
         @if !more.is_empty() { p { "This leaves out " (pluralize(more.len(), "further row")) ". " code { "claviger report --output json" } " has all." } }
     }
 }

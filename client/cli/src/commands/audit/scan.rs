@@ -1,8 +1,7 @@
-//! Reads the audit logs for a page, which must not wait for a log of any length.
+//! Reads the audit logs for a page or a check, which must not wait for a log of any length.
 
-use crate::commands::audit::logs::{MergedLogs, SearchGaps};
+use crate::commands::audit::logs::{MergedLogs, OTHERS_WAIT, SearchGaps};
 use crate::commands::audit::progress::ReadProgress;
-use crate::commands::status::OTHERS_WAIT;
 use crate::display::to_unix_ms;
 use crate::failure::Failure;
 use claviger_client::{Client, v1};

@@ -1,0 +1,88 @@
+//! The checks of a running cluster. `doctor` and the console show their findings, and the report applies their rules to its own period.
+
+pub mod access;
+pub mod backups;
+mod certificates;
+pub mod custody;
+mod finding;
+pub mod keys;
+pub mod nodes;
+#[cfg(test)]
+mod tests;
+
+pub use finding::{CheckFinding, CheckKind, CheckResult, FindingSubject, Severity};
+
+use crate::clock;
+use crate::commands::status::GatheredStatus;
+use crate::failure::Failure;
+use crate::rights::read::OwnRights;
+use crate::settings::CliSettings;
+use claviger_client::{Client, v1};
+use std::time::Duration;
+
+/// Runs these checks concurrently. A check stops reading keys or audit records after `time_limit`.
+pub async fn run_checks(
+    kinds: &[CheckKind],
+    (client, settings): (&Client, &CliSettings),
+    status: &GatheredStatus,
+    time_limit: Duration,
+) -> Vec<(CheckKind, CheckResult)> {
+    let rights = match status.is_serving() {
+        true => OwnRights::fetch(client).await.map_err(|error| Failure::from(error).message),
+        false => Err("No node can answer.".to_owned()),
+    };
+    // Asking without the role would leave a refused call in the audit log, which looks like an attack.
+    let require = |is_allowed: fn(&OwnRights) -> bool| match &rights {
+        Ok(rights) if is_allowed(rights) => Ok(rights),
+        Ok(_) => Err(Failure::new("This needs the role administrator or auditor.")),
+        Err(why) => Err(Failure::new(why)),
+    };
+    let reader = || require(OwnRights::may_read_cluster);
+    let (now, members) = (clock::now(), status.members().cloned().collect::<Vec<v1::NodeStatus>>());
+    let run_one = async |kind: CheckKind| match kind {
+        CheckKind::Nodes | CheckKind::Restarts | CheckKind::Disks | CheckKind::Versions if members.is_empty() => {
+            Err(Failure::new("No node has listed the members."))
+        }
+        CheckKind::Nodes => Ok(nodes::check_nodes(status, &members)),
+        CheckKind::Disks => Ok(nodes::check_disks(status)),
+        CheckKind::Versions => Ok(nodes::check_versions(&members)),
+        CheckKind::Restarts => {
+            // Nodes hide `auto_unseal` from callers without a role.
+            if rights.is_ok() {
+                require(OwnRights::has_cluster_role)?;
+            }
+            Ok(nodes::check_restarts(status, &members))
+        }
+        CheckKind::Shares => {
+            require(OwnRights::has_cluster_role)?;
+            custody::check_shares(client, status, now).await
+        }
+        CheckKind::Approvals => {
+            require(|rights| rights.may_read_cluster() || rights.is_custodian())?;
+            custody::check_approvals(client, status, now).await
+        }
+        CheckKind::Backups => {
+            reader()?;
+            backups::check_backups(client, &members, now, time_limit).await
+        }
+        CheckKind::Certificates => {
+            Ok(certificates::check_certificates(reader().ok().map(|rights| (client, rights)), settings, status, now)
+                .await)
+        }
+        CheckKind::Administrators => access::check_administrators(client, reader()?).await,
+        CheckKind::Credentials => access::check_credentials(client, reader()?, now).await,
+        CheckKind::Issuers => access::check_issuers(client, reader()?).await,
+        CheckKind::Keys => {
+            let rights = require(|rights| rights.may_read_cluster() || rights.reads_only_own_tenants())?;
+            keys::check_keys(client, rights, now, time_limit).await
+        }
+    };
+    let results = futures_util::future::join_all(kinds.iter().map(|kind| run_one(*kind))).await;
+    let mut all = Vec::new();
+    for (kind, result) in kinds.iter().zip(results) {
+        let mut result = result.unwrap_or_else(|failure| CheckResult::unchecked(failure.message));
+        result.findings.sort_by_key(|finding| (finding.severity, finding.due.is_none(), finding.due));
+        all.push((*kind, result));
+    }
+    all
+}

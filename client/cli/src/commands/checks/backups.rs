@@ -1,0 +1,115 @@
+//! Checks that a backup is recent. A snapshot counts once its caller has confirmed that it stored the snapshot and read it back.
+
+use super::finding::{CheckResult, Severity};
+use crate::commands::audit::scan::{fetch_newest, scan};
+use crate::commands::snapshot::{can_confirm_snapshots, why_snapshot_is_unconfirmed};
+use crate::display::{format_relative, short_identity, to_timestamp, to_unix_ms};
+use crate::failure::Failure;
+use claviger_client::{Client, v1};
+use claviger_core::policy::Operation;
+use claviger_core::time::{DAY_MS, UnixMs};
+use std::time::{Duration, Instant};
+
+const BACKUP_AGE_MS_MAX: u64 = 2 * DAY_MS;
+/// Hourly backups are found without reading a week of records.
+const SEARCH_PERIODS_MS: [u64; 3] = [DAY_MS / 20, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
+
+/// The newest audit records about snapshots.
+#[derive(Default)]
+pub struct BackupHistory {
+    requested: Option<v1::AuditPage>,
+    pub confirmed: Option<v1::AuditPage>,
+}
+
+fn record_time(record: &v1::AuditPage) -> UnixMs {
+    to_unix_ms(record.time.as_ref())
+}
+
+impl BackupHistory {
+    pub fn add_record(&mut self, record: &v1::AuditPage) {
+        for (operation, newest) in
+            [(Operation::SaveSnapshot, &mut self.requested), (Operation::ConfirmSnapshot, &mut self.confirmed)]
+        {
+            if record.operation == operation.as_str()
+                && record.outcome == "ok"
+                && newest.as_ref().map(record_time) <= Some(record_time(record))
+            {
+                *newest = Some(record.clone());
+            }
+        }
+    }
+
+    /// The last request for a snapshot, if no confirmation followed it.
+    pub fn unconfirmed(&self) -> Option<&v1::AuditPage> {
+        self.requested.as_ref().filter(|request| Some(record_time(request)) > self.confirmed.as_ref().map(record_time))
+    }
+
+    pub fn has_backup_within(&self, age_ms: u64, now: UnixMs) -> bool {
+        self.confirmed.as_ref().is_some_and(|record| now.ms_since(record_time(record)) <= age_ms)
+    }
+}
+
+pub async fn check_backups(
+    client: &Client,
+    members: &[v1::NodeStatus],
+    now: UnixMs,
+    time_limit: Duration,
+) -> Result<CheckResult, Failure> {
+    // Nodes of earlier releases refuse names that they do not know.
+    let operations = [Operation::SaveSnapshot]
+        .into_iter()
+        .chain(can_confirm_snapshots(members).then_some(Operation::ConfirmSnapshot));
+    let mut search =
+        v1::AuditSearch { operations: operations.map(|one| one.as_str().into()).collect(), ..Default::default() };
+    let (mut history, mut gap, started) = (BackupHistory::default(), None, Instant::now());
+    for period_ms in SEARCH_PERIODS_MS {
+        (search.until, search.since) = (search.since, Some(to_timestamp(UnixMs(now.0.saturating_sub(period_ms)))));
+        let left = time_limit.saturating_sub(started.elapsed());
+        let Some(gaps) = scan(client, (&search, None), left, |record| history.add_record(&record)).await? else {
+            search.until = None;
+            fetch_newest(client, (&search, None), 10).await.iter().for_each(|record| history.add_record(record));
+            gap = Some("there was time for only a part of the audit log".into());
+            break;
+        };
+        gap = gap.or(gaps.missing.into_iter().next());
+        if history.confirmed.is_some() {
+            break;
+        }
+    }
+    Ok(judge_backups(&history, gap, members, now))
+}
+
+/// `gap` says why some audit records were not read.
+pub(super) fn judge_backups(
+    history: &BackupHistory,
+    gap: Option<String>,
+    members: &[v1::NodeStatus],
+    now: UnixMs,
+) -> CheckResult {
+    let ago = |record| format_relative(now.min(record_time(record)), now);
+    let mut text = match &history.confirmed {
+        Some(record) => {
+            format!("A snapshot was stored and read back {} by {}.", ago(record), short_identity(&record.caller))
+        }
+        None => "No backup was verified in the last 7 days.".to_owned(),
+    };
+    if let Some(record) = history.unconfirmed() {
+        let why = why_snapshot_is_unconfirmed(members);
+        text += &format!(" {} asked for a snapshot {}. {why}", short_identity(&record.caller), ago(record));
+    }
+    let has_recent_request =
+        history.unconfirmed().is_some_and(|record| now.ms_since(record_time(record)) <= BACKUP_AGE_MS_MAX);
+    match gap {
+        _ if history.has_backup_within(BACKUP_AGE_MS_MAX, now) => CheckResult::new(Vec::new(), text),
+        _ if has_recent_request && !can_confirm_snapshots(members) => CheckResult::unchecked(text),
+        Some(gap) => CheckResult::unchecked(format!("No recent backup was found, but {gap}.")),
+        None => {
+            let fix = "claviger operator snapshot save --out FILE  # then start or fix claviger-backup";
+            let stale = if history.confirmed.is_some() { "The last backup is too old. " } else { "" };
+            CheckResult::new(
+                vec![Severity::critical_when(history.confirmed.is_none()).finding(format!("{stale}{text}"), fix)],
+                "",
+            )
+        }
+    }
+}

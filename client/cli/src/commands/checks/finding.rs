@@ -1,0 +1,115 @@
+//! The names of the checks, and what a check returns.
+
+use crate::display::format_relative;
+use claviger_core::time::{DAY_MS, UnixMs};
+
+pub const EXPIRES_SOON_MS: u64 = 14 * DAY_MS;
+
+/// Checks whose findings can lose keys come first. Scripts rely on the names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum CheckKind {
+    Shares,
+    Backups,
+    Nodes,
+    Restarts,
+    Disks,
+    Certificates,
+    Approvals,
+    Administrators,
+    Issuers,
+    Credentials,
+    Versions,
+    Keys,
+}
+
+impl CheckKind {
+    pub fn title(self) -> String {
+        format!("{self:?}")
+    }
+
+    pub fn name(self) -> String {
+        self.title().to_lowercase()
+    }
+}
+
+/// Worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Service has stopped, or one more failure can lose or leak keys.
+    Critical,
+    Warning,
+    /// A deliberate choice, or work that is in progress.
+    Note,
+}
+
+impl Severity {
+    pub fn label(self) -> &'static str {
+        match self {
+            Severity::Critical => "critical",
+            Severity::Warning => "warning",
+            Severity::Note => "note",
+        }
+    }
+
+    pub fn critical_when(is_critical: bool) -> Severity {
+        if is_critical { Severity::Critical } else { Severity::Warning }
+    }
+
+    pub fn finding(self, message: impl Into<String>, fix: impl Into<String>) -> CheckFinding {
+        CheckFinding { severity: self, message: message.into(), fix: fix.into(), due: None, subject: None }
+    }
+}
+
+#[derive(Debug)]
+pub struct CheckFinding {
+    pub severity: Severity,
+    pub message: String,
+    /// A shell command. Words in capitals stand for values that the cluster does not know.
+    pub fix: String,
+    /// The time by which a person must act.
+    pub due: Option<UnixMs>,
+    pub subject: Option<FindingSubject>,
+}
+
+impl CheckFinding {
+    pub fn due_at(self, time: UnixMs) -> CheckFinding {
+        CheckFinding { due: Some(time), ..self }
+    }
+
+    pub fn about(self, subject: FindingSubject) -> CheckFinding {
+        CheckFinding { subject: Some(subject), ..self }
+    }
+}
+
+/// The console links to the page about it.
+#[derive(Debug)]
+pub enum FindingSubject {
+    Key(String),
+    Caller(String),
+    ApprovalRequest(String),
+    Credentials,
+}
+
+#[derive(Debug, Default)]
+pub struct CheckResult {
+    pub findings: Vec<CheckFinding>,
+    /// What to say if there is no finding.
+    pub all_clear: String,
+    /// Why the check, or a part of it, was not made.
+    pub unchecked: Option<String>,
+}
+
+impl CheckResult {
+    pub fn new(findings: Vec<CheckFinding>, all_clear: impl Into<String>) -> CheckResult {
+        CheckResult { findings, all_clear: all_clear.into(), unchecked: None }
+    }
+
+    pub fn unchecked(why: impl Into<String>) -> CheckResult {
+        CheckResult { unchecked: Some(why.into()), ..CheckResult::default() }
+    }
+}
+
+/// "expires in 3 days", "expired 5 hours ago".
+pub fn describe_expiry(time: UnixMs, now: UnixMs) -> String {
+    format!("{} {}", if time > now { "expires" } else { "expired" }, format_relative(time, now))
+}

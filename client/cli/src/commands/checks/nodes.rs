@@ -1,0 +1,193 @@
+//! Checks of the nodes: their state, restarts, disks and versions. They need only the status, so they work while the cluster is sealed.
+
+use super::finding::Severity::{Critical, Note, Warning};
+use super::finding::{CheckFinding, CheckResult, Severity};
+use crate::commands::audit::logs::format_nodes;
+use crate::commands::status::{GatheredStatus, describe_auto_unseal_problem};
+use crate::display::{pluralize, shell_quote};
+use claviger_client::v1::{GetSealStatusResponse, NodeStatus, SealState};
+use indicatif::HumanBytes;
+use std::collections::BTreeMap;
+
+/// The limits of the alerts ClavigerDiskFull and ClavigerDiskSmallForState.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+const REWRITE_MARGIN_BYTES: u64 = 32 << 20;
+
+pub struct ReplicaCounts {
+    pub voters: usize,
+    /// A voter with an empty disk responds, but does not vote. A sealed voter votes, but serves no call.
+    pub working_voters: usize,
+    pub open: usize,
+    /// Open nodes that cannot answer. Nodes before 0.3.0 do not report this.
+    pub stuck: usize,
+}
+
+impl ReplicaCounts {
+    pub fn of(members: &[NodeStatus]) -> ReplicaCounts {
+        let reachable = || members.iter().filter(|node| node.reachable);
+        let open = || reachable().filter(|node| node.state() == SealState::Open);
+        ReplicaCounts {
+            voters: members.iter().filter(|node| node.votes).count(),
+            working_voters: reachable().filter(|node| node.votes && node.state() != SealState::Uninitialized).count(),
+            open: open().count(),
+            stuck: open().filter(|node| node.serving == Some(false)).count(),
+        }
+    }
+
+    pub fn can_lose_a_node(&self) -> bool {
+        self.working_voters > self.voters / 2 + 1 && self.open - self.stuck > 1
+    }
+}
+
+fn on_host(command: &str, node: u64) -> String {
+    format!("{command}  # on the host of node {node}")
+}
+
+pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResult {
+    if status.seal_statuses().all(|node| node.state() == SealState::Uninitialized) && !status.is_serving() {
+        let finding = Critical
+            .finding("The cluster is not initialized, or the disks are not mounted.", "claviger operator init --help");
+        return CheckResult::new(vec![finding], "");
+    }
+    let counts = ReplicaCounts::of(members);
+    let severity = Severity::critical_when(!counts.can_lose_a_node());
+    let mut findings = Vec::new();
+    if let Some(reasons) = status.describe_not_serving() {
+        let has_sealed = members.iter().any(|node| node.reachable && node.state() == SealState::Sealed);
+        let fix = if has_sealed { "claviger operator unseal" } else { "claviger operator status" };
+        let which = if status.is_serving() { "Not every" } else { "No" };
+        findings.push(severity.finding(format!("{which} node serves calls ({reasons})."), fix));
+    }
+    for node in status.diverged_members() {
+        let message = format!("Node {node} has missed changes, and may use disabled keys. Stop it, and replace it.");
+        findings.push(Critical.finding(message, on_host("sudo systemctl stop clavigerd", node)));
+    }
+    for node in members.iter().filter(|node| !node.reachable).map(|node| node.node) {
+        findings.push(
+            severity.finding(format!("Node {node} cannot be reached."), on_host("systemctl status clavigerd", node)),
+        );
+    }
+    if members.iter().all(|node| node.reachable) {
+        for (address, why) in status.nodes.iter().filter_map(|(address, seal)| Some((address, seal.as_ref().err()?))) {
+            let message =
+                format!("All members run, but {address} does not respond ({why}). Check --addr and the firewall.");
+            findings.push(Warning.finding(message, "claviger operator status"));
+        }
+        let links = status.describe_broken_links().into_iter();
+        findings.extend(links.map(|link| Warning.finding(link + " Check the firewall.", "claviger operator status")));
+    }
+    findings.extend(find_rehearsals(status));
+    if counts.voters < 3 {
+        let next = next_node_number(status);
+        let fix = match members.iter().find(|node| !node.votes) {
+            Some(learner) => format!("claviger operator promote {}", learner.node),
+            None => format!("claviger operator join {next} --ticket node{next}.ticket"),
+        };
+        let message =
+            format!("The cluster has only {}, so it stops if one node fails.", pluralize(counts.voters, "voter"));
+        findings.push(Warning.finding(message, fix));
+    }
+    CheckResult::new(findings, "Every node serves calls, and the cluster can lose one.")
+}
+
+pub fn find_rehearsals(status: &GatheredStatus) -> impl Iterator<Item = CheckFinding> {
+    status.seal_statuses().filter(|seal| seal.rehearsal).map(|seal| {
+        let message = format!("Node {} holds a restored copy for a rehearsal. It is not the real cluster.", seal.node);
+        Warning.finding(message, "claviger doctor --addr ADDRESSES_OF_THE_CLUSTER")
+    })
+}
+
+/// A number that no member has had.
+pub fn next_node_number(status: &GatheredStatus) -> u64 {
+    let all = status.newest_cluster_status().into_iter().flat_map(|cluster| &cluster.nodes);
+    all.map(|node| node.node).max().unwrap_or_default().saturating_add(1)
+}
+
+pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResult {
+    let (mut findings, mut manual) = (Vec::new(), Vec::new());
+    for member in members.iter().filter(|node| node.reachable) {
+        let node = member.node;
+        let asked = status
+            .nodes
+            .iter()
+            .find_map(|(address, seal)| Some((address, seal.as_ref().ok().filter(|seal| seal.node == node)?)));
+        let read_log = on_host("sudo journalctl -u clavigerd", node);
+        if member.reload_failed {
+            let message =
+                format!("Node {node} cannot use its new certificate files, and would not start again. Do not stop it.");
+            findings.push(Critical.finding(message, &read_log));
+        }
+        // Nodes before 0.4.0 report only `hsm`.
+        let is_hsm_away = asked.is_some_and(|(_, seal)| seal.hsm == "away") && member.auto_unseal.is_empty();
+        let auto_unseal = if is_hsm_away { "hsm_away" } else { &member.auto_unseal };
+        let address = asked.map_or("HOST:PORT".into(), |(address, _)| shell_quote(&address.to_string()));
+        let fix = match auto_unseal {
+            "hsm_away" => read_log,
+            "no_hsm" => "claviger operator slot list".to_owned(),
+            _ => format!("claviger operator slot add --addr {address}"),
+        };
+        match describe_auto_unseal_problem(&NodeStatus { auto_unseal: auto_unseal.into(), ..member.clone() }) {
+            Some(problem) => findings.push(Warning.finding(problem, fix)),
+            None if auto_unseal == "ready"
+                || auto_unseal.is_empty() && asked.is_some_and(|(_, seal)| seal.hsm == "ready") => {}
+            None => manual.push(node),
+        }
+    }
+    let threshold = status.seal_statuses().map(|node| node.threshold).max().unwrap_or_default();
+    if !manual.is_empty() && threshold > 0 {
+        let message =
+            format!("After a power failure, {threshold} custodians must open {}.", format_nodes(manual.iter()));
+        findings.push(Note.finding(message, "claviger operator slot add --help"));
+    }
+    CheckResult::new(findings, "The nodes open themselves after a restart.")
+}
+
+/// Names the members that have not reported a value themselves.
+pub fn describe_unasked_members(
+    status: &GatheredStatus,
+    has_value: fn(&GetSealStatusResponse) -> bool,
+) -> Option<String> {
+    let has_reported = |node: &u64| status.seal_statuses().any(|seal| seal.node == *node && has_value(seal));
+    let missing: Vec<u64> = status.members().map(|node| node.node).filter(|node| !has_reported(node)).collect();
+    let needs = "Each node must be in --addr and run this release, and you need a role.";
+    (!missing.is_empty()).then(|| format!("There is no report from {}. {needs}", format_nodes(missing.iter())))
+}
+
+pub fn check_disks(status: &GatheredStatus) -> CheckResult {
+    let by_node: BTreeMap<_, _> = status.seal_statuses().map(|seal| (seal.node, seal)).collect();
+    let least = by_node.values().filter_map(|seal| seal.disk_free_bytes).min();
+    CheckResult {
+        findings: by_node.into_values().filter_map(find_full_disk).collect(),
+        all_clear: least.map(|bytes| format!("The fullest disk has {} free.", HumanBytes(bytes))).unwrap_or_default(),
+        unchecked: describe_unasked_members(status, |seal| seal.disk_free_bytes.is_some()),
+    }
+}
+
+pub(super) fn find_full_disk(seal: &GetSealStatusResponse) -> Option<CheckFinding> {
+    // Removing destroyed keys rewrites the whole database.
+    let (free, for_rewrite) =
+        (seal.disk_free_bytes?, seal.database_bytes?.saturating_mul(2).saturating_add(REWRITE_MARGIN_BYTES));
+    let needed = for_rewrite.max(FREE_BYTES_MIN);
+    let message = format!(
+        "Node {} has only {} of free disk space, and needs {}. Enlarge the disk, or limit the audit log with [audit] keep_days.",
+        seal.node,
+        HumanBytes(free),
+        HumanBytes(needed)
+    );
+    let fix = on_host("sudo du -h /var/lib/claviger", seal.node);
+    (free < needed).then(|| Severity::critical_when(free < for_rewrite).finding(message, fix))
+}
+
+pub fn check_versions(members: &[NodeStatus]) -> CheckResult {
+    let mut by_version = BTreeMap::<&str, Vec<u64>>::new();
+    for node in members.iter().filter(|node| node.reachable) {
+        by_version.entry(&node.version).or_default().push(node.node);
+    }
+    let each = by_version.iter().map(|(version, nodes)| format!("{version} on {}", format_nodes(nodes.iter())));
+    let each = each.collect::<Vec<_>>().join("; ");
+    let mixed = Warning.finding(
+        format!("The nodes run different versions: {each}. Finish the upgrade, one node at a time."),
+        "sudo dpkg -i PACKAGE && sudo systemctl restart clavigerd  # then open that node",
+    );
+    CheckResult::new(Vec::from_iter((by_version.len() > 1).then_some(mixed)), format!("Version {each}."))
+}

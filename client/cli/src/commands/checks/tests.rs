@@ -1,0 +1,99 @@
+//! The limits that a real cluster would take days or gigabytes to reach. `tests/e2e` plants the other faults.
+
+use super::Severity::{Critical, Note, Warning};
+use super::*;
+use crate::display::to_timestamp;
+use claviger_core::time::{DAY_MS, UnixMs};
+
+const NOW: UnixMs = UnixMs(1_000 * DAY_MS);
+
+fn day(number: u64) -> Option<prost_types::Timestamp> {
+    Some(to_timestamp(UnixMs(number * DAY_MS)))
+}
+
+fn severities(findings: impl IntoIterator<Item = CheckFinding>) -> Vec<Severity> {
+    findings.into_iter().map(|finding| finding.severity).collect()
+}
+
+#[test]
+fn old_proofs_are_critical_once_no_proven_share_is_spare() {
+    let judge = |days: [u64; 5], barred: bool| {
+        let mut shares = days.map(|proven| v1::Share { proven_time: day(proven), ..Default::default() });
+        shares[0].barred = barred;
+        severities(custody::find_share_risks(&shares, 3, NOW))
+    };
+    assert_eq!(judge([635; 5], false), []);
+    assert_eq!(judge([634, 999, 999, 999, 999], false), [Warning]);
+    assert_eq!(judge([634, 634, 999, 999, 999], false), [Critical, Critical]);
+    assert_eq!(judge([999; 5], true), [Note, Warning]);
+    // Nodes refuse to remove the holder of the last spare share, so `tests/e2e` does not plant this.
+    let proven = v1::Share { proven_time: day(999), ..Default::default() };
+    assert_eq!(severities(custody::find_share_risks(&vec![proven; 3], 3, NOW)), [Critical]);
+}
+
+#[test]
+fn only_a_recent_confirmation_counts_as_a_backup() {
+    let judge = |records: &[(&str, &str, u64)], gap: Option<&str>| {
+        let mut history = backups::BackupHistory::default();
+        for (operation, outcome, time) in records.iter().copied() {
+            let (operation, outcome) = (operation.into(), outcome.into());
+            history.add_record(&v1::AuditPage { operation, outcome, time: day(time), ..Default::default() });
+        }
+        let result = backups::judge_backups(&history, gap.map(Into::into), &[], NOW);
+        (severities(result.findings), result.unchecked.is_some())
+    };
+    assert_eq!(judge(&[("ConfirmSnapshot", "ok", 998), ("ConfirmSnapshot", "ok", 994)], Some("gap")), (vec![], false));
+    assert_eq!(judge(&[("ConfirmSnapshot", "ok", 997), ("SaveSnapshot", "ok", 1_000)], None), (vec![Warning], false));
+    assert_eq!(judge(&[("ConfirmSnapshot", "denied", 1_000)], None), (vec![Critical], false));
+    assert_eq!(judge(&[], Some("gap")), (vec![], true));
+}
+
+#[test]
+fn disk_needs_a_gibibyte_and_twice_the_database() {
+    let judge = |free_mib: u64, database_mib: u64| {
+        let (disk_free_bytes, database_bytes) = (Some(free_mib << 20), Some(database_mib << 20));
+        severities(nodes::find_full_disk(&v1::GetSealStatusResponse {
+            disk_free_bytes,
+            database_bytes,
+            ..Default::default()
+        }))
+    };
+    assert_eq!([judge(1_024, 1), judge(1_023, 1), judge(4_000, 2_000)], [vec![], vec![Warning], vec![Critical]]);
+}
+
+#[test]
+fn versions_of_unreachable_nodes_do_not_count() {
+    let node = |version: &str| v1::NodeStatus {
+        version: version.into(),
+        reachable: !version.is_empty(),
+        ..Default::default()
+    };
+    assert_eq!(severities(nodes::check_versions(&["0.4.0", "0.4.0", ""].map(node)).findings), []);
+    assert_eq!(severities(nodes::check_versions(&["0.4.0", "0.3.0"].map(node)).findings), [Warning]);
+}
+
+#[test]
+fn expiring_credential_is_only_a_note_once_it_has_a_successor() {
+    let judge = |ends: &[u64]| {
+        let all = Vec::from_iter(ends.iter().map(|end| v1::Credential {
+            create_time: day(990),
+            expire_time: day(*end),
+            ..Default::default()
+        }));
+        severities(access::find_credential_risk(&all[0], &all, NOW))
+    };
+    assert_eq!([judge(&[1_014]), judge(&[1_013, 1_005]), judge(&[1_013, 1_090])], [vec![], vec![Warning], vec![Note]]);
+}
+
+#[test]
+fn credential_is_unused_90_days_after_its_last_use_or_creation() {
+    let is_unused_on_day_100 = |create_time, last_use_time, expire_time| {
+        access::is_unused(
+            &v1::Credential { create_time, last_use_time, expire_time, ..Default::default() },
+            UnixMs(100 * DAY_MS),
+        )
+    };
+    assert!(is_unused_on_day_100(day(1), None, None) && is_unused_on_day_100(day(1), day(9), day(101)));
+    assert!(!is_unused_on_day_100(day(10), None, None) && !is_unused_on_day_100(day(1), day(10), None));
+    assert!(!is_unused_on_day_100(day(1), None, day(91)), "it has expired");
+}

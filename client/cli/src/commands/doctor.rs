@@ -1,0 +1,111 @@
+//! `claviger doctor`: the findings of all checks as one list, worst first.
+
+use crate::commands::checks::{CheckFinding, CheckKind, CheckResult, Severity, run_checks};
+use crate::commands::status::GatheredStatus;
+use crate::display::pluralize;
+use crate::failure::{EXIT_FAILED, EXIT_SEALED, EXIT_UNSAFE, Failure};
+use crate::output::CommandReport;
+use crate::settings::CliSettings;
+use clap::{Args, ValueEnum};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub const EXAMPLES: &str = "\
+Run this command as an administrator or an auditor, with all nodes in --addr. It changes nothing. Each finding is \
+critical, a warning or a note, and comes with a command. A note describes a deliberate choice, or work in progress.
+
+The command exits 0 if there are only notes, and 4 if something is unsafe. It exits 1 if it found nothing unsafe, but \
+could not make every check. It exits 2 if no node in --addr is open.
+
+Examples:
+  claviger doctor
+  claviger doctor --output json
+  claviger doctor --skip versions    # during an upgrade";
+
+const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
+/// For each check and severity. JSON has all findings.
+const FINDINGS_SHOWN_MAX: usize = 5;
+
+/// Which checks to make.
+#[derive(Args)]
+pub struct DoctorArgs {
+    /// Leave out these checks, separated by commas.
+    #[arg(long, value_name = "NAME", value_enum, value_delimiter = ',')]
+    skip: Vec<CheckKind>,
+}
+
+pub async fn run(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let client = settings.new_client()?;
+    let status = GatheredStatus::gather(&client).await?;
+    let lineages: BTreeSet<_> = status.seal_statuses().map(|node| &node.lineage).filter(|id| !id.is_empty()).collect();
+    if lineages.len() > 1 {
+        return Err(Failure::new("the nodes in --addr belong to different clusters")
+            .with_next_step("name the nodes of one cluster"));
+    }
+    let kinds = Vec::from_iter(CheckKind::value_variants().iter().copied().filter(|kind| !args.skip.contains(kind)));
+    let results = run_checks(&kinds, (&client, settings), &status, CHECK_TIME_MAX).await;
+    let mut findings: Vec<_> =
+        results.iter().flat_map(|(kind, result)| result.findings.iter().map(|one| (*kind, one))).collect();
+    findings.sort_by_key(|(_, finding)| finding.severity);
+    let problems = findings.iter().filter(|(_, finding)| finding.severity != Severity::Note).count();
+    let is_complete = results.iter().all(|(_, result)| result.unchecked.is_none());
+    let (exit, verdict) = match problems {
+        _ if status.open_nodes().is_empty() => (EXIT_SEALED, "no node in --addr is open".to_owned()),
+        0 if is_complete => (0, format!("{} found nothing unsafe", pluralize(kinds.len(), "check"))),
+        0 => (EXIT_FAILED, "found nothing unsafe, but not everything was checked".to_owned()),
+        _ => (EXIT_UNSAFE, pluralize(problems, "problem")),
+    };
+    let cluster = status.seal_statuses().next().map(|node| node.cluster.as_str()).unwrap_or_default();
+    let skipped: Vec<String> = args.skip.iter().map(|kind| kind.name()).collect();
+    let skipped_text = if skipped.is_empty() { String::new() } else { format!(" Skipped: {}.", skipped.join(", ")) };
+    Ok(CommandReport {
+        text: format!(
+            "Cluster {cluster}: {verdict}.{skipped_text}\n{}{}",
+            format_findings(&findings),
+            format_unchecked(&results)
+        ),
+        json: json!({
+            "cluster": cluster, "safe": exit == 0, "complete": is_complete, "skipped": skipped,
+            "findings": findings.iter().map(finding_json).collect::<Vec<_>>(),
+            "checks": results.iter().map(check_json).collect::<Vec<_>>(),
+        }),
+        exit,
+    })
+}
+
+fn format_findings(findings: &[(CheckKind, &CheckFinding)]) -> String {
+    let mut text = String::new();
+    for group in findings.chunk_by(|a, b| (a.0, a.1.severity) == (b.0, b.1.severity)) {
+        for (kind, CheckFinding { severity, message, fix, .. }) in group.iter().take(FINDINGS_SHOWN_MAX) {
+            text += &format!("\n{:<10}{}: {message}\n{:10}$ {fix}\n", severity.label(), kind.name(), "");
+        }
+        if group.len() > FINDINGS_SHOWN_MAX {
+            text += &format!("{:10}--output json lists {} more like these.\n", "", group.len() - FINDINGS_SHOWN_MAX);
+        }
+    }
+    text
+}
+
+fn format_unchecked(results: &[(CheckKind, CheckResult)]) -> String {
+    let mut by_reason = BTreeMap::<&str, Vec<String>>::new();
+    for (kind, result) in results {
+        if let Some(reason) = &result.unchecked {
+            by_reason.entry(reason).or_default().push(kind.name());
+        }
+    }
+    by_reason.iter().map(|(reason, names)| format!("\nunchecked {}: {reason}\n", names.join(", "))).collect()
+}
+
+fn finding_json((kind, finding): &(CheckKind, &CheckFinding)) -> Value {
+    json!({
+        "check": kind.name(), "severity": finding.severity.label(), "message": finding.message, "fix": finding.fix,
+        "due_time": finding.due.map(|time| time.to_string()),
+    })
+}
+
+fn check_json((kind, result): &(CheckKind, CheckResult)) -> Value {
+    let clear = if result.unchecked.is_some() { "unchecked" } else { "ok" };
+    let status = result.findings.first().map_or(clear, |worst| worst.severity.label());
+    json!({ "check": kind.name(), "status": status, "unchecked_reason": result.unchecked })
+}

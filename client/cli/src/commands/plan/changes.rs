@@ -1,0 +1,84 @@
+//! Compares a plan with what earlier runs wrote, before any file changes.
+
+use super::cluster_plan::{ClusterPlan, PlanNames};
+use crate::failure::Failure;
+use crate::files::file_error;
+use crate::x509;
+use claviger_core::name::IdentityKind;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Refuses a plan for another cluster, and a node whose certificate does not fit the plan.
+pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out: &Path) -> Result<(), Failure> {
+    let Some(last) = last else {
+        // For example a directory of `cert bootstrap`, whose nodes have keys in other places.
+        return match std::fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_some()) {
+            true => Err(file_error(out, format!("is not empty, and has no {} from a finished run", super::LAST_PLAN))
+                .with_next_step("for a new cluster, name a new directory with --out")),
+            false => Ok(()),
+        };
+    };
+    let region_offset = plan.region.as_ref().unwrap_or(&plan.cluster).offset;
+    for (setting, offset, new, old) in [
+        ("cluster", plan.cluster.offset, plan.cluster.value.as_str(), last.cluster.value.as_str()),
+        ("domain", plan.domain.offset, plan.domain.value.as_str(), last.domain.value.as_str()),
+        ("region", region_offset, plan.region_name(), last.region_name()),
+    ] {
+        if new != old {
+            let problem = format!("{} was made for the {setting} {old}, and this name cannot change", out.display());
+            return Err(Failure::new(plan.locate(offset, problem))
+                .with_next_step("for another cluster, name a new directory with --out"));
+        }
+    }
+    for ((number, _), host) in plan.nodes().zip(plan.hosts.get_ref().values()) {
+        let file = out.join(format!("host-{number}/tls/server.pem"));
+        if !file.exists() {
+            continue;
+        }
+        let certified = x509::read_certificates(&file)?.swap_remove(0).hosts;
+        if let Some(name) = [host].into_iter().chain(&plan.dns).find(|name| !name.value.is_among(&certified)) {
+            let problem =
+                format!("the certificate of node {number} is for {}, not for {}", certified.join(", "), name.value);
+            return Err(Failure::new(plan.locate(name.offset, problem)).with_next_step(format!(
+                "give a new machine a number that no node has had. If only the name is new, delete {} and server.key \
+                 beside it, and run this command again",
+                file.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Warns about changes of the plan that no generated step applies to the running cluster.
+pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut add = |offset: usize, text: String| warnings.push(plan.locate(offset, format!("warning: {text}")));
+    for (number, _) in last.nodes().filter(|(number, _)| !plan.has_node(*number)) {
+        let text = format!(
+            "node {number} stays a member until `claviger operator remove {number}`, a replacement or a recovery removes it"
+        );
+        add(plan.hosts.span().start, text);
+    }
+    let uris = |kind: IdentityKind, names: &PlanNames| BTreeSet::from_iter(plan.uris(kind, names));
+    let shares = |of: &ClusterPlan| (uris(IdentityKind::Custodian, of.custodians.get_ref()), of.threshold());
+    if shares(plan) != shares(last) {
+        let text =
+            "the custodians and the threshold change only when you issue new shares with `claviger operator rekey`";
+        add(plan.custodians.span().start, text.into());
+    }
+    for (kind, new, old) in [
+        (IdentityKind::Operator, plan.administrators.get_ref(), last.administrators.get_ref()),
+        (IdentityKind::Operator, &plan.auditors, &last.auditors),
+        (IdentityKind::Service, &plan.services, &last.services),
+    ] {
+        for uri in uris(kind, old).difference(&uris(kind, new)) {
+            let text = format!("a caller that you removed keeps its rights until you run `claviger role delete {uri}`");
+            add(new.first().map_or(0, |name| name.offset), text);
+        }
+    }
+    if last.hsm.is_some() && plan.open_by != last.open_by {
+        let text = "the old slots can still open the nodes until you run `claviger operator slot remove` for each";
+        add(plan.open_by.span().start, text.into());
+    }
+    warnings
+}

@@ -1,0 +1,370 @@
+//! Reads and checks a plan file. Each error and warning names its line.
+
+use crate::commands::cert::host::Host;
+use crate::display::pluralize;
+use crate::failure::Failure;
+use crate::files;
+use crate::settings::toml_error_with_location;
+use claviger_core::cluster::member_list::HOLDERS_MAX;
+use claviger_core::decide::SPARES_MIN;
+use claviger_core::name::{Identity, IdentityKind, Segment};
+use claviger_core::spiffe::SpiffeId;
+use serde::{Deserialize, Deserializer, de};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use toml::Spanned;
+
+const PLAN_BYTES_MAX: usize = 64 << 10;
+pub const CLIENTS_PORT: u16 = 7001;
+pub const PEERS_PORT: u16 = 7002;
+const BACKUP_NAME: &str = "backup";
+const BUCKET_SCHEMES: [&str; 3] = ["s3://", "gs://", "az://"];
+/// `claviger-backup.service` cannot see these directories, or they do not survive a reboot.
+const UNUSABLE_BACKUP_FOLDERS: [&str; 6] = ["/home", "/root", "/run", "/tmp", "/var/tmp", "/dev"];
+
+/// A string of the plan, parsed, with its offset in the file.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct PlanValue<T> {
+    pub value: T,
+    pub offset: usize,
+}
+
+impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for PlanValue<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = Spanned::<String>::deserialize(from)?;
+        let invalid = |why| de::Error::custom(format!("{:?} is not valid here: {why}", text.get_ref()));
+        Ok(PlanValue { value: text.get_ref().parse().map_err(invalid)?, offset: text.span().start })
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostNumber(NonZeroU32);
+
+impl FromStr for HostNumber {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<HostNumber, &'static str> {
+        let wanted = "each line under [hosts] starts with a node's number, from 1. Other settings belong above [hosts]";
+        text.parse().map(HostNumber).map_err(|_| wanted)
+    }
+}
+
+pub type PlanNames = Vec<PlanValue<Segment>>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterPlan {
+    pub cluster: PlanValue<Segment>,
+    pub domain: PlanValue<Segment>,
+    pub region: Option<PlanValue<Segment>>,
+    pub administrators: Spanned<PlanNames>,
+    pub custodians: Spanned<PlanNames>,
+    threshold: Option<Spanned<usize>>,
+    #[serde(default)]
+    pub auditors: PlanNames,
+    #[serde(default)]
+    pub services: PlanNames,
+    #[serde(default)]
+    pub dns: Vec<PlanValue<Host>>,
+    pub open_by: Spanned<OpenBy>,
+    pub hosts: Spanned<BTreeMap<PlanValue<HostNumber>, PlanValue<Host>>>,
+    pub backup: BackupPlan,
+    pub hsm: Option<HsmPlan>,
+    #[serde(skip)]
+    source: (PathBuf, String),
+}
+
+/// What opens a restarted node. Custodians always can.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OpenBy {
+    Custodians,
+    Hsm,
+    Program,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupPlan {
+    pub host: PlanValue<Host>,
+    pub to: PlanValue<String>,
+}
+
+impl BackupPlan {
+    pub fn is_bucket(&self) -> bool {
+        BUCKET_SCHEMES
+            .iter()
+            .filter_map(|scheme| self.to.value.strip_prefix(scheme))
+            .any(|bucket| bucket.starts_with(char::is_alphanumeric))
+    }
+}
+
+/// The nodes' `[hsm]` section, and what their unit must allow for it.
+#[derive(Deserialize, serde::Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct HsmPlan {
+    program: Option<Vec<String>>,
+    module: Option<String>,
+    token: Option<String>,
+    key: Option<String>,
+    pin_file: Option<String>,
+    #[serde(default, skip_serializing)]
+    pub unit_settings: Vec<PlanValue<String>>,
+}
+
+/// An offset in the file, and what is wrong there.
+type PlanProblem = (usize, String);
+
+impl ClusterPlan {
+    pub fn read(path: &Path) -> Result<ClusterPlan, Failure> {
+        let text = files::normalize_line_ends_and_bom(&files::read_text(path, PLAN_BYTES_MAX)?).to_string();
+        let mut plan: ClusterPlan = toml::from_str(&text).map_err(|error| {
+            let next = match text.contains(['“', '”', '‘', '’', '\u{a0}']) {
+                true => "the file has typographic quotes or no-break spaces: replace them with \" and plain spaces",
+                false if error.message().contains("`host` or `to`") => {
+                    "other settings belong above the first [section]"
+                }
+                false => "`claviger plan --help` shows a complete plan",
+            };
+            toml_error_with_location(path, &text, &error).with_next_step(next)
+        })?;
+        plan.source = (path.to_owned(), text);
+        for check in [Self::check_people, Self::check_hosts, Self::check_opening, Self::check_backup] {
+            check(&plan).map_err(|(offset, problem)| Failure::new(plan.locate(offset, problem)))?;
+        }
+        Ok(plan)
+    }
+
+    pub fn text(&self) -> &str {
+        &self.source.1
+    }
+
+    /// `file:line: message`.
+    pub fn locate(&self, offset: usize, message: impl Display) -> String {
+        let line = self.text().bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
+        format!("{}:{line}: {message}", self.source.0.display())
+    }
+
+    fn check_people(&self) -> Result<(), PlanProblem> {
+        refuse_repeats(self.administrators.get_ref().iter().chain(&self.auditors))?;
+        refuse_repeats(self.custodians.get_ref())?;
+        refuse_repeats(&self.services)?;
+        if let Some(name) = self.services.iter().find(|name| name.value.as_str() == BACKUP_NAME) {
+            return Err((name.offset, "the name backup is taken by the backup program: choose another name".into()));
+        }
+        if self.administrators.get_ref().is_empty() {
+            return Err((self.administrators.span().start, "name at least one administrator, and better two".into()));
+        }
+        let (count, threshold) = (self.custodians.get_ref().len(), self.threshold());
+        if !(3..=HOLDERS_MAX).contains(&count) {
+            let wanted =
+                format!("name 3 to {HOLDERS_MAX} custodians, so that there is a spare share; 5 is a good choice");
+            return Err((self.custodians.span().start, wanted));
+        }
+        let problem = match threshold {
+            0 | 1 => "the threshold must be at least 2, so that no person can open the cluster alone".to_owned(),
+            _ if threshold < count => return Ok(()),
+            _ => format!(
+                "a threshold of {threshold} with {count} custodians leaves no spare share, so one lost share would lose all \
+                 keys: lower the threshold, or add custodians"
+            ),
+        };
+        Err((self.threshold_offset(), problem))
+    }
+
+    fn check_hosts(&self) -> Result<(), PlanProblem> {
+        let hosts = self.hosts.get_ref();
+        if hosts.is_empty() {
+            return Err((self.hosts.span().start, "name the hosts, as in 1 = \"claviger-1.example.org\"".into()));
+        }
+        if let Some((_, second)) = hosts.keys().zip(hosts.keys().skip(1)).find(|(a, b)| a.value == b.value) {
+            return Err((second.offset, format!("node {} is listed twice", second.value.0)));
+        }
+        refuse_repeats(hosts.values().chain(&self.dns))?;
+        let is_one_machine = |host: &Host| match host {
+            Host::Name(name) => !name.starts_with('*'),
+            Host::Address(address) => !address.is_unspecified(),
+        };
+        match hosts.values().chain([&self.backup.host]).find(|host| !is_one_machine(&host.value)) {
+            Some(host) => Err((host.offset, format!("{} does not name one machine", host.value))),
+            None => Ok(()),
+        }
+    }
+
+    fn check_opening(&self) -> Result<(), PlanProblem> {
+        let program = self.hsm.as_ref().and_then(|hsm| hsm.program.as_ref());
+        let pkcs11: Vec<_> =
+            self.hsm.iter().flat_map(|hsm| [&hsm.module, &hsm.token, &hsm.key, &hsm.pin_file]).flatten().collect();
+        let (fits, wanted) = match self.open_by.get_ref() {
+            OpenBy::Custodians => (self.hsm.is_none(), "custodians use no [hsm] section: remove it, or change open_by"),
+            OpenBy::Hsm => (
+                program.is_none() && pkcs11.iter().filter(|value| !value.is_empty()).count() == 4,
+                "this needs an [hsm] section with module, token, key and pin_file, and without program",
+            ),
+            OpenBy::Program => (
+                program.is_some_and(|words| !words.is_empty()) && pkcs11.is_empty(),
+                "this needs an [hsm] section with program = [\"NAME\", \"ARGUMENT\"], and without the settings of a PKCS #11 token",
+            ),
+        };
+        if !fits {
+            return Err((self.open_by.span().start, wanted.into()));
+        }
+        let is_setting = |line: &str| {
+            let name = line.split_once('=').map_or("", |(name, _)| name);
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric()) && !line.contains(char::is_control)
+        };
+        match self.hsm.iter().flat_map(|hsm| &hsm.unit_settings).find(|line| !is_setting(&line.value)) {
+            Some(line) => Err((line.offset, "a unit setting is one line, such as \"PrivateDevices=no\"".into())),
+            None => Ok(()),
+        }
+    }
+
+    /// The destination goes into a unit file, an environment file and a script, so it has no character that needs quoting.
+    fn check_backup(&self) -> Result<(), PlanProblem> {
+        let PlanValue { value: to, offset } = &self.backup.to;
+        let problem = if !self.backup.is_bucket()
+            && (!to.starts_with('/') || Path::new(to).parent().is_none() || to.contains("/.."))
+        {
+            "the destination is an absolute directory such as /srv/backups/acme, or starts with s3://, gs:// or az://"
+                .into()
+        } else if !to.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:".contains(c)) {
+            "the destination may contain only ASCII letters, digits and . _ - / :".into()
+        } else if let Some(folder) = UNUSABLE_BACKUP_FOLDERS.iter().find(|folder| Path::new(to).starts_with(folder)) {
+            format!("the backup service cannot keep files under {folder}: choose a directory such as /srv/backups/acme")
+        } else {
+            return Ok(());
+        };
+        Err((*offset, problem))
+    }
+
+    /// Choices that work, but are risky.
+    pub fn warnings(&self) -> Vec<String> {
+        let (hosts, backup_host) = (self.hosts.get_ref().len(), [self.backup.host.value.to_string()]);
+        let all = [
+            (
+                self.administrators.get_ref().len() == 1,
+                self.administrators.span().start,
+                "if your only administrator is away, no other person can manage keys or rights. Add a second administrator",
+            ),
+            (
+                self.has_few_spares(),
+                self.threshold_offset(),
+                "there is only one spare share. If two shares are lost, all keys are lost. Add a custodian",
+            ),
+            (hosts < 3, self.hosts.span().start, "the cluster stops if one host fails. Use three or five hosts"),
+            (
+                hosts > 3 && hosts.is_multiple_of(2),
+                self.hosts.span().start,
+                "an even number of hosts survives no more failures than one host fewer. Use three or five hosts",
+            ),
+            (
+                !self.backup.is_bucket() && self.nodes().any(|(_, host)| host.is_among(&backup_host)),
+                self.backup.host.offset,
+                "the backups are on a node's host, and can be lost with that node. Use another host, or a bucket",
+            ),
+        ];
+        let found = all.into_iter().filter(|(applies, ..)| *applies);
+        found.map(|(_, offset, text)| self.locate(offset, format!("warning: {text}"))).collect()
+    }
+
+    pub fn summary(&self) -> String {
+        let restart = match self.open_by.get_ref() {
+            OpenBy::Custodians => "waits for custodians",
+            OpenBy::Hsm => "opens itself with its HSM",
+            OpenBy::Program => "opens itself with its unwrap program",
+        };
+        format!(
+            "The cluster {} has {} and {}. Any {} of {} custodians open it.\nA restarted node {restart}. Hourly backups go to {}, from {}.",
+            self.cluster.value,
+            pluralize(self.hosts.get_ref().len(), "host"),
+            pluralize(self.administrators.get_ref().len(), "administrator"),
+            self.threshold(),
+            self.custodians.get_ref().len(),
+            self.backup.to.value,
+            self.backup.host.value,
+        )
+    }
+
+    /// By default a majority of the custodians, or fewer if that leaves too few spare shares.
+    pub fn threshold(&self) -> usize {
+        let count = self.custodians.get_ref().len();
+        let default = (count / 2 + 1).min(count.saturating_sub(SPARES_MIN)).max(2);
+        self.threshold.as_ref().map_or(default, |given| *given.get_ref())
+    }
+
+    fn threshold_offset(&self) -> usize {
+        self.threshold.as_ref().map_or(self.custodians.span(), Spanned::span).start
+    }
+
+    pub fn has_few_spares(&self) -> bool {
+        self.custodians.get_ref().len() < self.threshold() + SPARES_MIN
+    }
+
+    pub fn region_name(&self) -> &str {
+        self.region.as_ref().map_or("main", |region| region.value.as_str())
+    }
+
+    pub fn nodes(&self) -> impl Iterator<Item = (u32, &Host)> {
+        self.hosts.get_ref().iter().map(|(number, host)| (number.value.0.get(), &host.value))
+    }
+
+    pub fn has_node(&self, number: u32) -> bool {
+        self.nodes().any(|(other, _)| other == number)
+    }
+
+    /// Where callers reach each node.
+    pub fn addresses(&self) -> Vec<String> {
+        self.nodes().map(|(_, host)| format!("{}:{CLIENTS_PORT}", bracket_ipv6(host))).collect()
+    }
+
+    pub fn certificate_hosts(&self, own: &Host) -> Vec<Host> {
+        [own].into_iter().chain(self.dns.iter().map(|name| &name.value)).cloned().collect()
+    }
+
+    pub fn identity(&self, kind: IdentityKind, name: &Segment) -> SpiffeId {
+        SpiffeId::Claviger(Identity { domain: self.domain.value.clone(), kind, name: name.clone() })
+    }
+
+    pub fn backup_identity(&self) -> SpiffeId {
+        self.identity(IdentityKind::Service, &backup_name())
+    }
+
+    /// The URIs of these names.
+    pub fn uris(&self, kind: IdentityKind, names: &PlanNames) -> Vec<String> {
+        names.iter().map(|name| self.identity(kind, &name.value).to_string()).collect()
+    }
+
+    /// Every person and program that gets a certificate.
+    pub fn callers(&self) -> Vec<(IdentityKind, Segment)> {
+        let groups = [
+            (IdentityKind::Operator, self.administrators.get_ref()),
+            (IdentityKind::Operator, &self.auditors),
+            (IdentityKind::Custodian, self.custodians.get_ref()),
+            (IdentityKind::Service, &self.services),
+        ];
+        let named =
+            groups.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| (kind, name.value.clone())));
+        named.chain([(IdentityKind::Service, backup_name())]).collect()
+    }
+}
+
+fn backup_name() -> Segment {
+    BACKUP_NAME.parse().expect("a valid name")
+}
+
+/// The host as it is written before a colon.
+pub fn bracket_ipv6(host: &Host) -> String {
+    if matches!(host, Host::Address(IpAddr::V6(_))) { format!("[{host}]") } else { host.to_string() }
+}
+
+fn refuse_repeats<'a, T: Display + 'a>(all: impl IntoIterator<Item = &'a PlanValue<T>>) -> Result<(), PlanProblem> {
+    let mut seen = BTreeSet::new();
+    match all.into_iter().find(|one| !seen.insert(one.value.to_string().to_lowercase())) {
+        Some(repeat) => Err((repeat.offset, format!("{} is listed twice", repeat.value))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,89 @@
+//! The configuration, unit settings and installer of each host.
+
+use super::cluster_plan::{CLIENTS_PORT, ClusterPlan, PEERS_PORT, bracket_ipv6};
+use crate::commands::cert::host::Host;
+use crate::display::shell_quote;
+use claviger_core::name::IdentityKind;
+use std::net::IpAddr;
+
+const HEADER: &str = "# Written by `claviger plan`.";
+const INSTALL_COMMON: &str = include_str!("scripts/install-common.sh");
+
+/// A shell script that sets `variables`, and then runs `parts`.
+pub fn render_script(variables: &[(&str, String)], parts: [&str; 2]) -> String {
+    let assignments: String =
+        variables.iter().map(|(name, value)| format!("{name}={}\n", shell_quote(value))).collect();
+    format!("#!/bin/sh\n{HEADER} The next run replaces this file.\nset -eu\n{assignments}\n{}", parts.join("\n"))
+}
+
+pub fn render_node(plan: &ClusterPlan, number: u32) -> Vec<(&'static str, String)> {
+    let settings = plan.hsm.iter().flat_map(|hsm| &hsm.unit_settings);
+    let settings: String = settings.map(|line| format!("{}\n", line.value)).collect();
+    let unit = format!("{HEADER}\n[Unit]\nRequiresMountsFor=/var/lib/claviger\n\n[Service]\n{settings}");
+    let parts = [INSTALL_COMMON, include_str!("scripts/install-node.sh")];
+    let with_number = |text: String| text.replace("{node}", &number.to_string());
+    vec![
+        ("clavigerd.toml", with_number(render_node_config(plan, number))),
+        ("unit.conf", with_number(unit)),
+        ("install.sh", render_script(&[("NODE", number.to_string())], parts)),
+    ]
+}
+
+fn render_node_config(plan: &ClusterPlan, number: u32) -> String {
+    let has_ipv6 = plan.nodes().any(|(other, host)| other == number && matches!(host, Host::Address(IpAddr::V6(_))));
+    let any = if has_ipv6 { "[::]" } else { "0.0.0.0" };
+    let peers: String =
+        plan.nodes().map(|(n, host)| format!("{n} = \"{}:{PEERS_PORT}\"\n", bracket_ipv6(host))).collect();
+    let founders = toml::Value::from(plan.uris(IdentityKind::Operator, plan.administrators.get_ref()));
+    let hsm = plan.hsm.as_ref().map(|hsm| format!("\n[hsm]\n{}", toml::to_string(hsm).expect("a table of strings")));
+    let (cluster, region, hsm) = (&plan.cluster.value, plan.region_name(), hsm.unwrap_or_default());
+    format!(
+        r#"{HEADER} Put your own settings into /etc/claviger/node.env, as CLAVIGERD_SECTION_KEY=VALUE.
+# clavigerd.example.toml describes all settings.
+
+[node]
+id = {number}
+data_dir = "/var/lib/claviger"
+cluster = "{cluster}"
+region = "{region}"
+
+[listen]
+clients = "{any}:{CLIENTS_PORT}"
+peers = "{any}:{PEERS_PORT}"
+
+[tls.clients]
+ca = "tls/callers-ca.pem"
+cert = "tls/server.pem"
+key = "tls/server.key"
+
+[tls.peers]
+ca = "tls/peers-ca.pem"
+cert = "tls/peer.pem"
+key = "tls/peer.key"
+
+[peers]
+{peers}
+[founders]
+administrators = {founders}
+{hsm}"#
+    )
+}
+
+pub fn render_backup(plan: &ClusterPlan) -> Vec<(&'static str, String)> {
+    let (to, addresses) = (&plan.backup.to.value, plan.addresses().join(","));
+    let environment = format!(
+        "{HEADER} Put the credentials of a bucket into /etc/claviger-backup/credentials.env.
+CLAVIGER_ADDR={addresses}
+CLAVIGER_CA=/etc/claviger-backup/ca.crt
+CLAVIGER_CERT=/etc/claviger-backup/backup.crt
+CLAVIGER_KEY_FILE=/etc/claviger-backup/backup.key
+CLAVIGER_BACKUP_TO={to}
+"
+    );
+    let unit = match plan.backup.is_bucket() {
+        true => format!("{HEADER}\n[Service]\nEnvironmentFile=/etc/claviger-backup/credentials.env\n"),
+        false => format!("{HEADER}\n[Unit]\nRequiresMountsFor={to}\n\n[Service]\nReadWritePaths={to}\n"),
+    };
+    let parts = [INSTALL_COMMON, include_str!("scripts/install-backup.sh")];
+    vec![("env", environment), ("unit.conf", unit), ("install.sh", render_script(&[("TO", to.clone())], parts))]
+}

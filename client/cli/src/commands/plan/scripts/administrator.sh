@@ -1,0 +1,17 @@
+# The script acts as the first administrator of the plan. To act as another one, pass their name, or the absolute path of
+# their config.toml.
+cd "$(dirname "$0")" || exit
+# These variables would override the configuration file, and could name another cluster.
+unset CLAVIGER_ADDR CLAVIGER_CA CLAVIGER_CERT CLAVIGER_KEY_FILE CLAVIGER_TOKEN_FILE CLAVIGER_TENANT CLAVIGER_OUTPUT
+export CLAVIGER_CONFIG="$PWD/operator-${1:-$FIRST_ADMINISTRATOR}/config.toml"
+case ${1:-} in /*) CLAVIGER_CONFIG=$1 ;; esac
+# An IPv6 address looks like a pattern of file names.
+set -f
+
+fail() { echo "$0: $*" >&2; exit 1; }
+run() { echo "+ $*"; "$@"; }
+
+case $CLAVIGER_CONFIG in "$PWD"/*)
+  [ -e "${CLAVIGER_CONFIG%/*}/tls.key" ] ||
+    fail "${CLAVIGER_CONFIG%/*} has no tls.key. To use your own files, run: sh $0 ~/.config/claviger/config.toml" ;;
+esac

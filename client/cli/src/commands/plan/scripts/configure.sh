@@ -1,0 +1,12 @@
+# Applies the plan to the open cluster. It removes nothing, and you can run it again.
+status=$(claviger operator status --wait 10 2>&1) || {
+  echo "$status" >&2
+  fail "not all nodes are open. After custodians have offered their shares, run this script again"
+}
+unfinished=
+run claviger approval policy --add DestroyKeyVersion || unfinished=yes
+for uri in $ADMINISTRATORS; do run claviger role grant "$uri" administrator || unfinished=yes; done
+for uri in $AUDITORS; do run claviger role grant "$uri" auditor || unfinished=yes; done
+for address in $SLOT_ADDRESSES; do run claviger operator slot add --addr "$address" || unfinished=yes; done
+[ -z "$unfinished" ] || fail "not finished. Let custodians approve the requests above, or fix the errors. Then run this script again"
+echo "The cluster is configured."

@@ -1,0 +1,47 @@
+# Tries the HSM or the unwrap program, with the node's user, variables and unit settings. An HSM creates its key.
+try_hsm() {
+  set --
+  while IFS= read -r line; do
+    case $line in [A-Z]*=*) set -- "$@" -p "$line" ;; esac
+  done < "$here/unit.conf"
+  systemd-run --quiet --pipe --wait --collect -p User=claviger -p StateDirectory=claviger -p StateDirectoryMode=0700 \
+    -p EnvironmentFile=/etc/claviger/node.env "$@" clavigerd hsm-key --config /etc/claviger/clavigerd.toml < /dev/null 2>&1
+}
+
+# A node's data is useless without its peer key.
+[ ! -e /etc/claviger/tls/peer.key ] || cmp -s "$here/tls/peer.key" /etc/claviger/tls/peer.key ||
+  fail "this host has the key of another node, so no file was changed. Is this the host of node $NODE?"
+for name in peer.key peer.pem peers-ca.pem server.key server.pem callers-ca.pem; do
+  install -C -m 600 -o claviger -g claviger "$here/tls/$name" /etc/claviger/tls/
+done
+install_config clavigerd.toml /etc/claviger/clavigerd.toml 640 claviger
+install_config unit.conf /etc/systemd/system/clavigerd.service.d/plan.conf 644 root
+[ -e /etc/claviger/node.env ] || install -m 600 /dev/null /etc/claviger/node.env
+
+# The node needs its ticket only once, so both files are under /run.
+if [ -e "$here/join.ticket" ]; then
+  install -m 600 -o claviger -g claviger "$here/join.ticket" /run/claviger-join.ticket
+  mkdir -p /run/systemd/system/clavigerd.service.d
+  printf '[Service]\nExecStart=\nExecStart=%s\n' \
+    '/usr/bin/clavigerd run --config /etc/claviger/clavigerd.toml --join /run/claviger-join.ticket' \
+    > /run/systemd/system/clavigerd.service.d/join.conf
+fi
+systemctl daemon-reload
+
+# A restart would seal the node. A stopped node may have been stopped on purpose, for example during a recovery.
+if systemctl --quiet is-enabled clavigerd; then
+  echo "The files of node $NODE are updated. The node is $(systemctl is-active clavigerd), and was not restarted."
+  echo "It loads new certificates by itself. New settings and a join ticket need: sudo systemctl restart clavigerd"
+  exit
+fi
+if grep -q '^\[hsm\]' /etc/claviger/clavigerd.toml && ! said=$(try_hsm); then
+  case $said in
+    *"has a key"*already*) ;;
+    *) fail "$said
+The node is installed, but not started. Put its wrapped key or PIN file into /etc/claviger, readable by the user claviger.
+Put variables that it needs into /etc/claviger/node.env. Then run this script again." ;;
+  esac
+fi
+systemctl start clavigerd || fail_with_log clavigerd "node $NODE did not start. Fix the error above, and run this script again"
+systemctl --quiet enable clavigerd
+echo "Node $NODE is running."

@@ -1,0 +1,205 @@
+//! The commands that remain after the files are written, in order, and the administrator's two scripts.
+
+use super::cluster_plan::{CLIENTS_PORT, ClusterPlan, PEERS_PORT, bracket_ipv6};
+use super::host_files::render_script;
+use super::{INITIAL_PLAN, LAST_PLAN};
+use crate::commands::cert::host::Host;
+use crate::display::shell_quote;
+use claviger_core::name::{IdentityKind, Segment};
+use std::path::Path;
+
+#[derive(serde::Serialize)]
+pub struct PlanStep {
+    text: String,
+    commands: Vec<String>,
+}
+
+fn new_step(text: impl Into<String>, commands: impl IntoIterator<Item = String>) -> PlanStep {
+    PlanStep { text: text.into(), commands: commands.into_iter().collect() }
+}
+
+pub fn format_steps(steps: &[PlanStep]) -> String {
+    let format_step = |(number, step): (u32, &PlanStep)| {
+        let commands: String = step.commands.iter().map(|command| format!("     {command}\n")).collect();
+        format!("{number}. {}\n{commands}", step.text.replace('\n', "\n   "))
+    };
+    (1..).zip(steps).map(format_step).collect::<Vec<_>>().join("\n")
+}
+
+fn quote_path(out: &Path, name: &str) -> String {
+    shell_quote(&out.join(name).to_string_lossy())
+}
+
+/// `claviger` with the configuration of the first administrator.
+fn administrator_command(plan: &ClusterPlan, out: &Path, arguments: &str) -> String {
+    let config = format!("operator-{}/config.toml", plan.administrators.get_ref()[0].value);
+    format!("claviger {arguments} --config {}", quote_path(out, &config))
+}
+
+fn install_commands(out: &Path, folder: &str, host: &Host) -> [String; 2] {
+    [
+        format!(
+            "scp -r claviger_*.deb {} {}",
+            quote_path(out, folder),
+            shell_quote(&format!("{}:", bracket_ipv6(host)))
+        ),
+        format!("ssh -t {host} \"sudo sh {folder}/install.sh claviger_*.deb && rm -r {folder}\""),
+    ]
+}
+
+fn list_final_steps(plan: &ClusterPlan, out: &Path) -> [PlanStep; 3] {
+    let slots = match plan.hsm {
+        Some(_) => {
+            "\nThe script also adds a slot for each node. After custodians approve these requests, run it again."
+        }
+        None => "",
+    };
+    [
+        new_step(
+            format!("Require approvals for destroying keys, and give every person in the plan their role.{slots}"),
+            [format!("sh {}", quote_path(out, "configure.sh"))],
+        ),
+        new_step("Install and start the backups.", install_commands(out, "service-backup", &plan.backup.host.value)),
+        new_step("Check that nothing is unsafe.", [administrator_command(plan, out, "doctor")]),
+    ]
+}
+
+/// For a cluster that is not initialized.
+pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
+    let (public_files, shares) = (quote_path(out, "public-files"), quote_path(out, "shares"));
+    let mut steps = vec![
+        new_step(
+            format!(
+                "Give each person a copy of their directory, over a private channel. Custodians follow its STEPS.txt,\n\
+                 and send you their public files. Put those files into {public_files}."
+            ),
+            [],
+        ),
+        new_step(
+            format!(
+                "Open port {PEERS_PORT} between the hosts, and port {CLIENTS_PORT} for callers. Then install and start the nodes."
+            ),
+            plan.nodes().flat_map(|(number, host)| install_commands(out, &format!("host-{number}"), host)),
+        ),
+        new_step("Initialize the cluster, and write down its lineage.", [format!("sh {}", quote_path(out, "init.sh"))]),
+        new_step(
+            format!("Give each custodian their file from {shares}. They open the cluster and prove their shares."),
+            [],
+        ),
+    ];
+    steps.extend(list_final_steps(plan, out));
+    let lock_away = format!(
+        "Delete the other people's tls.key files here, but keep the one in service-backup. Copy your own files to\n\
+         ~/.config/claviger, and lock {} away.\n\
+         Its CA keys can issue any certificate. You need it again to renew the certificates before they expire.",
+        shell_quote(&out.to_string_lossy())
+    );
+    steps.push(new_step(lock_away, []));
+    steps
+}
+
+/// For a cluster that was initialized with the plan `initial`.
+pub fn list_later_steps(plan: &ClusterPlan, initial: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
+    let mut steps = vec![new_step(
+        "Give new people and programs a copy of their directory. If the hosts have changed, send the others\n\
+         their new config.toml.",
+        [],
+    )];
+    let mut updates = Vec::new();
+    for (number, host) in plan.nodes().filter(|(number, _)| out.join(format!("host-{number}")).exists()) {
+        let install = install_commands(out, &format!("host-{number}"), host);
+        if initial.has_node(number) {
+            updates.extend(install);
+            continue;
+        }
+        let ticket = quote_path(out, &format!("host-{number}/join.ticket"));
+        steps.push(new_step(
+            format!(
+                "Write a join ticket for node {number}, unless the node has already joined. After custodians approve\n\
+                 the request, run the command again."
+            ),
+            [administrator_command(plan, out, &format!("operator join {number} --ticket {ticket}"))],
+        ));
+        let promote = administrator_command(plan, out, &format!("operator promote {number} --wait 120"));
+        steps.push(new_step(
+            format!(
+                "Start node {number}. It joins within a few seconds. Then let it vote, and let custodians open it."
+            ),
+            install.into_iter().chain([promote, format!("rm -f {ticket}")]),
+        ));
+    }
+    if !updates.is_empty() {
+        steps.push(new_step("Update the files of the other nodes. This does not restart a running node.", updates));
+    }
+    if plan.hsm.is_some() && plan.open_by != initial.open_by {
+        steps.push(new_step(
+            "If a node has no slot yet, create its key as docs/plan.md describes under \"Nodes that open themselves\".\n\
+             Then restart these nodes one at a time, and let custodians open each one.",
+            [],
+        ));
+    }
+    steps.extend(list_final_steps(plan, out));
+    steps
+}
+
+pub fn list_custodian_steps(plan: &ClusterPlan, name: &Segment) -> Vec<PlanStep> {
+    let options = format!("--private-file {name}.custodian --config config.toml");
+    vec![
+        new_step(
+            format!(
+                "On your own machine, go to this directory, and create your private file. Never give that file away.\n\
+                 Send only {name}.custodian.pub to the administrator."
+            ),
+            [format!("claviger custodian keygen --name {} --out .", plan.identity(IdentityKind::Custodian, name))],
+        ),
+        new_step(
+            format!(
+                "The administrator sends you {name}.share. Put it here, and offer it. The cluster opens when {} custodians\n\
+                 have done this. You use the same command whenever a restarted node needs custodians.",
+                plan.threshold()
+            ),
+            [format!("claviger custodian offer {name}.share {options}")],
+        ),
+        new_step(
+            "When the cluster is open, prove that your share works. Repeat this every year.",
+            [format!("claviger custodian rehearse {name}.share {options}")],
+        ),
+        new_step(
+            format!(
+                "Keep a copy of {name}.share and of {name}.custodian, in two different places. Neither can be recreated."
+            ),
+            [],
+        ),
+        new_step(
+            "When the administrator reads you a request number, look at the request. To approve it, add --yes.",
+            [format!("claviger approval sign REQUEST {options}")],
+        ),
+        new_step(
+            "Runbooks and messages leave out --config. To use their commands as they are, make these files your default.",
+            ["mkdir -p ~/.config/claviger && cp -i config.toml ca.crt tls.crt tls.key ~/.config/claviger/".into()],
+        ),
+    ]
+}
+
+pub fn render_scripts(plan: &ClusterPlan) -> [(&'static str, String); 2] {
+    let common = include_str!("scripts/administrator.sh");
+    let first = ("FIRST_ADMINISTRATOR", plan.administrators.get_ref()[0].value.to_string());
+    let administrators = ("ADMINISTRATORS", plan.uris(IdentityKind::Operator, plan.administrators.get_ref()).join(" "));
+    let few_spares = if plan.has_few_spares() { " --few-spares" } else { "" };
+    let init = [
+        first.clone(),
+        administrators.clone(),
+        ("CUSTODIANS", plan.uris(IdentityKind::Custodian, plan.custodians.get_ref()).join(" ")),
+        ("OPTIONS", format!("--threshold {}{few_spares}", plan.threshold())),
+        ("LAST_PLAN", LAST_PLAN.into()),
+        ("INITIAL_PLAN", INITIAL_PLAN.into()),
+    ];
+    let auditors =
+        [plan.uris(IdentityKind::Operator, &plan.auditors), vec![plan.backup_identity().to_string()]].concat();
+    let slots = if plan.hsm.is_some() { plan.addresses().join(" ") } else { String::new() };
+    let configure = [first, administrators, ("AUDITORS", auditors.join(" ")), ("SLOT_ADDRESSES", slots)];
+    [
+        ("init.sh", render_script(&init, [common, include_str!("scripts/init.sh")])),
+        ("configure.sh", render_script(&configure, [common, include_str!("scripts/configure.sh")])),
+    ]
+}

@@ -1,0 +1,83 @@
+//! `claviger plan` with the manual's plan, with mistakes in it, and on a second run.
+
+use crate::home::{CallerHome, exit_code, stderr_text, stdout_text};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+fn example_plan() -> &'static str {
+    let page = include_str!("../../../../deploy/three-hosts/README.md");
+    page.split("```toml\n").nth(1).unwrap().split("```").next().unwrap()
+}
+
+fn run_plan(home: &CallerHome, text: &str) -> Output {
+    fs::write(home.path("plan.toml"), text).unwrap();
+    home.cli_command_with_empty_env(&["plan", "plan.toml", "--out", "acme"]).output().unwrap()
+}
+
+fn read_tree(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| read_tree(&entry.unwrap().path())).collect(),
+        Err(_) => [(path.to_owned(), fs::read(path).unwrap())].into(),
+    }
+}
+
+#[test]
+fn refuses_a_bad_plan_by_its_line_before_it_writes() {
+    let home = CallerHome::new();
+    for (old, new, line, problem) in [
+        ("custodians =", "custodian =", 4, "unknown field `custodian`"),
+        ("\"piet\"", "\"olga\"", 3, "olga is listed twice"),
+        ("\"piet\"", "\"Piet\"", 3, "\"Piet\" is not valid"),
+        ("claviger-3.example.org", "Claviger-1.example.org.", 10, "is listed twice"),
+        ("claviger-3.example.org", "claviger-3:7001", 10, "without a port"),
+        ("claviger-3.example.org", "0.0.0.0", 10, "one machine"),
+        ("3 =", "02 =", 10, "node 2 is listed twice"),
+        ("3 =", "region =", 10, "above [hosts]"),
+        ("open_by", "threshold = 5\nopen_by", 5, "no spare share"),
+        ("open_by", "threshold = 1\nopen_by", 5, "at least 2"),
+        ("= \"custodians\"", "= \"program\"", 5, "needs an [hsm] section"),
+        ("/srv/backups", "backups", 14, "absolute directory"),
+        ("/srv/backups", "/srv/$(reboot)", 14, "only ASCII letters"),
+        ("/srv/backups", "/tmp", 14, "under /tmp"),
+        ("\"acme\"", "“acme”", 1, "typographic quotes"),
+    ] {
+        let ran = run_plan(&home, &example_plan().replacen(old, new, 1));
+        let said = stderr_text(&ran);
+        assert!(said.contains(&format!("plan.toml:{line}: ")) && said.contains(problem), "{new}: {said}");
+        assert!(exit_code(&ran) == 1 && !home.path("acme").exists(), "{new}");
+    }
+    let risky = run_plan(&home, &example_plan().replace("open_by", "threshold = 4\nopen_by"));
+    assert!(exit_code(&risky) == 0 && stderr_text(&risky).contains("plan.toml:5: warning: there is only one spare"));
+}
+
+#[test]
+fn later_runs_keep_every_key() {
+    let home = CallerHome::new();
+    let first = run_plan(&home, example_plan());
+    assert_eq!((exit_code(&first), stderr_text(&first)), (0, String::new()));
+    fs::rename(home.path("acme/host-2"), home.path("on-its-host")).unwrap();
+    let before = read_tree(&home.path("acme"));
+    assert!(before.keys().all(|file| file.extension().is_none_or(|end| end != "custodian")));
+    let from_windows = format!("\u{feff}{}", example_plan().replace('\n', "\r\n"));
+    assert!(stdout_text(&run_plan(&home, &from_windows)).contains("moved away"));
+    for (old, new, problem) in
+        [("\"acme\"", "\"staging\"", "1: acme was made for"), ("claviger-3", "other", "10: the certificate")]
+    {
+        assert!(
+            stderr_text(&run_plan(&home, &example_plan().replace(old, new))).contains(&format!("plan.toml:{problem}"))
+        );
+    }
+    assert!(before == read_tree(&home.path("acme")));
+
+    assert_eq!(exit_code(&run_plan(&home, &example_plan().replace("[hosts]", "[hosts]\n4 = \"fd00::4\""))), 0);
+    let after = read_tree(&home.path("acme"));
+    let kept =
+        before.iter().filter(|(file, bytes)| bytes.starts_with(b"-----BEGIN PRIVATE") && after[*file] == **bytes);
+    assert_eq!(kept.count(), 2 + 2 * 2 + 8, "two CAs, two hosts and eight callers");
+    assert!(fs::read_to_string(home.path("acme/host-4/clavigerd.toml")).unwrap().contains("4 = \"[fd00::4]:7002\""));
+    let scripts = after.keys().filter(|file| file.extension().is_some_and(|end| end == "sh"));
+    let checked = Command::new("shellcheck").args(scripts).output().unwrap();
+    assert!(checked.status.success(), "{}", stdout_text(&checked));
+}
