@@ -308,7 +308,7 @@ bench: setup ## What operations cost, against an empty call and stream, and etcd
 .PHONY: bench-scale
 bench-scale: setup ## A node with 100,000 and with a million keys, against one with 100: cost, memory, time to open
 	$(BENCH_PROGRAMS)
-	$(TARGET)/release/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 9
+	$(TARGET)/release/bench --out $(TARGET)/bench-scale.json --only growth --keys 100,100000,1000000 --rounds 91
 
 .PHONY: bench-region
 bench-region: setup ## A second region 0, 20 and 80 ms away: lag, catching up, switches, writes; and a restore of 100,000 keys

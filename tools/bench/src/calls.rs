@@ -71,8 +71,8 @@ pub async fn compare_encryption_cost(
     let streams = targets.map(|(side, at)| pipeline_case(at, &name("pipeline", side), COMPARED_IN_FLIGHT));
     measure_alternately(plan, calls.into_iter().chain(streams).collect(), results).await?;
     Ok(["encrypt", "pipeline"].map(|kind| {
-        let [first, second] = targets.map(|(side, _)| results.find_sample(&name(kind, side)));
-        Some(first?.target_cpu_us / second?.target_cpu_us)
+        let [first, second] = targets.map(|(side, _)| name(kind, side));
+        results.median_ratio([&first, &second], |sample| sample.target_cpu_us)
     }))
 }
 

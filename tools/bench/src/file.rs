@@ -33,7 +33,7 @@ pub fn measure_file_encryption_against_cp(
         Ok(speed)
     };
     let (mut copied, mut encrypted) = (Vec::new(), Vec::new());
-    for _ in 0..plan.rounds {
+    for _ in 0..plan.long_rounds() {
         copied.push(speed(&|| {
             Command::new("cp")
                 .arg("--reflink=never")

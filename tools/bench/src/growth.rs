@@ -50,8 +50,8 @@ pub async fn measure_cost_of_many_keys(plan: &BenchPlan, results: &mut BenchResu
             results,
         )
         .await?;
-        let [Some(with_few), Some(with_many)] = names.map(|name| results.find_sample(&name).copied()) else { continue };
-        worst = [worst[0].max(with_many.cpu_us / with_few.cpu_us), worst[1].max(with_many.p99_us / with_few.p99_us)];
+        let ratio = |field| results.median_ratio([&names[1], &names[0]], field).unwrap_or_default();
+        worst = [worst[0].max(ratio(|sample| sample.cpu_us)), worst[1].max(ratio(|sample| sample.p99_us))];
     }
     // Last, because the node encrypts all records again afterwards.
     let began = Instant::now();

@@ -1,6 +1,6 @@
 //! `make bench`: measures what operations cost, against a baseline or against etcd in the same run. The ratios are what
-//! counts: the cases of a pair alternate five times, and their medians are compared. Each rate comes with the servers'
-//! CPU time.
+//! counts. The speed of a shared machine changes within seconds, so the cases alternate in many short rounds, and each
+//! round gives its own ratio. Each rate comes with the servers' CPU time.
 
 pub mod algorithms;
 pub mod audit;
@@ -90,6 +90,13 @@ pub struct BenchPlan {
     pub other_clavigerd: Option<String>,
 }
 
+impl BenchPlan {
+    /// The number of rounds for a measurement that cannot be made short.
+    fn long_rounds(&self) -> usize {
+        self.rounds.min(5)
+    }
+}
+
 /// One named measurement.
 pub struct BenchCase {
     /// Its name in the table and in `bench.json`.
@@ -156,8 +163,7 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         }
         if has(BenchPart::Algorithms) {
             print_line(format_args!("bench: other algorithms, against the library alone"));
-            measure_alternately(plan, algorithms::build_cases(&cluster, plan.call_duration / 2).await?, results)
-                .await?;
+            measure_alternately(plan, algorithms::build_cases(&cluster, plan.call_duration).await?, results).await?;
         }
         if has(BenchPart::File) {
             print_line(format_args!("bench: a large file, against cp"));
@@ -234,18 +240,18 @@ async fn measure_against_etcd(
 
 /// Adds the target ratios for which both sides were measured.
 pub fn add_encrypt_and_write_ratios(results: &mut BenchResults) {
-    let cpu = |name: &str| results.find_sample(name).map(|sample| sample.cpu_us);
-    let rate = |name: &str| results.find_sample(name).map(|sample| sample.rate);
+    let cpu = |of: &str, to: &str| results.median_ratio([of, to], |sample| sample.cpu_us);
+    let rate = |of: &str, to: &str| results.median_ratio([of, to], |sample| sample.rate);
     let pairs = [
-        ("encrypt_unary_vs_ping", cpu("empty call, leader, 64"), cpu("encrypt 32 B, leader, 64"), 0.8, 0.6),
-        ("encrypt_stream_vs_empty", cpu("empty stream, leader, 64"), cpu("pipeline 32 B, leader, 64"), 0.33, 0.2),
-        ("writes_vs_etcd_1", rate("create key, 1"), rate("etcd put, 1"), 1.0, 0.6),
-        ("writes_vs_etcd_16", rate("create key, 16"), rate("etcd put, 16"), 1.5, 0.8),
-        ("writes_vs_etcd", rate("create key, 64"), rate("etcd put, 64"), 1.5, 0.8),
-        ("writes_vs_etcd_256", rate("create key, 256"), rate("etcd put, 256"), 1.5, 0.8),
-        ("write_cpu_vs_etcd", cpu("create key, 64"), cpu("etcd put, 64"), 0.7, 1.3),
+        ("encrypt_unary_vs_ping", cpu("empty call, leader, 64", "encrypt 32 B, leader, 64"), 0.8, 0.6),
+        ("encrypt_stream_vs_empty", cpu("empty stream, leader, 64", "pipeline 32 B, leader, 64"), 0.33, 0.2),
+        ("writes_vs_etcd_1", rate("create key, 1", "etcd put, 1"), 1.0, 0.6),
+        ("writes_vs_etcd_16", rate("create key, 16", "etcd put, 16"), 1.5, 0.8),
+        ("writes_vs_etcd", rate("create key, 64", "etcd put, 64"), 1.5, 0.8),
+        ("writes_vs_etcd_256", rate("create key, 256", "etcd put, 256"), 1.5, 0.8),
+        ("write_cpu_vs_etcd", cpu("create key, 64", "etcd put, 64"), 0.7, 1.3),
     ];
-    for (name, of, to, aim, floor) in pairs {
-        results.add_ratio(name, of, to, aim, floor);
+    for (name, ratio, aim, floor) in pairs {
+        results.add_ratio(name, ratio, Some(1.0), aim, floor);
     }
 }

@@ -17,13 +17,13 @@ struct BenchArgs {
     #[arg(long, value_name = "FILE", default_value = "bench.json")]
     out: PathBuf,
     /// How often each case is measured; the medians count.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 51)]
     rounds: usize,
     /// How long one measurement of calls lasts.
-    #[arg(long, value_name = "MS", default_value_t = 1_000)]
+    #[arg(long, value_name = "MS", default_value_t = 100)]
     calls_ms: u64,
     /// How long one measurement of durable writes lasts.
-    #[arg(long, value_name = "MS", default_value_t = 2_000)]
+    #[arg(long, value_name = "MS", default_value_t = 250)]
     writes_ms: u64,
     /// Leaders that are killed on either side.
     #[arg(long, default_value_t = 10)]

@@ -7,9 +7,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// One tick of the kernel's accounting, in microseconds: `USER_HZ` is 100 wherever we build.
-const TICK_US: u64 = 10_000;
-
 /// One measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct BenchSample {
@@ -41,13 +38,10 @@ impl ServerPids {
     }
 }
 
-/// Processor time of a process and its threads so far (proc(5), fields 14 and 15 of `stat`).
+/// The CPU time of a process and its threads so far. `/proc/PID/stat` counts in steps of 10 ms, which is too coarse for short rounds.
 pub fn process_cpu_us(pid: u32) -> Result<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("processor time")?;
-    // The program's name may contain anything, so parse from its last bracket on.
-    let fields: Vec<&str> = stat.rsplit_once(')').context("processor time")?.1.split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).context("processor time");
-    Ok((ticks(11)? + ticks(12)?) * TICK_US)
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.cast_signed())).context("CPU time")?;
+    Ok(Duration::from(clock.now().context("CPU time")?).as_micros() as u64)
 }
 
 /// Keeps `in_flight` operations running for `duration`. `begin` starts each one, and gets the worker's number.

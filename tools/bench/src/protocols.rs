@@ -162,6 +162,8 @@ impl RawTlsPort {
                 is_success(&answer[..length]).then_some(()).context("the encryption failed")
             }
         };
+        // The node finishes a handshake, and verifies a JWT, with the first request of a connection.
+        futures_util::future::try_join_all((0..IN_FLIGHT).map(|worker| exchange(worker, 0))).await?;
         measure_calls(&self.target.servers, IN_FLIGHT, self.target.duration, exchange).await
     }
 }

@@ -201,8 +201,13 @@ async fn measure_write_cost_of_remote_nodes(
         }
     }
     measure_alternately(plan, cases, results).await?;
-    let leader_us = |name| results.find_sample(name).map(|sample| sample.target_cpu_us);
-    let (with, without) = (leader_us("create key, three far nodes, 64"), leader_us("create key, no far nodes, 64"));
-    results.add_ratio("write_with_far_nodes", with, without, 1.05, 1.5);
+    let cases = ["create key, three far nodes, 64", "create key, no far nodes, 64"];
+    results.add_ratio(
+        "write_with_far_nodes",
+        results.median_ratio(cases, |sample| sample.target_cpu_us),
+        Some(1.0),
+        1.05,
+        1.5,
+    );
     Ok(())
 }

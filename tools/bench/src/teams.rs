@@ -28,7 +28,7 @@ pub async fn measure_many_tenants(plan: &BenchPlan, results: &mut BenchResults) 
     let mut slowest_ms = 0.0_f64;
     for tenants in [TENANTS, 1] {
         let node = SharedNode::start(plan, tenants, keys).await?;
-        for (list, ms) in node.measure_lists(plan.rounds).await? {
+        for (list, ms) in node.measure_lists(plan.long_rounds()).await? {
             results.add_figure(format!("{keys} keys, tenants: {tenants}: {list}"), ms, "ms");
             slowest_ms = slowest_ms.max(ms);
         }
