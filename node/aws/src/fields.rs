@@ -15,7 +15,8 @@ pub const CIPHERTEXT_BYTES_MAX: usize = 6_144;
 /// The Base64 of the shortest MAC has 44 bytes.
 const UNDECODED_BYTES_MIN: usize = 40;
 /// Fields of AWS KMS whose features Claviger lacks.
-const UNSUPPORTED: [&str; 5] = ["DryRun", "DryRunModifiers", "Recipient", "CustomKeyStoreId", "ResourceOwners"];
+const UNSUPPORTED: [&str; 6] =
+    ["DryRun", "XksKeyId", "DryRunModifiers", "Recipient", "CustomKeyStoreId", "ResourceOwners"];
 
 /// A field is removed when it is read, so that the unknown ones remain.
 pub struct RequestFields(Map<String, Value>);
@@ -29,7 +30,7 @@ impl RequestFields {
         }
     }
 
-    fn take(&mut self, name: &str) -> Option<Value> {
+    pub fn take(&mut self, name: &str) -> Option<Value> {
         self.0.remove(name).filter(|value| !value.is_null())
     }
 
@@ -43,6 +44,10 @@ impl RequestFields {
 
     pub fn take_required_text(&mut self, name: &str) -> Result<String, Refusal> {
         self.take_text(name)?.ok_or_else(|| Refusal::invalid_field(name, "is missing"))
+    }
+
+    pub fn take_bool(&mut self, name: &str) -> Result<bool, Refusal> {
+        self.take(name).map_or(Ok(false), |value| value.as_bool().ok_or_else(|| wrong_type(name, "true or false")))
     }
 
     pub fn take_required_bytes(&mut self, name: &str, bytes_max: usize) -> Result<Vec<u8>, Refusal> {

@@ -23,6 +23,15 @@ impl KeyId {
         KeyId::parse(field, &fields.take_required_text(field)?)
     }
 
+    /// For calls that change a key. An alias could point elsewhere by the time of a retry.
+    pub fn take_without_alias(fields: &mut RequestFields, field: &str) -> Result<KeyId, Refusal> {
+        let text = fields.take_required_text(field)?;
+        if text.starts_with("alias/") || text.contains(":alias/") {
+            return Err(Refusal::invalid_field(field, "must be a key's id or ARN in this call, not an alias"));
+        }
+        KeyId::parse(field, &text)
+    }
+
     pub fn parse(field: &str, text: &str) -> Result<KeyId, Refusal> {
         let (location, name, code) = match (text.strip_prefix("arn:"), text.strip_prefix("alias/")) {
             (Some(arn), _) => {
@@ -58,6 +67,10 @@ pub struct KeyArn {
 }
 
 impl KeyArn {
+    pub fn partition(&self) -> &str {
+        &self.location[0]
+    }
+
     pub fn account(&self) -> &str {
         &self.location[2]
     }

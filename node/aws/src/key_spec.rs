@@ -1,7 +1,7 @@
 //! AWS's names for our algorithms. A key at AWS offers several algorithms; ours have one each.
 
 use crate::reply::Refusal;
-use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::algorithm::{Algorithm, Family, Purpose};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::KeyName;
 use claviger_server::service::{RequestContext, Service};
@@ -87,6 +87,12 @@ impl KeySpec {
             }
         };
         Some(KeySpec { name, usage, algorithm })
+    }
+
+    /// The algorithms that CreateKey offers. An RSA key with a single scheme would not do what AWS promises.
+    pub fn all_creatable() -> impl Iterator<Item = (Algorithm, KeySpec)> {
+        let offered = Algorithm::ALL.iter().filter(|algorithm| !matches!(algorithm.family(), Family::Rsa(..)));
+        offered.filter_map(|algorithm| Some((*algorithm, KeySpec::for_algorithm(*algorithm)?)))
     }
 
     /// As [`KeySpec::for_algorithm`], with the error for a caller that asks about such a key.

@@ -3,6 +3,7 @@
 use crate::fields::RequestFields;
 use crate::key_id::{CallScope, KeyArn, KeyId};
 use crate::key_spec::{KeySpec, ONLY_VERSION};
+use crate::pages::{PageRequest, bad_marker, format_page, parse_position};
 use crate::reply::{ErrorCode, Refusal};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::key::{Algorithm, KeyRecord, VersionState};
@@ -14,29 +15,71 @@ use serde_json::{Value, json};
 
 /// As at AWS.
 const LIMIT_DEFAULT: usize = 100;
-const LIMIT_MAX: usize = 1_000;
-/// A higher `Limit` gets pages of this many keys.
-const PAGE_KEYS_MAX: usize = 256;
+
+/// A key that exists for this API.
+pub struct AwsKey {
+    pub arn: KeyArn,
+    pub record: KeyRecord,
+    pub state: &'static str,
+    pub deletion: Option<UnixMs>,
+}
+
+impl AwsKey {
+    /// Refuses a key that is destroyed, or that no call of this API can use.
+    pub fn new(arn: KeyArn, record: KeyRecord) -> Result<AwsKey, Refusal> {
+        let Some((state, deletion)) = key_state(&record) else {
+            let message = format!("the key {} is destroyed, or this API's version of it, {ONLY_VERSION}", record.name);
+            return Err(Refusal::new(ErrorCode::NotFoundException, message));
+        };
+        KeySpec::require_for_algorithm(record.algorithm)?;
+        Ok(AwsKey { arn, record, state, deletion })
+    }
+
+    pub async fn fetch(scope: &CallScope<'_>, id: KeyId) -> Result<AwsKey, Refusal> {
+        let arn = scope.resolve(id).await?;
+        let req = (arn.name.clone(), ReadOptions::default());
+        let ((record, _), ..) = call!(scope.session, GetKey, |service, ctx| service.get_key(ctx, req).await)?;
+        AwsKey::new(arn, record)
+    }
+
+    /// Takes `KeyId` as the last field of a request.
+    pub async fn fetch_to_read(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<AwsKey, Refusal> {
+        let id = KeyId::take(&mut fields, "KeyId")?;
+        fields.refuse_remaining()?;
+        AwsKey::fetch(scope, id).await
+    }
+
+    /// As [`AwsKey::fetch_to_read`], but refuses an alias, and a key that is pending deletion.
+    pub async fn fetch_to_change(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<AwsKey, Refusal> {
+        let id = KeyId::take_without_alias(&mut fields, "KeyId")?;
+        fields.refuse_remaining()?;
+        let key = AwsKey::fetch(scope, id).await?;
+        key.deletion.map_or(Ok(key), |time| Err(InvalidRequest::DestroyScheduled(time).into()))
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.state == "Enabled"
+    }
+
+    /// The answer of DescribeKey and CreateKey.
+    pub fn describe(&self) -> Result<String, Refusal> {
+        let AwsKey { arn, record, state, .. } = self;
+        // Clients expect these values of `Origin` and `KeyManager`.
+        let mut metadata = json!({
+            "AWSAccountId": arn.account(), "KeyId": record.name.key.as_str(), "Arn": arn.to_string(), "Description": "",
+            "CreationDate": record.created.0 / 1_000, "Enabled": self.is_enabled(), "KeyState": state,
+            "Origin": "AWS_KMS", "KeyManager": "CUSTOMER", "MultiRegion": false,
+        });
+        add_key_spec(&mut metadata, record.algorithm)?;
+        if let Some(deletion) = self.deletion {
+            metadata["DeletionDate"] = (deletion.0 / 1_000).into();
+        }
+        Ok(json!({ "KeyMetadata": metadata }).to_string())
+    }
+}
 
 pub async fn describe(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {
-    let arn = resolve_only_field(scope, fields).await?;
-    let req = (arn.name.clone(), ReadOptions::default());
-    let ((key, _), ..) = call!(scope.session, GetKey, |service, ctx| service.get_key(ctx, req).await)?;
-    let Some((state, deletion)) = key_state(&key) else {
-        let message = format!("the key {} is destroyed, or this API's version of it, {ONLY_VERSION}", key.name);
-        return Err(Refusal::new(ErrorCode::NotFoundException, message));
-    };
-    // Clients expect these values of `Origin` and `KeyManager`.
-    let mut metadata = json!({
-        "AWSAccountId": arn.account(), "KeyId": key.name.key.as_str(), "Arn": arn.to_string(), "Description": "",
-        "CreationDate": key.created.0 / 1_000, "Enabled": state == "Enabled", "KeyState": state,
-        "Origin": "AWS_KMS", "KeyManager": "CUSTOMER", "MultiRegion": false,
-    });
-    add_key_spec(&mut metadata, key.algorithm)?;
-    if let Some(deletion) = deletion {
-        metadata["DeletionDate"] = (deletion.0 / 1_000).into();
-    }
-    Ok(json!({ "KeyMetadata": metadata }).to_string())
+    AwsKey::fetch_to_read(scope, fields).await?.describe()
 }
 
 pub async fn get_public_key(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {
@@ -48,28 +91,30 @@ pub async fn get_public_key(scope: &CallScope<'_>, fields: RequestFields) -> Res
     Ok(answer.to_string())
 }
 
-/// Leaves out the keys that DescribeKey would refuse, as clients describe each key that they list.
 pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
-    let bad_marker =
-        || Refusal::new(ErrorCode::InvalidMarkerException, "Marker must be the NextMarker of an earlier page");
-    let parse_marker = |marker: String| <[u8; 32]>::try_from(BASE64.decode(marker.as_bytes()).ok()?).ok();
-    let after = fields.take_text("Marker")?.map(|marker| parse_marker(marker).ok_or_else(bad_marker)).transpose()?;
-    let limit = fields.take_number("Limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT).min(PAGE_KEYS_MAX);
+    let page = PageRequest::take(&mut fields, LIMIT_DEFAULT)?;
     fields.refuse_remaining()?;
+    let (keys, next) = fetch_page(scope, parse_position(&page.marker)?, page.limit).await?;
+    let entry = |key: KeyRecord| json!({ "KeyId": key.name.key.as_str(), "KeyArn": scope.arn_of(key.name.clone()).to_string() });
+    Ok(format_page("Keys", keys.into_iter().map(entry).collect(), next.map(Vec::from)))
+}
+
+/// Leaves out the keys that DescribeKey would refuse, as clients describe each key that they list. Also returns the next position.
+pub async fn fetch_page(
+    scope: &CallScope<'_>,
+    after: Option<[u8; 32]>,
+    limit: usize,
+) -> Result<(Vec<KeyRecord>, Option<[u8; 32]>), Refusal> {
     let req = ListKeysParams { tenant: scope.tenant.clone(), limit, after, read: ReadOptions::default() };
     let page = call!(scope.session, ListKeys, |service, ctx| service.list_keys(ctx, req).await).map_err(|failed| {
         let is_about_marker = matches!(failed.error, Error::InvalidRequest(InvalidRequest::BadRequest(_)));
         if is_about_marker { bad_marker() } else { failed.into() }
     })?;
-    let keys: Vec<Value> = (page.keys.iter())
-        .filter(|(key, _)| KeySpec::for_algorithm(key.algorithm).is_some() && key_state(key).is_some())
-        .map(|(key, _)| json!({ "KeyId": key.name.key.as_str(), "KeyArn": scope.arn_of(key.name.clone()).to_string() }))
-        .collect();
-    let mut answer = json!({ "Keys": keys, "Truncated": page.next.is_some() });
-    if let Some(next) = page.next {
-        answer["NextMarker"] = BASE64.encode(&next).into();
-    }
-    Ok(answer.to_string())
+    let keys = page.keys.into_iter().map(|(key, _)| key);
+    Ok((
+        keys.filter(|key| KeySpec::for_algorithm(key.algorithm).is_some() && key_state(key).is_some()).collect(),
+        page.next,
+    ))
 }
 
 async fn resolve_only_field(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<KeyArn, Refusal> {

@@ -8,10 +8,15 @@ mod fields;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod invocation;
 mod key_id;
 mod key_spec;
 mod keys;
+mod lifecycle;
+mod pages;
+mod policies;
 mod reply;
+mod rotation;
 mod signatures;
 mod sigv4;
 mod sts;
@@ -24,6 +29,7 @@ use claviger_core::policy::{NodeSealState, Operation};
 use claviger_server::{PresentedCredential, REQUEST_ID_HEADER, Session};
 use fields::RequestFields;
 use http::HeaderMap;
+use invocation::Invocation;
 use key_id::CallScope;
 use key_spec::KeyUsage::{Mac, Sign};
 use reply::{ErrorCode, KMS_CONTENT_TYPE, Refusal};
@@ -32,6 +38,7 @@ use sigv4::SignedRequest;
 /// The signature covers the body, so a stranger may send this much.
 pub const BODY_BYTES_MAX: usize = 64 << 10;
 const TARGET_HEADER: &str = "x-amz-target";
+const EMPTY_ANSWER: &str = "{}";
 
 pub struct AwsRequest<'a> {
     pub method: &'a str,
@@ -53,7 +60,7 @@ pub async fn handle_request(stranger: &Session, request: &AwsRequest<'_>, format
         // Boxed, so that the futures of all other requests stay small.
         true => Box::pin(sts::answer(stranger, request, format, &mut authenticated)).await,
         false => {
-            let body = answer_kms_call(stranger, request, call, &mut authenticated).await;
+            let body = answer_kms_call(stranger, request, format, call, &mut authenticated).await;
             body.map(|body| AwsReply::new(200, KMS_CONTENT_TYPE, body))
         }
     };
@@ -119,6 +126,7 @@ async fn authenticate_signature(
 async fn answer_kms_call(
     stranger: &Session,
     request: &AwsRequest<'_>,
+    format: &ReplyFormat,
     call: &str,
     authenticated: &mut Option<Session>,
 ) -> Result<String, Refusal> {
@@ -143,6 +151,33 @@ async fn answer_kms_call(
         "GetPublicKey" => Box::pin(keys::get_public_key(scope, fields)).await,
         "DescribeKey" => Box::pin(keys::describe(scope, fields)).await,
         "ListKeys" => Box::pin(keys::list(scope, fields)).await,
+        _ => {
+            let invocation = Invocation::new(request, format, &session.caller()?, scope.tenant.as_str());
+            Box::pin(answer_management_call(scope, call, fields, invocation)).await
+        }
+    }
+}
+
+async fn answer_management_call(
+    scope: &CallScope<'_>,
+    call: &str,
+    fields: RequestFields,
+    invocation: Invocation,
+) -> Result<String, Refusal> {
+    match call {
+        "CreateKey" => lifecycle::create(scope, fields, invocation).await,
+        "DisableKey" => lifecycle::disable(scope, fields).await,
+        "EnableKey" => lifecycle::enable(scope, fields).await,
+        "ScheduleKeyDeletion" => lifecycle::schedule_deletion(scope, fields).await,
+        "EnableKeyRotation" => rotation::enable(scope, fields).await,
+        "DisableKeyRotation" => rotation::set_period(scope, fields, None).await,
+        "RotateKeyOnDemand" => rotation::rotate(scope, fields, invocation).await,
+        "GetKeyRotationStatus" => rotation::get_status(scope, fields).await,
+        "ListKeyRotations" => rotation::list(scope, fields).await,
+        "GetKeyPolicy" => policies::get(scope, fields).await,
+        "PutKeyPolicy" => policies::put(scope, fields).await,
+        "ListKeyPolicies" => policies::list(scope, fields).await,
+        "ListGrants" => policies::list_grants(scope, fields).await,
         _ => Err(unsupported::refuse_call(call)),
     }
 }
@@ -159,7 +194,8 @@ fn intended_operation(call: &str) -> Option<Operation> {
         "Sign" | "GenerateMac" => Operation::SignVersion,
         "Verify" | "VerifyMac" => Operation::Verify,
         "GetPublicKey" => Operation::GetPublicKey,
-        "DescribeKey" => Operation::GetKey,
+        "EnableKeyRotation" | "DisableKeyRotation" => Operation::UpdateKey,
+        "DescribeKey" | "GetKeyRotationStatus" | "ListKeyRotations" => Operation::GetKey,
         "ListKeys" => Operation::ListKeys,
         "CreateKey" => Operation::CreateKey,
         "EnableKey" => Operation::EnableKey,

@@ -2,6 +2,7 @@
 
 use crate::TARGET_HEADER;
 use claviger_core::audit::OutcomeCode;
+use claviger_core::decide::APPROVAL_NEEDS_REQUEST_ID;
 use claviger_core::error::{
     Error, InvalidRequest, InvalidRequestKind, TokenRefused, Unauthenticated, UnavailableReason,
 };
@@ -115,7 +116,7 @@ impl ReplyFormat {
 }
 
 /// A UUID of version 4 (RFC 9562 §5.4).
-fn format_uuid(mut random: [u8; 16]) -> String {
+pub(crate) fn format_uuid(mut random: [u8; 16]) -> String {
     random[6] = (random[6] & 0x0f) | 0x40;
     random[8] = (random[8] & 0x3f) | 0x80;
     [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| HEXLOWER.encode(&random[part])).join("-")
@@ -140,6 +141,7 @@ fn encode_xml(content: &Value) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorCode {
     AccessDeniedException,
+    AlreadyExistsException,
     DependencyTimeoutException,
     DisabledException,
     ExpiredTokenException,
@@ -206,6 +208,16 @@ impl Refusal {
         Refusal::new(ErrorCode::ValidationException, format!("{field} {problem}"))
     }
 
+    /// For a change that the approval policy can list. `arguments` make `claviger` ask for the same change.
+    pub fn of_change(failed: ServiceError, arguments: &str) -> Refusal {
+        if failed.error != APPROVAL_NEEDS_REQUEST_ID.into() {
+            return failed.into();
+        }
+        let message =
+            format!("custodians must approve this change: ask an administrator to run `claviger {arguments}`");
+        Refusal::new(ErrorCode::AccessDeniedException, message)
+    }
+
     /// The same refusal under the name that one call has for it.
     pub fn with_code(self, code: ErrorCode) -> Refusal {
         Refusal { code, ..self }
@@ -238,9 +250,10 @@ fn code_for_error(error: &Error) -> ErrorCode {
         Error::InvalidRequest(refused) => match refused {
             NeedsUpgrade => ErrorCode::DependencyTimeoutException,
             TooMany(_) => ErrorCode::LimitExceededException,
+            AlreadyExists => ErrorCode::AlreadyExistsException,
             NotFound | Destroyed(_) => ErrorCode::NotFoundException,
             Disabled | VersionDisabled => ErrorCode::DisabledException,
-            DestroyScheduled(_) | BelowMinimum | BadVersion | FailedPrecondition(_) => {
+            DestroyScheduled(_) | BelowMinimum | BadVersion | FailedPrecondition(_) | Protected => {
                 ErrorCode::KMSInvalidStateException
             }
             Undecryptable => ErrorCode::InvalidCiphertextException,
@@ -262,6 +275,7 @@ fn reword_for_aws(refused: &InvalidRequest) -> Option<String> {
                           ciphertexts of Amazon's KMS do not open here"
                 .into()
         }
+        Protected => format!("{refused}: first run `claviger key update KEY --protected=false`"),
         WrongPurpose(algorithm, _) => crate::key_spec::describe_only_use(*algorithm),
         BadField("context", problem) => format!("EncryptionContext {problem}"),
         BadField("digest", problem) => format!("a Message of the type DIGEST {problem}"),

@@ -4,24 +4,19 @@ use crate::reply::{ErrorCode, Refusal};
 
 pub fn refuse_call(call: &str) -> Refusal {
     let advice = match call {
-        "CreateKey" => "use `claviger key create tenants/TENANT/keys/NAME`, and call the key alias/NAME",
         "CreateAlias" | "UpdateAlias" | "DeleteAlias" => "alias/NAME is always the key NAME; see `claviger key create`",
         "ListAliases" => "alias/NAME is always the key NAME; use ListKeys or `claviger key list`",
-        "DisableKey" => "use `claviger key disable KEY`",
-        "EnableKey" => "an administrator must run `claviger key enable KEY`",
-        "ScheduleKeyDeletion" | "DeleteImportedKeyMaterial" => "use `claviger key destroy KEY --all`",
-        "CancelKeyDeletion" => "an administrator must run `claviger key restore KEY --all`",
-        "RotateKeyOnDemand" => "use `claviger key rotate KEY`",
-        "EnableKeyRotation" => "use `claviger key update KEY --rotate-every DAYS`",
-        "DisableKeyRotation" => "use `claviger key update KEY --rotate-every never`",
-        "GetKeyRotationStatus" | "ListKeyRotations" | "GetKeyLastUsage" | "ListResourceTags" => {
-            "use `claviger key get KEY`"
+        "EnableKey" => {
+            "an administrator must run `claviger key enable KEY`, and add `--version N` for each restored or disabled version"
         }
+        "DeleteImportedKeyMaterial" => "use `claviger key destroy KEY --all`",
+        "CancelKeyDeletion" => "an administrator must run `claviger key restore KEY --all`",
+        "GetKeyLastUsage" | "ListResourceTags" => "use `claviger key get KEY`",
         "TagResource" | "UntagResource" | "UpdateKeyDescription" => "use `claviger key update KEY --label NAME=VALUE`",
         "GetParametersForImport" | "ImportKeyMaterial" => "use `claviger key import`",
-        "PutKeyPolicy" | "CreateGrant" => "use `claviger role grant`",
+        "CreateGrant" => "use `claviger role grant`",
         "RevokeGrant" | "RetireGrant" => "use `claviger role revoke`",
-        "GetKeyPolicy" | "ListKeyPolicies" | "ListGrants" | "ListRetirableGrants" => "use `claviger role list`",
+        "ListRetirableGrants" => "use `claviger role list`",
         "GenerateDataKeyPair" | "GenerateDataKeyPairWithoutPlaintext" => {
             "make the pair yourself, and Encrypt its private key"
         }

@@ -43,6 +43,11 @@ const PENDING_APPROVALS: Collection = Collection { table: Table::PendingApproval
 const TICKETS: Collection = Collection { table: Table::Ticket, tenant: TenantTag([0; 16]) };
 pub(crate) const POLICY_KEY: fn() -> RecordKey = || RecordKey::singleton(Table::ApprovalPolicy);
 
+/// The answer to a call that must wait for custodians, from a protocol that cannot repeat it.
+pub const APPROVAL_NEEDS_REQUEST_ID: InvalidRequest = InvalidRequest::BadRequest(
+    "a request id, as the call must be repeated when it is approved by custodians: use `claviger`",
+);
+
 /// The call that asks for a change.
 #[derive(Clone, Copy)]
 pub struct ChangeRequest<'a> {
@@ -109,9 +114,7 @@ pub fn enforce_approvals_and_confirmation<T>(
         check_security_key_confirmation(txn_ctx, request)?;
         return Ok(ApprovalVerdict::Proceed(decision));
     }
-    let idempotency_key = request.idempotency_key.ok_or(InvalidRequest::BadRequest(
-        "a request id, as the call must be repeated when it is approved by custodians: use `claviger`",
-    ))?;
+    let idempotency_key = request.idempotency_key.ok_or(APPROVAL_NEEDS_REQUEST_ID)?;
     let holders = read_custodians(txn_ctx.view)?;
     let Some((record_key, found)) = find_pending_by_call(txn_ctx, &holders, request, idempotency_key)? else {
         check_security_key_confirmation(txn_ctx, request)?;

@@ -21,6 +21,8 @@ pub enum VersionChange {
     Destroy(UnixMs),
     /// As `Destroy`, but also accepts the primary version once all others are destroyed or scheduled.
     DestroyIncludingLast(UnixMs),
+    /// As `Destroy`, with a wait of at least this many milliseconds.
+    DestroyWithMinimumWait(UnixMs, u64),
     Restore,
 }
 
@@ -36,6 +38,9 @@ impl VersionChange {
             (VersionChange::Disable, Enabled | Disabled) => Ok(Disabled),
             (VersionChange::Destroy(from) | VersionChange::DestroyIncludingLast(from), Enabled | Disabled) => {
                 Ok(DestroyScheduled(from.plus_ms(wait_ms)))
+            }
+            (VersionChange::DestroyWithMinimumWait(from, minimum_ms), Enabled | Disabled) => {
+                Ok(DestroyScheduled(from.plus_ms(wait_ms.max(minimum_ms))))
             }
             (VersionChange::Restore, Enabled | Disabled) => {
                 Err(InvalidRequest::FailedPrecondition("there is no scheduled destruction to take back"))
@@ -54,7 +59,10 @@ pub fn change_version_states<A: Action<On = KeyName>>(
 ) -> Result<Decision<KeyRecord>, Error> {
     let ((mut key, _), mut draft) = (read_existing_key(txn_ctx, &permit)?, TxnDraft::from_permit(txn_ctx, &permit));
     let mut wait_ms = key.policy.destroy_wait_ms;
-    if let VersionChange::Destroy(_) | VersionChange::DestroyIncludingLast(_) = change {
+    if let VersionChange::Destroy(_)
+    | VersionChange::DestroyIncludingLast(_)
+    | VersionChange::DestroyWithMinimumWait(..) = change
+    {
         if key.policy.protected {
             return Err(InvalidRequest::Protected.into());
         }

@@ -29,9 +29,9 @@ pub mod subject;
 mod tenants;
 
 pub use approvals::{
-    APPROVAL_MS, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest, ChangeRequest, add_custodian_approval,
-    delete_expired_and_old_approvals, empty_decision, enforce_approvals_and_confirmation, list_approvals,
-    set_approval_policy, withdraw_pending_approval,
+    APPROVAL_MS, APPROVAL_NEEDS_REQUEST_ID, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest, ChangeRequest,
+    add_custodian_approval, delete_expired_and_old_approvals, empty_decision, enforce_approvals_and_confirmation,
+    list_approvals, set_approval_policy, withdraw_pending_approval,
 };
 pub use audit::{CLOSED_MAX, read_audit_records_in_ledger, store_head_and_delete_closed_records};
 pub use credentials::{

@@ -56,11 +56,22 @@ impl Service {
         self.schedule_destruction(ctx, req, VersionChange::DestroyIncludingLast).await
     }
 
+    /// Destroys all versions after `wait_ms`, or after the wait of the key or its tenant if that is longer.
+    pub async fn destroy_key(
+        &self,
+        ctx: &RequestContext,
+        name: KeyName,
+        wait_ms: u64,
+    ) -> Result<KeyWithRevision, Error> {
+        let req = KeyVersionRequest { name, version: None, idempotency_key: None };
+        self.schedule_destruction(ctx, req, |from| VersionChange::DestroyWithMinimumWait(from, wait_ms)).await
+    }
+
     async fn schedule_destruction(
         &self,
         ctx: &RequestContext,
         req: KeyVersionRequest,
-        change: fn(UnixMs) -> VersionChange,
+        change: impl FnOnce(UnixMs) -> VersionChange,
     ) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
         ctx.set_audited_change_id(&req.idempotency_key);

@@ -1,0 +1,79 @@
+//! The calls about the rotation of keys. As at AWS, only symmetric encryption keys rotate.
+
+use crate::EMPTY_ANSWER;
+use crate::fields::RequestFields;
+use crate::invocation::Invocation;
+use crate::key_id::CallScope;
+use crate::keys::AwsKey;
+use crate::pages::{PAGE_ENTRIES_MAX, PageRequest};
+use crate::reply::{ErrorCode, Refusal};
+use claviger_core::algorithm::Algorithm;
+use claviger_core::decide::UpdateKeyRequest;
+use claviger_core::error::InvalidRequest;
+use claviger_core::time::DAY_MS;
+use claviger_server::call;
+use claviger_server::service::{KeyRequest, UpdateKeyParams};
+use serde_json::json;
+
+fn is_symmetric(key: &AwsKey) -> bool {
+    key.record.algorithm == Algorithm::Aes256Gcm
+}
+
+async fn fetch_rotatable_key(scope: &CallScope<'_>, fields: RequestFields) -> Result<AwsKey, Refusal> {
+    let key = AwsKey::fetch_to_change(scope, fields).await?;
+    if !is_symmetric(&key) {
+        let message = "only SYMMETRIC_DEFAULT keys rotate through this API: create a new key instead";
+        return Err(Refusal::new(ErrorCode::UnsupportedOperationException, message));
+    }
+    if key.is_enabled() { Ok(key) } else { Err(InvalidRequest::Disabled.into()) }
+}
+
+pub async fn enable(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
+    let days = fields.take_number("RotationPeriodInDays", 90..=2_560)?.unwrap_or(365);
+    set_period(scope, fields, Some(days as u64)).await
+}
+
+/// None ends the schedule.
+pub async fn set_period(scope: &CallScope<'_>, fields: RequestFields, days: Option<u64>) -> Result<String, Refusal> {
+    let name = fetch_rotatable_key(scope, fields).await?.record.name;
+    let arguments =
+        format!("key update {name} --rotate-every {}", days.map_or("never".into(), |days| days.to_string()));
+    let change = UpdateKeyRequest { rotation_period_ms: Some(days.unwrap_or(0) * DAY_MS), ..Default::default() };
+    let req = UpdateKeyParams { name, change, idempotency_key: None };
+    call!(scope.session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)
+        .map_err(|failed| Refusal::of_change(failed, &arguments))?;
+    Ok(EMPTY_ANSWER.into())
+}
+
+pub async fn rotate(scope: &CallScope<'_>, fields: RequestFields, invocation: Invocation) -> Result<String, Refusal> {
+    let key = fetch_rotatable_key(scope, fields).await?;
+    let req = KeyRequest { name: key.record.name, idempotency_key: invocation.idempotency_key };
+    call!(scope.session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?;
+    Ok(json!({ "KeyId": key.arn.name.key.as_str() }).to_string())
+}
+
+pub async fn get_status(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {
+    let key = AwsKey::fetch_to_read(scope, fields).await?;
+    let schedule = key.record.policy.rotation.filter(|_| is_symmetric(&key) && key.deletion.is_none());
+    let mut answer = json!({ "KeyId": key.arn.to_string(), "KeyRotationEnabled": schedule.is_some() });
+    if let Some(schedule) = schedule {
+        answer["RotationPeriodInDays"] = schedule.period_ms.div_ceil(DAY_MS).into();
+        answer["NextRotationDate"] = (schedule.next.0 / 1_000).into();
+    }
+    Ok(answer.to_string())
+}
+
+/// Entries have no `RotationType`, because a version does not record what caused it.
+pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
+    let page = PageRequest::take(&mut fields, PAGE_ENTRIES_MAX)?;
+    if fields.take_text("IncludeKeyMaterial")?.is_some_and(|which| which != "ROTATIONS_ONLY") {
+        return Err(Refusal::invalid_field("IncludeKeyMaterial", "must be ROTATIONS_ONLY"));
+    }
+    let key = AwsKey::fetch_to_read(scope, fields).await?;
+    let rotations = key.record.versions.iter().filter(|version| version.number > 1 && is_symmetric(&key));
+    page.cut(
+        "Rotations",
+        rotations
+            .map(|version| json!({ "KeyId": key.arn.name.key.as_str(), "RotationDate": version.created.0 / 1_000 })),
+    )
+}
