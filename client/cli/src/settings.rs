@@ -295,7 +295,7 @@ mod tests {
             settings_with_file("", |_| ()).unwrap().to_full_key_name("k").unwrap().to_string(),
             "tenants/default/keys/k"
         );
-        assert!(settings.to_full_key_name("K").is_err() && settings.to_full_key_name("a/b").is_err());
+        assert!(settings.to_full_key_name("k k").is_err() && settings.to_full_key_name("a/b").is_err());
     }
 
     #[test]

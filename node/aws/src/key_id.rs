@@ -4,7 +4,7 @@ use crate::fields::RequestFields;
 use crate::reply::{ErrorCode, Refusal};
 use crate::sigv4::is_region;
 use claviger_core::keys::aws::account_of;
-use claviger_core::name::{KeyName, Segment};
+use claviger_core::name::{KeyName, Segment, ShortKeyName};
 use claviger_server::{Session, call};
 use std::fmt;
 
@@ -13,7 +13,7 @@ const DEFAULT_TENANT: &str = "default";
 
 /// A key, as a request names it.
 pub struct KeyId {
-    pub key: Segment,
+    pub key: ShortKeyName,
     /// Partition, region and account, if it is an ARN.
     pub location: Option<[String; 3]>,
 }
@@ -45,7 +45,8 @@ impl KeyId {
             (None, Some(alias)) => (None, alias, ErrorCode::InvalidAliasNameException),
             (None, None) => (None, text, ErrorCode::ValidationException),
         };
-        let rule = "must name a key by NAME, alias/NAME or an ARN, with a NAME of the form [a-z0-9][a-z0-9._-]{0,62}";
+        let rule =
+            "must name a key by NAME, alias/NAME or an ARN, with a NAME of the form [A-Za-z0-9][A-Za-z0-9._-]{0,127}";
         Ok(KeyId { key: name.parse().map_err(|_| Refusal::invalid_field(field, rule).with_code(code))?, location })
     }
 }

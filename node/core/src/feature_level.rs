@@ -39,6 +39,8 @@ impl FeatureLevel {
     pub const CREDENTIALS: FeatureLevel = FeatureLevel(7);
     /// Several credentials for one subject, claims in lists and objects, and more than 16 keys of an issuer.
     pub const NESTED_CLAIMS: FeatureLevel = FeatureLevel(8);
+    /// Key names with capitals or more than 63 characters, also in grants.
+    pub const WIDE_KEY_NAMES: FeatureLevel = FeatureLevel(8);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(8);
 

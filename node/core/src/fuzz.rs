@@ -244,9 +244,10 @@ fn fuzz_names(bytes: &[u8]) {
     assert_prints_as_same_text::<Signature>(text);
     assert_prints_as_same_text::<CeremonyId>(text);
     assert_prints_as_same_text::<RequestId>(text);
-    if text.parse::<KeyName>().is_ok() || text.parse::<Identity>().is_ok() {
+    let is_key = text.parse::<KeyName>().is_ok();
+    if is_key || text.parse::<Identity>().is_ok() {
         assert!(
-            text.bytes().all(|b| b.is_ascii_graphic() && !b.is_ascii_uppercase()),
+            text.bytes().all(|b| b.is_ascii_graphic() && (is_key || !b.is_ascii_uppercase())),
             "a name that looks like another"
         );
     }

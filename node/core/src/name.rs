@@ -4,6 +4,7 @@ use crate::codec::{Canonical, Malformed, Reader, Writer};
 use std::{fmt, str::FromStr, sync::Arc};
 
 pub const SEGMENT_BYTES_MAX: usize = 63;
+pub const KEY_NAME_BYTES_MAX: usize = 128;
 /// Longest identity URI, in bytes (SPIFFE-ID §2.3 allows 2048; ours are short).
 pub const IDENTITY_BYTES_MAX: usize = 255;
 
@@ -19,40 +20,62 @@ impl fmt::Display for BadName {
 
 impl std::error::Error for BadName {}
 
-/// One segment of a name: `[a-z0-9][a-z0-9._-]{0,62}`, accepted or refused, never normalized. Cheap to clone, because a request's
-/// names go into its permit, its audit record and more.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Segment(Arc<str>);
+/// A checked text: accepted or refused, never normalized. Cheap to clone, because a request's names go into its permit, its audit
+/// record and more. `$form` describes the valid texts in errors.
+macro_rules! text_name {
+    ($(#[$doc:meta])* $name:ident, $bytes_max:ident, $is_valid:ident, $form:literal) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(Arc<str>);
 
-impl Segment {
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
+        impl $name {
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = BadName;
+            fn from_str(s: &str) -> Result<Self, BadName> {
+                if s.len() <= $bytes_max && $is_valid(s.as_bytes()) { Ok($name(s.into())) } else { Err(BadName($form)) }
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&self.0)
+            }
+        }
+
+        impl Canonical for $name {
+            fn write(&self, w: &mut Writer) {
+                w.len_prefixed(self.0.as_bytes());
+            }
+            fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+                r.text($bytes_max)?.parse().map_err(|_| Malformed::Unknown)
+            }
+        }
+    };
 }
 
-impl FromStr for Segment {
-    type Err = BadName;
-    fn from_str(s: &str) -> Result<Self, BadName> {
-        let lower = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-        let inner = |b: &u8| lower(b) || matches!(b, b'.' | b'_' | b'-');
-        let bytes = s.as_bytes();
-        let good = bytes.first().is_some_and(lower) && bytes.iter().all(inner) && bytes.len() <= SEGMENT_BYTES_MAX;
-        if good { Ok(Segment(s.into())) } else { Err(BadName("[a-z0-9][a-z0-9._-]{0,62}")) }
-    }
+text_name!(/** The name of a tenant, a label, a cluster or a part of an identity. */
+    Segment, SEGMENT_BYTES_MAX, is_segment, "[a-z0-9][a-z0-9._-]{0,62}");
+text_name!(/** The name of a key within its tenant. Case counts. */
+    ShortKeyName, KEY_NAME_BYTES_MAX, is_key_name, "[A-Za-z0-9][A-Za-z0-9._-]{0,127}");
+
+fn is_key_name(bytes: &[u8]) -> bool {
+    let is_inner = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    bytes.first().is_some_and(u8::is_ascii_alphanumeric) && bytes.iter().all(is_inner)
 }
 
-impl fmt::Display for Segment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
+fn is_segment(bytes: &[u8]) -> bool {
+    is_key_name(bytes) && !bytes.iter().any(u8::is_ascii_uppercase)
 }
 
-impl Canonical for Segment {
-    fn write(&self, w: &mut Writer) {
-        w.len_prefixed(self.0.as_bytes());
-    }
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        r.text(SEGMENT_BYTES_MAX)?.parse().map_err(|_| Malformed::Unknown)
+impl ShortKeyName {
+    /// True if releases before 0.4.0 cannot read the name, because it is not a [`Segment`].
+    pub fn is_wide(&self) -> bool {
+        self.0.len() > SEGMENT_BYTES_MAX || !is_segment(self.0.as_bytes())
     }
 }
 
@@ -60,7 +83,7 @@ impl Canonical for Segment {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyName {
     pub tenant: Segment,
-    pub key: Segment,
+    pub key: ShortKeyName,
 }
 
 impl KeyName {
@@ -95,7 +118,7 @@ impl Canonical for KeyName {
         self.key.write(w);
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(KeyName { tenant: Segment::read(r)?, key: Segment::read(r)? })
+        Ok(KeyName { tenant: Segment::read(r)?, key: ShortKeyName::read(r)? })
     }
 }
 

@@ -2,7 +2,7 @@
 //! ring `default` holds the keys without a dot.
 
 use claviger_core::error::InvalidRequest;
-use claviger_core::name::{BadName, KeyName, Segment};
+use claviger_core::name::{BadName, KeyName, Segment, ShortKeyName};
 
 const DEFAULT_RING: &str = "default";
 
@@ -13,18 +13,18 @@ fn bad_name_error(form: &'static str) -> InvalidRequest {
 }
 
 /// An ID must not contain a dot, so that no key has two names.
-fn parse_id(text: &str) -> NameResult<Segment> {
+fn parse_id(text: &str) -> NameResult<ShortKeyName> {
     text.parse()
         .ok()
         .filter(|_| !text.contains('.'))
-        .ok_or(bad_name_error("[a-z0-9][a-z0-9_-]{0,62} for locations, key rings and keys"))
+        .ok_or(bad_name_error("[A-Za-z0-9][A-Za-z0-9_-]{0,127} for locations, key rings and keys"))
 }
 
 pub struct KeyRingPath {
     /// As the caller wrote it.
     pub path: String,
     pub tenant: Segment,
-    id: Segment,
+    id: ShortKeyName,
 }
 
 impl KeyRingPath {
@@ -48,7 +48,7 @@ impl KeyRingPath {
         } else {
             format!("{}.{}", self.id, parse_id(key)?).parse()
         };
-        let segment = segment.map_err(|_| bad_name_error("at most 62 characters for key ring and key together"))?;
+        let segment = segment.map_err(|_| bad_name_error("up to 127 characters for key ring and key together"))?;
         Ok(KeyPath {
             path: format!("{}/cryptoKeys/{key}", self.path),
             name: KeyName { tenant: self.tenant.clone(), key: segment },

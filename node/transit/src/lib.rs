@@ -21,7 +21,7 @@ pub use system::{StatusRoute, report_status};
 pub use tokens::{LOGIN_BYTES_MAX, StrangerRoute, authenticate_login};
 
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::name::{KeyName, Segment};
+use claviger_core::name::{BadName, KeyName};
 use claviger_core::policy::Operation;
 use claviger_server::Session;
 use fields::{RequestFields, ignored_fields_warning};
@@ -171,6 +171,6 @@ fn parse_key_name(mount: &str, key: &str) -> Result<KeyName, Error> {
     Ok(KeyName { tenant: parse_segment("the mount", mount)?, key: parse_segment("the key", key)? })
 }
 
-fn parse_segment(what: &'static str, name: &str) -> Result<Segment, Error> {
+fn parse_segment<T: std::str::FromStr<Err = BadName>>(what: &'static str, name: &str) -> Result<T, Error> {
     Ok(name.parse().map_err(|bad| InvalidRequest::BadNameIn(what, bad))?)
 }

@@ -124,7 +124,7 @@ mod tests {
             "k=read",
             "k=encrypt,encrypt",
             "=encrypt",
-            "K=encrypt",
+            "_k=encrypt",
             "tenants/A/keys/*=encrypt",
             "a/*=encrypt",
             "a*b=encrypt",

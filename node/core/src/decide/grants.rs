@@ -20,8 +20,8 @@ use crate::spiffe::Grantee;
 
 /// Entries of one grantee that a tenant's administrators may fill, so that room is left for other tenants.
 const GRANTS_OF_TENANT_MAX: usize = GRANTS_MAX / 4;
-/// Longest grant in an answer, in bytes: two names of 63 bytes, and their encoding.
-pub(super) const GRANT_BYTES_MAX: usize = 160;
+/// Longest grant in an answer, in bytes: the names of a tenant and a key, and their encoding.
+pub(super) const GRANT_BYTES_MAX: usize = 228;
 /// Records that are read for one page, at most. Most of them may be of other tenants.
 const RECORDS_READ_MAX: usize = 2_048;
 const RECORDS_AT_ONCE: usize = 128;

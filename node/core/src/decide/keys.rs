@@ -91,6 +91,9 @@ pub(super) fn new_empty_key_and_charge_quota(
 ) -> Result<KeyRecord, Error> {
     let CreateKeyRequest { algorithm, labels, options } = req;
     check_label_count(&labels)?;
+    if name.key.is_wide() {
+        txn_ctx.require_feature_level(FeatureLevel::WIDE_KEY_NAMES)?;
+    }
     if txn_ctx.view.record(&txn_ctx.keyring.key_record_key(name)).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }

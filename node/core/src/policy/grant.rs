@@ -3,7 +3,7 @@
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
 use crate::error::InvalidRequest;
 use crate::feature_level::FeatureLevel;
-use crate::name::{BadName, KeyName, Segment};
+use crate::name::{BadName, KeyName, Segment, ShortKeyName};
 use crate::spiffe::Grantee;
 use std::fmt;
 
@@ -112,13 +112,13 @@ impl FromIterator<GrantUse> for UseSet {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeySelector {
     All,
-    Key(Segment),
+    Key(ShortKeyName),
     /// The keys whose names begin with this text, or equal it.
-    Prefix(Segment),
+    Prefix(ShortKeyName),
 }
 
 impl KeySelector {
-    pub fn matches(&self, key: &Segment) -> bool {
+    pub fn matches(&self, key: &ShortKeyName) -> bool {
         match self {
             KeySelector::All => true,
             KeySelector::Key(name) => name == key,
@@ -148,8 +148,8 @@ impl Canonical for KeySelector {
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         match r.u8()? {
             0 => Ok(KeySelector::All),
-            1 => Segment::read(r).map(KeySelector::Key),
-            2 => Segment::read(r).map(KeySelector::Prefix),
+            1 => ShortKeyName::read(r).map(KeySelector::Key),
+            2 => ShortKeyName::read(r).map(KeySelector::Prefix),
             _ => Err(Malformed::Unknown),
         }
     }
@@ -209,7 +209,8 @@ impl KeyGrant {
     }
 
     fn required_feature_level(&self) -> FeatureLevel {
-        match self.keys {
+        match &self.keys {
+            KeySelector::Key(name) | KeySelector::Prefix(name) if name.is_wide() => FeatureLevel::WIDE_KEY_NAMES,
             KeySelector::Prefix(_) => FeatureLevel::TEAMS,
             KeySelector::All | KeySelector::Key(_) => self.uses.required_feature_level(),
         }

@@ -276,7 +276,11 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn grant()(tenant in segment(), key in proptest::option::of(segment()), encrypt: bool, decrypt: bool) -> KeyGrant {
+    fn short_key_name()(text in "[A-Za-z0-9][A-Za-z0-9._-]{0,127}") -> crate::name::ShortKeyName { text.parse().unwrap() }
+}
+
+prop_compose! {
+    fn grant()(tenant in segment(), key in proptest::option::of(short_key_name()), encrypt: bool, decrypt: bool) -> KeyGrant {
         KeyGrant { tenant, keys: key.map_or(KeySelector::All, KeySelector::Key), uses: UseSet::from_encrypt_decrypt(encrypt, decrypt) }
     }
 }
@@ -304,7 +308,7 @@ proptest! {
     }
 
     #[test]
-    fn grant_covers_only_keys_it_names(grant in grant(), tenant in segment(), key in segment()) {
+    fn grant_covers_only_keys_it_names(grant in grant(), tenant in segment(), key in short_key_name()) {
         let other = KeyName { tenant, key };
         let named = if let KeySelector::Key(key) = &grant.keys { Some(key.clone()) } else { None };
         let own = KeyName { tenant: grant.tenant.clone(), key: named.clone().unwrap_or(other.key.clone()) };
