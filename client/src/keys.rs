@@ -2,6 +2,7 @@
 
 use crate::call::Client;
 use crate::error::Error;
+use crate::message;
 use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1;
 use claviger_proto::v1::RetryPolicy;
@@ -12,11 +13,50 @@ impl Client {
     /// Creates a key with its first version. Fails with `AlreadyExists` if the name is taken. A node can take several
     /// seconds for an RSA key: give the client a longer deadline for that.
     pub async fn create_key(&self, request: v1::CreateKeyRequest) -> Result<v1::CreateKeyResponse, Error> {
+        self.create_key_by::<rpc::CreateKey>(request.algorithm(), request).await
+    }
+
+    /// As [`Client::create_key`], with a description and tags.
+    pub async fn create_key_with_options(
+        &self,
+        request: v1::CreateKeyWithOptionsRequest,
+    ) -> Result<v1::CreateKeyResponse, Error> {
+        let algorithm = request.key.as_ref().map(v1::CreateKeyRequest::algorithm).unwrap_or_default();
+        self.create_key_by::<rpc::CreateKeyWithOptions>(algorithm, request).await
+    }
+
+    async fn create_key_by<R: Rpc>(&self, algorithm: v1::Algorithm, request: R::Request) -> Result<R::Response, Error> {
         // An RSA key takes seconds, which a second node would spend as well.
-        let is_rsa = request.algorithm().as_str_name().contains("RSA");
-        let retry_policy = if is_rsa { RetryPolicy::Sequential } else { rpc::CreateKey::RETRY };
-        let request = self.complete_request::<rpc::CreateKey>(request);
-        self.call_unchanged::<rpc::CreateKey>(self.deadline(), retry_policy, request).await
+        let retry_policy = if algorithm.as_str_name().contains("RSA") { RetryPolicy::Sequential } else { R::RETRY };
+        self.call_unchanged::<R>(self.deadline(), retry_policy, self.complete_request::<R>(request)).await
+    }
+
+    /// Changes a key's description, and sets or removes single tags.
+    pub async fn update_key_annotations(
+        &self,
+        request: v1::UpdateKeyAnnotationsRequest,
+    ) -> Result<v1::UpdateKeyAnnotationsResponse, Error> {
+        self.call(rpc::UpdateKeyAnnotations, request).await
+    }
+
+    /// Gives `key` a second name for the AWS KMS API. `name` is `tenants/{tenant}/aliases/{alias}`.
+    pub async fn create_alias(&self, name: &str, key: &str) -> Result<v1::CreateAliasResponse, Error> {
+        self.call(rpc::CreateAlias, message!(v1::CreateAliasRequest { name: name.into(), key: key.into() })).await
+    }
+
+    /// Points an alias to another key of the same type and usage.
+    pub async fn update_alias(&self, name: &str, key: &str) -> Result<v1::UpdateAliasResponse, Error> {
+        self.call(rpc::UpdateAlias, message!(v1::UpdateAliasRequest { name: name.into(), key: key.into() })).await
+    }
+
+    /// Deletes an alias, and keeps its key.
+    pub async fn delete_alias(&self, name: &str) -> Result<v1::DeleteAliasResponse, Error> {
+        self.call(rpc::DeleteAlias, message!(v1::DeleteAliasRequest { name: name.into() })).await
+    }
+
+    /// One page of a tenant's aliases, as far as the caller may see their keys.
+    pub async fn list_aliases(&self, request: v1::ListAliasesRequest) -> Result<v1::ListAliasesResponse, Error> {
+        self.call(rpc::ListAliases, request).await
     }
 
     /// One key, without its material.

@@ -1,6 +1,7 @@
 //! claviger-sim: deterministic simulation testing. Clock, entropy, disk and network are simulated. Everything above
 //! them is the code that runs in production. The same seed always gives the same run.
 
+mod aliases;
 pub mod api;
 mod approvals;
 pub mod attacker;

@@ -27,6 +27,7 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::AckBeforeSync | Mutant::MarkNotRead | Mutant::TermForgottenEarly => Invariant::NoNodeFailure,
         Mutant::OpenedUnproven => Invariant::SnapshotTrust,
         Mutant::ReadWithoutBarrier | Mutant::ReliesNotCompared => Invariant::Linearizable,
+        Mutant::AliasNameNotWatched | Mutant::AliasReadWithoutBarrier => Invariant::Linearizable,
         Mutant::DecideWithoutCancel | Mutant::RequestForgotten => Invariant::AtMostOnce,
         Mutant::VersionReused | Mutant::NewVersionSigns => Invariant::UniqueVersions,
         Mutant::RightsSeenOnce | Mutant::AnswerGrownOld | Mutant::PatternNotWatched | Mutant::CredentialNotWatched => {
@@ -65,6 +66,10 @@ pub fn needs_teams(mutant: Mutant) -> bool {
     )
 }
 
+pub fn needs_aliases(mutant: Mutant) -> bool {
+    matches!(mutant, Mutant::AliasNameNotWatched | Mutant::AliasReadWithoutBarrier)
+}
+
 /// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
 fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
@@ -80,6 +85,7 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         Mutant::LeapIgnored => has(&[FaultKind::BadTimeSource]),
         // A cluster that upgrades may never reach the feature level of teams.
         _ if needs_teams(mutant) => plan.teams && !plan.upgrade,
+        _ if needs_aliases(mutant) => plan.aliases && !plan.upgrade,
         Mutant::CredentialNotWatched => plan.tokens && !plan.upgrade,
         _ => true,
     }

@@ -211,6 +211,8 @@ pub struct RunPlan {
     pub teams: bool,
     /// Whether a program calls with tokens, while its credentials are created and deleted.
     pub tokens: bool,
+    /// Whether aliases are created, moved and used.
+    pub aliases: bool,
     /// How operators, custodians and the attacker behave.
     pub actors: ActorOptions,
     /// How long load and faults last.
@@ -254,6 +256,7 @@ impl RunPlan {
             drift_ppm_max: *prng.pick(&[0, 200, 20_000]).expect("not empty"),
             upgrade: Prng::new(seed, "upgrade").is_true_once_in(3),
             teams: Prng::new(seed, "tenants").is_true_once_in(3),
+            aliases: Prng::new(seed, "aliases").is_true_once_in(4),
             tokens: Prng::new(seed, "tokens").is_true_once_in(3),
             actors: draw_actor_options(&prng),
             length: DEFAULT_LENGTH,
@@ -351,6 +354,7 @@ impl RunPlan {
             upgrade: false,
             teams: false,
             tokens: false,
+            aliases: false,
             disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,
             actors,

@@ -6,6 +6,7 @@ mod interrupted;
 pub use self::interrupted::{
     CustodyChange, EVENT_CUT_AFTER_CHANGE, EVENT_REENCRYPTION_WRITE, Interruption, PowerCutTarget,
 };
+use crate::aliases::run_alias_workload;
 use crate::approvals::{check_add_grants_waits_like_set_role, run_approval_workload};
 use crate::attacker::{Attacker, CapturedProposals};
 use crate::audit_feed::run_audit_feed_workload;
@@ -21,7 +22,7 @@ use crate::key_lifecycle::run_key_lifecycle_workload;
 use crate::membership::run_membership_workload;
 use crate::missed_recovery::maybe_recover_while_old_generation_goes_on;
 use crate::monitor::{MonitorTap, check_nodes_periodically};
-use crate::mutation_testing::needs_teams;
+use crate::mutation_testing::{needs_aliases, needs_teams};
 use crate::network::{NetworkFaultOptions, SimNetwork};
 use crate::objects::run_object_workload;
 use crate::plan::RunPlan;
@@ -191,6 +192,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     }
     plan.teams &= options.mutant.or(options.control_for).is_none_or(needs_teams);
     plan.tokens &= options.mutant.or(options.control_for).is_none_or(|mutant| mutant == Mutant::CredentialNotWatched);
+    plan.aliases &= options.mutant.or(options.control_for).is_none_or(needs_aliases);
     plan.length = options.length.unwrap_or(plan.length);
     let file = options.trace_file.as_ref().map(|path| std::fs::File::create(path).expect("a file can be made there"));
     let trace = Arc::new(Trace::new(options.seed, file));
@@ -309,6 +311,9 @@ impl SimRunner {
         if sim.plan.teams {
             workloads.extend([0, 1].map(|team| tokio::spawn(run_team_workload(sim.clone(), team))));
             workloads.extend([None, Some(TENANTS[0])].map(|of| tokio::spawn(run_audit_feed_workload(sim.clone(), of))));
+        }
+        if sim.plan.aliases {
+            workloads.push(tokio::spawn(run_alias_workload(sim.clone())));
         }
         if sim.plan.tokens {
             workloads.push(tokio::spawn(run_token_workload(sim.clone())));

@@ -14,7 +14,7 @@ use claviger_core::name::KeyName;
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{
     DATA_KEY_BYTES_MIN, DataKeyRequest, DecapsulateRequest, DecryptRequest, EncryptRequest, KeyVersionRef,
-    RANDOM_BYTES_MAX, ReEncryptRequest, ReadOptions,
+    RANDOM_BYTES_MAX, ReEncryptRequest,
 };
 use claviger_server::{ServiceError, call};
 use data_encoding::BASE64;
@@ -25,7 +25,7 @@ pub async fn encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result
     let (context, asked) = (fields.take_context("EncryptionContext")?, fields.take_text("EncryptionAlgorithm")?);
     fields.refuse_remaining()?;
     let (arn, algorithm) = (scope.resolve(key).await?, asked.as_deref().unwrap_or(SYMMETRIC));
-    let req = EncryptRequest { name: arn.name.clone(), plaintext, context, read: ReadOptions::default() };
+    let req = EncryptRequest { name: arn.name.clone(), plaintext, context, read: arn.read };
     let blob = call!(scope.session, Encrypt, |service, ctx| {
         let expects = (KeyUsage::Encrypt, algorithm);
         let (done, _) = run_if_key_fits((service, ctx), &arn.name, expects, service.encrypt(ctx, req)).await?;
@@ -40,7 +40,7 @@ pub async fn decrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result
     fields.refuse_remaining()?;
     let (arn, algorithm) = (source.key.resolve(scope).await?, source.algorithm.as_deref().unwrap_or(SYMMETRIC));
     let (name, ciphertext, version) = (arn.name.clone(), source.ciphertext, version_for_decryption(algorithm));
-    let req = DecryptRequest { name, ciphertext, version, context, read: ReadOptions::default() };
+    let req = DecryptRequest { name, ciphertext, version, context, read: arn.read };
     let (done, _) = call!(scope.session, Decrypt, |service, ctx| {
         run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Encrypt, algorithm), service.decrypt(ctx, req)).await
     })
@@ -65,7 +65,7 @@ pub async fn re_encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Res
         context,
         destination: Some(to.name.clone()),
         new_context,
-        read: ReadOptions::default(),
+        read: to.read,
     };
     let blob = call!(scope.session, ReEncrypt, |service, ctx| {
         let work = service.re_encrypt(ctx, req);
@@ -98,8 +98,8 @@ pub async fn generate_data_key(
         }
     };
     fields.refuse_remaining()?;
-    let (arn, read) = (scope.resolve(key).await?, ReadOptions::default());
-    let req = DataKeyRequest { name: arn.name.clone(), context, length_bytes, without_plaintext, read };
+    let arn = scope.resolve(key).await?;
+    let req = DataKeyRequest { name: arn.name.clone(), context, length_bytes, without_plaintext, read: arn.read };
     let (key, _) = call!(scope.session, GenerateDataKey, |service, ctx| service.generate_data_key(ctx, req).await)?;
     let blob = encode_blob(&arn.name, SYMMETRIC, &key.encrypted.ciphertext, key.encrypted.version)?;
     let plaintext = key.plaintext.map(|plaintext| format!(r#","Plaintext":"{}""#, BASE64.encode(plaintext.expose())));
@@ -120,7 +120,7 @@ pub async fn derive_shared_secret(scope: &CallScope<'_>, mut fields: RequestFiel
     let ciphertext = fields.take_required_bytes("PublicKey", VALUE_BYTES_MAX)?;
     fields.refuse_remaining()?;
     let arn = scope.resolve(key).await?;
-    let key = KeyVersionRef { name: arn.name.clone(), version: ONLY_VERSION, read: ReadOptions::default() };
+    let key = KeyVersionRef { name: arn.name.clone(), version: ONLY_VERSION, read: arn.read };
     let (done, _) = call!(scope.session, Decapsulate, |service, ctx| {
         let work = service.decapsulate(ctx, DecapsulateRequest { key, ciphertext });
         run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Agree, &algorithm), work).await

@@ -107,7 +107,7 @@ pub fn printable_field_name(name: &str) -> &str {
     if looks_like_name { name } else { "a field" }
 }
 
-fn wrong_type(name: &str, wanted: &str) -> Refusal {
+pub fn wrong_type(name: &str, wanted: &str) -> Refusal {
     Refusal::new(SerializationException, format!("{name} must be {wanted}"))
 }
 

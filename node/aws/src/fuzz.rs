@@ -3,7 +3,7 @@
 use crate::AwsRequest;
 use crate::crypto::CiphertextSource;
 use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields};
-use crate::key_id::KeyId;
+use crate::key_id::{KeyId, KeyOrAlias};
 use crate::reply::Refusal;
 use crate::sigv4::{SignedRequest, is_region};
 use crate::sts::StsRequest;
@@ -36,7 +36,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         head.into_bytes(),
         b"arn:aws:kms:eu-west-1:123456789012:alias/orders".to_vec(),
         wrap_ciphertext(&"tenants/acme/keys/orders".parse().expect("a constant name"), b"CLAV"),
-        br#"{"KeyId": "a", "Plaintext": "YQ==", "CiphertextBlob": "YQ==", "EncryptionContext": {"a": ""}, "Limit": 7, "DryRun": false}"#.to_vec(),
+        br#"{"KeyId": "a", "Plaintext": "YQ==", "CiphertextBlob": "YQ==", "EncryptionContext": {"a": ""}, "Limit": 7,
+            "Tags": [{"TagKey": "a", "TagValue": ""}], "Marker": "AAE=", "DryRun": false}"#
+            .to_vec(),
         b"Action=AssumeRoleWithWebIdentity&WebIdentityToken=a.b.c%0A&DurationSeconds=7200&PolicyArns=".to_vec(),
     ]
 }
@@ -69,6 +71,10 @@ fn fuzz_authorization(bytes: &[u8]) {
 fn fuzz_key_id(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let Some(KeyId { key, location }) = accepted(KeyId::parse("KeyId", &text)) else { return };
+    let key = match key {
+        KeyOrAlias::Key(key) => key.to_string(),
+        KeyOrAlias::Alias(alias) => alias.to_string(),
+    };
     let prefixes = match location {
         Some([partition, region, account]) => {
             ["key/", "alias/"].map(|kind| format!("arn:{partition}:kms:{region}:{account}:{kind}"))
@@ -92,6 +98,8 @@ fn fuzz_request_body(bytes: &[u8]) {
     assert!(plaintext.is_none_or(|plaintext| (1..=PLAINTEXT_BYTES_MAX).contains(&plaintext.len())));
     assert!(accepted(fields.take_number("Limit", 1..=9)).flatten().is_none_or(|limit| (1..=9).contains(&limit)));
     accepted(fields.take_context("EncryptionContext"));
+    accepted(crate::tags::take_tags(&mut fields));
+    accepted(crate::pages::PageRequest::take(&mut fields, 1).and_then(|page| page.cut("Keys", [1.into(), 2.into()])));
     accepted(fields.refuse_remaining());
 }
 

@@ -36,3 +36,10 @@ impl Invocation {
         format_uuid(bytes)
     }
 }
+
+/// True for the names that [`Invocation::generate_key_name`] returns.
+pub fn is_generated_key_name(name: &str) -> bool {
+    let is_uuid =
+        name.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && name.chars().all(|c| c == '-' || c.is_ascii_hexdigit());
+    name.starts_with("0000") && is_uuid
+}

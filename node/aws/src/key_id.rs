@@ -1,19 +1,27 @@
-//! From AWS's names of a key to ours, and back. `NAME`, `alias/NAME` and the ARNs of both all mean the key `NAME`.
+//! From AWS's names of a key to ours, and back. `NAME` and its ARN mean the key `NAME`. `alias/NAME` and its ARN mean the
+//! alias `NAME`, or the key with that name.
 
 use crate::fields::RequestFields;
 use crate::reply::{ErrorCode, Refusal};
 use crate::sigv4::is_region;
 use claviger_core::keys::aws::account_of;
-use claviger_core::name::{KeyName, Segment, ShortKeyName};
+use claviger_core::name::{AliasName, KeyName, Segment, ShortAliasName, ShortKeyName};
+use claviger_server::service::ReadOptions;
 use claviger_server::{Session, call};
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The tenant of a credential that names none.
 const DEFAULT_TENANT: &str = "default";
 
+pub enum KeyOrAlias {
+    Key(ShortKeyName),
+    Alias(ShortAliasName),
+}
+
 /// A key, as a request names it.
 pub struct KeyId {
-    pub key: ShortKeyName,
+    pub key: KeyOrAlias,
     /// Partition, region and account, if it is an ARN.
     pub location: Option<[String; 3]>,
 }
@@ -26,7 +34,7 @@ impl KeyId {
     /// For calls that change a key. An alias could point elsewhere by the time of a retry.
     pub fn take_without_alias(fields: &mut RequestFields, field: &str) -> Result<KeyId, Refusal> {
         let text = fields.take_required_text(field)?;
-        if text.starts_with("alias/") || text.contains(":alias/") {
+        if names_alias(&text) {
             return Err(Refusal::invalid_field(field, "must be a key's id or ARN in this call, not an alias"));
         }
         KeyId::parse(field, &text)
@@ -45,10 +53,17 @@ impl KeyId {
             (None, Some(alias)) => (None, alias, ErrorCode::InvalidAliasNameException),
             (None, None) => (None, text, ErrorCode::ValidationException),
         };
-        let rule =
-            "must name a key by NAME, alias/NAME or an ARN, with a NAME of the form [A-Za-z0-9][A-Za-z0-9._-]{0,127}";
-        Ok(KeyId { key: name.parse().map_err(|_| Refusal::invalid_field(field, rule).with_code(code))?, location })
+        let rule = "must be NAME, alias/NAME or an ARN. A key's name matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}, and an alias matches \
+                    [A-Za-z0-9/_-]{1,250} without aws/ in front";
+        // A name with a dot can only be a key's.
+        let alias = names_alias(text).then(|| name.parse().ok()).flatten().map(KeyOrAlias::Alias);
+        let key = alias.or_else(|| name.parse().ok().map(KeyOrAlias::Key));
+        Ok(KeyId { key: key.ok_or_else(|| Refusal::invalid_field(field, rule).with_code(code))?, location })
     }
+}
+
+fn names_alias(text: &str) -> bool {
+    text.rsplit(':').next().is_some_and(|resource| resource.starts_with("alias/"))
 }
 
 fn split_arn(arn: &str) -> Option<([&str; 3], &str)> {
@@ -63,11 +78,19 @@ fn split_arn(arn: &str) -> Option<([&str; 3], &str)> {
 /// A key, displayed as the ARN that answers give for it. That needs no escaping in JSON.
 pub struct KeyArn {
     pub name: KeyName,
+    /// For the call that uses the key. Resolving an alias has already waited for a read index.
+    pub read: ReadOptions,
     /// Partition, region and account.
     location: [String; 3],
 }
 
 impl KeyArn {
+    /// The ARN of one of the key's aliases.
+    pub fn with_alias(&self, alias: &str) -> String {
+        let [partition, region, account] = &self.location;
+        format!("arn:{partition}:kms:{region}:{account}:alias/{alias}")
+    }
+
     pub fn partition(&self) -> &str {
         &self.location[0]
     }
@@ -86,6 +109,7 @@ impl fmt::Display for KeyArn {
 
 /// The caller of one request, and where its short names point.
 pub struct CallScope<'a> {
+    has_resolved_alias: AtomicBool,
     pub session: &'a Session,
     pub tenant: Segment,
     /// That of the signature.
@@ -95,23 +119,54 @@ pub struct CallScope<'a> {
 impl<'a> CallScope<'a> {
     pub fn new(session: &'a Session, region: &'a str) -> Result<Self, Refusal> {
         let tenant = session.connection.credential().and_then(|credential| credential.tenant.clone());
-        Ok(CallScope { session, tenant: tenant.map_or_else(|| DEFAULT_TENANT.parse(), Ok)?, region })
+        Ok(CallScope {
+            has_resolved_alias: false.into(),
+            session,
+            tenant: tenant.map_or_else(|| DEFAULT_TENANT.parse(), Ok)?,
+            region,
+        })
     }
 
     /// For a key that the request does not name by an ARN.
     pub fn arn_of(&self, name: KeyName) -> KeyArn {
-        KeyArn { location: ["aws".into(), self.region.into(), account_of(&name.tenant)], name }
+        KeyArn {
+            location: ["aws".into(), self.region.into(), account_of(&name.tenant)],
+            name,
+            read: ReadOptions::default(),
+        }
     }
 
     /// The answer repeats partition and region of an ARN: the Encryption SDKs compare it with the ARN that they sent.
     pub async fn resolve(&self, KeyId { key, location }: KeyId) -> Result<KeyArn, Refusal> {
-        let Some(location) = location else { return Ok(self.arn_of(KeyName { tenant: self.tenant.clone(), key })) };
-        let account = &location[2];
-        let tenant = match *account == account_of(&self.tenant) {
-            true => self.tenant.clone(),
-            false => Box::pin(self.find_tenant_in_grants(account)).await?,
+        let tenant = match &location {
+            Some([.., account]) if *account != account_of(&self.tenant) => {
+                Box::pin(self.find_tenant_in_grants(account)).await?
+            }
+            _ => self.tenant.clone(),
         };
-        Ok(KeyArn { name: KeyName { tenant, key }, location })
+        let (name, read) = match key {
+            KeyOrAlias::Key(key) => (KeyName { tenant, key }, ReadOptions::default()),
+            KeyOrAlias::Alias(alias) => {
+                let name = AliasName { tenant, alias };
+                self.has_resolved_alias.store(true, Ordering::Relaxed);
+                self.session
+                    .resolve_alias(&name)
+                    .await
+                    .map_err(|error| explain_unresolved_alias(error.into(), &name))?
+            }
+        };
+        Ok(match location {
+            Some(location) => KeyArn { name, read, location },
+            None => KeyArn { read, ..self.arn_of(name) },
+        })
+    }
+
+    /// The hint does not depend on whether the alias exists, because a denied caller must not learn that.
+    pub fn add_alias_hint(&self, mut refusal: Refusal) -> Refusal {
+        if matches!(refusal.code, ErrorCode::AccessDeniedException) && self.has_resolved_alias.load(Ordering::Relaxed) {
+            refusal.message += ". An alias gives no right: ask for a grant on its key";
+        }
+        refusal
     }
 
     async fn find_tenant_in_grants(&self, account: &str) -> Result<Segment, Refusal> {
@@ -135,4 +190,15 @@ impl<'a> CallScope<'a> {
         let message = format!("denied: {problem} {account}; your own account is {}", account_of(&self.tenant));
         Err(Refusal::new(ErrorCode::AccessDeniedException, message))
     }
+}
+
+fn explain_unresolved_alias(refusal: Refusal, name: &AliasName) -> Refusal {
+    let message = match refusal.code {
+        ErrorCode::NotFoundException => format!("there is no alias {name}"),
+        ErrorCode::AccessDeniedException => {
+            format!("denied: you have no right to a key with the alias {name}")
+        }
+        _ => return refusal,
+    };
+    Refusal { message, ..refusal }
 }

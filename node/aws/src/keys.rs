@@ -6,6 +6,7 @@ use crate::key_spec::{KeySpec, ONLY_VERSION};
 use crate::pages::{PageRequest, bad_marker, format_page, parse_position};
 use crate::reply::{ErrorCode, Refusal};
 use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::keys::annotations::KeyAnnotations;
 use claviger_core::keys::key::{Algorithm, KeyRecord, VersionState};
 use claviger_core::time::UnixMs;
 use claviger_server::call;
@@ -20,6 +21,7 @@ const LIMIT_DEFAULT: usize = 100;
 pub struct AwsKey {
     pub arn: KeyArn,
     pub record: KeyRecord,
+    pub annotations: KeyAnnotations,
     pub state: &'static str,
     pub deletion: Option<UnixMs>,
 }
@@ -32,14 +34,17 @@ impl AwsKey {
             return Err(Refusal::new(ErrorCode::NotFoundException, message));
         };
         KeySpec::require_for_algorithm(record.algorithm)?;
-        Ok(AwsKey { arn, record, state, deletion })
+        Ok(AwsKey { arn, record, annotations: KeyAnnotations::default(), state, deletion })
     }
 
     pub async fn fetch(scope: &CallScope<'_>, id: KeyId) -> Result<AwsKey, Refusal> {
-        let arn = scope.resolve(id).await?;
-        let req = (arn.name.clone(), ReadOptions::default());
-        let ((record, _), ..) = call!(scope.session, GetKey, |service, ctx| service.get_key(ctx, req).await)?;
-        AwsKey::new(arn, record)
+        AwsKey::fetch_by_arn(scope, scope.resolve(id).await?).await
+    }
+
+    async fn fetch_by_arn(scope: &CallScope<'_>, arn: KeyArn) -> Result<AwsKey, Refusal> {
+        let req = (arn.name.clone(), arn.read);
+        let ((record, _), _, details) = call!(scope.session, GetKey, |service, ctx| service.get_key(ctx, req).await)?;
+        Ok(AwsKey { annotations: details.annotations, ..AwsKey::new(arn, record)? })
     }
 
     /// Takes `KeyId` as the last field of a request.
@@ -53,7 +58,13 @@ impl AwsKey {
     pub async fn fetch_to_change(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<AwsKey, Refusal> {
         let id = KeyId::take_without_alias(&mut fields, "KeyId")?;
         fields.refuse_remaining()?;
-        let key = AwsKey::fetch(scope, id).await?;
+        let arn = scope.resolve(id).await?;
+        let name = arn.name.clone();
+        let key = AwsKey::fetch_by_arn(scope, arn).await.inspect_err(|refusal| {
+            if matches!(refusal.code, ErrorCode::AccessDeniedException) {
+                scope.session.set_denied_key(name);
+            }
+        })?;
         key.deletion.map_or(Ok(key), |time| Err(InvalidRequest::DestroyScheduled(time).into()))
     }
 
@@ -66,7 +77,8 @@ impl AwsKey {
         let AwsKey { arn, record, state, .. } = self;
         // Clients expect these values of `Origin` and `KeyManager`.
         let mut metadata = json!({
-            "AWSAccountId": arn.account(), "KeyId": record.name.key.as_str(), "Arn": arn.to_string(), "Description": "",
+            "AWSAccountId": arn.account(), "KeyId": record.name.key.as_str(), "Arn": arn.to_string(),
+            "Description": self.annotations.description,
             "CreationDate": record.created.0 / 1_000, "Enabled": self.is_enabled(), "KeyState": state,
             "Origin": "AWS_KMS", "KeyManager": "CUSTOMER", "MultiRegion": false,
         });
@@ -84,7 +96,7 @@ pub async fn describe(scope: &CallScope<'_>, fields: RequestFields) -> Result<St
 
 pub async fn get_public_key(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {
     let arn = resolve_only_field(scope, fields).await?;
-    let req = KeyVersionRef { name: arn.name.clone(), version: ONLY_VERSION, read: ReadOptions::default() };
+    let req = KeyVersionRef { name: arn.name.clone(), version: ONLY_VERSION, read: arn.read };
     let (key, _) = call!(scope.session, GetPublicKey, |service, ctx| service.get_public_key(ctx, req).await)?;
     let mut answer = json!({ "KeyId": arn.to_string(), "PublicKey": BASE64.encode(&key.der) });
     add_key_spec(&mut answer, key.algorithm)?;

@@ -3,6 +3,7 @@
 //!
 //! Must not contain: sockets, TLS, rights, the secrets of credentials, anything stored.
 
+mod aliases;
 mod crypto;
 mod fields;
 #[cfg(any(test, feature = "fuzz"))]
@@ -20,6 +21,7 @@ mod rotation;
 mod signatures;
 mod sigv4;
 mod sts;
+mod tags;
 mod unsupported;
 
 pub use reply::{ANSWER_ID_HEADER, AwsReply, ReplyFormat};
@@ -135,7 +137,7 @@ async fn answer_kms_call(
     let session = authenticated.insert(authenticate_signature(stranger, request, &signed).await?);
     let (scope, fields) = (&CallScope::new(session, signed.region)?, RequestFields::parse(request.body)?);
     // All but the three calls of envelope encryption are boxed, for the same reason as above.
-    match call {
+    let answer = match call {
         "Encrypt" => crypto::encrypt(scope, fields).await,
         "Decrypt" => crypto::decrypt(scope, fields).await,
         "GenerateDataKey" | "GenerateDataKeyWithoutPlaintext" => {
@@ -155,7 +157,8 @@ async fn answer_kms_call(
             let invocation = Invocation::new(request, format, &session.caller()?, scope.tenant.as_str());
             Box::pin(answer_management_call(scope, call, fields, invocation)).await
         }
-    }
+    };
+    answer.map_err(|refusal| scope.add_alias_hint(refusal))
 }
 
 async fn answer_management_call(
@@ -174,6 +177,14 @@ async fn answer_management_call(
         "RotateKeyOnDemand" => rotation::rotate(scope, fields, invocation).await,
         "GetKeyRotationStatus" => rotation::get_status(scope, fields).await,
         "ListKeyRotations" => rotation::list(scope, fields).await,
+        "CreateAlias" => aliases::create(scope, fields, invocation).await,
+        "UpdateAlias" => aliases::update(scope, fields).await,
+        "DeleteAlias" => aliases::delete(scope, fields).await,
+        "ListAliases" => aliases::list(scope, fields).await,
+        "TagResource" => tags::add(scope, fields).await,
+        "UntagResource" => tags::remove(scope, fields).await,
+        "ListResourceTags" => tags::list(scope, fields).await,
+        "UpdateKeyDescription" => tags::set_description(scope, fields).await,
         "GetKeyPolicy" => policies::get(scope, fields).await,
         "PutKeyPolicy" => policies::put(scope, fields).await,
         "ListKeyPolicies" => policies::list(scope, fields).await,
@@ -198,6 +209,11 @@ fn intended_operation(call: &str) -> Option<Operation> {
         "DescribeKey" | "GetKeyRotationStatus" | "ListKeyRotations" => Operation::GetKey,
         "ListKeys" => Operation::ListKeys,
         "CreateKey" => Operation::CreateKey,
+        "TagResource" | "UntagResource" | "UpdateKeyDescription" => Operation::UpdateKeyAnnotations,
+        "CreateAlias" => Operation::CreateAlias,
+        "UpdateAlias" => Operation::UpdateAlias,
+        "DeleteAlias" => Operation::DeleteAlias,
+        "ListAliases" => Operation::ListAliases,
         "EnableKey" => Operation::EnableKey,
         "DisableKey" => Operation::DisableKey,
         "RotateKeyOnDemand" => Operation::RotateKey,

@@ -6,8 +6,9 @@ use crate::key_id::CallScope;
 use crate::key_spec::{KeySpec, KeyUsage, SYMMETRIC};
 use crate::keys::AwsKey;
 use crate::reply::{ErrorCode, Refusal};
-use crate::{EMPTY_ANSWER, policies, unsupported};
+use crate::{EMPTY_ANSWER, policies, tags, unsupported};
 use claviger_core::algorithm::Algorithm;
+use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
 use claviger_core::name::KeyName;
 use claviger_core::time::DAY_MS;
 use claviger_server::call;
@@ -34,6 +35,9 @@ pub async fn create(
     if let Some(policy) = fields.take_text("Policy")? {
         policies::require_default_policy(&policy, &arn)?;
     }
+    let (description, set_tags) = (fields.take_text("Description")?, tags::take_tags(&mut fields)?.unwrap_or_default());
+    let change = AnnotationChange { description, set_tags, remove_tags: Vec::new() };
+    let annotations = KeyAnnotations::default().with_change(&change)?;
     fields.refuse_remaining()?;
     let (labels, options) = Default::default();
     let req = CreateKeyParams {
@@ -43,8 +47,14 @@ pub async fn create(
         options,
         idempotency_key: invocation.idempotency_key,
     };
-    let (record, _) = call!(scope.session, CreateKey, |service, ctx| service.create_key(ctx, req).await)?;
-    AwsKey::new(arn, record)?.describe()
+    // `CreateKey` also works while the cluster has members of 0.3.0.
+    let (record, _) = match annotations == KeyAnnotations::default() {
+        true => call!(scope.session, CreateKey, |service, ctx| service.create_key(ctx, req).await),
+        false => call!(scope.session, CreateKeyWithOptions, |service, ctx| {
+            service.create_annotated_key(ctx, (req, change)).await
+        }),
+    }?;
+    AwsKey { annotations, ..AwsKey::new(arn, record)? }.describe()
 }
 
 fn take_algorithm(fields: &mut RequestFields) -> Result<Algorithm, Refusal> {
@@ -75,10 +85,12 @@ pub async fn disable(scope: &CallScope<'_>, fields: RequestFields) -> Result<Str
 
 /// Only administrators enable keys. Otherwise the next `terraform apply` would undo an emergency stop.
 pub async fn enable(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {
-    match AwsKey::fetch_to_change(scope, fields).await?.is_enabled() {
-        true => Ok(EMPTY_ANSWER.into()),
-        false => Err(unsupported::refuse_call("EnableKey")),
+    let key = AwsKey::fetch_to_change(scope, fields).await?;
+    if key.is_enabled() {
+        return Ok(EMPTY_ANSWER.into());
     }
+    scope.session.set_denied_key(key.record.name);
+    Err(unsupported::refuse_call("EnableKey"))
 }
 
 pub async fn schedule_deletion(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {

@@ -163,6 +163,7 @@ pub(crate) enum ErrorCode {
     MissingAuthenticationTokenException,
     NotFoundException,
     SerializationException,
+    TagException,
     ThrottlingException,
     UnknownOperationException,
     UnsupportedOperationException,
@@ -251,6 +252,7 @@ fn code_for_error(error: &Error) -> ErrorCode {
             NeedsUpgrade => ErrorCode::DependencyTimeoutException,
             TooMany(_) => ErrorCode::LimitExceededException,
             AlreadyExists => ErrorCode::AlreadyExistsException,
+            BadField("tags", _) => ErrorCode::TagException,
             NotFound | Destroyed(_) => ErrorCode::NotFoundException,
             Disabled | VersionDisabled => ErrorCode::DisabledException,
             DestroyScheduled(_) | BelowMinimum | BadVersion | FailedPrecondition(_) | Protected => {
@@ -276,6 +278,7 @@ fn reword_for_aws(refused: &InvalidRequest) -> Option<String> {
                 .into()
         }
         Protected => format!("{refused}: first run `claviger key update KEY --protected=false`"),
+        AlreadyExists => "a key or an alias with this name already exists".into(),
         WrongPurpose(algorithm, _) => crate::key_spec::describe_only_use(*algorithm),
         BadField("context", problem) => format!("EncryptionContext {problem}"),
         BadField("digest", problem) => format!("a Message of the type DIGEST {problem}"),

@@ -5,7 +5,7 @@ use crate::key_id::{CallScope, KeyArn, KeyId};
 use crate::key_spec::{KeyUsage, ONLY_VERSION, run_if_key_fits};
 use crate::reply::{ErrorCode, Refusal};
 use claviger_core::crypto::private::SignInput;
-use claviger_server::service::{ReadOptions, SignRequest, SignVersionRequest};
+use claviger_server::service::{SignRequest, SignVersionRequest};
 use claviger_server::{SignatureEncoding, VersionedSignature, call};
 use data_encoding::BASE64;
 
@@ -59,6 +59,6 @@ async fn parse_sign_request(
     };
     fields.refuse_remaining()?;
     let arn = scope.resolve(key).await?;
-    let req = SignRequest { name: arn.name.clone(), input, read: ReadOptions::default() };
+    let req = SignRequest { name: arn.name.clone(), input, read: arn.read };
     Ok((arn, algorithm, req))
 }

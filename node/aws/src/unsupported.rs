@@ -4,15 +4,12 @@ use crate::reply::{ErrorCode, Refusal};
 
 pub fn refuse_call(call: &str) -> Refusal {
     let advice = match call {
-        "CreateAlias" | "UpdateAlias" | "DeleteAlias" => "alias/NAME is always the key NAME; see `claviger key create`",
-        "ListAliases" => "alias/NAME is always the key NAME; use ListKeys or `claviger key list`",
         "EnableKey" => {
             "an administrator must run `claviger key enable KEY`, and add `--version N` for each restored or disabled version"
         }
         "DeleteImportedKeyMaterial" => "use `claviger key destroy KEY --all`",
         "CancelKeyDeletion" => "an administrator must run `claviger key restore KEY --all`",
-        "GetKeyLastUsage" | "ListResourceTags" => "use `claviger key get KEY`",
-        "TagResource" | "UntagResource" | "UpdateKeyDescription" => "use `claviger key update KEY --label NAME=VALUE`",
+        "GetKeyLastUsage" => "use `claviger key get KEY`",
         "GetParametersForImport" | "ImportKeyMaterial" => "use `claviger key import`",
         "CreateGrant" => "use `claviger role grant`",
         "RevokeGrant" | "RetireGrant" => "use `claviger role revoke`",

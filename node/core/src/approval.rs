@@ -97,6 +97,8 @@ impl ApprovalPolicy {
             Operation::ImportKey | Operation::AddSecurityKey => Operation::SetRole,
             // A credential has the rights of its identity.
             Operation::CreateCredential | Operation::SetIssuer => Operation::SetRole,
+            // Deleting an alias and creating it again also moves it.
+            Operation::DeleteAlias => Operation::UpdateAlias,
             Operation::RemoveSecurityKey => Operation::DeleteRole,
             other => other,
         };

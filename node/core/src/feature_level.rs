@@ -41,6 +41,8 @@ impl FeatureLevel {
     pub const NESTED_CLAIMS: FeatureLevel = FeatureLevel(8);
     /// Key names with capitals or more than 63 characters, also in grants.
     pub const WIDE_KEY_NAMES: FeatureLevel = FeatureLevel(8);
+    /// Aliases, descriptions and tags.
+    pub const ANNOTATIONS: FeatureLevel = FeatureLevel(8);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(8);
 

@@ -19,13 +19,15 @@ use crate::custody::mandate::{Mandate, SignedMandate};
 use crate::custody::share::{Share, ShareFile};
 use crate::custody::transcript::{Transcript, TranscriptFile};
 use crate::decide::{FormerName, RoleCursor, subject};
+use crate::keys::alias::AliasRecord;
+use crate::keys::annotations::KeyAnnotations;
 use crate::keys::ciphertext::{
     CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, Ciphertext, EncryptionContext, OVERHEAD_BYTES, StreamHeader, Suite,
 };
 use crate::keys::key::{Algorithm, KeyRecord, KeyState, KeyVersion, Labels};
 use crate::name::{
-    CeremonyId, Digest, Identity, KeyId, KeyName, Lineage, MaterialId, NodeId, RequestId, Segment, Signature, TxnId,
-    VerifyingKey,
+    AliasName, CeremonyId, Digest, Identity, KeyId, KeyName, Lineage, MaterialId, NodeId, RequestId, Segment,
+    Signature, TxnId, VerifyingKey,
 };
 use crate::policy::{DeniedRecord, GrantRecord, KeyGrant, Operation, RoleBinding, UseSet};
 use crate::record::{RecordKey, Table};
@@ -238,6 +240,7 @@ fn fuzz_names(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     assert_prints_as_same_text::<Segment>(text);
     assert_prints_as_same_text::<KeyName>(text);
+    assert_prints_as_same_text::<AliasName>(text);
     assert_prints_as_same_text::<Identity>(text);
     assert_prints_as_same_text::<Lineage>(text);
     assert_prints_as_same_text::<Digest>(text);
@@ -287,6 +290,8 @@ fn fuzz_records(bytes: &[u8]) {
     assert_reencodes_to_same_bytes::<RoleBinding>(bytes);
     assert_reencodes_to_same_bytes::<GrantRecord>(bytes);
     assert_reencodes_to_same_bytes::<DeniedRecord>(bytes);
+    assert_reencodes_to_same_bytes::<AliasRecord>(bytes);
+    assert_reencodes_to_same_bytes::<KeyAnnotations>(bytes);
     assert_reencodes_to_same_bytes::<FormerName>(bytes);
     assert_reencodes_to_same_bytes::<CredentialRecord>(bytes);
     assert_reencodes_to_same_bytes::<CredentialUse>(bytes);

@@ -11,7 +11,7 @@ use crate::crypto::kem::{KEM_PUBLIC_BYTES, KemPublic};
 use crate::crypto::{SigningKey, hmac_sha256, sign_batch};
 use crate::custody::key_slot::{RootKey, SLOTS_MAX};
 use crate::drbg::{Drbg, Fresh};
-use crate::name::{Digest, KeyId, KeyName, Lineage, MaterialId, RequestId, Segment};
+use crate::name::{AliasName, Digest, KeyId, KeyName, Lineage, MaterialId, RequestId, Segment};
 use crate::object::ObjectPath;
 use crate::record::{RecordKey, Table, TenantTag};
 use crate::secret::{Secret32, SecretBytes};
@@ -241,6 +241,18 @@ impl Keyring {
     pub fn key_record_key(&self, name: &KeyName) -> RecordKey {
         let ctx = record_tag_context_for_tenant(Table::Key, &name.tenant).len_prefixed(name.key.as_str().as_bytes());
         RecordKey { tenant: self.tenant_tag(&name.tenant), ..self.derive_record_key(Table::Key, &ctx) }
+    }
+
+    pub fn alias_record_key(&self, name: &AliasName) -> RecordKey {
+        let ctx =
+            record_tag_context_for_tenant(Table::Alias, &name.tenant).len_prefixed(name.alias.as_str().as_bytes());
+        RecordKey { tenant: self.tenant_tag(&name.tenant), ..self.derive_record_key(Table::Alias, &ctx) }
+    }
+
+    /// Stored in the material table, like [`Keyring::tenant_policy_record_key`].
+    pub fn annotations_record_key(&self, name: &KeyName) -> RecordKey {
+        let ctx = record_tag_context_for_tenant(Table::Material, &name.tenant).u8(6);
+        self.derive_record_key(Table::Material, &ctx.len_prefixed(name.key.as_str().as_bytes()))
     }
 
     /// The record key of a grantee's rights.

@@ -141,6 +141,10 @@ mutants! {
     PatternNotWatched "pattern-not-watched";
     /// A call does not check that the credential which authenticated it still exists.
     CredentialNotWatched "credential-not-watched";
+    /// The creation of a key does not conflict with the concurrent creation of an alias with the same name.
+    AliasNameNotWatched "alias-name-not-watched";
+    /// A node resolves an alias without a read index.
+    AliasReadWithoutBarrier "alias-read-without-barrier";
     /// `AddGrants` accepts grants of another tenant than the one that it was authorized for.
     GrantTenantNotChecked "grant-tenant-not-checked";
     /// A policy that lists `SetRole` lets `AddGrants` through.

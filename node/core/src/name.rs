@@ -5,6 +5,8 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 pub const SEGMENT_BYTES_MAX: usize = 63;
 pub const KEY_NAME_BYTES_MAX: usize = 128;
+/// With `alias/` in front, this is AWS's limit of 256.
+pub const ALIAS_BYTES_MAX: usize = 250;
 /// Longest identity URI, in bytes (SPIFFE-ID §2.3 allows 2048; ours are short).
 pub const IDENTITY_BYTES_MAX: usize = 255;
 
@@ -62,6 +64,13 @@ text_name!(/** The name of a tenant, a label, a cluster or a part of an identity
     Segment, SEGMENT_BYTES_MAX, is_segment, "[a-z0-9][a-z0-9._-]{0,62}");
 text_name!(/** The name of a key within its tenant. Case counts. */
     ShortKeyName, KEY_NAME_BYTES_MAX, is_key_name, "[A-Za-z0-9][A-Za-z0-9._-]{0,127}");
+text_name!(/** The name of an alias within its tenant, without `alias/`. */
+    ShortAliasName, ALIAS_BYTES_MAX, is_alias, "[A-Za-z0-9/_-]{1,250}, not starting with aws/");
+
+fn is_alias(bytes: &[u8]) -> bool {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'_' | b'-');
+    !bytes.is_empty() && bytes.iter().all(is_allowed) && !bytes.starts_with(b"aws/")
+}
 
 fn is_key_name(bytes: &[u8]) -> bool {
     let is_inner = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
@@ -119,6 +128,41 @@ impl Canonical for KeyName {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(KeyName { tenant: Segment::read(r)?, key: ShortKeyName::read(r)? })
+    }
+}
+
+/// `tenants/{t}/aliases/{a}`. The keys and aliases of a tenant share one namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct AliasName {
+    pub tenant: Segment,
+    pub alias: ShortAliasName,
+}
+
+impl AliasName {
+    /// The alias with the same short name, if an alias can have that name.
+    pub fn of_key_name(name: &KeyName) -> Option<AliasName> {
+        Some(AliasName { tenant: name.tenant.clone(), alias: name.key.as_str().parse().ok()? })
+    }
+
+    /// The key with the same short name, if a key can have that name.
+    pub fn to_key_name(&self) -> Option<KeyName> {
+        let fits = self.alias.0.len() <= KEY_NAME_BYTES_MAX && is_key_name(self.alias.0.as_bytes());
+        fits.then(|| KeyName { tenant: self.tenant.clone(), key: ShortKeyName(self.alias.0.clone()) })
+    }
+}
+
+impl FromStr for AliasName {
+    type Err = BadName;
+    fn from_str(s: &str) -> Result<Self, BadName> {
+        let bad = BadName("tenants/{tenant}/aliases/{alias}");
+        let (tenant, alias) = s.strip_prefix(TENANTS).and_then(|r| r.split_once("/aliases/")).ok_or(bad)?;
+        Ok(AliasName { tenant: tenant.parse()?, alias: alias.parse()? })
+    }
+}
+
+impl fmt::Display for AliasName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{TENANTS}{}/aliases/{}", self.tenant, self.alias)
     }
 }
 

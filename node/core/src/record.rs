@@ -44,7 +44,7 @@ pub enum Table {
     SecurityKeys = 15,
     /// Key metadata, by name.
     Key = 128,
-    /// Key material, by key id, version and material id; also the policies of tenants, the last use of keys, and managed objects.
+    /// Key material, by key id, version and material id; also the policies of tenants, the last use and the annotations of keys, and managed objects.
     Material = 129,
     /// The bucket keys that wrap key material: one record.
     WrappingKeys = 130,
@@ -68,10 +68,12 @@ pub enum Table {
     Issuers = 139,
     /// The day on which a credential was last used, by its id.
     CredentialUse = 140,
+    /// Aliases of keys, by name.
+    Alias = 141,
 }
 
 impl Table {
-    const ALL: [Table; 28] = [
+    const ALL: [Table; 29] = [
         Table::ClusterConfig,
         Table::Slot,
         Table::MemberList,
@@ -100,6 +102,7 @@ impl Table {
         Table::Credential,
         Table::Issuers,
         Table::CredentialUse,
+        Table::Alias,
     ];
 
     /// True if tags and values of this table are secret.

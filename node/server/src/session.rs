@@ -4,12 +4,12 @@
 use crate::authenticator::{FailedAuthentication, PresentedCredential};
 use crate::call_origin::CallOrigin;
 use crate::connection::ClientConnection;
-use crate::service::{RequestContext, Service};
+use crate::service::{ReadOptions, RequestContext, Service};
 use crate::service_error::ServiceError;
 use claviger_core::audit::OutcomeCode;
 use claviger_core::credential::Credential;
 use claviger_core::error::{Error, TokenRefused, Unauthenticated};
-use claviger_core::name::Segment;
+use claviger_core::name::{AliasName, KeyName, Segment};
 use claviger_core::policy::{Caller, NodeSealState, Operation};
 use claviger_core::time::UnixMs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,6 +41,7 @@ pub struct Session {
     has_failed_call: AtomicBool,
     /// The credential of this request's token, if that was refused although its secret or signature is good.
     refused_token: OnceLock<(Arc<Credential>, TokenRefused)>,
+    denied_key: OnceLock<KeyName>,
 }
 
 impl Session {
@@ -50,7 +51,14 @@ impl Session {
 
     fn with_request_id(service: Arc<Service>, connection: ClientConnection, request_id: Option<&[u8]>) -> Session {
         let origin = connection.origin_of_request(request_id);
-        Session { service, origin, connection, has_failed_call: false.into(), refused_token: OnceLock::new() }
+        Session {
+            service,
+            origin,
+            connection,
+            has_failed_call: false.into(),
+            refused_token: OnceLock::new(),
+            denied_key: OnceLock::new(),
+        }
     }
 
     /// A session for one request of this client, with the value of its header `x-request-id`.
@@ -80,17 +88,30 @@ impl Session {
     }
 
     /// Writes an audit record for a request that the protocol refuses by itself: its caller is unknown, or it cannot be translated.
-    /// Does nothing if a call of this session has failed, as that one has a record.
+    /// Does nothing if a call of this session has failed, as that one has a record, unless a denied key was set.
     pub async fn audit_refusal_unless_recorded(&self, operation: Option<Operation>, outcome: OutcomeCode) {
-        if !self.has_failed_call.load(Ordering::Relaxed) {
+        let key = self.denied_key.get();
+        if key.is_some() || !self.has_failed_call.load(Ordering::Relaxed) {
             // Boxed, so that the futures of all other requests stay small.
             let token = self.refused_token.get().map(|(credential, reason)| (&**credential, *reason));
-            Box::pin(self.service.audit_refused_request(self.origin.clone(), token, operation, outcome)).await;
+            Box::pin(self.service.audit_refused_request(self.origin.clone(), token, key, operation, outcome)).await;
         }
     }
 
     pub fn caller(&self) -> Result<Caller, ServiceError> {
         Ok(self.service.refuse_workload_below_teams_level(self.origin.clone()).caller.clone()?)
+    }
+
+    /// As [`Service::resolve_alias`], for this session's caller.
+    pub async fn resolve_alias(&self, name: &AliasName) -> Result<(KeyName, ReadOptions), Error> {
+        self.service
+            .resolve_alias(self.origin.caller.as_ref().map_err(Clone::clone)?, name, |key| self.set_denied_key(key))
+            .await
+    }
+
+    /// Names the key of a request that is denied before it reaches its own call, for [`Session::audit_refusal_unless_recorded`].
+    pub fn set_denied_key(&self, key: KeyName) {
+        self.denied_key.get_or_init(|| key);
     }
 
     /// The tenants in which the caller has any right, by this node's own records. This authorizes nothing.

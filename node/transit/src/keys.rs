@@ -52,7 +52,9 @@ pub async fn create_or_return_existing_key(
             let warning = format!("the key exists already, and was not changed{other_type}");
             Ok(key_reply(session, &key).await?.with_warning(Some(warning)))
         }
-        None => refused("a deleted key keeps its name: choose another, or see `claviger key restore`"),
+        None => refused(
+            "a deleted key keeps its name, or an alias has it: choose another, or see `claviger key restore` and `claviger key alias list`",
+        ),
     }
 }
 

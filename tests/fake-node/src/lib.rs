@@ -422,6 +422,7 @@ impl keys_server::Keys for FakeService {
         let request = request.into_inner();
         let revision = self.record_call_and_run_script("GetKey", &[], request.read)?;
         Ok(Response::new(v1::GetKeyResponse {
+            annotations: None,
             key: Some(v1::Key { name: request.name, ..Default::default() }),
             revision,
         }))

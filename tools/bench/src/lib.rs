@@ -3,6 +3,7 @@
 //! round gives its own ratio. Each rate comes with the servers' CPU time.
 
 pub mod algorithms;
+pub mod aliases;
 pub mod audit;
 pub mod builds;
 pub mod bulk;

@@ -3,7 +3,7 @@
 
 use super::calls::{self, KEY};
 use super::meter::{BenchSample, measure_calls};
-use super::{BenchCase, BenchPlan, BenchResults, BenchTarget, measure_alternately};
+use super::{BenchCase, BenchPlan, BenchResults, BenchTarget, aliases, measure_alternately};
 use claviger_google::v1::{self as google, key_management_service_client::KeyManagementServiceClient};
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::error::{ErrorContext, Result};
@@ -29,11 +29,12 @@ const IN_FLIGHT: usize = 16;
 const DATA: &[u8] = &[0; 32];
 const SUBJECT: &str = "system:serviceaccount:shop:app";
 /// Each ratio of the called node's processor time: its name, the two cases, the aim and the floor.
-const RATIOS: [(&str, [&str; 2], f64, f64); 4] = [
+const RATIOS: [(&str, [&str; 2], f64, f64); 5] = [
     ("transit_access_key_vs_certificate", ["Transit, access key", "Transit"], 1.1, 1.2),
     ("transit_jwt_vs_certificate", ["Transit, JWT", "Transit"], 1.1, 1.2),
     ("grpc_access_key_vs_certificate", ["gRPC, access key", "gRPC"], 1.1, 1.2),
     ("aws_vs_transit", ["AWS", "Transit"], 1.5, 1.7),
+    ("alias_vs_key_name", ["AWS, alias", "AWS"], 1.2, 1.3),
 ];
 
 pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
@@ -75,6 +76,17 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
         port.case(name, move || request.clone(), is_http_success)
     };
     let (token, certificate) = (access_key.token(), || Some(cluster.service.clone()));
+    let administrator = cluster.connect(leader, &cluster.administrator).await?;
+    aliases::create_alias(&administrator, "shop/bench", KEY).await?;
+    let access_key = Arc::new(access_key);
+    let aws_case = |name: &str, key: &'static str| {
+        let access_key = access_key.clone();
+        raw_port(tokens.aws, None).case(
+            name,
+            move || aws_encrypt_request(key, DATA, &access_key).into(),
+            is_http_success,
+        )
+    };
     let kmip_request = kmip_encrypt_request(object["object"]["id"].as_str().context("no id")?);
     let grpc_request = || v1::EncryptRequest { name: KEY.into(), plaintext: DATA.into(), ..Default::default() };
     let cases = vec![
@@ -94,11 +106,8 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
         transit_case("Transit", raw_port(transit, certificate()), None),
         transit_case("Transit, access key", raw_port(tokens.transit, None), Some(&access_key.token())),
         transit_case("Transit, JWT", raw_port(tokens.transit, None), Some(&issuer.sign_jwt(SUBJECT)?)),
-        raw_port(tokens.aws, None).case(
-            "AWS",
-            move || aws_encrypt_request(KEY, DATA, &access_key).into(),
-            is_http_success,
-        ),
+        aws_case("AWS", KEY),
+        aws_case("AWS, alias", "alias/shop/bench"),
         raw_port(kmip, certificate()).case("KMIP", move || kmip_request.clone(), is_kmip_success),
         through_plugin.case(case_name("the Kubernetes plugin"), IN_FLIGHT, |channel, _| async move {
             // prost writes bytes as a message with one field, which is the plaintext here.
@@ -114,7 +123,7 @@ pub async fn measure_protocols_against_grpc(plan: &BenchPlan, results: &mut Benc
         let [of, to] = cases.map(case_name);
         results.add_ratio(name, results.median_ratio([&of, &to], |sample| sample.target_cpu_us), Some(1.0), aim, floor);
     }
-    Ok(())
+    aliases::measure_long_list(plan, &administrator, results).await
 }
 
 fn case_name(protocol: &str) -> String {

@@ -116,7 +116,11 @@ fn workload_id(namespace: &str, account: &str) -> String {
 }
 
 /// The longest of `rounds` runs of `list`, in milliseconds. Each must find `expected` entries.
-async fn measure_list_ms(rounds: usize, expected: usize, list: impl AsyncFn() -> Result<usize>) -> Result<f64> {
+pub(crate) async fn measure_list_ms(
+    rounds: usize,
+    expected: usize,
+    list: impl AsyncFn() -> Result<usize>,
+) -> Result<f64> {
     let mut slowest_ms = 0.0_f64;
     for _ in 0..rounds {
         let began = Instant::now();

@@ -1,6 +1,8 @@
 //! `claviger key`: keys and their life cycle.
 
 mod algorithm;
+mod alias;
+mod annotations;
 mod der;
 mod jwk;
 mod key_file;
@@ -11,6 +13,7 @@ mod secret_file;
 mod transfer;
 mod versions;
 
+pub use alias::list_all_aliases;
 pub use key_file::read_public_key;
 
 use crate::display::{KEY_COLUMNS, key_json, key_row};
@@ -23,7 +26,7 @@ use crate::settings::CliSettings;
 use crate::tenant_typo;
 use algorithm::algorithm_parser;
 use clap::{ArgGroup, Args, Subcommand};
-use claviger_client::{Client, Error, v1};
+use claviger_client::{Client, Error, message, v1};
 use claviger_core::algorithm::{Algorithm, Family};
 use claviger_core::keys::key::{VERSIONS_MANY, VERSIONS_MAX};
 use prost_types::Duration;
@@ -48,7 +51,10 @@ Examples:
 const GET_EXAMPLES: &str = "Examples:\n  claviger key get invoices\n  claviger key get invoices --output json";
 const LIST_EXAMPLES: &str = "Examples:\n  claviger key list\n  claviger key list --tenant acme --output json";
 const UPDATE_EXAMPLES: &str = "\
+Use one command for the description and the tags, and a separate command for the other settings.
+
 Examples:
+  claviger key update invoices --description Invoices --tag Team=Finance --remove-tag Draft
   claviger key update invoices --label owner=finance
   claviger key update invoices --no-labels
   claviger key update invoices --rotate-every never --protected=false
@@ -76,7 +82,10 @@ pub enum KeyVerb {
     /// List the keys that you may see in a tenant.
     #[command(after_help = LIST_EXAMPLES)]
     List,
-    /// Change a key's labels, rotation schedule, protection, or minimum decryption version.
+    /// Manage the aliases that the AWS KMS API uses for keys.
+    #[command(subcommand, after_help = alias::EXAMPLES)]
+    Alias(alias::AliasVerb),
+    /// Change a key's description, tags, labels, rotation schedule, protection, or minimum decryption version.
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(KeyUpdateArgs),
     /// Add a new version, and make it the primary version.
@@ -142,11 +151,16 @@ pub struct KeyCreateArgs {
     /// Allow `key export`. You cannot change this later.
     #[arg(long)]
     exportable: bool,
+    #[command(flatten)]
+    annotations: annotations::AnnotationArgs,
 }
 
 /// What to change.
 #[derive(Args)]
-#[command(group(ArgGroup::new("change").required(true).multiple(true).args(["labels", "no_labels", "min_decrypt_version", "rotate_every", "protected"])))]
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args(["labels", "no_labels", "min_decrypt_version", "rotate_every", "protected", "description", "tags", "remove_tags"])))]
+// Annotations are changed by a call of their own, and one command must not succeed by half.
+#[command(group(ArgGroup::new("annotation").multiple(true).args(["description", "tags", "remove_tags"])
+    .conflicts_with_all(["labels", "no_labels", "min_decrypt_version", "rotate_every", "protected", "expected_revision"])))]
 pub struct KeyUpdateArgs {
     /// The key's name, such as `invoices` or tenants/acme/keys/invoices.
     #[arg(value_name = "KEY")]
@@ -169,6 +183,11 @@ pub struct KeyUpdateArgs {
     /// Apply the change only if the key is still at this revision.
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     expected_revision: u64,
+    #[command(flatten)]
+    annotations: annotations::AnnotationArgs,
+    /// Remove this tag. Can be repeated.
+    #[arg(long = "remove-tag", value_name = "NAME")]
+    remove_tags: Vec<String>,
 }
 
 /// Collects the pairs in a map. Fails if a name appears twice: one value would be lost.
@@ -213,11 +232,12 @@ pub async fn fetch_algorithm(client: &Client, name: &str) -> Result<Algorithm, F
 pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport, Failure> {
     match verb {
         KeyVerb::Create(args) => create(args, settings).await,
-        KeyVerb::Get(args) => {
-            let answer = settings.new_client()?.get_key(&full_key_name(&args, settings)?).await?;
-            versions::detailed_key_report(answer.key, answer.revision)
-        }
+        KeyVerb::Get(args) => show(&settings.new_client()?, &full_key_name(&args, settings)?).await,
+        KeyVerb::Alias(verb) => alias::run(verb, settings).await,
         KeyVerb::List => list(settings).await,
+        KeyVerb::Update(args) if !args.annotations.is_empty() || !args.remove_tags.is_empty() => {
+            update_annotations(args, settings).await
+        }
         KeyVerb::Update(args) => update(args, settings).await,
         KeyVerb::Rotate(args) => rotation::rotate(&args, settings).await,
         KeyVerb::Prepare(args) => rotation::prepare_next_signing_version(&args, settings).await,
@@ -229,6 +249,23 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
         KeyVerb::Import(args) => transfer::import(args, settings).await,
         KeyVerb::Export(args) => transfer::export(args, settings).await,
     }
+}
+
+async fn show(client: &Client, name: &str) -> Result<CommandReport, Failure> {
+    let answer = client.get_key(name).await?;
+    Ok(annotations::add_to_report(versions::detailed_key_report(answer.key, answer.revision)?, answer.annotations))
+}
+
+async fn update_annotations(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, name) = (settings.new_client()?, settings.to_full_key_name(&args.name)?.to_string());
+    let request = message!(v1::UpdateKeyAnnotationsRequest {
+        name: name.clone(),
+        set_tags: args.annotations.unique_tags()?,
+        remove_tags: args.remove_tags,
+        description: args.annotations.description,
+    });
+    client.update_key_annotations(request).await?;
+    show(&client, &name).await
 }
 
 fn full_key_name(args: &KeyNameArgs, settings: &CliSettings) -> Result<String, Failure> {
@@ -271,7 +308,19 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
     };
     let takes_seconds = matches!(args.algorithm.family(), Family::Rsa(..));
     let client = if takes_seconds { settings.client_for_slow_calls()? } else { settings.new_client()? };
-    let answer = client.create_key(request).await?;
+    // Nodes of 0.3.0 have only `CreateKey`.
+    let answer = if args.annotations.is_empty() {
+        client.create_key(request).await?
+    } else {
+        let (tags, description) = (args.annotations.unique_tags()?, args.annotations.description.unwrap_or_default());
+        client
+            .create_key_with_options(message!(v1::CreateKeyWithOptionsRequest {
+                key: Some(request),
+                description,
+                tags
+            }))
+            .await?
+    };
     tenant_typo::warn_if_first_key_of_tenant(&client, &name).await;
     check_node_applied_key_policy(
         &answer.key,

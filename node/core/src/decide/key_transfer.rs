@@ -77,7 +77,7 @@ pub fn import_key(
         None => {
             let options = KeyOptions { rotation_period_ms: Some(0), ..KeyOptions::default() };
             let new = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options };
-            let key = new_empty_key_and_charge_quota(txn_ctx, &mut draft, permit.key_name(), new, drbg)?;
+            let key = new_empty_key_and_charge_quota(txn_ctx, &mut draft, &permit, new, drbg)?;
             KeyRecord { id: req.version_id.map_or(key.id, |id| id.key), ..key }
         }
     };

@@ -1,5 +1,6 @@
 //! Operations on keys: create, rotate, enable, disable, update, list.
 
+use super::aliases::reserve_name_for_key;
 use super::draft::TxnDraft;
 use super::tenants::charge_key_quota;
 use super::{Decision, TxnContext, TxnMetadata};
@@ -74,29 +75,43 @@ pub fn create_key(
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    let next_rotation = req.options.next_rotation;
-    let mut key = new_empty_key_and_charge_quota(txn_ctx, &mut draft, permit.key_name(), req, drbg)?;
-    generate_new_primary_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
-    set_next_rotation(&mut key, next_rotation, txn_ctx.display_time())?;
+    let key = draft_new_key(txn_ctx, &mut draft, &permit, req, drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
-/// A key without versions, with the defaults of its tenant, and counted against its quota.
-pub(super) fn new_empty_key_and_charge_quota(
+/// A key with its first version. The caller writes the key's record.
+pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
-    name: &KeyName,
+    permit: &Permit<A>,
     req: CreateKeyRequest,
     drbg: &mut Drbg,
 ) -> Result<KeyRecord, Error> {
-    let CreateKeyRequest { algorithm, labels, options } = req;
+    let next_rotation = req.options.next_rotation;
+    let mut key = new_empty_key_and_charge_quota(txn_ctx, draft, permit, req, drbg)?;
+    generate_new_primary_version(txn_ctx, draft, &mut key, txn_ctx.display_time(), drbg)?;
+    set_next_rotation(&mut key, next_rotation, txn_ctx.display_time())?;
+    Ok(key)
+}
+
+/// A key without versions, with the defaults of its tenant, and counted against its quota.
+pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    permit: &Permit<A>,
+    req: CreateKeyRequest,
+    drbg: &mut Drbg,
+) -> Result<KeyRecord, Error> {
+    let (CreateKeyRequest { algorithm, labels, options }, name) = (req, permit.key_name());
     check_label_count(&labels)?;
     if name.key.is_wide() {
         txn_ctx.require_feature_level(FeatureLevel::WIDE_KEY_NAMES)?;
     }
-    if txn_ctx.view.record(&txn_ctx.keyring.key_record_key(name)).is_some() {
+    let record_key = txn_ctx.keyring.key_record_key(name);
+    if txn_ctx.view.record(&record_key).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
+    reserve_name_for_key(txn_ctx, draft, (permit, record_key.tenant), drbg)?;
     txn_ctx.check_shares_verified_for_new_keys()?;
     let (tenant, now) = (charge_key_quota(txn_ctx, draft, &name.tenant, drbg)?, txn_ctx.display_time());
     let default_wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };

@@ -4,6 +4,8 @@
 //! The preconditions of a transaction cover the rights behind its permit, and every record that the decision read or
 //! wrote.
 
+mod aliases;
+mod annotations;
 pub(crate) mod approvals;
 mod audit;
 mod credentials;
@@ -28,6 +30,8 @@ mod security_keys;
 pub mod subject;
 mod tenants;
 
+pub use aliases::{AliasList, AliasQuery, create_alias, delete_alias, list_aliases, read_alias, update_alias};
+pub use annotations::{create_annotated_key, read_annotations, update_annotations};
 pub use approvals::{
     APPROVAL_MS, APPROVAL_NEEDS_REQUEST_ID, ApprovalListPage, ApprovalVerdict, ApproveRequestRequest, ChangeRequest,
     add_custodian_approval, delete_expired_and_old_approvals, empty_decision, enforce_approvals_and_confirmation,

@@ -9,8 +9,9 @@ use crate::credential::{CredentialId, CredentialRecord, Issuers};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
+use crate::keys::alias::AliasRecord;
 use crate::keys::key::KeyRecord;
-use crate::name::{IDENTITY_BYTES_MAX, KeyHash, KeyName, Segment};
+use crate::name::{AliasName, KeyHash, KeyName, Segment};
 use crate::object::{ObjectPath, ObjectRecord};
 use crate::policy::{DeniedRecord, GrantRecord, GrantUse, KeyGrant, RoleBinding, UseSet};
 use crate::record::{Record, RecordKey, Table};
@@ -19,7 +20,7 @@ use crate::spiffe::Grantee;
 /// Records that one call reads, at most.
 const RECORDS_PER_PAGE: usize = 256;
 /// Tables whose records contain names, in table order.
-const TABLES: [Table; 8] = [
+const TABLES: [Table; 9] = [
     Table::RoleBinding,
     Table::Denied,
     Table::Key,
@@ -28,13 +29,17 @@ const TABLES: [Table; 8] = [
     Table::FormerName,
     Table::Credential,
     Table::Issuers,
+    Table::Alias,
 ];
 const FORMAT: u16 = 1;
+/// The full name of an alias is the longest. Below feature level 8, no name has more than 255 bytes.
+const FORMER_NAME_BYTES_MAX: usize = 384;
 /// Names that the administrators of one tenant can add to the state for ever.
 pub(super) const GRANTED_NAMES_MAX: u32 = 65_536;
 
 pub enum AuditableName {
     Key(KeyName),
+    Alias(AliasName),
     Object(ObjectPath),
     /// A present or former holder of roles or grants.
     Holder(Grantee),
@@ -46,7 +51,7 @@ pub enum AuditableName {
     Issuer(Segment),
 }
 
-/// The text of a grantee, of a grant's resource, or of a certificate, credential or issuer, as in [`crate::decide::subject`].
+/// The text of a grantee, of a grant's resource, or of an alias, certificate, credential or issuer, as in [`crate::decide::subject`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerName(pub String);
 
@@ -61,6 +66,7 @@ impl FormerName {
             .or_else(certificate)
             .or_else(credential)
             .or_else(issuer)
+            .or_else(|| self.0.parse().ok().map(AuditableName::Alias))
             .or_else(|| self.0.parse().ok().map(AuditableName::Holder))
     }
 }
@@ -73,7 +79,7 @@ impl Canonical for FormerName {
         if r.u16()? != FORMAT {
             return Err(Malformed::Unknown);
         }
-        Ok(FormerName(r.text(IDENTITY_BYTES_MAX)?.to_owned()))
+        Ok(FormerName(r.text(FORMER_NAME_BYTES_MAX)?.to_owned()))
     }
 }
 
@@ -147,6 +153,9 @@ fn collect_names_in_record(
         )),
         Table::Material => names.push(AuditableName::Object(
             txn_ctx.encrypted_records().decrypt_and_parse::<ObjectRecord>(record_key, record)?.path,
+        )),
+        Table::Alias => names.push(AuditableName::Alias(
+            txn_ctx.encrypted_records().decrypt_and_parse::<AliasRecord>(record_key, record)?.name,
         )),
         Table::Grant => {
             let GrantRecord { grantee, grants } = txn_ctx.encrypted_records().decrypt_and_parse(record_key, record)?;

@@ -123,12 +123,22 @@ pub fn for_grant_scope(grant: &KeyGrant) -> String {
     format!("tenants/{}/keys/{}", grant.tenant, grant.keys)
 }
 
-/// The texts whose tags a record about this key may hold: its name, and every right that covers it.
+/// The texts whose tags a record about this key may hold: its name, every right that covers it, and changes of its aliases.
 pub fn all_texts_about_key(key: &KeyName) -> Vec<String> {
     let (name, tenant) = (key.key.as_str(), &key.tenant);
     let prefixes = (0..=name.len()).map(|bytes| format!("tenants/{tenant}/keys/{}*", &name[..bytes]));
     let scopes: Vec<String> = prefixes.chain([key.to_string()]).collect();
-    scopes.iter().flat_map(|scope| all_key_right_texts(scope)).chain([key.to_string()]).collect()
+    scopes
+        .iter()
+        .flat_map(|scope| all_key_right_texts(scope))
+        .chain([key.to_string()])
+        .chain(for_alias_change(Some(key), Some(key)))
+        .collect()
+}
+
+/// The keys that an alias pointed to before and after a change.
+pub fn for_alias_change(old: Option<&KeyName>, new: Option<&KeyName>) -> Vec<String> {
+    old.map(|key| format!("from {key}")).into_iter().chain(new.map(|key| format!("to {key}"))).collect()
 }
 
 /// The tenant that a text of this module, the name of a key or the path of an object belongs to.

@@ -130,6 +130,11 @@ impl KeyRecord {
         if number < self.min_decrypt { Err(InvalidRequest::BelowMinimum) } else { Ok(version) }
     }
 
+    /// True if no version has material any more.
+    pub fn is_destroyed(&self) -> bool {
+        self.versions.iter().rev().all(|version| version.state.is_destroyed())
+    }
+
     /// True if the first release can read the record.
     pub fn is_readable_at_first_feature_level(&self) -> bool {
         self.algorithm == Algorithm::Aes256Gcm && self.lowest_format_that_fits() == FORMAT

@@ -119,10 +119,14 @@ pub enum KeySelector {
 
 impl KeySelector {
     pub fn matches(&self, key: &ShortKeyName) -> bool {
+        self.matches_text(key.as_str())
+    }
+
+    pub fn matches_text(&self, text: &str) -> bool {
         match self {
             KeySelector::All => true,
-            KeySelector::Key(name) => name == key,
-            KeySelector::Prefix(prefix) => key.as_str().starts_with(prefix.as_str()),
+            KeySelector::Key(name) => name.as_str() == text,
+            KeySelector::Prefix(prefix) => text.starts_with(prefix.as_str()),
         }
     }
 }

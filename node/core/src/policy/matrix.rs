@@ -46,6 +46,8 @@ pub enum AllowedCallers {
     KeyUsers,
     /// Administrators of the cluster or of the tenant, and key users with the right to manage the key.
     KeyManagers,
+    /// As `KeyManagers`, with the right on all keys of the tenant. A prefix is not enough, because an alias redirects other callers.
+    ManagersOfAllKeys,
     /// Key users with this right to the objects of the tenant. Never administrators.
     ObjectUsers(GrantUse),
     /// Administrators of the cluster or of the tenant, auditors, and key users with any right to the objects of the tenant.
@@ -145,6 +147,12 @@ pub const MATRIX: &[AccessRule] = &[
         AllowedCallers::ClusterRoles(&[Operator, Administrator, Auditor]),
     ),
     new_rule(CreateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(CreateKeyWithOptions, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(UpdateKeyAnnotations, AllowedStates::Open, AllowedCallers::KeyManagers),
+    new_rule(CreateAlias, AllowedStates::Open, AllowedCallers::ManagersOfAllKeys),
+    new_rule(UpdateAlias, AllowedStates::Open, AllowedCallers::ManagersOfAllKeys),
+    new_rule(DeleteAlias, AllowedStates::Open, AllowedCallers::ManagersOfAllKeys),
+    new_rule(ListAliases, AllowedStates::Open, AllowedCallers::ClusterRolesAndKeyUsers(&[Administrator, Auditor])),
     new_rule(UpdateKey, AllowedStates::Open, AllowedCallers::KeyManagers),
     // A program that manages a key must not enable a key that an administrator has disabled.
     new_rule(EnableKey, AllowedStates::Open, TENANT_ADMINISTRATOR),

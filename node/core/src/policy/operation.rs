@@ -286,6 +286,12 @@ operations! {
     118 Credentials  SetIssuerKeys          Cluster,    7 SetRole,             Unguarded      CredentialChange;
     119 Credentials  Login                  Cluster,    7 GetRole,             Unguarded      Other;
     120 Cluster      ConfirmSnapshot        Cluster,    8 GetClusterStatus,    Unguarded      Other;
+    121 Keys         CreateKeyWithOptions   KeyName,    8 CreateKey,           Unguarded      KeyCreation;
+    122 Keys         UpdateKeyAnnotations   KeyName,    8 UpdateKey,           Unguarded      Other;
+    123 Keys         CreateAlias            Segment,    8 UpdateKey,           Unguarded      Other;
+    124 Keys         UpdateAlias            Segment,    8 UpdateKey,           Approvable     Other;
+    125 Keys         DeleteAlias            Segment,    8 UpdateKey,           SecurityKey    Other;
+    126 Keys         ListAliases            Segment,    8 ListKeys,            Unguarded      Other;
 }
 
 /// The highest number that 0.1.0 reads.

@@ -3,12 +3,12 @@
 use super::caller::Caller;
 use super::grant::{GrantRecord, GrantUse, KeyGrant, KeySelector};
 use super::matrix::{AccessRule, AllowedCallers, NodeSealState};
-use super::operation::action::{GetCaller, ListKeys, ReEncrypt};
+use super::operation::action::{GetCaller, ReEncrypt};
 use super::operation::{Action, Scope};
 use super::rights::Rights;
 use super::role::{RoleKind, RoleSet};
 use crate::error::{Error, InvalidRequest, TokenRefused, UnavailableReason};
-use crate::name::KeyName;
+use crate::name::{KeyName, Segment};
 use crate::txn::Precondition;
 use std::marker::PhantomData;
 
@@ -98,10 +98,19 @@ impl<A: Action> Permit<A> {
     }
 }
 
-impl Permit<ListKeys> {
+impl<A: Action<On = Segment>> Permit<A> {
     /// The keys of the tenant whose existence the caller may learn. Lists leave out other keys.
     pub fn visible_keys(&self) -> Vec<KeySelector> {
         self.rights.visible_keys(&self.on)
+    }
+}
+
+impl<A: Action> Permit<A> {
+    /// True if the caller could read or forge the data of other callers by sending them to this key, but not to every key.
+    pub fn gains_by_redirecting_to(&self, key: &KeyName) -> bool {
+        let gains =
+            |usage| self.rights.can_use_key(key, usage) && !self.rights.has_grant_for_all_keys(&key.tenant, usage);
+        gains(GrantUse::Decrypt) || gains(GrantUse::Sign)
     }
 }
 
@@ -120,6 +129,13 @@ impl Permit<GetCaller> {
 }
 
 impl<A: Action<On = KeyName>> Permit<A> {
+    /// True if the caller could point an alias to this key.
+    pub fn may_redirect_here(&self) -> bool {
+        let (rights, tenant) = (&self.rights, &self.on.tenant);
+        let manages_all = rights.administers(Some(tenant)) || rights.has_grant_for_all_keys(tenant, GrantUse::Manage);
+        manages_all && !self.gains_by_redirecting_to(&self.on)
+    }
+
     pub fn key_name(&self) -> &KeyName {
         &self.on
     }
@@ -196,6 +212,10 @@ fn is_among_allowed_callers(callers: AllowedCallers, rights: &Rights, on: &impl 
         AllowedCallers::ReEncrypters => can_use(GrantUse::Decrypt) || can_use(GrantUse::Reencrypt),
         AllowedCallers::KeyUsers => !rights.has_role(RoleKind::Administrator) && rights.grants().next().is_some(),
         AllowedCallers::KeyManagers => rights.administers(tenant) || can_use(GrantUse::Manage),
+        AllowedCallers::ManagersOfAllKeys => {
+            rights.administers(tenant)
+                || tenant.is_some_and(|tenant| rights.has_grant_for_all_keys(tenant, GrantUse::Manage))
+        }
         AllowedCallers::ObjectUsers(usage) => {
             !rights.administers(tenant)
                 && rights.grants().any(|grant| is_for_these_objects(grant) && grant.allows(usage))

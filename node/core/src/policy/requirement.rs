@@ -34,7 +34,7 @@ pub fn describe_required_right(operation: Operation) -> String {
         (_, AllowedCallers::ClusterRolesAndRequesters(kinds)) => {
             format!("{}; for one's own calls, the right `administer` to a tenant", describe_roles(kinds))
         }
-        (Operation::ListKeys, AllowedCallers::ClusterRolesAndKeyUsers(kinds)) => {
+        (Operation::ListKeys | Operation::ListAliases, AllowedCallers::ClusterRolesAndKeyUsers(kinds)) => {
             format!("any right to a key of the tenant, or {}", describe_roles(kinds))
         }
         (_, AllowedCallers::ClusterRolesAndKeyUsers(kinds)) => {
@@ -44,6 +44,11 @@ pub fn describe_required_right(operation: Operation) -> String {
         (_, AllowedCallers::KeyUsers) => "a right to at least one key".to_owned(),
         (_, AllowedCallers::KeyManagers) => {
             format!("the right `manage` to the key, or {}", describe_roles(&[RoleKind::Administrator]))
+        }
+        (_, AllowedCallers::ManagersOfAllKeys) => {
+            "the right `manage` to all keys of the tenant, or the role `administrator`; a program that may decrypt or sign with the \
+             alias's new key needs that right to all keys too"
+                .to_owned()
         }
         (_, AllowedCallers::ObjectUsers(usage)) => format!("the right `{}` to the tenant's objects", usage.as_str()),
         (_, AllowedCallers::ObjectReaders) => {

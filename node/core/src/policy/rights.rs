@@ -178,6 +178,10 @@ impl Rights {
         !self.administers(Some(&key.tenant)) && self.grants().any(|grant| grant.allows(usage) && grant.covers_key(key))
     }
 
+    pub(super) fn has_grant_for_all_keys(&self, tenant: &Segment, usage: GrantUse) -> bool {
+        self.grants().any(|grant| grant.allows(usage) && grant.tenant == *tenant && grant.keys == KeySelector::All)
+    }
+
     /// The keys of a tenant whose existence the caller may learn.
     pub(super) fn visible_keys(&self, tenant: &Segment) -> Vec<KeySelector> {
         if self.has_role(RoleKind::Administrator) || self.has_role(RoleKind::Auditor) {

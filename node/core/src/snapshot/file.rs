@@ -102,7 +102,7 @@ impl fmt::Display for SnapshotFileError {
             SnapshotFileError::Changed => "a part of the file was changed, left out or moved",
             SnapshotFileError::TooLong => "the file is longer than a snapshot may be",
             SnapshotFileError::Trailing => "something follows the end of the snapshot",
-            SnapshotFileError::Unreadable => "a record in the file cannot be read",
+            SnapshotFileError::Unreadable => "a record in the file cannot be read; a newer release may have written it",
             SnapshotFileError::OtherState => "the data in the file does not match its state hash",
             SnapshotFileError::BrokenChain => "the config chain in the file is not valid",
             SnapshotFileError::Forged => "the file is not signed by a member of its cluster",

@@ -6,6 +6,14 @@ use claviger_proto::v1::keys_server::Keys;
 implement_service! {
     Keys {
         CreateKey create_key: parse_create_key => service.create_key => create_key_response;
+        CreateKeyWithOptions create_key_with_options:
+            parse_create_key_with_options => service.create_annotated_key => create_key_response;
+        UpdateKeyAnnotations update_key_annotations:
+            parse_update_key_annotations => service.update_key_annotations => update_key_annotations_response;
+        CreateAlias create_alias: parse_create_alias => service.create_alias => create_alias_response;
+        UpdateAlias update_alias: parse_update_alias => service.update_alias => update_alias_response;
+        DeleteAlias delete_alias: parse_delete_alias => service.delete_alias => delete_alias_response;
+        ListAliases list_aliases: parse_list_aliases => service.list_aliases => list_aliases_response;
         GetKey get_key: parse_get_key => service.get_key => get_key_response;
         ListKeys list_keys: parse_list_keys => service.list_keys => list_keys_response;
         UpdateKey update_key: parse_update_key => service.update_key => update_key_response;

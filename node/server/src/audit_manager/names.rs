@@ -158,6 +158,8 @@ pub(super) struct UnresolvedTags {
     may_be_versions: bool,
     /// True if some tags may stand for settings that an update changed.
     may_be_settings: bool,
+    /// True if some tags may stand for the old or new key of an alias.
+    may_be_alias_targets: bool,
     /// Tenants whose rights to all keys were tried already.
     tried_tenants: BTreeSet<String>,
 }
@@ -175,6 +177,10 @@ impl UnresolvedTags {
         let may_be_settings =
             records.iter().any(|record| updates.contains(&record.operation) && record.destination.is_some());
         UnresolvedTags {
+            may_be_alias_targets: records
+                .iter()
+                .filter_map(|record| record.operation)
+                .any(|call| call.as_str().ends_with("Alias")),
             may_be_versions,
             may_be_settings,
             audit_keys: tags.iter().map(|tag| tag.key).collect(),
@@ -190,7 +196,12 @@ impl UnresolvedTags {
 
     fn resolve_tags_of_auditable_name(&mut self, keyring: &Keyring, entity: &AuditableName, names: &mut TagNames) {
         match entity {
+            AuditableName::Alias(name) => self.resolve_tags_matching_text(keyring, name.to_string(), names),
             AuditableName::Key(key) => {
+                let target = Some(key).filter(|_| self.may_be_alias_targets);
+                for text in subject::for_alias_change(target, target) {
+                    self.resolve_tags_matching_text(keyring, text, names);
+                }
                 self.resolve_tags_matching_text(keyring, key.to_string(), names);
                 self.resolve_tags_of_rights_on_key(keyring, &key.to_string(), names);
                 self.resolve_tenant_wildcard_tags_once(keyring, subject::for_tenant_keys(&key.tenant), names);

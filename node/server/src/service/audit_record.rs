@@ -119,12 +119,13 @@ impl Service {
         &self,
         origin: Arc<CallOrigin>,
         token: Option<(&Credential, TokenRefused)>,
+        key: Option<&KeyName>,
         operation: Option<Operation>,
         outcome: OutcomeCode,
     ) {
         let origin = self.refuse_workload_below_teams_level(origin);
         let outcome = if origin.caller.is_ok() { outcome } else { OutcomeCode::Unauthenticated };
-        let name = token.map(|(credential, _)| subject::for_credential(&credential.id));
+        let name = token.map(|(credential, _)| subject::for_credential(&credential.id)).or(key.map(KeyName::to_string));
         let reason = token.and_then(|(_, reason)| subject::for_token_refusal(reason));
         let mut record = self.build_audit_record(&AuditRecordFields {
             origin: Some(&origin),

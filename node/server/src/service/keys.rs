@@ -7,6 +7,7 @@ use claviger_core::decide::{
 };
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
 use claviger_core::keys::key::{Algorithm, KeyRecord, Labels, LastUse, VERSIONS_MANY, VERSIONS_MAX};
 use claviger_core::name::{KeyName, Segment};
 use claviger_core::policy::action::{
@@ -51,6 +52,12 @@ pub struct ListKeysParams {
     pub read: ReadOptions,
 }
 
+/// What is stored about a key outside its own record.
+pub struct KeyDetails {
+    pub last_use: LastUse,
+    pub annotations: KeyAnnotations,
+}
+
 pub struct KeyPage {
     /// Ordered by the keys' tags.
     pub keys: Vec<KeyWithRevision>,
@@ -64,20 +71,50 @@ pub struct KeyPage {
 
 impl Service {
     pub async fn create_key(&self, ctx: &RequestContext, req: CreateKeyParams) -> Result<KeyWithRevision, Error> {
-        ctx.set_audited_key(&req.name);
-        self.check_rotation_and_destroy_periods(req.options.rotation_period_ms, req.options.destroy_wait_ms)?;
-        self.commit_new_key_version::<CreateKey>(
-            ctx,
-            req.name,
-            Some(req.algorithm),
-            req.idempotency_key,
-            |txn_ctx, permit, metadata, drbg| {
-                let req =
-                    CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options: req.options };
-                decide::create_key(txn_ctx, permit, req, metadata, drbg)
-            },
-        )
+        self.commit_new_key(ctx, req, decide::create_key).await
+    }
+
+    pub async fn create_annotated_key(
+        &self,
+        ctx: &RequestContext,
+        (req, annotations): (CreateKeyParams, AnnotationChange),
+    ) -> Result<KeyWithRevision, Error> {
+        self.commit_new_key(ctx, req, |txn_ctx, permit, req, metadata, drbg| {
+            decide::create_annotated_key(txn_ctx, permit, (req, &annotations), metadata, drbg)
+        })
         .await
+    }
+
+    async fn commit_new_key<A: Action<On = KeyName>>(
+        &self,
+        ctx: &RequestContext,
+        CreateKeyParams { name, algorithm, labels, options, idempotency_key }: CreateKeyParams,
+        decide: impl Fn(
+            &TxnContext<'_>,
+            Permit<A>,
+            CreateKeyRequest,
+            TxnMetadata,
+            &mut Drbg,
+        ) -> Result<Decision<KeyRecord>, Error>,
+    ) -> Result<KeyWithRevision, Error> {
+        ctx.set_audited_key(&name);
+        self.check_rotation_and_destroy_periods(options.rotation_period_ms, options.destroy_wait_ms)?;
+        self.commit_new_key_version(ctx, name, Some(algorithm), idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide(txn_ctx, permit, CreateKeyRequest { algorithm, labels: labels.clone(), options }, metadata, drbg)
+        })
+        .await
+    }
+
+    pub async fn update_key_annotations(
+        &self,
+        ctx: &RequestContext,
+        (req, change): (KeyRequest, AnnotationChange),
+    ) -> Result<Version, Error> {
+        ctx.set_audited_key(&req.name);
+        let commit = self.commit_change(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::update_annotations(txn_ctx, permit, &change, metadata, drbg)
+        });
+        commit.await.map(|((), version)| version)
     }
 
     pub async fn update_key(&self, ctx: &RequestContext, req: UpdateKeyParams) -> Result<KeyWithRevision, Error> {
@@ -180,18 +217,19 @@ impl Service {
         &self,
         ctx: &RequestContext,
         (name, read): (KeyName, ReadOptions),
-    ) -> Result<(KeyWithRevision, u64, LastUse), Error> {
+    ) -> Result<(KeyWithRevision, u64, KeyDetails), Error> {
         ctx.set_audited_key(&name);
         let read_view = ctx.await_read_view(read).await?;
         let permit = self.authorize::<GetKey>(ctx.caller()?, name, &read_view)?;
         ctx.bind_answer_to_read_view(&read_view);
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let key = decide::read_key(&txn_ctx, permit.key_name())?;
-        Ok((
-            key.ok_or(InvalidRequest::NotFound)?,
-            read_view.revision(),
-            decide::read_last_use(&txn_ctx, permit.key_name())?,
-        ))
+        let key = decide::read_key(&txn_ctx, permit.key_name())?.ok_or(InvalidRequest::NotFound)?;
+        let last_use = decide::read_last_use(&txn_ctx, permit.key_name())?;
+        let mut annotations = decide::read_annotations(&txn_ctx, permit.key_name())?;
+        if key.0.is_destroyed() {
+            annotations.aliases.clear();
+        }
+        Ok((key, read_view.revision(), KeyDetails { last_use, annotations }))
     }
 
     /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused anyway.

@@ -4,6 +4,7 @@
 //!
 //! Must not contain: gRPC, the callers' protobuf types, TLS.
 
+mod aliases;
 mod approvals;
 mod audit_items;
 mod audit_record;
@@ -50,6 +51,7 @@ pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
 pub(crate) use node_status::{CertificateStatus, DiskUsage};
 
 pub use crate::send_tracker::STREAM_IDLE_MS_MAX;
+pub use aliases::AliasRequest;
 pub use approvals::ApprovalsPage;
 pub use authentication::LoginOutput;
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BatchRequest, BatchResponse};
@@ -64,7 +66,9 @@ pub use grants::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
 pub use hsm_status::AutoUnsealState;
 pub use key_transfer::{ExportRequest, ImportRequest};
 pub use key_versions::KeyVersionRequest;
-pub use keys::{CreateKeyParams, DERIVED_LABEL, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, UpdateKeyParams};
+pub use keys::{
+    CreateKeyParams, DERIVED_LABEL, KeyDetails, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, UpdateKeyParams,
+};
 pub use node_status::NodeStatusView;
 pub use objects::NewObjectRequest;
 #[cfg(test)]

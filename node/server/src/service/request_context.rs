@@ -307,7 +307,15 @@ impl RequestContext {
             (InvalidRequest::NotFound, Some(key), Some(to)) => {
                 Some(format!("refused: there is no key {key}, or no key {to}"))
             }
-            (InvalidRequest::AlreadyExists, Some(key), _) => Some(format!("refused: there is a key {key} already")),
+            (InvalidRequest::NotFound, None, _) => match self.operation {
+                Operation::CreateAlias => Some("refused: the alias's key does not exist".into()),
+                Operation::UpdateAlias => Some("refused: the alias or its new key does not exist".into()),
+                Operation::DeleteAlias => Some("refused: the alias does not exist".into()),
+                _ => None,
+            },
+            (InvalidRequest::AlreadyExists, Some(key), _) => {
+                Some(format!("refused: there is a key {key} already, or an alias with that name"))
+            }
             _ => None,
         }
     }

@@ -52,7 +52,8 @@ pub fn is_idle_refresh(record: &v1::AuditPage) -> bool {
 /// What is looked for.
 #[derive(Args, Default)]
 pub struct SearchArgs {
-    /// Show records about this key and the rights to it. For a KMIP object, pass tenants/TENANT/objects/ID.
+    /// Show records about this key and the rights to it. For a KMIP object, pass tenants/TENANT/objects/ID. For the
+    /// changes of an alias, pass tenants/TENANT/aliases/NAME.
     #[arg(long, value_name = "NAME")]
     pub key: Option<String>,
     /// Show records about the roles and rights of this identity or pattern, including broader patterns that match it.
@@ -168,7 +169,10 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
         since: Some(since),
         until,
         key: match &args.key {
-            Some(key) if key.parse::<claviger_core::object::ObjectPath>().is_err() => {
+            Some(key)
+                if key.parse::<claviger_core::object::ObjectPath>().is_err()
+                    && key.parse::<claviger_core::name::AliasName>().is_err() =>
+            {
                 settings.to_full_key_name(key)?.to_string()
             }
             object => object.clone().unwrap_or_default(),

@@ -17,8 +17,9 @@ use crate::rights::{format_uses, resource_covers};
 use crate::settings::CliSettings;
 use crate::tenant_typo::list_all_tenants;
 use crate::{clock, period};
-use claviger_client::{Client, v1};
+use claviger_client::{Client, Error, v1};
 use maud::{Markup, html};
+use std::collections::BTreeMap;
 
 /// Keys and tenants on a page, at most.
 const ROWS_MAX: usize = 500;
@@ -37,7 +38,7 @@ pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Q
     html! {
         form action="keys" {
             (text_input("tenant", "Tenant", tenant))
-            (text_input("part", "Name or label contains", part))
+            (text_input("part", "Name, alias or label contains", part))
             button type="submit" { "Show keys" }
         }
         @if tenants.len() > 1 {
@@ -50,7 +51,9 @@ pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Q
 async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Result<Markup, Failure> {
     let short = |key: &v1::Key| key.name.split_once("/keys/").map_or(&*key.name, |(_, short)| short).to_owned();
     let (mut keys, _) = key::list_all_keys(client, tenant).await?;
-    keys.retain(|key| short(key).contains(part) || labels_text(key).contains(part));
+    let aliases = fetch_aliases_by_key(client, tenant).await?;
+    let aliases_text = |key: &v1::Key| aliases.get(&key.name).map(|names| names.join("\n")).unwrap_or_default();
+    keys.retain(|key| short(key).contains(part) || aliases_text(key).contains(part) || labels_text(key).contains(part));
     keys.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = keys.iter().take(ROWS_MAX).map(|key| {
         let next = format_timestamp_seconds(key.next_rotation_time.as_ref());
@@ -59,16 +62,30 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
             algorithm_label(key.algorithm),
             key.primary_version.to_string(),
             next,
+            aliases_text(key),
             labels_text(key),
         ]));
         row
     });
-    let head = ["key", "state", "algorithm", "version", "next rotation", "labels"];
+    let head = ["key", "state", "algorithm", "version", "next rotation", "aliases", "labels"];
     Ok(html! {
         @if keys.len() > ROWS_MAX { p { "These are the first " (ROWS_MAX) ". Type a part of a name to find others." } }
         (table_or_empty_note(&pluralize(keys.len(), "key"), &head, rows, "No key matches. Check the name of the tenant, too."))
         (command_list(&[("Create a key", format!("claviger key create {}", shell_quote(&format!("tenants/{tenant}/keys/NAME"))))]))
     })
+}
+
+async fn fetch_aliases_by_key(client: &Client, tenant: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+    let all = match key::list_all_aliases(client, tenant).await {
+        // The tenant's keys were listed, so only a node of 0.3.0 can be the cause.
+        Err(Error::Refused { .. }) => Vec::new(),
+        listed => listed?,
+    };
+    let mut by_key = BTreeMap::<String, Vec<String>>::new();
+    for alias in all {
+        by_key.entry(alias.key).or_default().extend(alias.name.splitn(4, '/').last().map(str::to_owned));
+    }
+    Ok(by_key)
 }
 
 /// The state, and what else needs attention: a destruction of an older version, an overdue rotation.
@@ -94,8 +111,8 @@ fn labels_text(key: &v1::Key) -> String {
 }
 
 pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
-    let key = match client.get_key(query.non_empty_value("name").unwrap_or_default()).await {
-        Ok(answer) => answer.key.unwrap_or_default(),
+    let (key, annotations) = match client.get_key(query.non_empty_value("name").unwrap_or_default()).await {
+        Ok(answer) => (answer.key.unwrap_or_default(), answer.annotations.unwrap_or_default()),
         Err(error) => return section_or_error(None, Err(error.into())),
     };
     let (name, yes) = (shell_quote(&key.name), |is: bool| if is { "yes" } else { "no" }.to_owned());
@@ -131,8 +148,13 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
             ("Lowest version in use", key.min_decrypt_version.to_string()),
             ("Protected", yes(key.deletion_protected)),
             ("Exportable", yes(key.exportable)),
+            ("Description", annotations.description.clone()),
+            ("Aliases", annotations.aliases.join(", ")),
             ("Labels", labels_text(&key)),
         ]))
+        @if !annotations.tags.is_empty() {
+            (crate::html::table("Tags", &["name", "value"], &Vec::from_iter(annotations.tags.iter().map(|(name, value)| vec![name, value]))))
+        }
         (command_list(&[("Rotate it", format!("claviger key rotate {name}")), switch]))
         (section_or_error(Some("Use in the last 7 days"), key_use_section(client, &key.name).await))
         p { (link("audit", &[("key", &key.name), ("since", "7d")], "Calls about this key in the last 7 days")) }

@@ -7,6 +7,7 @@ use crate::audit_manager::{
 use claviger_core::audit::{AuditLogPosition, RecordFilter, ResourceTag};
 use claviger_core::codec::Canonical;
 use claviger_core::decide::subject;
+use claviger_core::name::AliasName;
 use claviger_core::name::Digest;
 use claviger_core::object::ObjectPath;
 use claviger_core::policy::Operation;
@@ -16,7 +17,8 @@ use claviger_proto::v1;
 
 /// A search for the first operation also finds the second. The server adds it, because the command line must not send
 /// the second to a node of 0.2.0.
-const ALSO_FOUND: [(Operation, Operation); 3] = [
+const ALSO_FOUND: [(Operation, Operation); 4] = [
+    (Operation::CreateKey, Operation::CreateKeyWithOptions),
     (Operation::Sign, Operation::SignVersion),
     (Operation::SetRole, Operation::AddGrants),
     (Operation::SetRole, Operation::RemoveGrants),
@@ -63,7 +65,7 @@ pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest) -> ConvertResu
 fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
     let subjects = match (req.key.as_str(), req.role.as_str()) {
         ("", "") => Vec::new(),
-        (object, "") if object.parse::<ObjectPath>().is_ok() => vec![object.to_owned()],
+        (name, "") if name.parse::<ObjectPath>().is_ok() || name.parse::<AliasName>().is_ok() => vec![name.to_owned()],
         (key, "") => subject::all_texts_about_key(&parse_name("search.key", key)?),
         ("", role) => {
             parse_name::<Grantee>("search.role", role)?.with_patterns_above().iter().map(ToString::to_string).collect()

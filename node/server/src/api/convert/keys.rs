@@ -6,10 +6,10 @@ use super::{
     timestamp_to_proto,
 };
 use crate::service::{
-    CreateKeyParams, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, ReadOptions, UpdateKeyParams,
+    CreateKeyParams, KeyDetails, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, ReadOptions, UpdateKeyParams,
 };
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
-use claviger_core::keys::key::{Algorithm, KeyState, KeyVersion, LastUse, VersionState};
+use claviger_core::keys::key::{Algorithm, KeyState, KeyVersion, VersionState};
 use claviger_core::keys::material::Origin;
 use claviger_core::name::KeyName;
 use claviger_proto::v1;
@@ -42,13 +42,17 @@ pub(in crate::api) fn parse_get_key(req: v1::GetKeyRequest) -> ConvertResult<(Ke
 }
 
 pub(in crate::api) fn get_key_response(
-    (key, revision, last_use): (KeyWithRevision, u64, LastUse),
+    (key, revision, KeyDetails { last_use, annotations }): (KeyWithRevision, u64, KeyDetails),
 ) -> v1::GetKeyResponse {
     let mut key = key_to_proto(key);
     for version in &mut key.versions {
         version.last_use_time = last_use.last_used_day(version.number).map(timestamp_to_proto);
     }
-    v1::GetKeyResponse { key: Some(key), revision }
+    v1::GetKeyResponse {
+        key: Some(key),
+        revision,
+        annotations: Some(super::annotations::annotations_to_proto(annotations)),
+    }
 }
 
 pub(in crate::api) fn parse_list_keys(req: v1::ListKeysRequest) -> ConvertResult<ListKeysParams> {

@@ -1,5 +1,6 @@
 //! Converts protobuf messages to our types, and back. Requests are checked completely here.
 
+mod annotations;
 mod approvals;
 mod audit;
 mod cluster;
@@ -18,6 +19,7 @@ mod shares;
 mod signatures;
 mod tenants;
 
+pub(super) use annotations::*;
 pub(super) use approvals::*;
 pub(super) use audit::*;
 pub(super) use cluster::*;

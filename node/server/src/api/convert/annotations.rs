@@ -1,0 +1,96 @@
+//! Requests and answers about the descriptions, tags and aliases of keys.
+
+use super::{
+    ConvertResult, bad_field, bad_request, parse_create_key, parse_key_name, parse_list_keys, parse_name,
+    take_idempotency_key, timestamp_to_proto,
+};
+use crate::service::{AliasRequest, CreateKeyParams, KeyRequest, OptionalIdempotencyKey};
+use claviger_core::decide::{AliasList, AliasQuery};
+use claviger_core::keys::alias::AliasRecord;
+use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
+use claviger_core::name::{AliasName, Segment};
+use claviger_proto::v1;
+
+pub(in crate::api) fn parse_create_key_with_options(
+    mut req: v1::CreateKeyWithOptionsRequest,
+) -> ConvertResult<(CreateKeyParams, AnnotationChange)> {
+    let key = req.key.as_mut().ok_or(bad_field("key", "is missing"))?;
+    // Libraries fill in the outer id. The inner one is the caller's own choice.
+    if !key.request_id.is_empty() {
+        req.request_id = std::mem::take(&mut key.request_id);
+    }
+    let key = parse_create_key(key.clone())?;
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    let change = AnnotationChange { description: Some(req.description), set_tags: req.tags, remove_tags: Vec::new() };
+    Ok((CreateKeyParams { idempotency_key, ..key }, change))
+}
+
+pub(in crate::api) fn parse_update_key_annotations(
+    mut req: v1::UpdateKeyAnnotationsRequest,
+) -> ConvertResult<(KeyRequest, AnnotationChange)> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    let change =
+        AnnotationChange { description: req.description, set_tags: req.set_tags, remove_tags: req.remove_tags };
+    if change == AnnotationChange::default() {
+        return Err(bad_request("a description, or tags to set or remove"));
+    }
+    Ok((KeyRequest { name: parse_key_name(&req.name)?, idempotency_key }, change))
+}
+
+pub(in crate::api) fn update_key_annotations_response(revision: u64) -> v1::UpdateKeyAnnotationsResponse {
+    v1::UpdateKeyAnnotationsResponse { revision }
+}
+
+pub(super) fn annotations_to_proto(
+    KeyAnnotations { description, tags, aliases }: KeyAnnotations,
+) -> v1::KeyAnnotations {
+    v1::KeyAnnotations { description, tags, aliases: aliases.iter().map(ToString::to_string).collect() }
+}
+
+pub(in crate::api) fn parse_create_alias(mut req: v1::CreateAliasRequest) -> ConvertResult<AliasRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(AliasRequest { name: parse_name("name", &req.name)?, key: parse_name("key", &req.key)?, idempotency_key })
+}
+
+pub(in crate::api) fn parse_update_alias(mut req: v1::UpdateAliasRequest) -> ConvertResult<AliasRequest> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(AliasRequest { name: parse_name("name", &req.name)?, key: parse_name("key", &req.key)?, idempotency_key })
+}
+
+pub(in crate::api) fn parse_delete_alias(
+    mut req: v1::DeleteAliasRequest,
+) -> ConvertResult<(AliasName, OptionalIdempotencyKey)> {
+    Ok((parse_name("name", &req.name)?, take_idempotency_key(&mut req, |req| &mut req.request_id)?))
+}
+
+pub(in crate::api) fn create_alias_response((alias, revision): (AliasRecord, u64)) -> v1::CreateAliasResponse {
+    v1::CreateAliasResponse { alias: Some(alias_to_proto(&alias)), revision }
+}
+
+pub(in crate::api) fn update_alias_response((alias, revision): (AliasRecord, u64)) -> v1::UpdateAliasResponse {
+    v1::UpdateAliasResponse { alias: Some(alias_to_proto(&alias)), revision }
+}
+
+pub(in crate::api) fn delete_alias_response((alias, revision): (AliasRecord, u64)) -> v1::DeleteAliasResponse {
+    v1::DeleteAliasResponse { alias: Some(alias_to_proto(&alias)), revision }
+}
+
+pub(in crate::api) fn parse_list_aliases(req: v1::ListAliasesRequest) -> ConvertResult<(Segment, AliasQuery)> {
+    let v1::ListAliasesRequest { parent, page_size, page_token, .. } = req;
+    let page = parse_list_keys(v1::ListKeysRequest { parent, page_size, page_token, read: None })?;
+    Ok((page.tenant, AliasQuery::Page { after: page.after, limit: page.limit }))
+}
+
+pub(in crate::api) fn list_aliases_response((list, revision): (AliasList, u64)) -> v1::ListAliasesResponse {
+    let next_page_token = list.next.map(Vec::from).unwrap_or_default().into();
+    v1::ListAliasesResponse { aliases: list.aliases.iter().map(alias_to_proto).collect(), next_page_token, revision }
+}
+
+fn alias_to_proto(alias: &AliasRecord) -> v1::Alias {
+    v1::Alias {
+        name: alias.name.to_string(),
+        key: alias.target().to_string(),
+        create_time: Some(timestamp_to_proto(alias.created)),
+        update_time: Some(timestamp_to_proto(alias.updated)),
+    }
+}
