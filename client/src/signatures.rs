@@ -38,6 +38,21 @@ impl Client {
         self.call(rpc::Verify, request).await
     }
 
+    /// As [`Client::sign_version`], with a choice of hash and padding.
+    pub async fn sign_with_options(&self, mut request: v1::SignWithOptionsRequest) -> Result<v1::SignResponse, Error> {
+        request.request = request.request.map(|inner| self.complete_request::<rpc::SignVersion>(inner));
+        self.call(rpc::SignWithOptions, request).await
+    }
+
+    /// As [`Client::verify_with`], with a choice of hash and padding.
+    pub async fn verify_with_options(
+        &self,
+        mut request: v1::VerifyWithOptionsRequest,
+    ) -> Result<v1::VerifyResponse, Error> {
+        request.request = request.request.map(|inner| self.complete_request::<rpc::Verify>(inner));
+        self.call(rpc::VerifyWithOptions, request).await
+    }
+
     /// The shared secret of an encapsulation, or for ECDH of the other party's public key. Version 0 is the primary one.
     pub async fn decapsulate(
         &self,

@@ -198,7 +198,12 @@ impl Team {
     async fn sign_on_node(&self, node: NodeId, key: &KeyRecord) {
         let (primary, name) = (key.primary, key.name.clone());
         let version = *self.prng.pick(&[0, 0, primary - 1, primary, primary + 1]).expect("not empty");
-        let sign = SignRequest { name, input: SignInput::Data(b"a token".to_vec()), read: ReadOptions::default() };
+        let sign = SignRequest {
+            name,
+            input: SignInput::Data(b"a token".to_vec()),
+            scheme: Default::default(),
+            read: ReadOptions::default(),
+        };
         let call = self.new_call(&self.pod, if version == 0 { Operation::Sign } else { Operation::SignVersion });
         let signed = call.run_key_use_on_node(
             node,

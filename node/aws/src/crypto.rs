@@ -5,7 +5,7 @@
 
 use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields, describe_undecoded_value};
 use crate::key_id::{CallScope, KeyArn, KeyId};
-use crate::key_spec::{KeyUsage, ONLY_VERSION, SYMMETRIC, run_if_key_fits};
+use crate::key_spec::{KeyUsage, ONLY_VERSION, SYMMETRIC, parse_oaep_hash, run_if_key_fits};
 use crate::reply::{ErrorCode, Refusal};
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::error::{Error, InvalidRequest};
@@ -28,7 +28,8 @@ pub async fn encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result
     let req = EncryptRequest { name: arn.name.clone(), plaintext, context, read: arn.read };
     let blob = call!(scope.session, Encrypt, |service, ctx| {
         let expects = (KeyUsage::Encrypt, algorithm);
-        let (done, _) = run_if_key_fits((service, ctx), &arn.name, expects, service.encrypt(ctx, req)).await?;
+        let work = service.encrypt_with_oaep(ctx, req, parse_oaep_hash(algorithm));
+        let (done, _) = run_if_key_fits((service, ctx), &arn.name, expects, work).await?;
         encode_blob(&arn.name, algorithm, &done.ciphertext, done.version)
     })?;
     Ok(format!(r#"{{"CiphertextBlob":"{blob}","KeyId":"{arn}","EncryptionAlgorithm":"{algorithm}"}}"#))
@@ -42,7 +43,8 @@ pub async fn decrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result
     let (name, ciphertext, version) = (arn.name.clone(), source.ciphertext, version_for_decryption(algorithm));
     let req = DecryptRequest { name, ciphertext, version, context, read: arn.read };
     let (done, _) = call!(scope.session, Decrypt, |service, ctx| {
-        run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Encrypt, algorithm), service.decrypt(ctx, req)).await
+        let work = service.decrypt_with_oaep(ctx, req, parse_oaep_hash(algorithm));
+        run_if_key_fits((service, ctx), &arn.name, (KeyUsage::Encrypt, algorithm), work).await
     })
     .map_err(refuse_decryption)?;
     let plaintext = BASE64.encode(done.plaintext.expose());
@@ -68,7 +70,7 @@ pub async fn re_encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Res
         read: to.read,
     };
     let blob = call!(scope.session, ReEncrypt, |service, ctx| {
-        let work = service.re_encrypt(ctx, req);
+        let work = service.re_encrypt_with_oaep(ctx, req, [old_algorithm, new_algorithm].map(parse_oaep_hash));
         let work = run_if_key_fits((service, ctx), &to.name, (KeyUsage::Encrypt, new_algorithm), work);
         let (done, _) = run_if_key_fits((service, ctx), &from.name, (KeyUsage::Encrypt, old_algorithm), work).await?;
         encode_blob(&to.name, new_algorithm, &done.ciphertext, done.version)

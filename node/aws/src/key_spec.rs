@@ -1,7 +1,8 @@
-//! AWS's names for our algorithms. A key at AWS offers several algorithms; ours have one each.
+//! AWS's names for our algorithms.
 
 use crate::reply::Refusal;
-use claviger_core::algorithm::{Algorithm, Family, Purpose};
+use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, Purpose};
+use claviger_core::crypto::scheme::{OaepHash, SignaturePadding, SignatureScheme};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::KeyName;
 use claviger_server::service::{RequestContext, Service};
@@ -9,6 +10,15 @@ use claviger_server::service::{RequestContext, Service};
 pub const SYMMETRIC: &str = "SYMMETRIC_DEFAULT";
 /// AWS has no versions of asymmetric and HMAC keys, and its clients keep a public key for ever. So here such a key is this version.
 pub const ONLY_VERSION: u32 = 1;
+const OAEP_SHA_1: &str = "RSAES_OAEP_SHA_1";
+const RSA_SIGNING_ALGORITHMS: [&str; 6] = [
+    "RSASSA_PKCS1_V1_5_SHA_256",
+    "RSASSA_PKCS1_V1_5_SHA_384",
+    "RSASSA_PKCS1_V1_5_SHA_512",
+    "RSASSA_PSS_SHA_256",
+    "RSASSA_PSS_SHA_384",
+    "RSASSA_PSS_SHA_512",
+];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum KeyUsage {
@@ -50,7 +60,7 @@ impl KeyUsage {
 pub struct KeySpec {
     pub name: &'static str,
     pub usage: KeyUsage,
-    pub algorithm: &'static str,
+    pub algorithms: &'static [&'static str],
 }
 
 impl KeySpec {
@@ -58,40 +68,47 @@ impl KeySpec {
     pub fn for_algorithm(algorithm: Algorithm) -> Option<KeySpec> {
         use Algorithm::*;
         use KeyUsage::*;
-        let (name, usage, algorithm) = match algorithm {
-            Aes256Gcm => (SYMMETRIC, Encrypt, SYMMETRIC),
-            HmacSha256 => ("HMAC_256", Mac, "HMAC_SHA_256"),
-            HmacSha384 => ("HMAC_384", Mac, "HMAC_SHA_384"),
-            HmacSha512 => ("HMAC_512", Mac, "HMAC_SHA_512"),
-            EcSignEd25519 => ("ECC_NIST_EDWARDS25519", Sign, "ED25519_SHA_512"),
-            EcSignP256Sha256 => ("ECC_NIST_P256", Sign, "ECDSA_SHA_256"),
-            EcSignP384Sha384 => ("ECC_NIST_P384", Sign, "ECDSA_SHA_384"),
-            PqSignMlDsa44 => ("ML_DSA_44", Sign, "ML_DSA_SHAKE_256"),
-            PqSignMlDsa65 => ("ML_DSA_65", Sign, "ML_DSA_SHAKE_256"),
-            PqSignMlDsa87 => ("ML_DSA_87", Sign, "ML_DSA_SHAKE_256"),
-            RsaSignPss2048Sha256 => ("RSA_2048", Sign, "RSASSA_PSS_SHA_256"),
-            RsaSignPss3072Sha256 => ("RSA_3072", Sign, "RSASSA_PSS_SHA_256"),
-            RsaSignPss4096Sha256 => ("RSA_4096", Sign, "RSASSA_PSS_SHA_256"),
-            RsaSignPss4096Sha512 => ("RSA_4096", Sign, "RSASSA_PSS_SHA_512"),
-            RsaSignPkcs12048Sha256 => ("RSA_2048", Sign, "RSASSA_PKCS1_V1_5_SHA_256"),
-            RsaSignPkcs13072Sha256 => ("RSA_3072", Sign, "RSASSA_PKCS1_V1_5_SHA_256"),
-            RsaSignPkcs14096Sha256 => ("RSA_4096", Sign, "RSASSA_PKCS1_V1_5_SHA_256"),
-            RsaSignPkcs14096Sha512 => ("RSA_4096", Sign, "RSASSA_PKCS1_V1_5_SHA_512"),
-            RsaDecryptOaep2048Sha256 => ("RSA_2048", Encrypt, "RSAES_OAEP_SHA_256"),
-            RsaDecryptOaep3072Sha256 => ("RSA_3072", Encrypt, "RSAES_OAEP_SHA_256"),
-            RsaDecryptOaep4096Sha256 => ("RSA_4096", Encrypt, "RSAES_OAEP_SHA_256"),
-            EcdhP256 => ("ECC_NIST_P256", Agree, "ECDH"),
-            EcdhP384 => ("ECC_NIST_P384", Agree, "ECDH"),
+        let (name, usage, algorithms): (_, _, &[_]) = match algorithm {
+            Aes256Gcm => (SYMMETRIC, Encrypt, &[SYMMETRIC]),
+            HmacSha256 => ("HMAC_256", Mac, &["HMAC_SHA_256"]),
+            HmacSha384 => ("HMAC_384", Mac, &["HMAC_SHA_384"]),
+            HmacSha512 => ("HMAC_512", Mac, &["HMAC_SHA_512"]),
+            EcSignEd25519 => ("ECC_NIST_EDWARDS25519", Sign, &["ED25519_SHA_512"]),
+            EcSignP256Sha256 => ("ECC_NIST_P256", Sign, &["ECDSA_SHA_256"]),
+            EcSignP384Sha384 => ("ECC_NIST_P384", Sign, &["ECDSA_SHA_384"]),
+            PqSignMlDsa44 => ("ML_DSA_44", Sign, &["ML_DSA_SHAKE_256"]),
+            PqSignMlDsa65 => ("ML_DSA_65", Sign, &["ML_DSA_SHAKE_256"]),
+            PqSignMlDsa87 => ("ML_DSA_87", Sign, &["ML_DSA_SHAKE_256"]),
+            RsaSignPss2048Sha256 => ("RSA_2048", Sign, &["RSASSA_PSS_SHA_256"]),
+            RsaSignPss3072Sha256 => ("RSA_3072", Sign, &["RSASSA_PSS_SHA_256"]),
+            RsaSignPss4096Sha256 => ("RSA_4096", Sign, &["RSASSA_PSS_SHA_256"]),
+            RsaSignPss4096Sha512 => ("RSA_4096", Sign, &["RSASSA_PSS_SHA_512"]),
+            RsaSignPkcs12048Sha256 => ("RSA_2048", Sign, &["RSASSA_PKCS1_V1_5_SHA_256"]),
+            RsaSignPkcs13072Sha256 => ("RSA_3072", Sign, &["RSASSA_PKCS1_V1_5_SHA_256"]),
+            RsaSignPkcs14096Sha256 => ("RSA_4096", Sign, &["RSASSA_PKCS1_V1_5_SHA_256"]),
+            RsaSignPkcs14096Sha512 => ("RSA_4096", Sign, &["RSASSA_PKCS1_V1_5_SHA_512"]),
+            RsaDecryptOaep2048Sha256 => ("RSA_2048", Encrypt, &["RSAES_OAEP_SHA_256"]),
+            RsaDecryptOaep3072Sha256 => ("RSA_3072", Encrypt, &["RSAES_OAEP_SHA_256"]),
+            RsaDecryptOaep4096Sha256 => ("RSA_4096", Encrypt, &["RSAES_OAEP_SHA_256"]),
+            RsaSign2048 => ("RSA_2048", Sign, &RSA_SIGNING_ALGORITHMS),
+            RsaSign3072 => ("RSA_3072", Sign, &RSA_SIGNING_ALGORITHMS),
+            RsaSign4096 => ("RSA_4096", Sign, &RSA_SIGNING_ALGORITHMS),
+            RsaDecryptOaep2048 => ("RSA_2048", Encrypt, &[OAEP_SHA_1, "RSAES_OAEP_SHA_256"]),
+            RsaDecryptOaep3072 => ("RSA_3072", Encrypt, &[OAEP_SHA_1, "RSAES_OAEP_SHA_256"]),
+            RsaDecryptOaep4096 => ("RSA_4096", Encrypt, &[OAEP_SHA_1, "RSAES_OAEP_SHA_256"]),
+            EcdhP256 => ("ECC_NIST_P256", Agree, &["ECDH"]),
+            EcdhP384 => ("ECC_NIST_P384", Agree, &["ECDH"]),
             RsaDecryptOaep4096Sha512 | MlKem768 | MlKem1024 | KemXwing | EcdhX25519 | RsaOaep4096Sha256Aes256 => {
                 return None;
             }
         };
-        Some(KeySpec { name, usage, algorithm })
+        Some(KeySpec { name, usage, algorithms })
     }
 
     /// The algorithms that CreateKey offers. An RSA key with a single scheme would not do what AWS promises.
     pub fn all_creatable() -> impl Iterator<Item = (Algorithm, KeySpec)> {
-        let offered = Algorithm::ALL.iter().filter(|algorithm| !matches!(algorithm.family(), Family::Rsa(..)));
+        let offered =
+            Algorithm::ALL.iter().filter(|one| one.has_several_schemes() || !matches!(one.family(), Family::Rsa(..)));
         offered.filter_map(|algorithm| Some((*algorithm, KeySpec::for_algorithm(*algorithm)?)))
     }
 
@@ -102,14 +119,37 @@ impl KeySpec {
     }
 }
 
+/// The default for all but RSA's algorithms, because other keys have only one here.
+pub fn parse_signature_scheme(algorithm: &str) -> SignatureScheme {
+    let Some(place) = RSA_SIGNING_ALGORITHMS.iter().position(|known| *known == algorithm) else {
+        return SignatureScheme::default();
+    };
+    SignatureScheme {
+        hash: Some([HashAlgorithm::Sha256, HashAlgorithm::Sha384, HashAlgorithm::Sha512][place % 3]),
+        padding: Some([SignaturePadding::Pkcs1, SignaturePadding::Pss][place / 3]),
+    }
+}
+
+pub fn parse_oaep_hash(algorithm: &str) -> OaepHash {
+    if algorithm == OAEP_SHA_1 { OaepHash::Sha1 } else { OaepHash::KeyDefault }
+}
+
+/// True if AWS has such an algorithm for this usage.
+fn is_known_algorithm((usage, name): (KeyUsage, &str)) -> bool {
+    let only_at_aws = ["HMAC_SHA_224", "ED25519_PH_SHA_512", "SM2DSA", "SM2PKE"];
+    only_at_aws.contains(&name)
+        || KeySpec::all_creatable().any(|(_, spec)| spec.usage == usage && spec.algorithms.contains(&name))
+}
+
 /// The message for a request that does not fit its key.
 pub fn describe_only_use(algorithm: Algorithm) -> String {
     let ours = algorithm.as_str();
     match KeySpec::for_algorithm(algorithm) {
-        Some(KeySpec { usage, algorithm, .. }) => format!(
-            "the request does not fit the key: a key of the algorithm {ours} is only for {}, with the {} {algorithm}",
+        Some(KeySpec { usage, algorithms, .. }) => format!(
+            "the request does not fit the key: a key of the algorithm {ours} is only for {}, with the {} {}",
             usage.as_str(),
-            usage.algorithm_field()
+            usage.algorithm_field(),
+            algorithms.join(" or ")
         ),
         None => format!("a key of the algorithm {ours} cannot be used through this API: use `claviger` or gRPC"),
     }
@@ -125,12 +165,20 @@ pub async fn run_if_key_fits<T>(
 ) -> Result<T, Error> {
     match service.key_algorithm(ctx, name).await? {
         Some(algorithm)
-            if KeySpec::for_algorithm(algorithm).is_some_and(|spec| (spec.usage, spec.algorithm) == expects) =>
+            if KeySpec::for_algorithm(algorithm)
+                .is_some_and(|spec| spec.usage == expects.0 && spec.algorithms.contains(&expects.1)) =>
         {
             work.await
         }
         Some(algorithm) => {
             ctx.set_audited_key(name);
+            if !is_known_algorithm(expects) {
+                return Err(InvalidRequest::BadField(
+                    expects.0.algorithm_field(),
+                    "is unknown: DescribeKey lists the key's algorithms",
+                )
+                .into());
+            }
             Err(InvalidRequest::WrongPurpose(algorithm, expects.0.purpose()).into())
         }
         // The key is absent or hidden, and the service says which. If it was made just now, it is not checked.

@@ -136,11 +136,11 @@ async fn resolve_only_field(scope: &CallScope<'_>, mut fields: RequestFields) ->
 }
 
 fn add_key_spec(answer: &mut Value, algorithm: Algorithm) -> Result<(), Refusal> {
-    let KeySpec { name, usage, algorithm } = KeySpec::require_for_algorithm(algorithm)?;
+    let KeySpec { name, usage, algorithms } = KeySpec::require_for_algorithm(algorithm)?;
     answer["KeySpec"] = name.into();
     answer["CustomerMasterKeySpec"] = name.into();
     answer["KeyUsage"] = usage.as_str().into();
-    answer[format!("{}s", usage.algorithm_field())] = json!([algorithm]);
+    answer[format!("{}s", usage.algorithm_field())] = json!(algorithms);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields, describe_undecoded_value};
 use crate::key_id::{CallScope, KeyArn, KeyId};
-use crate::key_spec::{KeyUsage, ONLY_VERSION, run_if_key_fits};
+use crate::key_spec::{KeyUsage, ONLY_VERSION, parse_signature_scheme, run_if_key_fits};
 use crate::reply::{ErrorCode, Refusal};
 use claviger_core::crypto::private::SignInput;
 use claviger_server::service::{SignRequest, SignVersionRequest};
@@ -59,6 +59,6 @@ async fn parse_sign_request(
     };
     fields.refuse_remaining()?;
     let arn = scope.resolve(key).await?;
-    let req = SignRequest { name: arn.name.clone(), input, read: arn.read };
+    let req = SignRequest { name: arn.name.clone(), input, scheme: parse_signature_scheme(&algorithm), read: arn.read };
     Ok((arn, algorithm, req))
 }

@@ -50,6 +50,12 @@ algorithms! {
     27 EcdhP256                 "ECDH_P256"                    Ecdh(Curve::P256);
     28 EcdhP384                 "ECDH_P384"                    Ecdh(Curve::P384);
     29 RsaOaep4096Sha256Aes256  "RSA_OAEP_4096_SHA256_AES_256" Rsa(RsaScheme::KeyWrap, 4096, Sha256);
+    30 RsaSign2048              "RSA_SIGN_2048"                Rsa(RsaScheme::Pss, 2048, Sha256);
+    31 RsaSign3072              "RSA_SIGN_3072"                Rsa(RsaScheme::Pss, 3072, Sha256);
+    32 RsaSign4096              "RSA_SIGN_4096"                Rsa(RsaScheme::Pss, 4096, Sha256);
+    33 RsaDecryptOaep2048       "RSA_DECRYPT_OAEP_2048"        Rsa(RsaScheme::Oaep, 2048, Sha256);
+    34 RsaDecryptOaep3072       "RSA_DECRYPT_OAEP_3072"        Rsa(RsaScheme::Oaep, 3072, Sha256);
+    35 RsaDecryptOaep4096       "RSA_DECRYPT_OAEP_4096"        Rsa(RsaScheme::Oaep, 4096, Sha256);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +65,7 @@ pub enum Family {
     Ed25519,
     Ecdsa(Curve),
     MlDsa(MlDsaSet),
-    /// With the length of the modulus, in bits.
+    /// With the length of the modulus, in bits. Of an algorithm with several schemes, this names the default.
     Rsa(RsaScheme, usize, HashAlgorithm),
     MlKem768,
     MlKem1024,
@@ -113,6 +119,15 @@ labeled_enum! {
 impl Algorithm {
     pub fn from_number(number: i32) -> Option<Algorithm> {
         Algorithm::ALL.iter().copied().find(|algorithm| *algorithm as i32 == number)
+    }
+
+    /// True for the RSA keys whose callers may choose hash and padding.
+    pub fn has_several_schemes(self) -> bool {
+        use Algorithm::*;
+        matches!(
+            self,
+            RsaSign2048 | RsaSign3072 | RsaSign4096 | RsaDecryptOaep2048 | RsaDecryptOaep3072 | RsaDecryptOaep4096
+        )
     }
 
     pub fn purposes(self) -> &'static [Purpose] {

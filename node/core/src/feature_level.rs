@@ -43,6 +43,8 @@ impl FeatureLevel {
     pub const WIDE_KEY_NAMES: FeatureLevel = FeatureLevel(8);
     /// Aliases, descriptions and tags.
     pub const ANNOTATIONS: FeatureLevel = FeatureLevel(8);
+    /// The algorithms from number 30 on.
+    pub const MORE_ALGORITHMS: FeatureLevel = FeatureLevel(8);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(8);
 

@@ -3,7 +3,8 @@
 use claviger_core::algorithm::{Algorithm, Curve, Family, RsaScheme};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
-/// Vault's RSA keys do everything. Ours have one scheme and one hash: here those that Vault signs with by default.
+/// Vault's RSA keys do everything. These have only the scheme that Vault signs with by default, because clients of 0.3.0
+/// cannot sign with keys that have several.
 const TYPES: [(&str, Algorithm); 8] = [
     ("aes256-gcm96", Algorithm::Aes256Gcm),
     ("ed25519", Algorithm::EcSignEd25519),
@@ -25,7 +26,7 @@ pub fn parse_key_type(name: &str) -> Result<Algorithm, InvalidRequest> {
     vaults.or_else(ours).filter(is_served).ok_or(BadField(
         "type",
         "must be aes256-gcm96, ed25519, ecdsa-p256, ecdsa-p384, rsa-2048, rsa-3072, rsa-4096, hmac, or an algorithm of Claviger that \
-         signs, such as RSA_SIGN_PKCS1_2048_SHA256",
+         signs, such as RSA_SIGN_2048",
     ))
 }
 

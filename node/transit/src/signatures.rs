@@ -1,7 +1,7 @@
 //! `sign`, `hmac` and `verify`. A signature or MAC is `vault:v{version}:` and its bytes in base64.
 //!
-//! Vault takes hash and padding from the request. Our keys have one of each, so a request that names others, or means others by leaving
-//! them out, is refused: its verifiers would reject what we sign.
+//! Vault takes hash and padding from the request. Some of our keys have only one of each. They refuse a request that names
+//! others, or means others by leaving them out: its verifiers would reject what we sign.
 
 use crate::crypto::batch_reply;
 use crate::fields::{RequestFields, decode_base64};
@@ -9,6 +9,7 @@ use crate::reply::{RouteResult, TransitReply};
 use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, Purpose, RsaScheme};
 use claviger_core::crypto::jose;
 use claviger_core::crypto::private::{DATA_BYTES_MAX, SignInput, VALUE_BYTES_MAX};
+use claviger_core::crypto::scheme::{SignaturePadding, SignatureScheme};
 use claviger_core::error::InvalidRequest::{self, BadField};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::KeyName;
@@ -123,7 +124,17 @@ async fn verify(
         // A signature in DER is not valid here (RFC 7518 §3.4), and neither is an empty one.
         signed.signature = jose::signature_from_jws(ecdsa, &signed.signature).unwrap_or_default();
     }
-    service.verify(ctx, (req, signed)).await?;
+    // `auto` also verifies what Vault has signed with it.
+    let may_have_max_salt = req.scheme.padding == Some(SignaturePadding::Pss) && options.has_automatic_salt();
+    let retry = (may_have_max_salt && algorithm.is_some_and(Algorithm::has_several_schemes))
+        .then(|| (req.clone(), signed.clone()));
+    match (service.verify(ctx, (req, signed)).await, retry) {
+        (Err(Error::InvalidRequest(InvalidRequest::BadSignature)), Some((mut req, signed))) => {
+            req.scheme.padding = Some(SignaturePadding::PssMaxSalt);
+            service.verify(ctx, (req, signed)).await?
+        }
+        (verified, _) => verified?,
+    };
     // As after a signature: without the algorithm, the options are not checked.
     algorithm.map(drop).ok_or(UnavailableReason::Contended.into())
 }
@@ -140,9 +151,12 @@ async fn parse_sign_request(
     item.refuse_unsupported_if_set(&["context"])?;
     let input = item.take_base64("input", DATA_BYTES_MAX)?.ok_or(BadField("input", "is missing"))?;
     let algorithm = service.key_algorithm(ctx, name).await?;
-    algorithm.map(|algorithm| options.check_fits_key(algorithm, is_mac, input.len())).transpose()?;
+    let scheme = algorithm.map(|algorithm| options.choose_scheme(algorithm, is_mac, input.len())).transpose()?;
     let input = if options.prehashed { SignInput::Digest(input) } else { SignInput::Data(input) };
-    Ok((SignRequest { name: name.clone(), input, read: ReadOptions::default() }, algorithm))
+    Ok((
+        SignRequest { name: name.clone(), input, scheme: scheme.unwrap_or_default(), read: ReadOptions::default() },
+        algorithm,
+    ))
 }
 
 /// Takes `signature` or `hmac`. True for the latter.
@@ -202,7 +216,12 @@ impl SignatureOptions {
     }
 
     /// Clients send a hash for Ed25519 and a padding for ECDSA too. Vault ignores those, and so does this.
-    fn check_fits_key(&self, algorithm: Algorithm, is_mac: bool, input_bytes: usize) -> Result<(), InvalidRequest> {
+    fn choose_scheme(
+        &self,
+        algorithm: Algorithm,
+        is_mac: bool,
+        input_bytes: usize,
+    ) -> Result<SignatureScheme, InvalidRequest> {
         let hash = match (algorithm.family(), is_mac) {
             (Family::Hmac(hash), true) => Some(hash),
             (Family::Hmac(_), false) => {
@@ -214,34 +233,69 @@ impl SignatureOptions {
         if self.prehashed && algorithm.prehash_algorithm().is_none() {
             return Err(BadField("prehashed", "is only for ECDSA and RSA keys: send the data"));
         }
-        let Some(hash) = hash else { return Ok(()) };
-        let (name, digest_bytes, wanted) = match hash {
-            HashAlgorithm::Sha256 => ("sha2-256", 32, "must be sha2-256 for this key"),
-            HashAlgorithm::Sha384 => ("sha2-384", 48, "must be sha2-384 for this key"),
-            HashAlgorithm::Sha512 => ("sha2-512", 64, "must be sha2-512 for this key"),
-        };
-        if self.hash != name {
-            return Err(BadField(if is_mac { "algorithm" } else { "hash_algorithm" }, wanted));
-        }
+        let Some(own) = hash else { return Ok(SignatureScheme::default()) };
+        let (hash, digest_bytes) = self.choose_hash(algorithm, own)?;
         if self.prehashed && input_bytes != digest_bytes {
             return Err(BadField("input", "must be a digest of that hash, in base64, if prehashed is set"));
         }
-        // 0 and -1 are the numbers of `auto` and `hash` in Go.
-        let has_our_salt =
-            ["auto", "hash", "0", "-1", &digest_bytes.to_string()].contains(&&*self.salt_length.to_ascii_lowercase());
-        match (algorithm.family(), self.padding.as_deref()) {
-            (Family::Rsa(RsaScheme::Pss, ..), None | Some("pss")) if has_our_salt => Ok(()),
-            (Family::Rsa(RsaScheme::Pss, ..), None | Some("pss")) => {
-                Err(BadField("salt_length", "must be auto or hash"))
+        Ok(SignatureScheme {
+            hash: Some(hash).filter(|_| !is_mac),
+            padding: self.choose_padding(algorithm, digest_bytes)?,
+        })
+    }
+
+    /// Also returns the length of a digest, in bytes.
+    fn choose_hash(&self, algorithm: Algorithm, own: HashAlgorithm) -> Result<(HashAlgorithm, usize), InvalidRequest> {
+        use HashAlgorithm::{Sha256, Sha384, Sha512};
+        let takes_all = algorithm.has_several_schemes() || matches!(algorithm.family(), Family::Ecdsa(_));
+        let mut all = [("sha2-256", Sha256, 32), ("sha2-384", Sha384, 48), ("sha2-512", Sha512, 64)].into_iter();
+        let found = all.find(|(name, hash, _)| *name == self.hash && (takes_all || *hash == own));
+        found.map(|(_, hash, bytes)| (hash, bytes)).ok_or(match (algorithm.family(), own) {
+            _ if takes_all => BadField("hash_algorithm", "must be sha2-256, sha2-384 or sha2-512"),
+            (Family::Rsa(..), Sha512) => {
+                BadField("hash_algorithm", "must be sha2-512 for this key; the type RSA_SIGN_4096 also takes others")
             }
-            (Family::Rsa(RsaScheme::Pss, ..), _) => Err(BadField(
-                "signature_algorithm",
-                "must be pss for this key; for pkcs1v15, create a key of a type such as RSA_SIGN_PKCS1_2048_SHA256",
-            )),
-            (Family::Rsa(..), Some(padding)) if padding != "pkcs1v15" => {
-                Err(BadField("signature_algorithm", "must be pkcs1v15 for this key"))
+            (Family::Rsa(..), _) => BadField(
+                "hash_algorithm",
+                "must be sha2-256 for this key; a type such as RSA_SIGN_2048 also takes others",
+            ),
+            (_, Sha256) => BadField("algorithm", "must be sha2-256 for this key"),
+            (_, Sha384) => BadField("algorithm", "must be sha2-384 for this key"),
+            (_, Sha512) => BadField("algorithm", "must be sha2-512 for this key"),
+        })
+    }
+
+    /// 0 is the number of `auto` in Go.
+    fn has_automatic_salt(&self) -> bool {
+        self.salt_length.eq_ignore_ascii_case("auto") || self.salt_length == "0"
+    }
+
+    /// With `auto`, Vault signs with the longest salt. We take the digest's length, which more verifiers accept.
+    fn choose_padding(
+        &self,
+        algorithm: Algorithm,
+        digest_bytes: usize,
+    ) -> Result<Option<SignaturePadding>, InvalidRequest> {
+        let Family::Rsa(own, bits, _) = algorithm.family() else { return Ok(None) };
+        let (takes_all, salt) = (algorithm.has_several_schemes(), self.salt_length.to_ascii_lowercase());
+        // -1 is the number of `hash` in Go.
+        let has_digest_salt = self.has_automatic_salt() || ["hash", "-1", &digest_bytes.to_string()].contains(&&*salt);
+        let problem = match (own, self.padding.as_deref()) {
+            (RsaScheme::Pss, None | Some("pss")) if has_digest_salt => return Ok(Some(SignaturePadding::Pss)),
+            // RFC 8017 §9.1.1.
+            (_, None | Some("pss")) if takes_all && salt == (bits / 8 - digest_bytes - 2).to_string() => {
+                return Ok(Some(SignaturePadding::PssMaxSalt));
             }
-            _ => Ok(()),
-        }
+            (RsaScheme::Pss, None | Some("pss")) => return Err(BadField("salt_length", "must be auto or hash")),
+            (_, None | Some("pkcs1v15")) if takes_all || own == RsaScheme::Pkcs1 => {
+                return Ok(Some(SignaturePadding::Pkcs1));
+            }
+            _ if takes_all => "must be pss or pkcs1v15",
+            (RsaScheme::Pss, _) => {
+                "must be pss for this key; for pkcs1v15, create a key of a type such as RSA_SIGN_2048"
+            }
+            _ => "must be pkcs1v15 for this key; for pss, create a key of a type such as RSA_SIGN_2048",
+        };
+        Err(BadField("signature_algorithm", problem))
     }
 }

@@ -5,6 +5,7 @@ use super::{BenchCase, BenchTarget};
 use claviger_core::algorithm::Algorithm::{self, *};
 use claviger_core::algorithm::Purpose;
 use claviger_core::crypto::private::{self, PrivateKey, SignInput};
+use claviger_core::crypto::scheme::{OaepHash, SignatureScheme};
 use claviger_core::drbg::{Drbg, Fresh};
 use claviger_core::secret::SecretBytes;
 use claviger_harness::cluster::ProcessCluster;
@@ -74,15 +75,18 @@ async fn node_and_local_cases_for_algorithm(
     let (name, mut node) =
         (format!("tenants/default/keys/{algorithm_name}"), CryptoClient::new(target.channel.clone()));
     if algorithm.check_purpose(Purpose::Sign).is_ok() {
+        let scheme = SignatureScheme::default_for(algorithm);
         let (data, input) = (Some(DATA.into()), || SignInput::Data(DATA.into()));
         let sign = v1::SignRequest { name: name.clone(), data: data.clone(), ..Default::default() };
-        let (signature, own) =
-            (node.sign(sign.clone()).await?.into_inner().signature, key.sign(&input()).context(algorithm_name)?);
+        let (signature, own) = (
+            node.sign(sign.clone()).await?.into_inner().signature,
+            key.sign(&input(), scheme).context(algorithm_name)?,
+        );
         return Ok(vec![
             at_node!(target, algorithm_name, sign, sign),
-            local_case("sign", Box::new(move |key| key.sign(&input()).is_ok())),
+            local_case("sign", Box::new(move |key| key.sign(&input(), scheme).is_ok())),
             at_node!(target, algorithm_name, verify, v1::VerifyRequest { name, data, signature, ..Default::default() }),
-            local_case("verify", Box::new(move |key| key.verify(&input(), &own).is_ok())),
+            local_case("verify", Box::new(move |key| key.verify(&input(), scheme, &own).is_ok())),
         ]);
     }
     if algorithm.check_purpose(Purpose::Encrypt).is_ok() {
@@ -92,13 +96,13 @@ async fn node_and_local_cases_for_algorithm(
         );
         let (ciphertext, own) = (
             node.encrypt(encrypt.clone()).await?.into_inner().ciphertext,
-            key.encrypt(&input).context(algorithm_name)?,
+            key.encrypt(&input, OaepHash::KeyDefault).context(algorithm_name)?,
         );
         return Ok(vec![
             at_node!(target, algorithm_name, encrypt, encrypt),
-            local_case("encrypt", Box::new(move |key| key.encrypt(&input).is_ok())),
+            local_case("encrypt", Box::new(move |key| key.encrypt(&input, OaepHash::KeyDefault).is_ok())),
             at_node!(target, algorithm_name, decrypt, v1::DecryptRequest { name, ciphertext, ..Default::default() }),
-            local_case("decrypt", Box::new(move |key| key.decrypt(&own).is_ok())),
+            local_case("decrypt", Box::new(move |key| key.decrypt(&own, OaepHash::KeyDefault).is_ok())),
         ]);
     }
     // ML-KEM takes the same time for any bytes of the right length.

@@ -2,6 +2,7 @@
 
 mod formats;
 mod rsa_padding;
+mod scheme;
 
 pub use formats::hash_name;
 
@@ -14,8 +15,8 @@ use crate::output::CommandReport;
 use crate::settings::CliSettings;
 use crate::{display, text_encoding};
 use clap::{Args, ValueEnum};
-use claviger_client::{Client, Error, v1};
-use claviger_core::algorithm::{Algorithm, Family, Purpose};
+use claviger_client::{Client, Error, message, v1};
+use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, Purpose};
 use claviger_core::crypto::private::DATA_BYTES_MAX;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use serde_json::json;
@@ -29,6 +30,7 @@ Examples:
   claviger sign --key releases app.tar -o app.sig
   claviger sign --key firmware --version 1 image -o image.sig
   claviger sign --key tokens --version 3 --format jws header.payload
+  claviger sign --key installers --padding pkcs1 --hash sha512 app.tar -o app.sig
   claviger sign --key releases --digest app.tar.sha256
   claviger sign --key releases app.tar --output json";
 pub const VERIFY_EXAMPLES: &str = "\
@@ -57,6 +59,8 @@ struct SignedDataArgs {
     /// contains it. Use `-` for standard input.
     #[arg(long, value_name = "DIGEST", conflicts_with = "file", allow_hyphen_values = true)]
     digest: Option<String>,
+    #[command(flatten)]
+    scheme: scheme::SchemeArgs,
 }
 
 /// What to sign.
@@ -121,9 +125,13 @@ const HASH_AS_DATA_HINT: &str =
     "sign and verify the output of `sha256sum < FILE` as the data, or use an ECDSA or RSA key";
 
 /// `given` is the digest itself, or names a file with it.
-async fn read_digest_from_arg_or_file(given: &str, algorithm: Algorithm) -> Result<Vec<u8>, Failure> {
+async fn read_digest_from_arg_or_file(
+    given: &str,
+    algorithm: Algorithm,
+    hash: Option<HashAlgorithm>,
+) -> Result<Vec<u8>, Failure> {
     let name = display::algorithm_label(algorithm as i32);
-    let Some(hash) = algorithm.prehash_algorithm() else {
+    let Some(hash) = hash else {
         return Err(Failure::new(format!("--digest is only for ECDSA and RSA keys: {name} signs the data itself"))
             .with_next_step(HASH_AS_DATA_HINT));
     };
@@ -163,12 +171,13 @@ impl SignedDataArgs {
             (settings.full_key_name_or_default(self.key.as_deref())?, InputSource::open(self.file.as_deref())?);
         let algorithm = fetch_algorithm(client, &name).await?;
         algorithm.check_purpose(Purpose::Sign).map_err(|error| Failure::new(format!("{name}: {error}")))?;
+        let hash = self.scheme.hash_for(algorithm);
         if let Some(given) = &self.digest {
-            let digest = Some(read_digest_from_arg_or_file(given, algorithm).await?.into());
+            let digest = Some(read_digest_from_arg_or_file(given, algorithm, hash).await?.into());
             return Ok((v1::SignRequest { name, digest, ..Default::default() }, algorithm));
         }
         let mut piece = source.read_up_to(DATA_BYTES_MAX + 1).await?;
-        let Some(hash) = algorithm.prehash_algorithm() else {
+        let Some(hash) = hash else {
             if piece.len() > DATA_BYTES_MAX {
                 let long = Failure::new(format!(
                     "{}: has more than 64 KiB, the most that {} signs",
@@ -211,12 +220,21 @@ pub async fn sign(args: SignDataArgs, settings: &CliSettings) -> Result<CommandR
         SignatureFormatArg::Der => (v1::SignatureFormat::Der, BASE64),
         SignatureFormatArg::Jws => (v1::SignatureFormat::Jws, BASE64URL_NOPAD),
     };
+    let scheme = args.data.scheme.to_proto();
     // Nodes of 0.2.0 have only `Sign`.
-    let signed = if args.version.is_none() && args.format == SignatureFormatArg::Der {
+    let signed = if scheme.is_none() && args.version.is_none() && args.format == SignatureFormatArg::Der {
         client.sign_with(request).await?
     } else {
         let (v1::SignRequest { name, data, digest, read }, version) = (request, args.version.unwrap_or(0));
-        client.sign_version(v1::SignVersionRequest { name, data, digest, version, format: format.into(), read }).await?
+        let request = v1::SignVersionRequest { name, data, digest, version, format: format.into(), read };
+        match scheme {
+            None => client.sign_version(request).await?,
+            Some(_) => {
+                client
+                    .sign_with_options(message!(v1::SignWithOptionsRequest { request: Some(request), scheme }))
+                    .await?
+            }
+        }
     };
     let text = encoding.encode(&signed.signature);
     let json = json!({ "signature": text, "version": signed.version, "revision": signed.revision });
@@ -233,17 +251,29 @@ pub async fn verify(args: VerifySignatureArgs, settings: &CliSettings) -> Result
     let signature = formats::parse_signature(&args.signature, &content, algorithm)?;
     let version = args.version.unwrap_or(0);
     let request = v1::VerifyRequest { name, data, digest, signature: signature.bytes.into(), version, read };
-    let answer = client.verify_with(request.clone()).await;
+    let send = async |request| match args.data.scheme.to_proto() {
+        None => client.verify_with(request).await,
+        scheme => {
+            client.verify_with_options(message!(v1::VerifyWithOptionsRequest { request: Some(request), scheme })).await
+        }
+    };
+    let answer = send(request.clone()).await;
     if matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "bad_signature") {
         // The signature file must not choose the version: an attacker who stole an older version may have written it.
         if let Some(version) = signature.version
-            && client.verify_with(v1::VerifyRequest { version, ..request.clone() }).await.is_ok()
+            && send(v1::VerifyRequest { version, ..request.clone() }).await.is_ok()
         {
             return Err(files::file_error(
                 &args.signature,
                 format!("was signed by version {version} of the key, and not by the one that was tried"),
             )
             .with_next_step(format!("if you trust that version, give --version {version}")));
+        }
+        if algorithm.has_several_schemes()
+            && let Err(error) = answer
+        {
+            let next = "check the data and --version, and pass the signer's --hash, --padding and --salt-length";
+            return Err(Failure::from(error).with_next_step(next));
         }
         if let Some(failure) = diagnose_rsa_padding_failure(&client, &request, algorithm).await {
             return Err(failure);

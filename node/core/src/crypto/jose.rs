@@ -30,7 +30,8 @@ pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) ->
     };
     members.push(("kid", format!("{name}/versions/{version}")));
     if let Some(alg) = jws_algorithm_name(algorithm.family()) {
-        members.extend([("alg", alg.into()), ("use", "sig".into())]);
+        members.extend((!algorithm.has_several_schemes()).then(|| ("alg", alg.into())));
+        members.push(("use", "sig".into()));
     }
     // Neither names of keys nor Base64 hold a character that JSON must escape.
     let members: Vec<String> = members.iter().map(|(name, value)| format!("\"{name}\":\"{value}\"")).collect();

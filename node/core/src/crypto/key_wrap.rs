@@ -3,6 +3,7 @@
 
 use super::key_encoding::check_exponent_and_count_modulus_bits;
 use super::private::PrivateKey;
+use super::scheme::OaepHash;
 use crate::drbg::Fresh;
 use crate::error::InternalError;
 use crate::secret::{Secret32, SecretBytes};
@@ -47,7 +48,7 @@ impl WrapRecipient {
 /// None if `wrapped` is damaged, or was made for another wrapping key.
 pub fn unwrap(wrapping_key: &PrivateKey, wrapped: &[u8]) -> Option<SecretBytes> {
     let (front, rest) = wrapped.split_at_checked(MODULUS_BYTES)?;
-    unwrap_kwp(wrapping_key.decrypt(front).ok()?.expose(), rest)
+    unwrap_kwp(wrapping_key.decrypt(front, OaepHash::KeyDefault).ok()?.expose(), rest)
 }
 
 pub(super) fn unwrap_kwp(kek: &[u8], wrapped: &[u8]) -> Option<SecretBytes> {

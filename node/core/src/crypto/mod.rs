@@ -13,6 +13,7 @@ pub mod lthash;
 pub mod private;
 pub mod raw;
 mod rust_crypto;
+pub mod scheme;
 mod signing;
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,7 @@
 //! RSA, ECDSA and ML-DSA take randomness from aws-lc, so the simulator cannot repeat them.
 
 use super::key_encoding::encode_subject_public_key_info;
+use super::scheme::{OaepHash, SignatureScheme};
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaScheme};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -28,7 +29,7 @@ const ALGORITHM_UNCHECKED: InternalError = InternalError("a key was used without
 #[derive(Clone)]
 pub enum SignInput {
     Data(Vec<u8>),
-    /// A digest made with the algorithm's [`Algorithm::prehash_algorithm`].
+    /// A digest made with the hash of the signature's scheme.
     Digest(Vec<u8>),
 }
 
@@ -44,7 +45,7 @@ enum ParsedPrivateKey {
     Ed25519(sig::Ed25519KeyPair),
     Ecdsa(sig::EcdsaKeyPair),
     MlDsa(sig::PqdsaKeyPair),
-    RsaSign(rsa::KeyPair, &'static dyn sig::RsaEncoding),
+    RsaSign(rsa::KeyPair),
     RsaOaep(OaepPrivateDecryptingKey, OaepPublicEncryptingKey, &'static OaepAlgorithm),
     Ecdh(agreement::PrivateKey),
     MlKem768(Box<ml_kem::DecapsulationKey<MlKem768>>),
@@ -98,7 +99,7 @@ impl PrivateKey {
             ParsedPrivateKey::Ed25519(key) => to_x509_der(key.public_key())?,
             ParsedPrivateKey::Ecdsa(key) => to_x509_der(key.public_key())?,
             ParsedPrivateKey::MlDsa(key) => to_x509_der(key.public_key())?,
-            ParsedPrivateKey::RsaSign(key, _) => to_x509_der(key.public_key())?,
+            ParsedPrivateKey::RsaSign(key) => to_x509_der(key.public_key())?,
             ParsedPrivateKey::RsaOaep(..) => {
                 to_x509_der(&PrivateDecryptingKey::from_pkcs8(secret.expose()).ok()?.public_key())?
             }
@@ -121,40 +122,44 @@ impl PrivateKey {
         &self.public
     }
 
-    /// ECDSA signatures are in DER. The salt of PSS is as long as the digest. ML-DSA has an empty context.
-    pub fn sign(&self, input: &SignInput) -> Result<Vec<u8>, Error> {
+    /// ECDSA signatures are in DER. ML-DSA has an empty context.
+    pub fn sign(&self, input: &SignInput, scheme: SignatureScheme) -> Result<Vec<u8>, Error> {
+        let scheme = scheme.complete_for(self.algorithm)?;
         let signed = match &self.parsed {
             ParsedPrivateKey::Hmac(key) => Ok(hmac::sign(key, input.require_unhashed_data()?).as_ref().to_vec()),
             ParsedPrivateKey::Ed25519(key) => {
                 key.try_sign(input.require_unhashed_data()?).map(|signature| signature.as_ref().to_vec())
             }
             ParsedPrivateKey::Ecdsa(key) => {
-                key.sign_digest(&input.digest(self.algorithm)?).map(|signature| signature.as_ref().to_vec())
+                key.sign_digest(&input.digest(self.algorithm, scheme)?).map(|signature| signature.as_ref().to_vec())
             }
             ParsedPrivateKey::MlDsa(key) => {
                 let mut signature = vec![0; key.algorithm().signature_len()];
                 key.sign(input.require_unhashed_data()?, &mut signature).map(|_| signature)
             }
-            ParsedPrivateKey::RsaSign(key, padding) => {
+            ParsedPrivateKey::RsaSign(key) => {
+                let (padding, _) = scheme.rsa_parameters().ok_or(ALGORITHM_UNCHECKED)?;
                 let mut signature = vec![0; key.public_modulus_len()];
-                key.sign_digest(*padding, &input.digest(self.algorithm)?, &mut signature).map(|()| signature)
+                key.sign_digest(padding, &input.digest(self.algorithm, scheme)?, &mut signature).map(|()| signature)
             }
             _ => return Err(ALGORITHM_UNCHECKED.into()),
         };
         Ok(signed.map_err(|_| LIBRARY_FAILED)?)
     }
 
-    pub fn verify(&self, input: &SignInput, signature: &[u8]) -> Result<(), Error> {
+    pub fn verify(&self, input: &SignInput, scheme: SignatureScheme, signature: &[u8]) -> Result<(), Error> {
+        let scheme = scheme.complete_for(self.algorithm)?;
         match &self.parsed {
             ParsedPrivateKey::Hmac(key) => Ok(hmac::verify(key, input.require_unhashed_data()?, signature)
                 .map_err(|_| InvalidRequest::BadSignature)?),
-            _ => verify_with_public_key(self.algorithm, &self.public, input, signature),
+            _ => verify_with_public_key(self.algorithm, &self.public, (input, scheme), signature),
         }
     }
 
     /// RSA-OAEP with an empty label, and the same hash for MGF1.
-    pub fn encrypt(&self, plaintext: &SecretBytes) -> Result<Vec<u8>, Error> {
-        let ParsedPrivateKey::RsaOaep(_, key, padding) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
+    pub fn encrypt(&self, plaintext: &SecretBytes, hash: OaepHash) -> Result<Vec<u8>, Error> {
+        let ParsedPrivateKey::RsaOaep(_, key, default) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
+        let padding = self.choose_oaep(default, hash)?;
         let plaintext_bytes_max = key.max_plaintext_size(padding);
         if plaintext.size_bytes() > plaintext_bytes_max {
             return Err(InvalidRequest::FieldTooLong("plaintext", plaintext_bytes_max).into());
@@ -166,12 +171,25 @@ impl PrivateKey {
 
     /// Returns the same error for every invalid ciphertext: distinct errors would let callers decrypt (Manger, CRYPTO
     /// 2001).
-    pub fn decrypt(&self, ciphertext: &[u8]) -> Result<SecretBytes, Error> {
-        let ParsedPrivateKey::RsaOaep(key, _, padding) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
+    pub fn decrypt(&self, ciphertext: &[u8], hash: OaepHash) -> Result<SecretBytes, Error> {
+        let ParsedPrivateKey::RsaOaep(key, _, default) = &self.parsed else { return Err(ALGORITHM_UNCHECKED.into()) };
+        let padding = self.choose_oaep(default, hash)?;
         let mut buffer = zeroize::Zeroizing::new(vec![0; key.min_output_size()]);
         let plaintext =
             key.decrypt(padding, ciphertext, &mut buffer, None).map_err(|_| InvalidRequest::Undecryptable)?;
         Ok(SecretBytes::from_vec(plaintext.to_vec()))
+    }
+
+    fn choose_oaep(
+        &self,
+        default: &'static OaepAlgorithm,
+        hash: OaepHash,
+    ) -> Result<&'static OaepAlgorithm, InternalError> {
+        match hash {
+            OaepHash::KeyDefault => Ok(default),
+            OaepHash::Sha1 if self.algorithm.has_several_schemes() => Ok(&rsa::OAEP_SHA1_MGF1SHA1),
+            OaepHash::Sha1 => Err(ALGORITHM_UNCHECKED),
+        }
     }
 
     /// The raw shared secret. For ECDH, `ciphertext` is the other party's public key.
@@ -215,10 +233,9 @@ impl ParsedPrivateKey {
             Family::MlDsa(set) => {
                 ParsedPrivateKey::MlDsa(sig::PqdsaKeyPair::from_seed(ml_dsa_algorithms(set).0, secret).ok()?)
             }
-            Family::Rsa(scheme @ (RsaScheme::Pss | RsaScheme::Pkcs1), _, hash) => ParsedPrivateKey::RsaSign(
-                rsa::KeyPair::from_pkcs8(secret).ok()?,
-                rsa_encoding_and_verifier(scheme, hash)?.0,
-            ),
+            Family::Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, ..) => {
+                ParsedPrivateKey::RsaSign(rsa::KeyPair::from_pkcs8(secret).ok()?)
+            }
             Family::Rsa(RsaScheme::Oaep | RsaScheme::KeyWrap, _, hash) => {
                 let key = PrivateDecryptingKey::from_pkcs8(secret).ok()?;
                 let public = OaepPublicEncryptingKey::new(key.public_key()).ok()?;
@@ -237,22 +254,23 @@ impl ParsedPrivateKey {
     }
 }
 
+/// `scheme` must be complete.
 pub(super) fn verify_with_public_key(
     algorithm: Algorithm,
     public: &[u8],
-    input: &SignInput,
+    (input, scheme): (&SignInput, SignatureScheme),
     signature: &[u8],
 ) -> Result<(), Error> {
     let verifier: Verifier = match algorithm.family() {
         Family::Ed25519 => &sig::ED25519,
         Family::Ecdsa(curve) => curve.ecdsa_algorithms().1,
         Family::MlDsa(set) => ml_dsa_algorithms(set).1,
-        Family::Rsa(scheme, _, hash) => rsa_encoding_and_verifier(scheme, hash).ok_or(ALGORITHM_UNCHECKED)?.1,
+        Family::Rsa(..) => scheme.rsa_parameters().ok_or(ALGORITHM_UNCHECKED)?.1,
         _ => return Err(ALGORITHM_UNCHECKED.into()),
     };
     let key = UnparsedPublicKey::new(verifier, public);
     let verified = match algorithm.prehash_algorithm() {
-        Some(_) => key.verify_digest(&input.digest(algorithm)?, signature),
+        Some(_) => key.verify_digest(&input.digest(algorithm, scheme)?, signature),
         None => key.verify(input.require_unhashed_data()?, signature),
     };
     Ok(verified.map_err(|_| InvalidRequest::BadSignature)?)
@@ -268,14 +286,26 @@ impl SignInput {
         }
     }
 
-    fn digest(&self, algorithm: Algorithm) -> Result<digest::Digest, Error> {
-        let hash = algorithm.prehash_algorithm().ok_or(ALGORITHM_UNCHECKED)?.digest_algorithm();
-        let other =
-            InvalidRequest::BadField("digest", "must be as long as the hash in the name of the key's algorithm");
-        match self {
-            SignInput::Data(data) => Ok(digest::digest(hash, data)),
-            SignInput::Digest(given) => digest::Digest::import_less_safe(given, hash).map_err(|_| other.into()),
+    fn digest(&self, algorithm: Algorithm, scheme: SignatureScheme) -> Result<digest::Digest, Error> {
+        let (hash, own) = scheme.hash.zip(algorithm.prehash_algorithm()).ok_or(ALGORITHM_UNCHECKED)?;
+        let digest = match self {
+            SignInput::Data(data) => digest::digest(hash.digest_algorithm(), data),
+            SignInput::Digest(given) => {
+                digest::Digest::import_less_safe(given, hash.digest_algorithm()).map_err(|_| {
+                    InvalidRequest::BadField(
+                        "digest",
+                        "must be as long as the hash of the key's algorithm, or of the chosen scheme",
+                    )
+                })?
+            }
+        };
+        if hash == own || !matches!(algorithm.family(), Family::Ecdsa(_)) {
+            return Ok(digest);
         }
+        // ECDSA reads a digest as a number, and ignores bits beyond the length of the curve's order (FIPS 186-5 §6.4.1).
+        let (bytes, length) = (digest.as_ref(), own.digest_algorithm().output_len());
+        let fitted = [&vec![0; length.saturating_sub(bytes.len())], &bytes[..length.min(bytes.len())]].concat();
+        Ok(digest::Digest::import_less_safe(&fitted, own.digest_algorithm()).map_err(|_| LIBRARY_FAILED)?)
     }
 }
 
@@ -290,19 +320,6 @@ fn ml_dsa_algorithms(set: MlDsaSet) -> (&'static sig::PqdsaSigningAlgorithm, Ver
         MlDsaSet::Set44 => (&sig::ML_DSA_44_SIGNING, &sig::ML_DSA_44),
         MlDsaSet::Set65 => (&sig::ML_DSA_65_SIGNING, &sig::ML_DSA_65),
         MlDsaSet::Set87 => (&sig::ML_DSA_87_SIGNING, &sig::ML_DSA_87),
-    }
-}
-
-fn rsa_encoding_and_verifier(
-    scheme: RsaScheme,
-    hash: HashAlgorithm,
-) -> Option<(&'static dyn sig::RsaEncoding, Verifier)> {
-    match (scheme, hash) {
-        (RsaScheme::Pss, HashAlgorithm::Sha256) => Some((&sig::RSA_PSS_SHA256, &sig::RSA_PSS_2048_8192_SHA256)),
-        (RsaScheme::Pss, HashAlgorithm::Sha512) => Some((&sig::RSA_PSS_SHA512, &sig::RSA_PSS_2048_8192_SHA512)),
-        (RsaScheme::Pkcs1, HashAlgorithm::Sha256) => Some((&sig::RSA_PKCS1_SHA256, &sig::RSA_PKCS1_2048_8192_SHA256)),
-        (RsaScheme::Pkcs1, HashAlgorithm::Sha512) => Some((&sig::RSA_PKCS1_SHA512, &sig::RSA_PKCS1_2048_8192_SHA512)),
-        (RsaScheme::Oaep | RsaScheme::KeyWrap, _) | (_, HashAlgorithm::Sha384) => None,
     }
 }
 

@@ -1,8 +1,11 @@
 //! The vectors of Project Wycheproof, through our own choice of parameters and encodings.
 
 use super::private::{PrivateKey, SignInput, verify_with_public_key};
+use super::scheme::SignaturePadding::{Pkcs1, Pss};
+use super::scheme::{OaepHash, SignatureScheme};
 use super::{key_encoding, key_wrap};
 use crate::algorithm::Algorithm::{self, *};
+use crate::algorithm::HashAlgorithm::{Sha256, Sha384, Sha512};
 use crate::secret::SecretBytes;
 use wycheproof::TestResult;
 
@@ -36,7 +39,15 @@ fn check_result_if_some(result: Option<SecretBytes>, expected: &[u8]) -> bool {
 #[test]
 fn signature_verification_matches_vectors() {
     let good = |algorithm, der: &[u8], data: &[u8], signature: &[u8]| {
-        Some(verify_with_public_key(algorithm, der, &SignInput::Data(data.to_vec()), signature).is_ok())
+        Some(
+            verify_with_public_key(
+                algorithm,
+                der,
+                (&SignInput::Data(data.to_vec()), SignatureScheme::default_for(algorithm)),
+                signature,
+            )
+            .is_ok(),
+        )
     };
     each_vector!(eddsa: Ed25519 => EcSignEd25519; |a, group, test| good(a, &group.der, &test.msg, &test.sig));
     each_vector!(ecdsa: EcdsaSecp256r1Sha256 => EcSignP256Sha256, EcdsaSecp384r1Sha384 => EcSignP384Sha384;
@@ -52,9 +63,30 @@ fn signature_verification_matches_vectors() {
 }
 
 #[test]
+fn chosen_schemes_match_vectors() {
+    let good = |(algorithm, hash, padding), der: &[u8], data: &[u8], signature: &[u8]| {
+        let scheme = SignatureScheme { hash: Some(hash), padding }.complete_for(algorithm).unwrap();
+        Some(verify_with_public_key(algorithm, der, (&SignInput::Data(data.to_vec()), scheme), signature).is_ok())
+    };
+    each_vector!(ecdsa: EcdsaSecp256r1Sha512 => (EcSignP256Sha256, Sha512, None), EcdsaSecp384r1Sha256 => (EcSignP384Sha384, Sha256, None),
+        EcdsaSecp384r1Sha512 => (EcSignP384Sha384, Sha512, None); |a, group, test| good(a, &group.der, &test.msg, &test.sig));
+    each_vector!(rsa_pkcs1_verify: Rsa2048Sha512 => (RsaSign2048, Sha512, Some(Pkcs1)), Rsa3072Sha384 => (RsaSign3072, Sha384, Some(Pkcs1)),
+        Rsa4096Sha256 => (RsaSign4096, Sha256, Some(Pkcs1)); |a, group, test| good(a, &group.der, &test.msg, &test.sig));
+    each_vector!(rsa_pss_verify: RsaPss2048Sha384Mgf1SaltLen48 => (RsaSign2048, Sha384, Some(Pss)),
+        RsaPss3072Sha256Mgf1SaltLen32 => (RsaSign3072, Sha256, None), RsaPss4096Sha512Mgf1SaltLen64 => (RsaSign4096, Sha512, None);
+        |a, group, test| good(a, &group.der, &test.msg, &test.sig));
+    each_vector!(rsa_oaep: Rsa2048Sha1Mgf1Sha1 => [OaepHash::Sha1, OaepHash::KeyDefault],
+        Rsa2048Sha256Mgf1Sha256 => [OaepHash::KeyDefault, OaepHash::Sha1]; |[hash, other], group, test| {
+        let key = parse_key(RsaDecryptOaep2048, &group.pkcs8).unwrap();
+        assert!(key.decrypt(&test.ct, other).is_err());
+        test.label.is_empty().then(|| check_result_if_some(key.decrypt(&test.ct, hash).ok(), &test.pt))
+    });
+}
+
+#[test]
 fn hmac_matches_vectors_and_rejects_truncated_tags() {
     each_vector!(mac: HmacSha256 => HmacSha256, HmacSha384 => HmacSha384, HmacSha512 => HmacSha512; |a, group, test| {
-        let good = parse_key(a, &test.key).unwrap().verify(&SignInput::Data(test.msg.to_vec()), &test.tag).is_ok();
+        let good = parse_key(a, &test.key).unwrap().verify(&SignInput::Data(test.msg.to_vec()), SignatureScheme::default(), &test.tag).is_ok();
         let is_full = a.as_str().ends_with(&group.tag_size.to_string());
         assert!(is_full || !good, "a truncated MAC was accepted");
         is_full.then_some(good)
@@ -66,7 +98,7 @@ fn rsa_oaep_with_imported_keys_matches_vectors() {
     each_vector!(rsa_oaep: Rsa2048Sha256Mgf1Sha256 => RsaDecryptOaep2048Sha256, Rsa3072Sha256Mgf1Sha256 => RsaDecryptOaep3072Sha256,
         Rsa4096Sha256Mgf1Sha256 => RsaDecryptOaep4096Sha256, Rsa4096Sha512Mgf1Sha512 => RsaDecryptOaep4096Sha512; |a, group, test| {
         let secret = key_encoding::decode(a, &SecretBytes::from_vec(group.pkcs8.to_vec())).unwrap();
-        test.label.is_empty().then(|| check_result_if_some(PrivateKey::parse(a, &secret).unwrap().decrypt(&test.ct).ok(), &test.pt))
+        test.label.is_empty().then(|| check_result_if_some(PrivateKey::parse(a, &secret).unwrap().decrypt(&test.ct, OaepHash::KeyDefault).ok(), &test.pt))
     });
 }
 

@@ -104,6 +104,9 @@ pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
 ) -> Result<KeyRecord, Error> {
     let (CreateKeyRequest { algorithm, labels, options }, name) = (req, permit.key_name());
     check_label_count(&labels)?;
+    if algorithm as u8 >= Algorithm::RsaSign2048 as u8 {
+        txn_ctx.require_feature_level(FeatureLevel::MORE_ALGORITHMS)?;
+    }
     if name.key.is_wide() {
         txn_ctx.require_feature_level(FeatureLevel::WIDE_KEY_NAMES)?;
     }

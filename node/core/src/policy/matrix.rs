@@ -190,6 +190,8 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(Sign, AllowedStates::Open, AllowedCallers::Users(GrantUse::Sign)),
     new_rule(SignVersion, AllowedStates::Open, AllowedCallers::Users(GrantUse::Sign)),
     new_rule(Verify, AllowedStates::Open, AllowedCallers::Users(GrantUse::Verify)),
+    new_rule(SignWithOptions, AllowedStates::Open, AllowedCallers::Users(GrantUse::Sign)),
+    new_rule(VerifyWithOptions, AllowedStates::Open, AllowedCallers::Users(GrantUse::Verify)),
     new_rule(Decapsulate, AllowedStates::Open, AllowedCallers::Users(GrantUse::Decrypt)),
     new_rule(CreateObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::CreateObjects)),
     new_rule(RegisterObject, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::CreateObjects)),

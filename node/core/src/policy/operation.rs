@@ -292,6 +292,8 @@ operations! {
     124 Keys         UpdateAlias            Segment,    8 UpdateKey,           Approvable     Other;
     125 Keys         DeleteAlias            Segment,    8 UpdateKey,           SecurityKey    Other;
     126 Keys         ListAliases            Segment,    8 ListKeys,            Unguarded      Other;
+    127 Crypto       SignWithOptions        KeyName,    8 SignVersion,         Unguarded      Other;
+    128 Crypto       VerifyWithOptions      KeyName,    8 Verify,              Unguarded      Other;
 }
 
 /// The highest number that 0.1.0 reads.

@@ -5,6 +5,7 @@ use crate::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
 use crate::crypto::key_wrap::{self, WrapRecipient};
 use crate::crypto::private::{PrivateKey, SignInput};
 use crate::crypto::raw::{self, CipherInput, CipherMode, MacInput};
+use crate::crypto::scheme::{OaepHash, SignatureScheme};
 use crate::crypto::sha256;
 use crate::drbg::Fresh;
 use crate::error::InternalError;
@@ -114,16 +115,18 @@ impl KnownAnswer {
 
     /// Returns a new signature, if both it and the known one verify, and the known one does not fit another message.
     fn verify_known_and_make_new_signature(&self, key: &PrivateKey) -> Option<Vec<u8>> {
-        let message = SignInput::Data(self.input.clone());
-        let produced = key.sign(&message).ok()?;
-        key.verify(&message, &self.output).ok()?;
-        key.verify(&message, &produced).ok()?;
-        key.verify(&SignInput::Data(Vec::new()), &self.output).is_err().then_some(produced)
+        let (message, scheme) = (SignInput::Data(self.input.clone()), SignatureScheme::default());
+        let produced = key.sign(&message, scheme).ok()?;
+        key.verify(&message, scheme, &self.output).ok()?;
+        key.verify(&message, scheme, &produced).ok()?;
+        key.verify(&SignInput::Data(Vec::new()), scheme, &self.output).is_err().then_some(produced)
     }
 
     fn test_oaep(&self, key: &PrivateKey) -> Option<bool> {
-        let opens = |ciphertext: &[u8]| key.decrypt(ciphertext).is_ok_and(|opened| opened.expose() == self.output);
-        let produced = key.encrypt(&SecretBytes::from_vec(self.output.clone())).ok()?;
+        let opens = |ciphertext: &[u8]| {
+            key.decrypt(ciphertext, OaepHash::KeyDefault).is_ok_and(|opened| opened.expose() == self.output)
+        };
+        let produced = key.encrypt(&SecretBytes::from_vec(self.output.clone()), OaepHash::KeyDefault).ok()?;
         Some(opens(&self.input) && opens(&produced))
     }
 

@@ -31,6 +31,8 @@ implement_service! {
             parse_open_message_key => service.generate_or_open_message_key => open_message_key_response;
         Sign sign: parse_sign => service.sign => sign_response;
         SignVersion sign_version: parse_sign_version => service.sign_version => sign_response;
+        SignWithOptions sign_with_options: parse_sign_with_options => service.sign_version => sign_response;
+        VerifyWithOptions verify_with_options: parse_verify_with_options => service.verify => verify_response;
         Verify verify: parse_verify => service.verify => verify_response;
         Decapsulate decapsulate: parse_decapsulate => service.decapsulate => decapsulate_response;
     }

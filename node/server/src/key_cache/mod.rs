@@ -22,6 +22,7 @@ pub use private_keys::{
 use crate::seal::UnsealedKeys;
 use cached_keys::CachedKey;
 use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::drbg::Fresh;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{Ciphertext, EncryptionContext, MessageKey, Suite};
@@ -80,8 +81,9 @@ pub fn encrypt(
     permit: Permit<Encrypt>,
     plaintext: &SecretBytes,
     context: &EncryptionContext,
+    oaep: OaepHash,
 ) -> Result<EncryptOutput, Error> {
-    encrypt_message(key_access, permit.key_name(), plaintext, context)
+    encrypt_message(key_access, permit.key_name(), plaintext, context, oaep)
 }
 
 /// The caller's right to the key must be checked first.
@@ -90,13 +92,14 @@ fn encrypt_message(
     name: &KeyName,
     plaintext: &SecretBytes,
     context: &EncryptionContext,
+    oaep: OaepHash,
 ) -> Result<EncryptOutput, Error> {
     let key = key_access.key_for_purpose(name, Purpose::Encrypt)?;
     let version = key.record.version_for_encryption()?.number;
     if key.record.algorithm != Algorithm::Aes256Gcm {
         require_empty_context(context)?;
         return Ok(EncryptOutput {
-            ciphertext: key.load_private_key_and_record_use(key_access, version)?.encrypt(plaintext)?,
+            ciphertext: key.load_private_key_and_record_use(key_access, version)?.encrypt(plaintext, oaep)?,
             version,
         });
     }
@@ -122,7 +125,7 @@ pub fn generate_data_key(
     let mut bytes = vec![0; length_bytes];
     key_access.entropy.fill(&mut bytes);
     let plaintext = SecretBytes::from_vec(bytes);
-    let encrypted = encrypt(key_access, permit, &plaintext, context)?;
+    let encrypted = encrypt(key_access, permit, &plaintext, context, OaepHash::KeyDefault)?;
     Ok((plaintext, encrypted))
 }
 
@@ -136,8 +139,9 @@ pub fn decrypt(
     permit: Permit<Decrypt>,
     ciphertext: (&[u8], u32),
     context: &EncryptionContext,
+    oaep: OaepHash,
 ) -> Result<DecryptOutput, Error> {
-    key_access.decrypt_message(permit.key_name(), ciphertext, context)
+    key_access.decrypt_message(permit.key_name(), ciphertext, context, oaep)
 }
 
 /// Decrypts with `from`'s key, and encrypts again with the primary version of `to`'s key. The plaintext does not leave
@@ -151,11 +155,12 @@ pub fn re_encrypt(
     to: Option<Permit<Encrypt>>,
     ciphertext: (&[u8], u32),
     contexts: (&EncryptionContext, &EncryptionContext),
+    [old_oaep, new_oaep]: [OaepHash; 2],
 ) -> Result<ReEncryptOutput, Error> {
-    let decrypted = key_access.decrypt_message(from.key_name(), ciphertext, contexts.0)?;
+    let decrypted = key_access.decrypt_message(from.key_name(), ciphertext, contexts.0, old_oaep)?;
     let EncryptOutput { ciphertext, version } = match to {
-        Some(to) => encrypt(key_access, to, &decrypted.plaintext, contexts.1)?,
-        None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, contexts.0)?,
+        Some(to) => encrypt(key_access, to, &decrypted.plaintext, contexts.1, new_oaep)?,
+        None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, contexts.0, new_oaep)?,
     };
     Ok(ReEncryptOutput { ciphertext, version, source_version: decrypted.version })
 }
@@ -210,13 +215,14 @@ impl<'a> KeyAccess<'a> {
         name: &KeyName,
         (ciphertext, version): (&[u8], u32),
         context: &EncryptionContext,
+        oaep: OaepHash,
     ) -> Result<DecryptOutput, Error> {
         let key = self.key_for_purpose(name, Purpose::Encrypt)?;
         if key.record.algorithm != Algorithm::Aes256Gcm {
             require_empty_context(context)?;
             let version = key.usable_version(version)?.number;
             return Ok(DecryptOutput {
-                plaintext: key.load_private_key_and_record_use(self, version)?.decrypt(ciphertext)?,
+                plaintext: key.load_private_key_and_record_use(self, version)?.decrypt(ciphertext, oaep)?,
                 version,
                 is_primary: version == key.record.primary,
             });

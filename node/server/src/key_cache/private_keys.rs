@@ -4,6 +4,7 @@ use super::{DecryptOutput, KeyAccess};
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::crypto::key_wrap::{self, WrapRecipient};
 use claviger_core::crypto::private::SignInput;
+use claviger_core::crypto::scheme::SignatureScheme;
 use claviger_core::crypto::{jose, key_encoding};
 use claviger_core::decide::VersionId;
 use claviger_core::error::{Error, InternalError, InvalidRequest};
@@ -28,6 +29,7 @@ pub struct PublicKeySet {
     pub primary: u32,
 }
 
+#[derive(Clone)]
 pub struct VersionedSignature {
     pub signature: Vec<u8>,
     pub version: u32,
@@ -49,23 +51,26 @@ pub struct ExportedKeyVersion {
 pub fn sign_with_primary_version(
     access: &KeyAccess<'_>,
     permit: Permit<Sign>,
-    input: &SignInput,
+    (input, scheme): (&SignInput, SignatureScheme),
 ) -> Result<VersionedSignature, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
     let version = key.record.version_for_encryption()?.number;
-    Ok(VersionedSignature { signature: key.load_private_key_and_record_use(access, version)?.sign(input)?, version })
+    Ok(VersionedSignature {
+        signature: key.load_private_key_and_record_use(access, version)?.sign(input, scheme)?,
+        version,
+    })
 }
 
 pub fn sign_with_chosen_version(
     access: &KeyAccess<'_>,
     permit: Permit<SignVersion>,
-    input: &SignInput,
+    (input, scheme): (&SignInput, SignatureScheme),
     version: u32,
     format: SignatureEncoding,
 ) -> Result<VersionedSignature, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
     let version = key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number;
-    let der = key.load_private_key_and_record_use(access, version)?.sign(input)?;
+    let der = key.load_private_key_and_record_use(access, version)?.sign(input, scheme)?;
     let signature = match format {
         SignatureEncoding::Der => der,
         SignatureEncoding::Jws => {
@@ -79,12 +84,12 @@ pub fn sign_with_chosen_version(
 pub fn verify(
     access: &KeyAccess<'_>,
     permit: Permit<Verify>,
-    input: &SignInput,
+    (input, scheme): (&SignInput, SignatureScheme),
     signed: &VersionedSignature,
 ) -> Result<u32, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
     let version = key.usable_version(signed.version)?.number;
-    key.load_private_key_and_record_use(access, version)?.verify(input, &signed.signature).map(|()| version)
+    key.load_private_key_and_record_use(access, version)?.verify(input, scheme, &signed.signature).map(|()| version)
 }
 
 pub fn decapsulate(

@@ -6,6 +6,7 @@ use super::caller_access::CallerAccess;
 use super::workers::ReservedWorker;
 use super::{ReadOptions, ReadView, RequestContext, Service};
 use crate::key_cache::{self, DecryptOutput, EncryptOutput, KeyAccess, ReEncryptOutput};
+use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::keys::ciphertext::EncryptionContext;
 use claviger_core::name::KeyName;
@@ -91,8 +92,14 @@ impl KeyOperation for EncryptRequest {
         self.read
     }
     fn execute(&self, access: &CallerAccess<'_>) -> Result<EncryptOutput, Error> {
+        self.execute_with_oaep(access, OaepHash::KeyDefault)
+    }
+}
+
+impl EncryptRequest {
+    fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: OaepHash) -> Result<EncryptOutput, Error> {
         let permit = access.authorize::<Encrypt>(self.name.clone())?;
-        key_cache::encrypt(access.key_access()?, permit, &self.plaintext, &self.context)
+        key_cache::encrypt(access.key_access()?, permit, &self.plaintext, &self.context, oaep)
     }
 }
 
@@ -112,14 +119,14 @@ impl KeyOperation for DecryptRequest {
         self.read
     }
     fn execute(&self, access: &CallerAccess<'_>) -> Result<DecryptOutput, Error> {
-        let permit = access.authorize::<Decrypt>(self.name.clone())?;
-        key_cache::decrypt(access.key_access()?, permit, (&self.ciphertext, self.version), &self.context)
+        self.execute_with_oaep(access, OaepHash::KeyDefault)
     }
 }
 
-impl ReEncryptRequest {
-    fn destination_key(&self) -> &KeyName {
-        self.destination.as_ref().unwrap_or(&self.name)
+impl DecryptRequest {
+    fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: OaepHash) -> Result<DecryptOutput, Error> {
+        let permit = access.authorize::<Decrypt>(self.name.clone())?;
+        key_cache::decrypt(access.key_access()?, permit, (&self.ciphertext, self.version), &self.context, oaep)
     }
 }
 
@@ -142,6 +149,16 @@ impl KeyOperation for ReEncryptRequest {
         self.read
     }
     fn execute(&self, access: &CallerAccess<'_>) -> Result<ReEncryptOutput, Error> {
+        self.execute_with_oaep(access, [OaepHash::KeyDefault; 2])
+    }
+}
+
+impl ReEncryptRequest {
+    fn destination_key(&self) -> &KeyName {
+        self.destination.as_ref().unwrap_or(&self.name)
+    }
+
+    fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: [OaepHash; 2]) -> Result<ReEncryptOutput, Error> {
         let from = access.authorize::<ReEncrypt>(self.name.clone())?;
         let contexts = (&self.context, self.new_context.as_ref().unwrap_or(&self.context));
         // With another key or context, an accomplice could decrypt the result. So that needs the rights to do both.
@@ -152,7 +169,7 @@ impl KeyOperation for ReEncryptRequest {
             drop(access.authorize::<Decrypt>(self.name.clone())?);
             Some(access.authorize::<Encrypt>(self.destination_key().clone())?)
         };
-        key_cache::re_encrypt(access.key_access()?, from, to, (&self.ciphertext, self.version), contexts)
+        key_cache::re_encrypt(access.key_access()?, from, to, (&self.ciphertext, self.version), contexts, oaep)
     }
 }
 
@@ -178,6 +195,39 @@ impl Service {
     ) -> Result<(ReEncryptOutput, u64), Error> {
         ctx.set_audited_key_use(req.audited_keys(self));
         self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
+    }
+
+    /// As [`Service::encrypt`], with a choice of the hash for RSA keys.
+    pub async fn encrypt_with_oaep(
+        &self,
+        ctx: &RequestContext,
+        req: EncryptRequest,
+        oaep: OaepHash,
+    ) -> Result<(EncryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
+    }
+
+    /// As [`Service::decrypt`], with a choice of the hash for RSA keys.
+    pub async fn decrypt_with_oaep(
+        &self,
+        ctx: &RequestContext,
+        req: DecryptRequest,
+        oaep: OaepHash,
+    ) -> Result<(DecryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
+    }
+
+    /// As [`Service::re_encrypt`], with a choice of the hash for RSA keys.
+    pub async fn re_encrypt_with_oaep(
+        &self,
+        ctx: &RequestContext,
+        req: ReEncryptRequest,
+        oaep: [OaepHash; 2],
+    ) -> Result<(ReEncryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
 
     /// Takes a read view, and lets `work` authorize and compute; repeats that if the view became too old meanwhile. The

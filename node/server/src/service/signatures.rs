@@ -3,12 +3,15 @@
 use super::{ReadOptions, RequestContext, Service};
 use crate::key_cache::{self, DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature};
 use claviger_core::crypto::private::SignInput;
+use claviger_core::crypto::scheme::SignatureScheme;
 use claviger_core::error::Error;
 use claviger_core::name::KeyName;
 
+#[derive(Clone)]
 pub struct SignRequest {
     pub name: KeyName,
     pub input: SignInput,
+    pub scheme: SignatureScheme,
     pub read: ReadOptions,
 }
 
@@ -36,7 +39,7 @@ impl Service {
         ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
-            key_cache::sign_with_primary_version(access.key_access()?, permit, &req.input)
+            key_cache::sign_with_primary_version(access.key_access()?, permit, (&req.input, req.scheme))
         })
         .await
     }
@@ -49,7 +52,13 @@ impl Service {
         ctx.set_audited_key(&req.sign.name);
         self.run_key_operation(ctx, req.sign.read, move |access| {
             let permit = access.authorize(req.sign.name.clone())?;
-            key_cache::sign_with_chosen_version(access.key_access()?, permit, &req.sign.input, req.version, req.format)
+            key_cache::sign_with_chosen_version(
+                access.key_access()?,
+                permit,
+                (&req.sign.input, req.sign.scheme),
+                req.version,
+                req.format,
+            )
         })
         .await
     }
@@ -62,7 +71,7 @@ impl Service {
         ctx.set_audited_key(&req.name);
         self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
-            key_cache::verify(access.key_access()?, permit, &req.input, &signed)
+            key_cache::verify(access.key_access()?, permit, (&req.input, req.scheme), &signed)
         })
         .await
     }

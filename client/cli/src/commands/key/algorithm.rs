@@ -105,7 +105,10 @@ mod tests {
             ("HS512", "hmac_sha512"),
             ("ml-dsa-65", "pq_sign_ml_dsa_65"),
             ("p256", "ec_sign_p256_sha256 ecdh_p256"),
-            ("rsa-2048", "rsa_sign_pss_2048_sha256 rsa_sign_pkcs1_2048_sha256 rsa_decrypt_oaep_2048_sha256"),
+            (
+                "rsa-2048",
+                "rsa_sign_pss_2048_sha256 rsa_sign_pkcs1_2048_sha256 rsa_decrypt_oaep_2048_sha256 rsa_sign_2048 rsa_decrypt_oaep_2048",
+            ),
             ("secp256k1", ""),
         ] {
             assert_eq!(find_similar_names(typed).join(" "), wanted, "{typed}");

@@ -143,7 +143,7 @@ pub fn unwrap_rsa_pss_key(der: &[u8], algorithm: Algorithm) -> Result<&[u8], Fai
     let Some(info) = PrivateKeyInfoRef::from_der(der).ok().filter(|info| info.algorithm.oid == RSA_PSS) else {
         return Ok(der);
     };
-    let Family::Rsa(RsaScheme::Pss, _, hash) = algorithm.family() else {
+    let (Family::Rsa(RsaScheme::Pss, _, hash), false) = (algorithm.family(), algorithm.has_several_schemes()) else {
         return Err(Failure::new("holds an RSA-PSS key, which only signs with PSS")
             .with_next_step("give an --algorithm that begins with rsa_sign_pss"));
     };

@@ -17,7 +17,10 @@ use claviger_proto::v1;
 
 /// A search for the first operation also finds the second. The server adds it, because the command line must not send
 /// the second to a node of 0.2.0.
-const ALSO_FOUND: [(Operation, Operation); 4] = [
+const ALSO_FOUND: [(Operation, Operation); 7] = [
+    (Operation::SignVersion, Operation::SignWithOptions),
+    (Operation::Sign, Operation::SignWithOptions),
+    (Operation::Verify, Operation::VerifyWithOptions),
     (Operation::CreateKey, Operation::CreateKeyWithOptions),
     (Operation::Sign, Operation::SignVersion),
     (Operation::SetRole, Operation::AddGrants),

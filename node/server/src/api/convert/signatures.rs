@@ -3,7 +3,9 @@
 use super::{ConvertResult, bad_field, parse_bounded_bytes, parse_key_name, parse_read_options};
 use crate::key_cache::{DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature};
 use crate::service::{DecapsulateRequest, KeyVersionRef, ReadOptions, SignRequest, SignVersionRequest};
+use claviger_core::algorithm::HashAlgorithm;
 use claviger_core::crypto::private::{DATA_BYTES_MAX, SignInput, VALUE_BYTES_MAX};
+use claviger_core::crypto::scheme::{SignaturePadding, SignatureScheme};
 use claviger_core::name::KeyName;
 use claviger_proto::v1;
 use pem::{EncodeConfig, LineEnding, Pem};
@@ -16,7 +18,12 @@ pub(in crate::api) fn parse_sign(req: v1::SignRequest) -> ConvertResult<SignRequ
         (None, Some(digest)) => SignInput::Digest(parse_bounded_bytes("digest", digest, DIGEST_BYTES_MAX)?),
         (None, None) | (Some(_), Some(_)) => return Err(bad_field("data", "or digest must be given, but not both")),
     };
-    Ok(SignRequest { name: parse_key_name(&req.name)?, input, read: parse_read_options(req.read) })
+    Ok(SignRequest {
+        name: parse_key_name(&req.name)?,
+        input,
+        scheme: SignatureScheme::default(),
+        read: parse_read_options(req.read),
+    })
 }
 
 pub(in crate::api) fn parse_sign_version(req: v1::SignVersionRequest) -> ConvertResult<SignVersionRequest> {
@@ -27,6 +34,40 @@ pub(in crate::api) fn parse_sign_version(req: v1::SignVersionRequest) -> Convert
         Err(_) => return Err(bad_field("format", "must be DER or JWS")),
     };
     Ok(SignVersionRequest { sign: parse_sign(v1::SignRequest { name, data, digest, read })?, version, format })
+}
+
+pub(in crate::api) fn parse_sign_with_options(req: v1::SignWithOptionsRequest) -> ConvertResult<SignVersionRequest> {
+    let mut parsed = parse_sign_version(req.request.ok_or(bad_field("request", "is missing"))?)?;
+    parsed.sign.scheme = parse_scheme(req.scheme.unwrap_or_default())?;
+    Ok(parsed)
+}
+
+pub(in crate::api) fn parse_verify_with_options(
+    req: v1::VerifyWithOptionsRequest,
+) -> ConvertResult<(SignRequest, VersionedSignature)> {
+    let (parsed, signed) = parse_verify(req.request.ok_or(bad_field("request", "is missing"))?)?;
+    Ok((SignRequest { scheme: parse_scheme(req.scheme.unwrap_or_default())?, ..parsed }, signed))
+}
+
+fn parse_scheme(scheme: v1::SignatureScheme) -> ConvertResult<SignatureScheme> {
+    use v1::{SaltLength as Salt, SignaturePadding as Padding};
+    let unknown = |_| bad_field("scheme", "has a value that this node does not know");
+    let hash = match scheme.hash.try_into().map_err(unknown)? {
+        v1::SignatureHash::Unspecified => None,
+        v1::SignatureHash::Sha256 => Some(HashAlgorithm::Sha256),
+        v1::SignatureHash::Sha384 => Some(HashAlgorithm::Sha384),
+        v1::SignatureHash::Sha512 => Some(HashAlgorithm::Sha512),
+    };
+    let padding = match (scheme.padding.try_into().map_err(unknown)?, scheme.salt_length.try_into().map_err(unknown)?) {
+        (Padding::Unspecified, Salt::Unspecified) => None,
+        (Padding::Pkcs1, Salt::Unspecified) => Some(SignaturePadding::Pkcs1),
+        (Padding::Pkcs1, Salt::Digest | Salt::Max) => {
+            return Err(bad_field("scheme", "can have a salt length only with PSS"));
+        }
+        (Padding::Unspecified | Padding::Pss, Salt::Unspecified | Salt::Digest) => Some(SignaturePadding::Pss),
+        (Padding::Unspecified | Padding::Pss, Salt::Max) => Some(SignaturePadding::PssMaxSalt),
+    };
+    Ok(SignatureScheme { hash, padding })
 }
 
 pub(in crate::api) fn sign_response((signed, revision): (VersionedSignature, u64)) -> v1::SignResponse {

@@ -221,7 +221,8 @@ fn algorithms_match_manual_before_and_after_export_to_another_cluster() {
                     ["ok", "bad_signature"]
                 );
                 for bytes in [0, 32, 48, 64, 65] {
-                    let fits = algorithm.prehash_algorithm().is_some() && name.ends_with(&format!("sha{}", bytes * 8));
+                    let fits = algorithm.prehash_algorithm().is_some()
+                        && name.rsplit_once("_sha").map_or("256", |(_, bits)| bits) == (bytes * 8).to_string();
                     assert_eq!(
                         ok_or_bad_field_or_reason(&source.sign(name, None, Some(vec![1; bytes])).await),
                         if fits { "ok" } else { "digest" },

@@ -1,0 +1,86 @@
+//! The hash and the padding that a caller may choose for one operation, and which keys allow which choice.
+
+use crate::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
+use crate::error::InvalidRequest::{self, BadField};
+use aws_lc_rs::signature::{self as sig, RsaPssSaltLength};
+
+/// A field that is None means the key's default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SignatureScheme {
+    pub hash: Option<HashAlgorithm>,
+    pub padding: Option<SignaturePadding>,
+}
+
+/// MGF1 uses the same hash as the signature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SignaturePadding {
+    Pkcs1,
+    /// With a salt that is as long as the digest.
+    Pss,
+    /// With the longest salt that fits, which is the default of older OpenSSL.
+    PssMaxSalt,
+}
+
+/// The hash of RSA-OAEP and of its MGF1. A caller names it: trying both would tell which one failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OaepHash {
+    KeyDefault,
+    /// Only for keys with several schemes.
+    Sha1,
+}
+
+impl SignatureScheme {
+    /// What a key does if its caller names nothing. Both fields are None for algorithms that sign the data itself.
+    pub fn default_for(algorithm: Algorithm) -> SignatureScheme {
+        let padding = match algorithm.family() {
+            Family::Rsa(RsaScheme::Pss, ..) => Some(SignaturePadding::Pss),
+            Family::Rsa(RsaScheme::Pkcs1, ..) => Some(SignaturePadding::Pkcs1),
+            _ => None,
+        };
+        SignatureScheme { hash: algorithm.prehash_algorithm(), padding }
+    }
+
+    /// Fills in the key's defaults, and refuses a choice that the key does not have. Every ECDSA key takes each hash: its callers
+    /// could fit any digest to it themselves.
+    pub fn complete_for(self, algorithm: Algorithm) -> Result<SignatureScheme, InvalidRequest> {
+        let default = SignatureScheme::default_for(algorithm);
+        let chosen = SignatureScheme { hash: self.hash.or(default.hash), padding: self.padding.or(default.padding) };
+        match algorithm.family() {
+            _ if chosen == default || algorithm.has_several_schemes() => Ok(chosen),
+            Family::Ecdsa(_) if chosen.padding.is_none() => Ok(chosen),
+            Family::Ecdsa(_) => Err(BadField("scheme", "can have a padding or a salt length only for RSA keys")),
+            Family::Rsa(..) => Err(BadField(
+                "scheme",
+                "must be the one in the name of this key's algorithm; a key of RSA_SIGN_2048, _3072 or _4096 signs with all schemes",
+            )),
+            _ => Err(BadField("scheme", "is only for ECDSA and RSA keys")),
+        }
+    }
+
+    /// None unless both fields are set.
+    pub(super) fn rsa_parameters(self) -> Option<(&'static dyn sig::RsaEncoding, &'static sig::RsaParameters)> {
+        use HashAlgorithm::{Sha256, Sha384, Sha512};
+        use SignaturePadding::{Pkcs1, Pss, PssMaxSalt};
+        const MAX: RsaPssSaltLength = RsaPssSaltLength::Max;
+        Some(match (self.padding?, self.hash?) {
+            (Pkcs1, Sha256) => (&sig::RSA_PKCS1_SHA256, &sig::RSA_PKCS1_2048_8192_SHA256),
+            (Pkcs1, Sha384) => (&sig::RSA_PKCS1_SHA384, &sig::RSA_PKCS1_2048_8192_SHA384),
+            (Pkcs1, Sha512) => (&sig::RSA_PKCS1_SHA512, &sig::RSA_PKCS1_2048_8192_SHA512),
+            (Pss, Sha256) => (&sig::RSA_PSS_SHA256, &sig::RSA_PSS_2048_8192_SHA256),
+            (Pss, Sha384) => (&sig::RSA_PSS_SHA384, &sig::RSA_PSS_2048_8192_SHA384),
+            (Pss, Sha512) => (&sig::RSA_PSS_SHA512, &sig::RSA_PSS_2048_8192_SHA512),
+            (PssMaxSalt, Sha256) => (
+                &const { sig::RSA_PSS_SHA256.with_pss_salt_length(MAX) },
+                &const { sig::RSA_PSS_2048_8192_SHA256.with_pss_salt_length(MAX) },
+            ),
+            (PssMaxSalt, Sha384) => (
+                &const { sig::RSA_PSS_SHA384.with_pss_salt_length(MAX) },
+                &const { sig::RSA_PSS_2048_8192_SHA384.with_pss_salt_length(MAX) },
+            ),
+            (PssMaxSalt, Sha512) => (
+                &const { sig::RSA_PSS_SHA512.with_pss_salt_length(MAX) },
+                &const { sig::RSA_PSS_2048_8192_SHA512.with_pss_salt_length(MAX) },
+            ),
+        })
+    }
+}
