@@ -69,8 +69,9 @@ impl Client {
 /// A signature in the form that JWTs have (RFC 7518 §3.4). Only those of ECDSA change. `None` if such a one is not in DER.
 pub fn jws_signature(algorithm: v1::Algorithm, signature: &[u8]) -> Option<Vec<u8>> {
     let width = match algorithm {
-        v1::Algorithm::EcSignP256Sha256 => 32,
+        v1::Algorithm::EcSignP256Sha256 | v1::Algorithm::EcSignSecp256k1Sha256 => 32,
         v1::Algorithm::EcSignP384Sha384 => 48,
+        v1::Algorithm::EcSignP521Sha512 => 66,
         _ => return Some(signature.to_vec()),
     };
     let ([], sequence) = x509_parser::der_parser::parse_der(signature).ok()? else { return None };

@@ -47,7 +47,7 @@ def stored(key):
     if isinstance(key, rsa.RSAPrivateKey):
         return key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
     if isinstance(key, ec.EllipticCurvePrivateKey):
-        return key.private_numbers().private_value.to_bytes(key.key_size // 8, "big")
+        return key.private_numbers().private_value.to_bytes((key.key_size + 7) // 8, "big")
     return key.private_bytes_raw()
 
 
@@ -72,6 +72,8 @@ def signatures():
     yield signed("EC_SIGN_ED25519", ed25519.Ed25519PrivateKey.generate())
     yield signed("EC_SIGN_P256_SHA256", ec.generate_private_key(ec.SECP256R1()), ec.ECDSA(SHA256))
     yield signed("EC_SIGN_P384_SHA384", ec.generate_private_key(ec.SECP384R1()), ec.ECDSA(SHA384))
+    yield signed("EC_SIGN_P521_SHA512", ec.generate_private_key(ec.SECP521R1()), ec.ECDSA(SHA512))
+    yield signed("EC_SIGN_SECP256K1_SHA256", ec.generate_private_key(ec.SECP256K1()), ec.ECDSA(SHA256))
     for number in 44, 65, 87:
         yield signed(f"PQ_SIGN_ML_DSA_{number}", getattr(mldsa, f"MLDSA{number}PrivateKey").generate())
     key = rsa.generate_private_key(65537, 2048)

@@ -76,6 +76,8 @@ impl KeySpec {
             EcSignEd25519 => ("ECC_NIST_EDWARDS25519", Sign, &["ED25519_SHA_512"]),
             EcSignP256Sha256 => ("ECC_NIST_P256", Sign, &["ECDSA_SHA_256"]),
             EcSignP384Sha384 => ("ECC_NIST_P384", Sign, &["ECDSA_SHA_384"]),
+            EcSignP521Sha512 => ("ECC_NIST_P521", Sign, &["ECDSA_SHA_512"]),
+            EcSignSecp256k1Sha256 => ("ECC_SECG_P256K1", Sign, &["ECDSA_SHA_256"]),
             PqSignMlDsa44 => ("ML_DSA_44", Sign, &["ML_DSA_SHAKE_256"]),
             PqSignMlDsa65 => ("ML_DSA_65", Sign, &["ML_DSA_SHAKE_256"]),
             PqSignMlDsa87 => ("ML_DSA_87", Sign, &["ML_DSA_SHAKE_256"]),

@@ -56,6 +56,8 @@ algorithms! {
     33 RsaDecryptOaep2048       "RSA_DECRYPT_OAEP_2048"        Rsa(RsaScheme::Oaep, 2048, Sha256);
     34 RsaDecryptOaep3072       "RSA_DECRYPT_OAEP_3072"        Rsa(RsaScheme::Oaep, 3072, Sha256);
     35 RsaDecryptOaep4096       "RSA_DECRYPT_OAEP_4096"        Rsa(RsaScheme::Oaep, 4096, Sha256);
+    36 EcSignP521Sha512         "EC_SIGN_P521_SHA512"          Ecdsa(Curve::P521);
+    37 EcSignSecp256k1Sha256    "EC_SIGN_SECP256K1_SHA256"     Ecdsa(Curve::Secp256k1);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +87,29 @@ pub enum HashAlgorithm {
 pub enum Curve {
     P256,
     P384,
+    P521,
+    Secp256k1,
+}
+
+impl Curve {
+    /// The length of a private key, of a coordinate, and of r and s.
+    pub fn scalar_bytes(self) -> usize {
+        match self {
+            Curve::P256 | Curve::Secp256k1 => 32,
+            Curve::P384 => 48,
+            Curve::P521 => 66,
+        }
+    }
+
+    /// As in JOSE (RFC 7518 §6.2.1.1, RFC 8812 §3.1).
+    pub fn name(self) -> &'static str {
+        match self {
+            Curve::P256 => "P-256",
+            Curve::P384 => "P-384",
+            Curve::P521 => "P-521",
+            Curve::Secp256k1 => "secp256k1",
+        }
+    }
 }
 
 /// The parameter sets of FIPS 204 §4.
@@ -146,8 +171,9 @@ impl Algorithm {
     /// The hash whose digest a caller may send in place of the data to sign. None if the algorithm needs the data.
     pub fn prehash_algorithm(self) -> Option<HashAlgorithm> {
         match self.family() {
-            Ecdsa(Curve::P256) => Some(Sha256),
+            Ecdsa(Curve::P256 | Curve::Secp256k1) => Some(Sha256),
             Ecdsa(Curve::P384) => Some(Sha384),
+            Ecdsa(Curve::P521) => Some(Sha512),
             Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, _, hash) => Some(hash),
             Aes | Hmac(_) | Ed25519 | MlDsa(_) | Rsa(..) | MlKem768 | MlKem1024 | XWing | X25519 | Ecdh(_) => None,
         }

@@ -1,15 +1,16 @@
 //! Vault's types of keys, and our algorithms behind them.
 
-use claviger_core::algorithm::{Algorithm, Curve, Family, RsaScheme};
+use claviger_core::algorithm::{Algorithm, Family, RsaScheme};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
 /// Vault's RSA keys do everything. These have only the scheme that Vault signs with by default, because clients of 0.3.0
 /// cannot sign with keys that have several.
-const TYPES: [(&str, Algorithm); 8] = [
+const TYPES: [(&str, Algorithm); 9] = [
     ("aes256-gcm96", Algorithm::Aes256Gcm),
     ("ed25519", Algorithm::EcSignEd25519),
     ("ecdsa-p256", Algorithm::EcSignP256Sha256),
     ("ecdsa-p384", Algorithm::EcSignP384Sha384),
+    ("ecdsa-p521", Algorithm::EcSignP521Sha512),
     ("hmac", Algorithm::HmacSha256),
     ("rsa-2048", Algorithm::RsaSignPss2048Sha256),
     ("rsa-3072", Algorithm::RsaSignPss3072Sha256),
@@ -25,7 +26,7 @@ pub fn parse_key_type(name: &str) -> Result<Algorithm, InvalidRequest> {
     };
     vaults.or_else(ours).filter(is_served).ok_or(BadField(
         "type",
-        "must be aes256-gcm96, ed25519, ecdsa-p256, ecdsa-p384, rsa-2048, rsa-3072, rsa-4096, hmac, or an algorithm of Claviger that \
+        "must be aes256-gcm96, ed25519, ecdsa-p256, ecdsa-p384, ecdsa-p521, rsa-2048, rsa-3072, rsa-4096, hmac, or an algorithm of Claviger that \
          signs, such as RSA_SIGN_2048",
     ))
 }
@@ -43,8 +44,7 @@ pub fn key_type_name(algorithm: Algorithm) -> &'static str {
 /// The `name` of a version's public key: for ECDSA that of the curve.
 pub fn public_key_name(algorithm: Algorithm) -> &'static str {
     match algorithm.family() {
-        Family::Ecdsa(Curve::P256) => "P-256",
-        Family::Ecdsa(Curve::P384) => "P-384",
+        Family::Ecdsa(curve) => curve.name(),
         _ => key_type_name(algorithm),
     }
 }

@@ -17,8 +17,7 @@ pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) ->
         Family::X25519 => vec![("kty", "OKP".into()), ("crv", "X25519".into()), ("x", text(raw))],
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
             let (x, y) = raw.strip_prefix(&[4])?.split_at_checked(raw.len() / 2)?;
-            let curve = if curve == Curve::P256 { "P-256" } else { "P-384" };
-            vec![("kty", "EC".into()), ("crv", curve.into()), ("x", text(x)), ("y", text(y))]
+            vec![("kty", "EC".into()), ("crv", curve.name().into()), ("x", text(x)), ("y", text(y))]
         }
         Family::Rsa(..) => {
             let [n, e] = decode_der_pair::<UintRef<'_>>(raw).ok()?.map(|number| text(number.as_bytes()));
@@ -43,6 +42,8 @@ fn jws_algorithm_name(family: Family) -> Option<&'static str> {
         Family::Ed25519 => "EdDSA",
         Family::Ecdsa(Curve::P256) => "ES256",
         Family::Ecdsa(Curve::P384) => "ES384",
+        Family::Ecdsa(Curve::P521) => "ES512",
+        Family::Ecdsa(Curve::Secp256k1) => "ES256K",
         Family::Rsa(RsaScheme::Pss, _, HashAlgorithm::Sha256) => "PS256",
         Family::Rsa(RsaScheme::Pss, _, HashAlgorithm::Sha512) => "PS512",
         Family::Rsa(RsaScheme::Pkcs1, _, HashAlgorithm::Sha256) => "RS256",
@@ -54,8 +55,7 @@ fn jws_algorithm_name(family: Family) -> Option<&'static str> {
 /// The length of r and of s, in bytes. None unless the algorithm is ECDSA.
 fn ecdsa_scalar_length(algorithm: Algorithm) -> Option<usize> {
     match algorithm.family() {
-        Family::Ecdsa(Curve::P256) => Some(32),
-        Family::Ecdsa(Curve::P384) => Some(48),
+        Family::Ecdsa(curve) => Some(curve.scalar_bytes()),
         _ => None,
     }
 }
@@ -78,12 +78,8 @@ pub fn signature_from_jws(algorithm: Algorithm, signature: &[u8]) -> Option<Vec<
     if decode_der_pair::<UintRef<'_>>(signature).is_ok() {
         return None;
     }
-    let mut numbers = Vec::new();
-    for number in signature.chunks(width) {
-        numbers.extend(super::key_encoding::to_der(&UintRef::new(number).ok()?)?);
-    }
-    // Two numbers of 48 bytes take 102 bytes at most, so the length has the short form.
-    Some([&[0x30, u8::try_from(numbers.len()).ok()?][..], &numbers].concat())
+    let (r, s) = signature.split_at(width);
+    super::key_encoding::to_der(&[UintRef::new(r).ok()?, UintRef::new(s).ok()?])
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use crate::algorithm::{Algorithm, Family, MlDsaSet};
 use crate::secret::{Secret32, SecretBytes};
 use aws_lc_rs::encoding::{AsBigEndian, AsDer, EcPrivateKeyBin, Pkcs8V1Der};
-use aws_lc_rs::signature::KeyPair;
-use aws_lc_rs::{agreement, rsa};
+use aws_lc_rs::rsa;
+use aws_lc_rs::signature::{EcdsaKeyPair, KeyPair};
 use pkcs8::der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
 use pkcs8::der::{Decode, Encode};
 use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, PrivateKeyInfoRef, SubjectPublicKeyInfoRef};
@@ -19,9 +19,9 @@ pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes
         Family::Hmac(_) if !(32..=128).contains(&bytes.len()) => Err("must hold 32 to 128 raw bytes for an HMAC key"),
         Family::Aes | Family::Hmac(_) => Ok(copy_secret(bytes)),
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
-            let key = agreement::PrivateKey::from_private_key_der(curve.agreement_algorithm(), bytes)
+            let key = EcdsaKeyPair::from_private_key_der(curve.ecdsa_algorithms().0, bytes)
                 .map_err(|_| INVALID_KEY_MESSAGE)?;
-            let scalar: EcPrivateKeyBin = key.as_be_bytes().map_err(|_| INVALID_KEY_MESSAGE)?;
+            let scalar: EcPrivateKeyBin = key.private_key().as_be_bytes().map_err(|_| INVALID_KEY_MESSAGE)?;
             Ok(copy_secret(scalar.as_ref()))
         }
         Family::Rsa(_, bits, _) => rsa_key_to_checked_pkcs8(bits, bytes),
@@ -69,11 +69,11 @@ pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes>
     match algorithm.family() {
         Family::Aes | Family::Hmac(_) | Family::Rsa(..) => Some(copy_secret(secret.expose())),
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
-            let der: Pkcs8V1Der = agreement::PrivateKey::from_private_key(curve.agreement_algorithm(), secret.expose())
-                .ok()?
-                .as_der()
-                .ok()?;
-            Some(copy_secret(der.as_ref()))
+            // A key that was read without its public key would be written without it, which some tools refuse.
+            let (bare, signing) = (curve.parse_scalar(secret.expose())?, curve.ecdsa_algorithms().0);
+            let key =
+                EcdsaKeyPair::from_private_key_and_public_key(signing, secret.expose(), bare.public_key().as_ref());
+            Some(copy_secret(key.ok()?.to_pkcs8v1().ok()?.as_ref()))
         }
         _ => {
             let form = SeedForm::for_algorithm(algorithm)?;
@@ -194,6 +194,21 @@ mod tests {
     fn encode_seed_and_expanded_key(seed: &[u8], expanded: &[u8]) -> Vec<u8> {
         let inner = [seed, expanded].map(|half| to_der(&OctetStringRef::new(half).unwrap()).unwrap()).concat();
         to_der(&AnyRef::new(pkcs8::der::Tag::Sequence, &inner).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn scalars_keep_their_leading_zeros_and_must_be_in_range() {
+        for &algorithm in Algorithm::ALL {
+            let (Family::Ecdsa(curve) | Family::Ecdh(curve)) = algorithm.family() else { continue };
+            let [zero, too_large] = [0, 0xff].map(|byte| vec![byte; curve.scalar_bytes()]);
+            for bad in [&zero[..], &too_large, &too_large[1..]] {
+                assert!(encode(algorithm, &copy_secret(bad)).is_none(), "{algorithm:?}");
+            }
+            let small = copy_secret(&[&zero[1..], &[7]].concat());
+            let der = encode(algorithm, &small).unwrap();
+            assert_eq!(decode(algorithm, &der).unwrap().expose(), small.expose());
+            assert_eq!(decode(Algorithm::EcSignP256Sha256, &der).is_ok(), curve.name() == "P-256");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaSch
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::secret::{Secret, SecretBytes};
-use aws_lc_rs::encoding::{AsDer, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der};
+use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rsa::{self, OaepAlgorithm, OaepPrivateDecryptingKey, OaepPublicEncryptingKey, PrivateDecryptingKey};
 use aws_lc_rs::signature::{self as sig, KeyPair, UnparsedPublicKey, VerificationAlgorithm};
 use aws_lc_rs::{agreement, digest, hmac};
@@ -69,8 +69,16 @@ pub fn generate_non_rsa_secret(algorithm: Algorithm, drbg: &mut Drbg) -> Option<
         Family::Hmac(HashAlgorithm::Sha512) | Family::MlKem768 | Family::MlKem1024 => random_secret::<64>(drbg),
         // Rejection sampling (FIPS 186-5 §A.2.2): the scalar must be below the order of the group, and not 0.
         Family::Ecdsa(curve) | Family::Ecdh(curve) => loop {
-            let scalar = if curve == Curve::P256 { random_secret::<32>(drbg) } else { random_secret::<48>(drbg) };
-            if agreement::PrivateKey::from_private_key(curve.agreement_algorithm(), scalar.expose()).is_ok() {
+            let scalar = match curve {
+                Curve::P256 | Curve::Secp256k1 => random_secret::<32>(drbg),
+                Curve::P384 => random_secret::<48>(drbg),
+                Curve::P521 => {
+                    let mut bytes = random_secret::<66>(drbg).expose_owned();
+                    bytes[0] &= 1;
+                    SecretBytes::from_vec(bytes)
+                }
+            };
+            if curve.parse_scalar(scalar.expose()).is_some() {
                 break scalar;
             }
         },
@@ -224,12 +232,7 @@ impl ParsedPrivateKey {
             Family::Aes => return None,
             Family::Hmac(hash) => ParsedPrivateKey::Hmac(Box::new(hmac::Key::new(hash.hmac_algorithm(), secret))),
             Family::Ed25519 => ParsedPrivateKey::Ed25519(sig::Ed25519KeyPair::from_seed_unchecked(secret).ok()?),
-            Family::Ecdsa(curve) => {
-                let der: EcPrivateKeyRfc5915Der = ecdh(curve.agreement_algorithm())?.as_der().ok()?;
-                ParsedPrivateKey::Ecdsa(
-                    sig::EcdsaKeyPair::from_private_key_der(curve.ecdsa_algorithms().0, der.as_ref()).ok()?,
-                )
-            }
+            Family::Ecdsa(curve) => ParsedPrivateKey::Ecdsa(curve.parse_scalar(secret)?),
             Family::MlDsa(set) => {
                 ParsedPrivateKey::MlDsa(sig::PqdsaKeyPair::from_seed(ml_dsa_algorithms(set).0, secret).ok()?)
             }
@@ -242,7 +245,7 @@ impl ParsedPrivateKey {
                 ParsedPrivateKey::RsaOaep(OaepPrivateDecryptingKey::new(key).ok()?, public, hash.oaep_algorithm())
             }
             Family::X25519 => ParsedPrivateKey::Ecdh(ecdh(&agreement::X25519)?),
-            Family::Ecdh(curve) => ParsedPrivateKey::Ecdh(ecdh(curve.agreement_algorithm())?),
+            Family::Ecdh(curve) => ParsedPrivateKey::Ecdh(ecdh(curve.agreement_algorithm()?)?),
             Family::MlKem768 => {
                 ParsedPrivateKey::MlKem768(Box::new(ml_kem::DecapsulationKey::from_seed(secret.try_into().ok()?)))
             }
@@ -324,17 +327,28 @@ fn ml_dsa_algorithms(set: MlDsaSet) -> (&'static sig::PqdsaSigningAlgorithm, Ver
 }
 
 impl Curve {
-    pub(super) fn agreement_algorithm(self) -> &'static agreement::Algorithm {
+    fn agreement_algorithm(self) -> Option<&'static agreement::Algorithm> {
         match self {
-            Curve::P256 => &agreement::ECDH_P256,
-            Curve::P384 => &agreement::ECDH_P384,
+            Curve::P256 => Some(&agreement::ECDH_P256),
+            Curve::P384 => Some(&agreement::ECDH_P384),
+            Curve::P521 | Curve::Secp256k1 => None,
         }
     }
 
-    fn ecdsa_algorithms(self) -> (&'static sig::EcdsaSigningAlgorithm, Verifier) {
+    /// None unless `scalar` has the curve's length, and is between 0 and the curve's order.
+    pub(super) fn parse_scalar(self, scalar: &[u8]) -> Option<sig::EcdsaKeyPair> {
+        let length = u8::try_from(scalar.len()).ok().filter(|_| scalar.len() == self.scalar_bytes())?;
+        // An ECPrivateKey of version 1, without its optional fields (RFC 5915 §3). aws-lc-rs reads no bare scalar for secp256k1.
+        let der = SecretBytes::from_vec([&[0x30, length + 5, 2, 1, 1, 4, length], scalar].concat());
+        sig::EcdsaKeyPair::from_private_key_der(self.ecdsa_algorithms().0, der.expose()).ok()
+    }
+
+    pub(super) fn ecdsa_algorithms(self) -> (&'static sig::EcdsaSigningAlgorithm, Verifier) {
         match self {
             Curve::P256 => (&sig::ECDSA_P256_SHA256_ASN1_SIGNING, &sig::ECDSA_P256_SHA256_ASN1),
             Curve::P384 => (&sig::ECDSA_P384_SHA384_ASN1_SIGNING, &sig::ECDSA_P384_SHA384_ASN1),
+            Curve::P521 => (&sig::ECDSA_P521_SHA512_ASN1_SIGNING, &sig::ECDSA_P521_SHA512_ASN1),
+            Curve::Secp256k1 => (&sig::ECDSA_P256K1_SHA256_ASN1_SIGNING, &sig::ECDSA_P256K1_SHA256_ASN1),
         }
     }
 }

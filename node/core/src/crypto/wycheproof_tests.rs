@@ -50,7 +50,8 @@ fn signature_verification_matches_vectors() {
         )
     };
     each_vector!(eddsa: Ed25519 => EcSignEd25519; |a, group, test| good(a, &group.der, &test.msg, &test.sig));
-    each_vector!(ecdsa: EcdsaSecp256r1Sha256 => EcSignP256Sha256, EcdsaSecp384r1Sha384 => EcSignP384Sha384;
+    each_vector!(ecdsa: EcdsaSecp256r1Sha256 => EcSignP256Sha256, EcdsaSecp384r1Sha384 => EcSignP384Sha384,
+        EcdsaSecp521r1Sha512 => EcSignP521Sha512, EcdsaSecp256k1Sha256 => EcSignSecp256k1Sha256;
         |a, group, test| good(a, &group.der, &test.msg, &test.sig));
     each_vector!(rsa_pkcs1_verify: Rsa2048Sha256 => RsaSignPkcs12048Sha256, Rsa3072Sha256 => RsaSignPkcs13072Sha256,
         Rsa4096Sha256 => RsaSignPkcs14096Sha256, Rsa4096Sha512 => RsaSignPkcs14096Sha512;

@@ -70,6 +70,8 @@ impl<'a> Jwk<'a> {
             }
             (Some("EC"), Some("P-256")) => (Algorithm::EcdhP256, 32),
             (Some("EC"), Some("P-384")) => (Algorithm::EcdhP384, 48),
+            (Some("EC"), Some("P-521")) => (Algorithm::EcSignP521Sha512, 66),
+            (Some("EC"), Some("secp256k1")) => (Algorithm::EcSignSecp256k1Sha256, 32),
             (Some("OKP"), Some("Ed25519")) => (Algorithm::EcSignEd25519, 0),
             (Some("OKP"), Some("X25519")) => (Algorithm::EcdhX25519, 0),
             _ => return Err(self.wrong_type_error()),

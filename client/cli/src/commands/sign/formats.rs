@@ -4,7 +4,7 @@ use crate::display;
 use crate::failure::Failure;
 use crate::files;
 use crate::text_encoding;
-use claviger_core::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet};
+use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, MlDsaSet};
 use claviger_core::crypto::jose;
 use serde_json::Value;
 use std::path::Path;
@@ -74,8 +74,8 @@ fn normalize_der_or_jws_signature(algorithm: Algorithm, bytes: &[u8]) -> Option<
 fn signature_len(algorithm: Algorithm) -> usize {
     match algorithm.family() {
         Family::Hmac(hash) => digest_len(hash),
-        Family::Ed25519 | Family::Ecdsa(Curve::P256) => 64,
-        Family::Ecdsa(Curve::P384) => 96,
+        Family::Ed25519 => 64,
+        Family::Ecdsa(curve) => 2 * curve.scalar_bytes(),
         // FIPS 204, table 2.
         Family::MlDsa(MlDsaSet::Set44) => 2_420,
         Family::MlDsa(MlDsaSet::Set65) => 3_309,
