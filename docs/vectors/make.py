@@ -401,7 +401,7 @@ class Keyring:
         return u16(1) + u32(1) + u64(replaces) + su_seal(self.term, "claviger/v1/record", bound, padded, salt)
 
 
-KEY, MATERIAL, GRANT, REQUEST, PAGE, RESTORABLE = 128, 129, 131, 132, 133, 136
+KEY, MATERIAL, GRANT, REQUEST, PAGE, RESTORABLE, ALIAS = 128, 129, 131, 132, 133, 136, 141
 
 
 def places(ring):
@@ -462,13 +462,15 @@ def materials():
     """Algorithm, usage, export, origin and secret: each algorithm, but of RSA one for each scheme."""
     usages = {
         384: [(2, 32), (3, 48), (4, 64)],
-        3: [(5, 32), (6, 32), (7, 48), (8, 32), (9, 32), (10, 32)],
+        3: [(5, 32), (6, 32), (7, 48), (8, 32), (9, 32), (10, 32), (37, 32)],
         2048: [(23, 64), (24, 64), (25, 32), (26, 32), (27, 32), (28, 48)],
     }
     seeds = [(number, usage, 0, 1, bytes(range(number, number + n))) for usage, kinds in usages.items() for number, n in kinds]
     portable = [(1, 12, 1, 1, fill(0x88)), (1, 12, 0, 2, fill(0x88)), (2, 384, 1, 2, bytes(range(128)))]
     short = rsa_key(2048)
-    return sorted(seeds + portable + [(11, 3, 0, 1, short), (15, 3, 0, 1, short), (19, 12, 0, 1, short), (29, 32, 0, 1, rsa_key(4096))])
+    rsa_keys = [(number, usage, 0, 1, short) for number, usage in [(11, 3), (15, 3), (19, 12), (30, 3), (33, 12)]]
+    p521 = (36, 3, 0, 1, bytes(range(66)))  # the leading zero byte is stored
+    return sorted([*seeds, *portable, *rsa_keys, (29, 32, 0, 1, rsa_key(4096)), p521])
 
 
 def managed_object(ring, keys):
@@ -494,6 +496,23 @@ def managed_object(ring, keys):
 def canonical(pairs):
     pairs = sorted((name.encode(), value.encode()) for name, value in pairs)
     return listed(*(lp(name) + lp(value) for name, value in pairs))
+
+
+def alias(ring: Keyring) -> dict[str, object]:
+    tenant, name, key, created, changed = b"acme", b"shop/Orders", b"KEK-orders.2026", 5, 6
+    return {
+        "tenant": tenant.decode(), "alias": name.decode(), "key": key.decode(), "created": created, "changed": changed,
+        "record": u16(1) + lp(tenant) + lp(name) + lp(key) + u64(created) + u64(changed),
+        "place": u8(ALIAS) + ring.tenant_tag(tenant) + ring.tag(u8(ALIAS), lp(tenant), lp(name)),
+    }  # fmt: skip
+
+
+def annotations(ring: Keyring, key: str, description: str, tags: dict[str, str], aliases: list[str]) -> dict[str, object]:
+    return {
+        "tenant": "acme", "key": key, "description": description, "tags": tags, "aliases": aliases,
+        "record": u16(1) + lp(description.encode()) + canonical(tags.items()) + listed(*(lp(one.encode()) for one in sorted(aliases))),
+        "place": u8(MATERIAL) + bytes(16) + ring.tag(u8(MATERIAL), lp(b"acme"), u8(6), lp(key.encode())),
+    }  # fmt: skip
 
 
 def envelope(suite, material, tenant, key_id, version, material_id, pairs, salt, nonce):
@@ -837,6 +856,11 @@ def vectors():
         "material": material_vector(keys, tenant, key_id, material_id, 1, 12, 0, 1, material),
         "materials": [material_vector(keys, tenant, key_id, material_id, *one) for one in materials()],
         "object": managed_object(ring, keys),
+        "alias": alias(ring),
+        "annotations": [
+            annotations(ring, "KEK-orders.2026", "Orders of the caf\u00e9", {"draft": "", "\u00e9": "\u6f22", "Team": "Shop"}, ["z", "shop/Orders"]),
+            annotations(ring, "K" * 128, "", {}, []),
+        ],
         "tenants": [
             u16(1) + u64(5) + u64(6) + u32(8) + u32(7), u16(2) + u64(5) + u64(6) + u32(8) + u32(7) + u32(10) + u32(9),
             u16(3) + u64(5) + u64(6) + u32(8) + u32(7) + u32(10) + u32(9) + u8(1) + u32(11) + u32(0),

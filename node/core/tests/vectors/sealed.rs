@@ -16,13 +16,17 @@ use claviger_core::decide::VersionId;
 use claviger_core::drbg::{Drbg, Fresh};
 use claviger_core::error::{InvalidRequestKind, UnavailableKind};
 use claviger_core::keyring::{Keyring, SlotPublic};
+use claviger_core::keys::alias::AliasRecord;
+use claviger_core::keys::annotations::KeyAnnotations;
 use claviger_core::keys::ciphertext::{
     self, CHUNK_BYTES, Chunker, Ciphertext, EncryptionContext, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
     StreamKeyBinding, StreamOpener, StreamSealer,
 };
 use claviger_core::keys::key::TenantPolicy;
 use claviger_core::keys::material::{Algorithm, Material, MaterialContext, Origin, UsageMask, WrappingKeys};
-use claviger_core::name::{Digest, KeyId, Lineage, MaterialId, NodeId, RequestId, Signature, VerifyingKey};
+use claviger_core::name::{
+    AliasName, Digest, KeyId, KeyName, Lineage, MaterialId, NodeId, RequestId, Signature, VerifyingKey,
+};
 use claviger_core::object::{AES, ObjectKind, ObjectRecord, ObjectSpec, ObjectState, RestorableObject};
 use claviger_core::record::{RecordKey, TenantTag};
 use claviger_core::secret::{Secret32, SecretBytes};
@@ -58,6 +62,10 @@ fn secret_from_hex(v: &Value) -> Secret32 {
 
 fn json_number<T: TryFrom<u64, Error: std::fmt::Debug>>(v: &Value) -> T {
     v.as_u64().unwrap().try_into().unwrap()
+}
+
+fn parse_name<T: std::str::FromStr<Err: std::fmt::Debug>>(v: &Value) -> T {
+    v.as_str().unwrap().parse().unwrap()
 }
 
 fn non_empty_list(v: &Value) -> &[Value] {
@@ -418,8 +426,8 @@ fn sealed_material_matches_vectors() {
 #[test]
 fn every_family_of_algorithms_has_a_vector_of_its_material() {
     let family = |algorithm: Algorithm| match algorithm.family() {
-        Family::Rsa(scheme, ..) => Family::Rsa(scheme, 0, HashAlgorithm::Sha256),
-        other => other,
+        Family::Rsa(scheme, ..) => (Family::Rsa(scheme, 0, HashAlgorithm::Sha256), algorithm.has_several_schemes()),
+        other => (other, false),
     };
     let covered: Vec<_> = non_empty_list(&load_vectors("materials"))
         .iter()
@@ -461,6 +469,35 @@ fn stored_object_matches_vector() {
     let restorable = RestorableObject { object, until: UnixMs(7) };
     assert_eq!(restorable.to_bytes(), bytes_from_hex(&v["restorable"]));
     assert_eq!(RestorableObject::from_bytes(&bytes_from_hex(&v["restorable"])), Ok(restorable));
+}
+
+#[test]
+fn stored_alias_matches_vector() {
+    let v = load_vectors("alias");
+    let alias = AliasRecord {
+        name: AliasName { tenant: parse_name(&v["tenant"]), alias: parse_name(&v["alias"]) },
+        key: parse_name(&v["key"]),
+        created: UnixMs(json_number(&v["created"])),
+        updated: UnixMs(json_number(&v["changed"])),
+    };
+    assert_eq!(vector_keyring().alias_record_key(&alias.name).to_bytes(), bytes_from_hex(&v["place"]));
+    assert_eq!(alias.to_bytes(), bytes_from_hex(&v["record"]));
+    assert_eq!(AliasRecord::from_bytes(&bytes_from_hex(&v["record"])), Ok(alias));
+}
+
+#[test]
+fn stored_annotations_match_vectors() {
+    for v in non_empty_list(&load_vectors("annotations")) {
+        let name = KeyName { tenant: parse_name(&v["tenant"]), key: parse_name(&v["key"]) };
+        let annotations = KeyAnnotations {
+            description: v["description"].as_str().unwrap().to_owned(),
+            tags: serde_json::from_value(v["tags"].clone()).unwrap(),
+            aliases: v["aliases"].as_array().unwrap().iter().map(parse_name).collect(),
+        };
+        assert_eq!(vector_keyring().annotations_record_key(&name).to_bytes(), bytes_from_hex(&v["place"]));
+        assert_eq!(annotations.to_bytes(), bytes_from_hex(&v["record"]));
+        assert_eq!(KeyAnnotations::from_bytes(&bytes_from_hex(&v["record"])), Ok(annotations));
+    }
 }
 
 #[test]

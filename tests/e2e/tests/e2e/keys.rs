@@ -305,6 +305,24 @@ fn subjects_with_several_credentials_and_issuers_with_many_keys_still_open() {
 }
 
 #[test]
+fn aliases_annotations_and_wide_names_still_open() {
+    let folder = Folder::new("format-4-aliases").unwrap();
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-4/aliases.tar.gz""#);
+    let mut node = spawn_dev_node_with_options(&folder, &folder.join("node"), &[]).unwrap();
+    wait_until_open_and_parse_banner(&folder, &mut node).unwrap();
+    let script = r#"
+        admin key get KEK-Orders > key.txt
+        for text in 'Für Bestellungen' 'Cost Centre.*4711' shop/orders; do grep "$text" key.txt; done
+        admin key alias list | grep 'shop/orders.*KEK-Orders'
+        admin role get spiffe://example.org/ns/kafka/sa/proxy | grep -F 'KEK-*'
+        admin audit search --key KEK-Orders | grep 'DeleteAlias.*aliases/old000'
+        app decrypt -k KEK-Orders message.clav | cmp - message
+        for file in *.sig; do app verify -k "${file%.sig}" --hash sha384 -s "$file" message; done
+    "#;
+    run_bash_script_expecting_success(&folder, script);
+}
+
+#[test]
 fn slow_rsa_decryption_delays_neither_raft_nor_other_calls() {
     block_on_test_with_timeout(async {
         let cluster =

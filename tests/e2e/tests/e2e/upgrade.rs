@@ -26,6 +26,16 @@ const POD: &str = "spiffe://example.org/ns/shop/sa/api";
 const NAMESPACE: &str = "spiffe://example.org/ns/shop/*";
 /// With a quota of one object, level 8 allows this many restorable ones.
 const RESTORABLE_MAX: usize = 10;
+/// Commands that write what 0.3.0 cannot read.
+const NEED_LEVEL_8: [&str; 7] = [
+    "key create KEK-Orders",
+    "key create described --description orders",
+    "key update plain --tag team=shop",
+    "key alias create shop/orders plain",
+    "key create rsa --algorithm rsa_sign_2048",
+    "key create wallet --algorithm ec_sign_secp256k1_sha256",
+    "role grant spiffe://example.org/ns/shop/sa/api KEK-*=encrypt",
+];
 
 #[derive(Clone, Copy)]
 enum Release {
@@ -178,6 +188,12 @@ impl Upgrade {
             &self.at_node(self.new_cli_as(&self.tina), new),
             &format!("role grant {POD} --tenant shop orders-*=encrypt"),
         );
+        let tina = self.at_node(self.new_cli_as(&self.tina), new).with("CLAVIGER_TENANT", "shop");
+        must(&tina, "key create plain");
+        for line in NEED_LEVEL_8 {
+            let refusal = tina.must(&line.split(' ').collect::<Vec<_>>()).expect_err(line).to_string();
+            assert!(refusal.contains("upgrade"), "{refusal}");
+        }
         self.create_and_destroy_object(old).await.unwrap();
         let revoke = format!("role revoke {} auditor", identity_uri("operator", "leaver"));
         self.ask_and_approve(&root, &revoke);
@@ -205,6 +221,10 @@ impl Upgrade {
         must(&self.cluster.cli_as(&self.tina), &format!("role grant {leaver} --tenant shop unasked=encrypt"));
         let rights = must(&root, &approved);
         assert!(rights.contains("auditor") && rights.contains("unasked"), "{rights}");
+        for line in NEED_LEVEL_8 {
+            must(&self.new_cli_as(&self.tina).with("CLAVIGER_TENANT", "shop"), line);
+        }
+        assert!(must(&root, "key list --tenant shop").contains("KEK-Orders"));
         let new_root = self.new_cli_as(&self.cluster.administrator);
         assert_eq!(self.add_subject_and_save_snapshot(&new_root, "/account/uid=7"), 17);
     }
