@@ -36,10 +36,10 @@ def endpoint_variables(node: Node) -> dict[str, str]:
 
 
 class AwsCaller:
-    """An access key for `tenant`, whose identity may use all keys there."""
+    """An access key for `tenant`, whose identity has `grants` there. By default, it may use all keys."""
 
-    def __init__(self, node: Node, tenant: str = "acme", identity: str = APP, *flags: str):
-        node.admin("role", "grant", identity, f"tenants/{tenant}/keys/*={RIGHTS}")
+    def __init__(self, node: Node, tenant: str = "acme", identity: str = APP, *flags: str, grants: str = f"*={RIGHTS}"):
+        node.admin("role", "grant", identity, *grants.split(), "--tenant", tenant)
         made = node.access_key(identity, "--tenant", tenant, *flags)
         self.node, self.tenant, self.id, self.secret, self.account = node, tenant, made["id"], made["secret"], made["aws_account"]
         self.key_hash: str = made["key_hash"]
@@ -54,8 +54,34 @@ class AwsCaller:
         self.node.admin("key", "create", f"tenants/{self.tenant}/keys/{name}", "--algorithm", algorithm, *flags)
         return f"tenants/{self.tenant}/keys/{name}"
 
+    def create_aws_key(self, **fields: object) -> str:
+        """Calls CreateKey, and returns the key's ID."""
+        return self.kms.create_key(**fields)["KeyMetadata"]["KeyId"]
+
+    def describe(self, name: str) -> dict:
+        return self.kms.describe_key(KeyId=name)["KeyMetadata"]
+
+    def list_all(self, call: str, field: str, **fields: object) -> list:
+        pages = [page[field] for page in self.kms.get_paginator(call).paginate(**fields)]
+        assert all(len(page) <= fields.get("Limit", 256) for page in pages)
+        return [entry for page in pages for entry in page]
+
+    def add_caller(self, grants: str) -> "AwsCaller":
+        """Another program in the same tenant."""
+        return AwsCaller(self.node, self.tenant, f"{APP}-{os.urandom(4).hex()}", grants=grants)
+
+    def admin(self, *words: object) -> dict:
+        """Runs `claviger` as the administrator, in the caller's tenant."""
+        return self.node.admin(*words, "--tenant", self.tenant)
+
     def arn(self, name: str) -> str:
         return f"arn:aws:kms:eu-west-1:{self.account}:key/{name}"
+
+
+def create_manager(node: Node) -> AwsCaller:
+    """A program that may manage and use all keys of a new tenant."""
+    tenant = "t" + os.urandom(4).hex()
+    return AwsCaller(node, tenant, f"{APP}-{tenant}", grants=f"*=manage,{RIGHTS}")
 
 
 def refusal(call: Callable[..., object], **fields: object) -> str:

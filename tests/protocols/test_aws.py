@@ -11,7 +11,7 @@ from pathlib import Path
 import boto3
 import pytest
 import requests
-from aws_caller import AwsCaller, endpoint_variables, isolated, refusal
+from aws_caller import AwsCaller, create_manager, endpoint_variables, isolated, refusal
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
@@ -110,15 +110,22 @@ def test_blobs_follow_a_key_through_rotation_retirement_and_deletion(node: Node,
     assert state()["KeyState"] == "PendingDeletion" and (state()["DeletionDate"] - state()["CreationDate"]).days == 30
 
 
-def test_a_destroyed_key_is_not_found(tmp_path: Path):
+def test_a_destroyed_key_and_its_aliases_are_not_found(tmp_path: Path):
     node = Node(tmp_path)
     with node.started("dev", "--data", "node", "--listen", f"127.0.0.1:{node.grpc}", "--token-aws", f"127.0.0.1:{node.token_aws}", "--short-periods"):
         app = AwsCaller(node)
         key = app.create_key("brief", "aes_256_gcm", "--destroy-after", "1s")
+        for alias in ("first", "second", "third/name"):
+            app.admin("key", "alias", "create", alias, "brief")
         node.admin("key", "destroy", key, "--all")
         wait_for(lambda: not app.kms.list_keys()["Keys"])
-        assert refusal(app.kms.describe_key, KeyId="brief").startswith("NotFoundException")
-        assert refusal(app.kms.encrypt, KeyId="brief", Plaintext=DATA).startswith("NotFoundException")
+        for name in ("brief", "alias/first", "alias/third/name"):
+            assert refusal(app.kms.describe_key, KeyId=name).startswith("NotFoundException")
+            assert refusal(app.kms.encrypt, KeyId=name, Plaintext=DATA).startswith("NotFoundException")
+        assert app.kms.list_aliases()["Aliases"] == []
+        app.create_key("first")
+        app.admin("key", "alias", "create", "second", "first")
+        assert app.describe("alias/first")["KeyId"] == app.describe("alias/second")["KeyId"] == "first"
 
 
 def test_another_account_needs_a_grant_and_an_unambiguous_number(node: Node, app: AwsCaller):
@@ -158,6 +165,8 @@ def test_pages_list_each_usable_key_once(node: Node):
     ("pq_sign_ml_dsa_65", "ML_DSA_65", "ML_DSA_SHAKE_256", None, ()),
     ("ec_sign_p256_sha256", "ECC_NIST_P256", "ECDSA_SHA_256", "sha256", (ec.ECDSA(hashes.SHA256()),)),
     ("ec_sign_p384_sha384", "ECC_NIST_P384", "ECDSA_SHA_384", "sha384", (ec.ECDSA(hashes.SHA384()),)),
+    ("ec_sign_p521_sha512", "ECC_NIST_P521", "ECDSA_SHA_512", "sha512", (ec.ECDSA(hashes.SHA512()),)),
+    ("ec_sign_secp256k1_sha256", "ECC_SECG_P256K1", "ECDSA_SHA_256", "sha256", (ec.ECDSA(hashes.SHA256()),)),
     ("rsa_sign_pkcs1_2048_sha256", "RSA_2048", "RSASSA_PKCS1_V1_5_SHA_256", "sha256", (padding.PKCS1v15(), hashes.SHA256())),
     ("rsa_sign_pss_2048_sha256", "RSA_2048", "RSASSA_PSS_SHA_256", "sha256", (padding.PSS(padding.MGF1(hashes.SHA256()), 32), hashes.SHA256())),
 ])
@@ -176,8 +185,9 @@ def test_signatures_verify_with_the_first_public_key_also_after_a_rotation(
         assert kms.verify(**request, **message, Signature=signature)["SignatureValid"]
     assert refusal(kms.verify, **request, Message=b"other", Signature=signature).startswith("KMSInvalidSignatureException")
     assert refusal(kms.sign, **request, Message=b"short", MessageType="DIGEST").startswith("ValidationException: a Message of the type DIGEST")
-    wrong = refusal(kms.sign, KeyId=ours, Message=DATA, SigningAlgorithm="ECDSA_SHA_512")
-    assert wrong.startswith("InvalidKeyUsageException") and wrong.endswith(algorithm)
+    for other in {"ECDSA_SHA_384", "ECDSA_SHA_512", "RSASSA_PSS_SHA_256", "RSASSA_PSS_SHA_512"} - {algorithm}:
+        wrong = refusal(kms.sign, KeyId=ours, Message=DATA, SigningAlgorithm=other)
+        assert wrong.startswith("InvalidKeyUsageException") and wrong.endswith(algorithm)
 
 
 def test_a_mac_verifies_after_a_rotation_and_is_no_signature(node: Node, app: AwsCaller):
@@ -187,7 +197,8 @@ def test_a_mac_verifies_after_a_rotation_and_is_no_signature(node: Node, app: Aw
     assert len(mac) == 48 and app.kms.generate_mac(**request, Message=DATA)["Mac"] == mac
     assert app.kms.verify_mac(**request, Message=DATA, Mac=mac)["MacValid"]
     assert refusal(app.kms.verify_mac, **request, Message=b"other", Mac=mac).startswith("KMSInvalidMacException")
-    assert refusal(app.kms.sign, KeyId="mac", Message=DATA, SigningAlgorithm="HMAC_SHA_384").startswith("InvalidKeyUsageException")
+    for algorithm, expected in dict(HMAC_SHA_384="ValidationException", ECDSA_SHA_384="InvalidKeyUsageException").items():
+        assert refusal(app.kms.sign, KeyId="mac", Message=DATA, SigningAlgorithm=algorithm).startswith(expected)
     assert refusal(app.kms.get_public_key, KeyId="mac").startswith("InvalidKeyUsageException")
     node.admin("key", "update", key, "--min-decrypt-version", 2)
     assert refusal(app.kms.generate_mac, **request, Message=DATA).startswith("KMSInvalidStateException")
@@ -304,11 +315,16 @@ def test_sops_encrypts_and_decrypts_as_the_page_says(node: Node, app: AwsCaller,
     assert " try" not in (tmp_path / "secrets.yaml").read_text()
 
 
-def test_cosign_signs_as_the_page_says_and_openssl_verifies(node: Node, app: AwsCaller, tmp_path: Path):
+@pytest.mark.parametrize("creator", ["claviger", "cosign"])
+def test_cosign_signs_as_the_page_says_and_openssl_verifies(node: Node, app: AwsCaller, tmp_path: Path, creator: str):
     needs("cosign")
-    app.create_key("release", "ec_sign_p256_sha256")
+    app = create_manager(node) if creator == "cosign" else app
     (tmp_path / "app.tar").write_bytes(DATA)
     env = endpoint_variables(node) | dict(AWS_ACCESS_KEY_ID=app.id, AWS_SECRET_ACCESS_KEY=app.secret, HOME=str(tmp_path))
+    if creator == "cosign":
+        run("cosign", "generate-key-pair", "--kms", "awskms:///alias/release", env=env, cwd=tmp_path)
+    else:
+        app.create_key("release", "ec_sign_p256_sha256")
     run("bash", "-euc", read_lines("cosign"), env=env, cwd=tmp_path)
     (tmp_path / "app.der").write_bytes(base64.b64decode((tmp_path / "app.sig").read_text()))
     assert run("openssl", "dgst", "-sha256", "-verify", "cosign.pub", "-signature", "app.der", "app.tar", cwd=tmp_path) == "Verified OK\n"

@@ -22,6 +22,9 @@ GOOD = dict(KeyId="orders", Plaintext="YQ==")
 SERVED = {
     "Encrypt", "Decrypt", "ReEncrypt", "GenerateDataKey", "GenerateDataKeyWithoutPlaintext", "GenerateRandom", "Sign", "Verify",
     "GenerateMac", "VerifyMac", "GetPublicKey", "DeriveSharedSecret", "DescribeKey", "ListKeys",
+    "CreateKey", "DisableKey", "EnableKey", "ScheduleKeyDeletion", "CreateAlias", "UpdateAlias", "DeleteAlias", "ListAliases",
+    "TagResource", "UntagResource", "ListResourceTags", "UpdateKeyDescription", "GetKeyPolicy", "PutKeyPolicy", "ListKeyPolicies", "ListGrants",
+    "EnableKeyRotation", "DisableKeyRotation", "RotateKeyOnDemand", "GetKeyRotationStatus", "ListKeyRotations",
 }
 Change = Callable[[AWSRequest], object]
 
@@ -74,12 +77,15 @@ def nest(levels: int) -> object:
     ("Encrypt", GOOD | dict(Plaintext=""), "ValidationException: Plaintext must have 1 to 4096"),
     ("Encrypt", GOOD | dict(Plaintext=base64.b64encode(bytes(4097)).decode()), "ValidationException: Plaintext must have 1 to 4096"),
     ("Encrypt", GOOD | dict(Plaintext="A" * 65_536), "ValidationException: the body has more than 64 KiB"),
-    ("Encrypt", GOOD | dict(KeyId="Orders"), "ValidationException: KeyId must name a key"),
+    ("Encrypt", GOOD | dict(KeyId="Orders"), "NotFoundException"),
+    ("Encrypt", GOOD | dict(KeyId="my orders"), "ValidationException: KeyId must be NAME"),
+    ("Encrypt", GOOD | dict(KeyId="k" * 129), "ValidationException: KeyId must be NAME"),
     ("Encrypt", GOOD | dict(KeyId="alias/aws/s3"), "InvalidAliasNameException"),
     ("Encrypt", GOOD | dict(KeyId="arn:aws:kms:eu-west-1:acme:key/orders"), "InvalidArnException"),
     ("Encrypt", GOOD | dict(KeyId='arn:aws:kms:":123456789012:key/orders'), "InvalidArnException"),
     ("Encrypt", GOOD | dict(KeyId="absent"), "NotFoundException: refused: there is no key tenants/acme/keys/absent"),
     ("Encrypt", GOOD | dict(EncryptionAlgorithm="RSAES_OAEP_SHA_256"), "InvalidKeyUsageException"),
+    ("Encrypt", GOOD | dict(EncryptionAlgorithm="ROT13"), "ValidationException"),
     ("Encrypt", GOOD | dict(DryRun=True), "UnsupportedOperationException: DryRun"),
     ("GenerateDataKey", dict(KeyId="orders", KeySpec="AES_256", Recipient={}), "UnsupportedOperationException: Recipient"),
     ("GenerateDataKey", dict(KeyId="orders"), "ValidationException: KeySpec"),
@@ -90,6 +96,11 @@ def nest(levels: int) -> object:
     ("Sign", dict(KeyId="orders", Message="YQ==", SigningAlgorithm="ECDSA_SHA_256", MessageType="EXTERNAL_MU"), "ValidationException: MessageType"),
     ("ListKeys", dict(Marker="next"), "InvalidMarkerException"),
     ("ListKeys", dict(Marker=base64.b64encode(bytes(32)).decode()), "InvalidMarkerException"),
+    ("ListAliases", dict(Marker="next"), "InvalidMarkerException"),
+    ("ListAliases", dict(Limit=0), "ValidationException: Limit"),
+    ("ListResourceTags", dict(KeyId="orders", Marker="next"), "InvalidMarkerException"),
+    ("TagResource", dict(KeyId="orders", Tags=[dict(Key="a", Value="b")]), "SerializationException: Tags"),
+    ("UntagResource", dict(KeyId="orders", TagKeys="a"), "SerializationException: TagKeys"),
     ("Frobnicate", {}, "UnknownOperationException"),
 ], ids=lambda value: value if isinstance(value, str) else "")
 def test_a_bad_body_is_refused_by_name(app: AwsCaller, call: str, body: object, expected: str):
@@ -199,10 +210,10 @@ def test_every_other_call_of_aws_names_a_command_that_exists(app: AwsCaller):
     commands = set()
     for call in set(app.kms.meta.service_model.operation_names) - SERVED:
         error = refusal(getattr(app.kms, xform_name(call)))
-        kind = "AccessDenied" if call in ("EnableKey", "CancelKeyDeletion") else "UnsupportedOperation"
+        kind = "AccessDenied" if call == "CancelKeyDeletion" else "UnsupportedOperation"
         assert error.startswith(f"{kind}Exception: {call} is not supported: ")
         commands.update(re.findall("`(claviger .*?)`", error))
-    assert len(commands) > 10
+    assert {"claviger key import", "claviger role grant"} <= commands
     for command in commands:
         manual = run(*command.split()[:3], "--help")
         assert all(flag in manual for flag in re.findall(r"--[\w-]+", command))

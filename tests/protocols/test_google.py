@@ -123,6 +123,17 @@ def test_a_manager_disables_and_destroys_and_an_administrator_takes_it_back(node
     assert client.decrypt(name=name, ciphertext=made.ciphertext).plaintext == b"text"
 
 
+def test_names_have_capitals_and_up_to_127_characters_together(node: Node, client: Client, tenant: str):
+    ring_id, key_id = "Ring".ljust(63, "r"), "Key".ljust(64, "k")
+    ring = f"projects/{tenant}/locations/global/keyRings/{ring_id}"
+    name = client.create_crypto_key(parent=ring, crypto_key_id=key_id, crypto_key=SYMMETRIC).name
+    assert [key.name for key in client.list_crypto_keys(parent=ring)] == [f"{ring}/cryptoKeys/{key_id}"]
+    assert client.decrypt(name=name, ciphertext=client.encrypt(name=name, plaintext=b"text").ciphertext).plaintext == b"text"
+    node.admin("key", "get", f"{ring_id}.{key_id}", "--tenant", tenant)
+    with pytest.raises(exceptions.NotFound):
+        client.get_crypto_key(name=f"{ring}/cryptoKeys/{key_id.lower()}")
+
+
 def test_random_bytes(client: Client, tenant: str):
     request = dict(location=f"projects/{tenant}/locations/global", length_bytes=1024, protection_level="SOFTWARE")
     one, other = client.generate_random_bytes(request), client.generate_random_bytes(request)
@@ -152,7 +163,8 @@ def test_refusals(client: Client, tenant: str, ring: str, name: str):
         ("data_crc32c", client.encrypt, dict(name=name, additional_authenticated_data_crc32c=1)),
         ("ciphertext_crc32c", client.decrypt, dict(name=name, ciphertext=b"x", ciphertext_crc32c=1)),
         ("too long", client.encrypt, dict(name=name, plaintext=bytes(65537))),
-        ("valid name", client.create_crypto_key, new("Capital")),
+        ("valid name", client.create_crypto_key, new("two words")),
+        ("127 characters", client.create_crypto_key, new("k" * 124)),
         ("purpose", client.create_crypto_key, new(purpose="MAC")),
         ("protection_level", client.create_crypto_key, new(version_template=dict(protection_level="HSM"))),
         ("length_bytes", client.generate_random_bytes, dict(length_bytes=1025)),

@@ -77,7 +77,7 @@ def test_origin_at_transit(node: Node, tenant: str, stranger: tuple[str, str], n
 
     refusals = (
         lambda: transit.encrypt_data("k", "not base64", mount_point=tenant),
-        lambda: transit.encrypt_data("Capitals", "", mount_point=tenant),
+        lambda: transit.encrypt_data("bad!name", "", mount_point=tenant),
         lambda: vault.adapter.post(f"/v1/{tenant}/decrypt/k", data=b"{"),
         lambda: vault.adapter.post(f"/v1/{tenant}/rewrap/k", headers={"X-Vault-Namespace": "other"}),
         lambda: transit.export_key("k", "encryption-key", mount_point=tenant),

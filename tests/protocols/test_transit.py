@@ -98,6 +98,20 @@ def test_managing_and_using_are_separate_rights(node: Node, tenant: str, send: S
     assert "denied" in node.audit("--key", key, "--operation", "encrypt")
 
 
+def test_names_and_grants_are_case_sensitive_and_have_up_to_128_characters(node: Node, vault: hvac.Client, tenant: str, send: Send):
+    transit, names = vault.secrets.transit, ["KEK-Orders", "Long".ljust(128, "g"), "kek-orders"]
+    for name in names:
+        transit.create_key(name, mount_point=tenant)
+        ciphertext = transit.encrypt_data(name, "aGk=", mount_point=tenant)["data"]["ciphertext"]
+        assert transit.decrypt_data(name, ciphertext, mount_point=tenant)["data"]["plaintext"] == "aGk="
+    assert send("decrypt/KEK-Orders", dict(ciphertext=ciphertext)).status_code == 400
+    assert transit.list_keys(mount_point=tenant)["data"]["keys"] == sorted([*names, "k"])
+    for selector, allowed in zip(["KEK-*", names[1], "kek-*"], names):
+        node.admin("role", "set", APP, "--grant", f"tenants/{tenant}/keys/{selector}=encrypt")
+        assert [name for name in names if send(f"encrypt/{name}", dict(plaintext="")).ok] == [allowed]
+    assert f"keys/{names[1]}" in node.audit("--key", f"tenants/{tenant}/keys/{names[1]}", "--operation", "encrypt", "--output", "csv")
+
+
 def test_bodies_as_people_send_them(send: Send):
     wrapped = base64.encodebytes(bytes(100)).decode()
     made = send("encrypt/k", b"\xef\xbb\xbf" + json.dumps(dict(plaintext=wrapped, colour="red")).encode() + b"\r\n").json()
@@ -204,7 +218,8 @@ def test_bad_input_is_named_and_not_repeated(send: Send):
         (400, "batch_input", "encrypt/k", dict(batch_input=[{}] * 1001)),
         (400, "each item", "encrypt/k", dict(context="YQ==", batch_input=[dict(plaintext="")])),
         (400, "must be aes256", "encrypt/absent", dict(plaintext="", type="ed25519")),
-        (400, "valid name", "encrypt/SECRET", dict(plaintext="")),
+        (400, "valid name", "encrypt/SECRET!", dict(plaintext="")),
+        (400, "valid name", "keys/" + "SECRET".ljust(129, "k"), {}),
         (400, "not made by Claviger", "decrypt/k", dict(ciphertext="vault:v1:" + b64(bytes(60)))),
         (400, "convergent", "keys/new", dict(derived=True, convergent_encryption=1)),
         (400, "not derived", "keys/k", dict(derived=True)),

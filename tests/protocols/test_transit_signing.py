@@ -43,6 +43,8 @@ def load_public_key(transit: Transit, name: str, version: str = "1"):
     ("ed25519", {}, ()),
     ("ecdsa-p256", dict(signature_algorithm="pkcs1v15"), (ec.ECDSA(hashes.SHA256()),)),
     ("ecdsa-p384", dict(hash_algorithm="sha2-384"), (ec.ECDSA(hashes.SHA384()),)),
+    ("ecdsa-p521", {}, (ec.ECDSA(hashes.SHA256()),)),
+    ("rsa_sign_2048", {}, (PSS, hashes.SHA256())),
     ("rsa-2048", dict(salt_length="hash"), (PSS, hashes.SHA256())),
     ("rsa_sign_pkcs1_2048_sha256", dict(signature_algorithm="pkcs1v15"), (padding.PKCS1v15(), hashes.SHA256())),
 ])
@@ -103,12 +105,13 @@ def test_request_that_does_not_fit_the_key_names_what_would(vault: hvac.Client):
     for name, key_type in dict(p384="ecdsa-p384", ed="ed25519", pss="rsa-2048", mac512="HMAC_SHA512", aes="aes256-gcm96").items():
         post(vault, f"keys/{name}", type=key_type)
     for wanted, path, fields in [
-        ("must be sha2-384", "sign/p384", {}),
-        ("must be sha2-384", "sign/p384/sha2-512", dict(hash_algorithm="sha2-384")),
+        ("sha2-256, sha2-384 or sha2-512", "sign/p384/sha1", {}),
+        ("must be sha2-256.*RSA_SIGN_2048", "sign/pss/sha2-512", dict(hash_algorithm="sha2-256")),
         ("must be a digest", "sign/p384/sha2-384", dict(prehashed=True)),
         ("send the data", "sign/ed", dict(prehashed=True)),
-        ("RSA_SIGN_PKCS1", "sign/pss", dict(signature_algorithm="pkcs1v15")),
+        ("RSA_SIGN_2048", "sign/pss", dict(signature_algorithm="pkcs1v15")),
         ("auto or hash", "sign/pss", dict(salt_length=20)),
+        ("auto or hash", "sign/pss", dict(salt_length=222)),
         ("must be sha2-512", "hmac/mac512", {}),
         ("use the path hmac", "sign/mac512", {}),
         ("must be of type hmac", "hmac/aes", {}),
@@ -120,7 +123,7 @@ def test_request_that_does_not_fit_the_key_names_what_would(vault: hvac.Client):
         ("vault:vN", "verify/ed", dict(signature="SECRET")),
         ("not both", "verify/ed", dict(signature="vault:v1:AAAA", hmac="vault:v1:AAAA")),
         ("100 items", "sign/ed", dict(batch_input=[dict(input="")] * 101)),
-        ("ecdsa-p384", "keys/new", dict(type="ecdsa-p521")),
+        ("ecdsa-p521", "keys/new", dict(type="ecdsa-p224")),
         ("derived", "keys/new", dict(type="ed25519", derived=True)),
         ("1,024", "random/1025", {}),
         ("platform", "random/seal/8", {}),
