@@ -120,7 +120,7 @@ test-protocols: setup ## Unmodified clients of KMIP, Transit, AWS, Google and Ku
 
 # `-p conftest` takes the fixtures of tests/protocols.
 .PHONY: test-products
-test-products: setup ## The same with large products: OpenTofu, Ceph, Spring, Barbican, SeaweedFS, MongoDB, SDKs of AWS; installs 1.7 GB; not in CI (ONLY as above)
+test-products: setup ## The same with large products: OpenTofu, Ansible, Ceph, Spring, MongoDB, SDKs of AWS and more; installs 3.5 GB; not in CI (ONLY as above)
 	tests/products/setup "$(PRODUCTS)"
 	$(PROGRAMS)
 	$(PYTEST) -p conftest tests/products

@@ -1,0 +1,94 @@
+"""Terraform's AWS provider, run by OpenTofu with the lines of docs/protocols/terraform-aws.md."""
+
+import json
+
+import pytest
+from aws_caller import isolated, refusal
+from aws_pages import connect_product, describe_key
+from botocore.client import BaseClient
+from manual import PRODUCTS, Cluster, cluster
+from test_opentofu import tofu
+
+PAGE, PLUGINS, ALIAS = "protocols/terraform-aws", PRODUCTS / "provider/plugins", "alias/shop/orders"
+
+
+@pytest.fixture
+def kms(cluster: Cluster) -> BaseClient:
+    client = connect_product(cluster, PAGE)
+    source = next(PLUGINS.glob("*/hashicorp/aws")).relative_to(PLUGINS)
+    (cluster.folder / "source.tf").write_text(f'terraform {{\n required_providers {{\n aws = {{ source = "{source}" }}\n }}\n}}\n')
+    (cluster.folder / "main.tf").write_text(cluster.read_block(PAGE, "Declare a key", "hcl"))
+    tofu(cluster, "init", f"-plugin-dir={PLUGINS}")
+    return client
+
+
+def edit_config(cluster: Cluster, old: str, new: str) -> None:
+    main = cluster.folder / "main.tf"
+    assert old in main.read_text()
+    main.write_text(main.read_text().replace(old, new))
+
+
+def test_a_key_is_created_changed_destroyed_and_created_again(cluster: Cluster, kms: BaseClient):
+    cluster.admin("key", "create", "tenants/acme/keys/shared")
+    (cluster.folder / "data.tf").write_text(cluster.read_block(PAGE, "Read an existing key", "hcl"))
+    tofu(cluster, "apply", "-auto-approve")
+    tofu(cluster, "plan", "-detailed-exitcode")
+    first = describe_key(kms, ALIAS)
+    assert (first["Description"], first["RotationDays"], first["Tags"]) == ("Orders", 90, dict(Team="Shop", Stage="Trial"))
+    assert json.loads(tofu(cluster, "output", "-json", "shared")) == ["arn:aws:kms:eu-west-1:642715848562:key/shared"] * 2
+
+    edit_config(cluster, '"Orders"', '"Aufträge <&>"')
+    edit_config(cluster, "= 90", "= 180")
+    edit_config(cluster, 'Team = "Shop", Stage = "Trial"', 'Team = "Sales", "Cost center" = ""')
+    tofu(cluster, "apply", "-auto-approve")
+    tofu(cluster, "plan", "-detailed-exitcode")
+    assert describe_key(kms, ALIAS) == first | dict(Description="Aufträge <&>", RotationDays=180, Tags={"Team": "Sales", "Cost center": ""})
+
+    tofu(cluster, "destroy", "-auto-approve")
+    assert describe_key(kms, first["KeyId"])["KeyState"] == "PendingDeletion"
+    assert refusal(kms.describe_key, KeyId=ALIAS).startswith("NotFoundException")
+
+    tofu(cluster, "apply", "-auto-approve")
+    second = describe_key(kms, ALIAS)
+    assert second["Enabled"] and second["KeyId"] != first["KeyId"]
+
+
+def test_the_alias_follows_a_replaced_key_and_a_disabled_key_stays_disabled(cluster: Cluster, kms: BaseClient):
+    tofu(cluster, "apply", "-auto-approve")
+    first = describe_key(kms, ALIAS)
+    tofu(cluster, "apply", "-auto-approve", "-replace=aws_kms_key.orders")
+    assert describe_key(kms, ALIAS)["KeyId"] != first["KeyId"]
+
+    cluster.admin("key", "disable", tofu(cluster, "output", "-raw", "key"))
+    with pytest.raises(AssertionError, match="AccessDeniedException.*claviger key enable"):
+        tofu(cluster, "apply", "-auto-approve")
+    assert describe_key(kms, ALIAS)["KeyState"] == "Disabled"
+    edit_config(cluster, "description", "is_enabled = false\ndescription")
+    tofu(cluster, "plan", "-detailed-exitcode")
+
+
+def test_a_policy_is_refused_with_a_hint(cluster: Cluster, kms: BaseClient):
+    edit_config(cluster, "description", 'policy = jsonencode({ Version = "2012-10-17", Statement = [] })\ndescription')
+    with pytest.raises(AssertionError, match="claviger role grant"):
+        tofu(cluster, "apply", "-auto-approve")
+    assert kms.list_keys()["Keys"] == []
+
+
+def test_keys_and_aliases_are_created_concurrently_in_a_tenant_with_a_quota(cluster: Cluster, kms: BaseClient):
+    cluster.admin("tenant", "set", "acme", "--keys", 10)
+    (cluster.folder / "many.tf").write_text("""
+        resource "aws_kms_key" "many" {
+          count                    = 9
+          customer_master_key_spec = element(["RSA_2048", "ECC_NIST_P521", "ECC_SECG_P256K1"], count.index)
+          key_usage                = "SIGN_VERIFY"
+        }
+        resource "aws_kms_alias" "many" {
+          count         = 9
+          target_key_id = aws_kms_key.many[0].arn
+        }
+    """)
+    tofu(cluster, "apply", "-auto-approve")
+    tofu(cluster, "plan", "-detailed-exitcode")
+    assert len(kms.list_keys()["Keys"]) == len(kms.list_aliases()["Aliases"]) == 10
+    tofu(cluster, "destroy", "-auto-approve")
+    assert kms.list_aliases()["Aliases"] == []
