@@ -226,6 +226,18 @@ func TestSignerRefusesOptionsThatItsKeyCannotFollow(t *testing.T) {
 	}
 }
 
+func TestAWrappedRequestAsksForTheNewestRevision(t *testing.T) {
+	client := connect(t, serve(t, func(_ string, stream grpc.ServerStream) error {
+		var outer pb.SignWithOptionsRequest
+		if stream.RecvMsg(&outer); outer.Request.GetRead().GetMinRevision() != 7 {
+			t.Error(&outer)
+		}
+		return stream.SendMsg(&pb.SignResponse{})
+	}))
+	client.AtLeast(7)
+	must(pb.NewCryptoClient(client).SignWithOptions(t.Context(), &pb.SignWithOptionsRequest{Request: &pb.SignVersionRequest{}}))
+}
+
 func TestSecretsAreNotPrinted(t *testing.T) {
 	var printed strings.Builder
 	secret := Secret("\x7b\x7b\x7b")

@@ -27,13 +27,8 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if !message.IsValid() {
 		return newError(codes.InvalidArgument, reasonBadRequest, "the request is nil")
 	}
-	fields := message.Descriptor().Fields()
-	read, id := fields.ByName("read"), fields.ByName("request_id")
-	if read != nil {
-		freshness := message.Mutable(read).Message().Interface().(*pb.ReadOptions)
-		freshness.MinRevision = max(freshness.MinRevision, c.Revision())
-	}
-	if id != nil && !message.Has(id) {
+	c.setMinRevision(message)
+	if id := message.Descriptor().Fields().ByName("request_id"); id != nil && !message.Has(id) {
 		random := make([]byte, 16)
 		rand.Read(random)
 		message.Set(id, protoreflect.ValueOfBytes(random))
@@ -74,6 +69,17 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 		c.AtLeast(r.GetRevision())
 	}
 	return nil
+}
+
+// setMinRevision also looks into a request that wraps another, such as SignWithOptionsRequest.
+func (c *Client) setMinRevision(message protoreflect.Message) {
+	fields := message.Descriptor().Fields()
+	if read := fields.ByName("read"); read != nil {
+		freshness := message.Mutable(read).Message().Interface().(*pb.ReadOptions)
+		freshness.MinRevision = max(freshness.MinRevision, c.Revision())
+	} else if inner := fields.ByName("request"); inner != nil && inner.Message() != nil && message.Has(inner) {
+		c.setMinRevision(message.Mutable(inner).Message())
+	}
 }
 
 // NewStream is for the stubs. The stream stays with the first node that accepts a connection, has no deadline but that of its

@@ -40,7 +40,10 @@ func readDeclaredPolicies() map[string]pb.RetryPolicy {
 
 // choosePolicy gives an unknown method the safest policy.
 func choosePolicy(method string, request proto.Message) retryPolicy {
-	if creation, ok := request.(*pb.CreateKeyRequest); ok && strings.Contains(creation.Algorithm.String(), "RSA") {
+	if outer, ok := request.(*pb.CreateKeyWithOptionsRequest); ok {
+		request = outer.GetKey()
+	}
+	if creation, ok := request.(*pb.CreateKeyRequest); ok && strings.Contains(creation.GetAlgorithm().String(), "RSA") {
 		return sequential // it takes seconds, which a second node would spend as well
 	}
 	switch declaredPolicies[method] {

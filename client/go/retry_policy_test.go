@@ -35,6 +35,11 @@ func TestRSACreationAndUnknownMethodsAreNotHedged(t *testing.T) {
 	if policy := choosePolicy(pb.Keys_CreateKey_FullMethodName, rsa); policy != sequential {
 		t.Error("RSA:", policy)
 	}
+	for key, expected := range map[*pb.CreateKeyRequest]retryPolicy{rsa: sequential, nil: hedged} {
+		if policy := choosePolicy(pb.Keys_CreateKeyWithOptions_FullMethodName, &pb.CreateKeyWithOptionsRequest{Key: key}); policy != expected {
+			t.Error("with options:", key, policy)
+		}
+	}
 	if policy := choosePolicy("/claviger.v1.Keys/GetUnknown", nil); policy != onlyIfUnsent {
 		t.Error("an unknown method:", policy)
 	}

@@ -1,20 +1,14 @@
-// Signatures, HMACs and JWTs, and a key as a crypto.Signer.
+// Signatures, HMACs and JWTs.
 
 package claviger
 
 import (
 	"context"
 	"crypto"
-	"crypto/ed25519"
-	"crypto/rsa"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
-	"encoding/pem"
 	"fmt"
-	"io"
 	"maps"
-	"strings"
 
 	pb "example.org/claviger.git/client/go/clavigerv1"
 	"google.golang.org/grpc/codes"
@@ -99,10 +93,16 @@ type signatureScheme struct {
 	hash crypto.Hash // 0 if it signs the whole message
 }
 
+// signatureSchemes has the default scheme of each algorithm.
 var signatureSchemes = map[pb.Algorithm]signatureScheme{
 	pb.Algorithm_ALGORITHM_EC_SIGN_ED25519:            {"EdDSA", 0},
 	pb.Algorithm_ALGORITHM_EC_SIGN_P256_SHA256:        {"ES256", crypto.SHA256},
 	pb.Algorithm_ALGORITHM_EC_SIGN_P384_SHA384:        {"ES384", crypto.SHA384},
+	pb.Algorithm_ALGORITHM_EC_SIGN_P521_SHA512:        {"ES512", crypto.SHA512},
+	pb.Algorithm_ALGORITHM_EC_SIGN_SECP256K1_SHA256:   {"ES256K", crypto.SHA256},
+	pb.Algorithm_ALGORITHM_RSA_SIGN_2048:              {"PS256", crypto.SHA256},
+	pb.Algorithm_ALGORITHM_RSA_SIGN_3072:              {"PS256", crypto.SHA256},
+	pb.Algorithm_ALGORITHM_RSA_SIGN_4096:              {"PS256", crypto.SHA256},
 	pb.Algorithm_ALGORITHM_RSA_SIGN_PSS_2048_SHA256:   {"PS256", crypto.SHA256},
 	pb.Algorithm_ALGORITHM_RSA_SIGN_PSS_3072_SHA256:   {"PS256", crypto.SHA256},
 	pb.Algorithm_ALGORITHM_RSA_SIGN_PSS_4096_SHA256:   {"PS256", crypto.SHA256},
@@ -120,65 +120,4 @@ func (c *Client) getSigningKey(ctx context.Context, key string, version uint32) 
 		err = newError(codes.InvalidArgument, reasonBadRequest, fmt.Sprintf("%s is %v: use a signing key of ECDSA, Ed25519 or RSA", key, public.Algorithm))
 	}
 	return public, scheme, err
-}
-
-// NewSigner returns one version of an ECDSA, Ed25519 or RSA key for crypto/x509, crypto/tls and the like. Version 0 is the one
-// that is primary now; the signer keeps it after a rotation, since its public key must not change. The signer outlives ctx:
-// each signature is a call with the client's deadline.
-//
-// A key has one hash and one padding. For an RSA or P-384 key, name them in the SignatureAlgorithm of an x509 template, and in
-// the SupportedSignatureAlgorithms of a tls.Certificate. TLS 1.3 does not allow RSA keys for PKCS #1.
-func (c *Client) NewSigner(ctx context.Context, key string, version uint32) (crypto.Signer, error) {
-	response, scheme, err := c.getSigningKey(ctx, key, version)
-	if err != nil {
-		return nil, err
-	}
-	block, _ := pem.Decode([]byte(response.Pem))
-	if block == nil {
-		return nil, unreadableAnswer()
-	}
-	public, err := x509.ParsePKIXPublicKey(block.Bytes)
-	if err != nil {
-		return nil, unreadableAnswer()
-	}
-	return &signer{c.crypto, c.fullKeyName(key), response.Version, scheme, public}, nil
-}
-
-type signer struct {
-	stub    pb.CryptoClient
-	key     string
-	version uint32
-	scheme  signatureScheme
-	public  crypto.PublicKey
-}
-
-func (s *signer) Public() crypto.PublicKey { return s.public }
-
-func (s *signer) Sign(_ io.Reader, digest []byte, options crypto.SignerOpts) ([]byte, error) {
-	if !s.scheme.allows(options) {
-		return nil, newError(codes.InvalidArgument, reasonBadRequest, fmt.Sprintf(
-			"%s signs only as %s, but the options ask for another hash, padding, salt length or context: "+
-				"set SignatureAlgorithm in the x509 template, or SupportedSignatureAlgorithms in the tls.Certificate", s.key, s.scheme.jwa))
-	}
-	request := &pb.SignVersionRequest{Name: s.key, Version: s.version, Digest: digest}
-	if s.scheme.hash == 0 {
-		request.Data, request.Digest = present(digest), nil
-	}
-	response, err := s.stub.SignVersion(context.Background(), request)
-	return response.GetSignature(), err
-}
-
-// allows is false if the signature would not verify under the options. A node's PSS salt is as long as the hash.
-func (s signatureScheme) allows(options crypto.SignerOpts) bool {
-	isPSS := strings.HasPrefix(s.jwa, "PS")
-	switch o := options.(type) {
-	case nil:
-		return !isPSS
-	case *rsa.PSSOptions:
-		return isPSS && o.Hash == s.hash &&
-			(o.SaltLength == rsa.PSSSaltLengthAuto || o.SaltLength == rsa.PSSSaltLengthEqualsHash || o.SaltLength == s.hash.Size())
-	case *ed25519.Options:
-		return s.hash == 0 && o.Hash == 0 && o.Context == ""
-	}
-	return !isPSS && options.HashFunc() == s.hash
 }

@@ -75,6 +75,159 @@ func (SignatureFormat) EnumDescriptor() ([]byte, []int) {
 	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{0}
 }
 
+type SignaturePadding int32
+
+const (
+	SignaturePadding_SIGNATURE_PADDING_UNSPECIFIED SignaturePadding = 0
+	// RSASSA-PKCS1-v1_5.
+	SignaturePadding_SIGNATURE_PADDING_PKCS1 SignaturePadding = 1
+	SignaturePadding_SIGNATURE_PADDING_PSS   SignaturePadding = 2
+)
+
+// Enum value maps for SignaturePadding.
+var (
+	SignaturePadding_name = map[int32]string{
+		0: "SIGNATURE_PADDING_UNSPECIFIED",
+		1: "SIGNATURE_PADDING_PKCS1",
+		2: "SIGNATURE_PADDING_PSS",
+	}
+	SignaturePadding_value = map[string]int32{
+		"SIGNATURE_PADDING_UNSPECIFIED": 0,
+		"SIGNATURE_PADDING_PKCS1":       1,
+		"SIGNATURE_PADDING_PSS":         2,
+	}
+)
+
+func (x SignaturePadding) Enum() *SignaturePadding {
+	p := new(SignaturePadding)
+	*p = x
+	return p
+}
+
+func (x SignaturePadding) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SignaturePadding) Descriptor() protoreflect.EnumDescriptor {
+	return file_claviger_v1_crypto_proto_enumTypes[1].Descriptor()
+}
+
+func (SignaturePadding) Type() protoreflect.EnumType {
+	return &file_claviger_v1_crypto_proto_enumTypes[1]
+}
+
+func (x SignaturePadding) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SignaturePadding.Descriptor instead.
+func (SignaturePadding) EnumDescriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{1}
+}
+
+type SignatureHash int32
+
+const (
+	SignatureHash_SIGNATURE_HASH_UNSPECIFIED SignatureHash = 0
+	SignatureHash_SIGNATURE_HASH_SHA256      SignatureHash = 1
+	SignatureHash_SIGNATURE_HASH_SHA384      SignatureHash = 2
+	SignatureHash_SIGNATURE_HASH_SHA512      SignatureHash = 3
+)
+
+// Enum value maps for SignatureHash.
+var (
+	SignatureHash_name = map[int32]string{
+		0: "SIGNATURE_HASH_UNSPECIFIED",
+		1: "SIGNATURE_HASH_SHA256",
+		2: "SIGNATURE_HASH_SHA384",
+		3: "SIGNATURE_HASH_SHA512",
+	}
+	SignatureHash_value = map[string]int32{
+		"SIGNATURE_HASH_UNSPECIFIED": 0,
+		"SIGNATURE_HASH_SHA256":      1,
+		"SIGNATURE_HASH_SHA384":      2,
+		"SIGNATURE_HASH_SHA512":      3,
+	}
+)
+
+func (x SignatureHash) Enum() *SignatureHash {
+	p := new(SignatureHash)
+	*p = x
+	return p
+}
+
+func (x SignatureHash) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SignatureHash) Descriptor() protoreflect.EnumDescriptor {
+	return file_claviger_v1_crypto_proto_enumTypes[2].Descriptor()
+}
+
+func (SignatureHash) Type() protoreflect.EnumType {
+	return &file_claviger_v1_crypto_proto_enumTypes[2]
+}
+
+func (x SignatureHash) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SignatureHash.Descriptor instead.
+func (SignatureHash) EnumDescriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{2}
+}
+
+type SaltLength int32
+
+const (
+	// The default, which is the length of the digest.
+	SaltLength_SALT_LENGTH_UNSPECIFIED SaltLength = 0
+	SaltLength_SALT_LENGTH_DIGEST      SaltLength = 1
+	// The longest salt that fits the key.
+	SaltLength_SALT_LENGTH_MAX SaltLength = 2
+)
+
+// Enum value maps for SaltLength.
+var (
+	SaltLength_name = map[int32]string{
+		0: "SALT_LENGTH_UNSPECIFIED",
+		1: "SALT_LENGTH_DIGEST",
+		2: "SALT_LENGTH_MAX",
+	}
+	SaltLength_value = map[string]int32{
+		"SALT_LENGTH_UNSPECIFIED": 0,
+		"SALT_LENGTH_DIGEST":      1,
+		"SALT_LENGTH_MAX":         2,
+	}
+)
+
+func (x SaltLength) Enum() *SaltLength {
+	p := new(SaltLength)
+	*p = x
+	return p
+}
+
+func (x SaltLength) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SaltLength) Descriptor() protoreflect.EnumDescriptor {
+	return file_claviger_v1_crypto_proto_enumTypes[3].Descriptor()
+}
+
+func (SaltLength) Type() protoreflect.EnumType {
+	return &file_claviger_v1_crypto_proto_enumTypes[3]
+}
+
+func (x SaltLength) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SaltLength.Descriptor instead.
+func (SaltLength) EnumDescriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{3}
+}
+
 type EncryptRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key's name: `tenants/{tenant}/keys/{key}`.
@@ -3030,6 +3183,175 @@ func (x *DecapsulateResponse) GetRevision() uint64 {
 	return 0
 }
 
+// How a signature is made. An unset field means the key's default. RSA_SIGN_2048, _3072 and _4096 keys accept every scheme. Other
+// RSA keys accept only the scheme in the name of their algorithm. ECDSA keys accept every hash.
+type SignatureScheme struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only for RSA keys.
+	Padding SignaturePadding `protobuf:"varint,1,opt,name=padding,proto3,enum=claviger.v1.SignaturePadding" json:"padding,omitempty"`
+	// With PSS, MGF1 uses the same hash.
+	Hash SignatureHash `protobuf:"varint,2,opt,name=hash,proto3,enum=claviger.v1.SignatureHash" json:"hash,omitempty"`
+	// Only for PSS.
+	SaltLength    SaltLength `protobuf:"varint,3,opt,name=salt_length,json=saltLength,proto3,enum=claviger.v1.SaltLength" json:"salt_length,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignatureScheme) Reset() {
+	*x = SignatureScheme{}
+	mi := &file_claviger_v1_crypto_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignatureScheme) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignatureScheme) ProtoMessage() {}
+
+func (x *SignatureScheme) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_crypto_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignatureScheme.ProtoReflect.Descriptor instead.
+func (*SignatureScheme) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *SignatureScheme) GetPadding() SignaturePadding {
+	if x != nil {
+		return x.Padding
+	}
+	return SignaturePadding_SIGNATURE_PADDING_UNSPECIFIED
+}
+
+func (x *SignatureScheme) GetHash() SignatureHash {
+	if x != nil {
+		return x.Hash
+	}
+	return SignatureHash_SIGNATURE_HASH_UNSPECIFIED
+}
+
+func (x *SignatureScheme) GetSaltLength() SaltLength {
+	if x != nil {
+		return x.SaltLength
+	}
+	return SaltLength_SALT_LENGTH_UNSPECIFIED
+}
+
+type SignWithOptionsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Request       *SignVersionRequest    `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	Scheme        *SignatureScheme       `protobuf:"bytes,2,opt,name=scheme,proto3" json:"scheme,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignWithOptionsRequest) Reset() {
+	*x = SignWithOptionsRequest{}
+	mi := &file_claviger_v1_crypto_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignWithOptionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignWithOptionsRequest) ProtoMessage() {}
+
+func (x *SignWithOptionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_crypto_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignWithOptionsRequest.ProtoReflect.Descriptor instead.
+func (*SignWithOptionsRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *SignWithOptionsRequest) GetRequest() *SignVersionRequest {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *SignWithOptionsRequest) GetScheme() *SignatureScheme {
+	if x != nil {
+		return x.Scheme
+	}
+	return nil
+}
+
+type VerifyWithOptionsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Request       *VerifyRequest         `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	Scheme        *SignatureScheme       `protobuf:"bytes,2,opt,name=scheme,proto3" json:"scheme,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyWithOptionsRequest) Reset() {
+	*x = VerifyWithOptionsRequest{}
+	mi := &file_claviger_v1_crypto_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyWithOptionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyWithOptionsRequest) ProtoMessage() {}
+
+func (x *VerifyWithOptionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_crypto_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyWithOptionsRequest.ProtoReflect.Descriptor instead.
+func (*VerifyWithOptionsRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_crypto_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *VerifyWithOptionsRequest) GetRequest() *VerifyRequest {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *VerifyWithOptionsRequest) GetScheme() *SignatureScheme {
+	if x != nil {
+		return x.Scheme
+	}
+	return nil
+}
+
 var File_claviger_v1_crypto_proto protoreflect.FileDescriptor
 
 const file_claviger_v1_crypto_proto_rawDesc = "" +
@@ -3249,11 +3571,36 @@ const file_claviger_v1_crypto_proto_rawDesc = "" +
 	"\x13DecapsulateResponse\x12#\n" +
 	"\rshared_secret\x18\x01 \x01(\fR\fsharedSecret\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision*g\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb4\x01\n" +
+	"\x0fSignatureScheme\x127\n" +
+	"\apadding\x18\x01 \x01(\x0e2\x1d.claviger.v1.SignaturePaddingR\apadding\x12.\n" +
+	"\x04hash\x18\x02 \x01(\x0e2\x1a.claviger.v1.SignatureHashR\x04hash\x128\n" +
+	"\vsalt_length\x18\x03 \x01(\x0e2\x17.claviger.v1.SaltLengthR\n" +
+	"saltLength\"\x89\x01\n" +
+	"\x16SignWithOptionsRequest\x129\n" +
+	"\arequest\x18\x01 \x01(\v2\x1f.claviger.v1.SignVersionRequestR\arequest\x124\n" +
+	"\x06scheme\x18\x02 \x01(\v2\x1c.claviger.v1.SignatureSchemeR\x06scheme\"\x86\x01\n" +
+	"\x18VerifyWithOptionsRequest\x124\n" +
+	"\arequest\x18\x01 \x01(\v2\x1a.claviger.v1.VerifyRequestR\arequest\x124\n" +
+	"\x06scheme\x18\x02 \x01(\v2\x1c.claviger.v1.SignatureSchemeR\x06scheme*g\n" +
 	"\x0fSignatureFormat\x12 \n" +
 	"\x1cSIGNATURE_FORMAT_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14SIGNATURE_FORMAT_DER\x10\x01\x12\x18\n" +
-	"\x14SIGNATURE_FORMAT_JWS\x10\x022\xdb\f\n" +
+	"\x14SIGNATURE_FORMAT_JWS\x10\x02*m\n" +
+	"\x10SignaturePadding\x12!\n" +
+	"\x1dSIGNATURE_PADDING_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17SIGNATURE_PADDING_PKCS1\x10\x01\x12\x19\n" +
+	"\x15SIGNATURE_PADDING_PSS\x10\x02*\x80\x01\n" +
+	"\rSignatureHash\x12\x1e\n" +
+	"\x1aSIGNATURE_HASH_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15SIGNATURE_HASH_SHA256\x10\x01\x12\x19\n" +
+	"\x15SIGNATURE_HASH_SHA384\x10\x02\x12\x19\n" +
+	"\x15SIGNATURE_HASH_SHA512\x10\x03*V\n" +
+	"\n" +
+	"SaltLength\x12\x1b\n" +
+	"\x17SALT_LENGTH_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12SALT_LENGTH_DIGEST\x10\x01\x12\x13\n" +
+	"\x0fSALT_LENGTH_MAX\x10\x022\x93\x0e\n" +
 	"\x06Crypto\x12J\n" +
 	"\aEncrypt\x12\x1b.claviger.v1.EncryptRequest\x1a\x1c.claviger.v1.EncryptResponse\"\x04\x88\xc3\x1c\x01\x12J\n" +
 	"\aDecrypt\x12\x1b.claviger.v1.DecryptRequest\x1a\x1c.claviger.v1.DecryptResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
@@ -3271,7 +3618,9 @@ const file_claviger_v1_crypto_proto_rawDesc = "" +
 	"\x0eOpenMessageKey\x12\".claviger.v1.OpenMessageKeyRequest\x1a#.claviger.v1.OpenMessageKeyResponse\"\x04\x88\xc3\x1c\x01\x12A\n" +
 	"\x04Sign\x12\x18.claviger.v1.SignRequest\x1a\x19.claviger.v1.SignResponse\"\x04\x88\xc3\x1c\x01\x12O\n" +
 	"\vSignVersion\x12\x1f.claviger.v1.SignVersionRequest\x1a\x19.claviger.v1.SignResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
-	"\x06Verify\x12\x1a.claviger.v1.VerifyRequest\x1a\x1b.claviger.v1.VerifyResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
+	"\x06Verify\x12\x1a.claviger.v1.VerifyRequest\x1a\x1b.claviger.v1.VerifyResponse\"\x04\x88\xc3\x1c\x01\x12W\n" +
+	"\x0fSignWithOptions\x12#.claviger.v1.SignWithOptionsRequest\x1a\x19.claviger.v1.SignResponse\"\x04\x88\xc3\x1c\x01\x12]\n" +
+	"\x11VerifyWithOptions\x12%.claviger.v1.VerifyWithOptionsRequest\x1a\x1b.claviger.v1.VerifyResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
 	"\vDecapsulate\x12\x1f.claviger.v1.DecapsulateRequest\x1a .claviger.v1.DecapsulateResponse\"\x04\x88\xc3\x1c\x01B\x18Z\x16claviger/v1;clavigerv1b\x06proto3"
 
 var (
@@ -3286,147 +3635,164 @@ func file_claviger_v1_crypto_proto_rawDescGZIP() []byte {
 	return file_claviger_v1_crypto_proto_rawDescData
 }
 
-var file_claviger_v1_crypto_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_claviger_v1_crypto_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_claviger_v1_crypto_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_claviger_v1_crypto_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_claviger_v1_crypto_proto_goTypes = []any{
 	(SignatureFormat)(0),                // 0: claviger.v1.SignatureFormat
-	(*EncryptRequest)(nil),              // 1: claviger.v1.EncryptRequest
-	(*EncryptResponse)(nil),             // 2: claviger.v1.EncryptResponse
-	(*DecryptRequest)(nil),              // 3: claviger.v1.DecryptRequest
-	(*DecryptResponse)(nil),             // 4: claviger.v1.DecryptResponse
-	(*ReEncryptRequest)(nil),            // 5: claviger.v1.ReEncryptRequest
-	(*ReEncryptResponse)(nil),           // 6: claviger.v1.ReEncryptResponse
-	(*BatchEncryptRequest)(nil),         // 7: claviger.v1.BatchEncryptRequest
-	(*BatchEncryptResponse)(nil),        // 8: claviger.v1.BatchEncryptResponse
-	(*BatchEncryptResult)(nil),          // 9: claviger.v1.BatchEncryptResult
-	(*BatchDecryptRequest)(nil),         // 10: claviger.v1.BatchDecryptRequest
-	(*BatchDecryptResponse)(nil),        // 11: claviger.v1.BatchDecryptResponse
-	(*BatchDecryptResult)(nil),          // 12: claviger.v1.BatchDecryptResult
-	(*BatchReEncryptRequest)(nil),       // 13: claviger.v1.BatchReEncryptRequest
-	(*BatchReEncryptResponse)(nil),      // 14: claviger.v1.BatchReEncryptResponse
-	(*BatchReEncryptResult)(nil),        // 15: claviger.v1.BatchReEncryptResult
-	(*PipelineRequest)(nil),             // 16: claviger.v1.PipelineRequest
-	(*PipelineResponse)(nil),            // 17: claviger.v1.PipelineResponse
-	(*EncryptStreamRequest)(nil),        // 18: claviger.v1.EncryptStreamRequest
-	(*EncryptStreamStart)(nil),          // 19: claviger.v1.EncryptStreamStart
-	(*EncryptStreamResponse)(nil),       // 20: claviger.v1.EncryptStreamResponse
-	(*EncryptStreamStarted)(nil),        // 21: claviger.v1.EncryptStreamStarted
-	(*DecryptStreamRequest)(nil),        // 22: claviger.v1.DecryptStreamRequest
-	(*DecryptStreamStart)(nil),          // 23: claviger.v1.DecryptStreamStart
-	(*DecryptStreamResponse)(nil),       // 24: claviger.v1.DecryptStreamResponse
-	(*DecryptStreamStarted)(nil),        // 25: claviger.v1.DecryptStreamStarted
-	(*GenerateDataKeyRequest)(nil),      // 26: claviger.v1.GenerateDataKeyRequest
-	(*GenerateDataKeyResponse)(nil),     // 27: claviger.v1.GenerateDataKeyResponse
-	(*GenerateRandomBytesRequest)(nil),  // 28: claviger.v1.GenerateRandomBytesRequest
-	(*GenerateRandomBytesResponse)(nil), // 29: claviger.v1.GenerateRandomBytesResponse
-	(*GenerateFileKeyRequest)(nil),      // 30: claviger.v1.GenerateFileKeyRequest
-	(*GenerateFileKeyResponse)(nil),     // 31: claviger.v1.GenerateFileKeyResponse
-	(*GenerateMessageKeyRequest)(nil),   // 32: claviger.v1.GenerateMessageKeyRequest
-	(*GenerateMessageKeyResponse)(nil),  // 33: claviger.v1.GenerateMessageKeyResponse
-	(*OpenMessageKeyRequest)(nil),       // 34: claviger.v1.OpenMessageKeyRequest
-	(*OpenMessageKeyResponse)(nil),      // 35: claviger.v1.OpenMessageKeyResponse
-	(*SignRequest)(nil),                 // 36: claviger.v1.SignRequest
-	(*SignVersionRequest)(nil),          // 37: claviger.v1.SignVersionRequest
-	(*SignResponse)(nil),                // 38: claviger.v1.SignResponse
-	(*VerifyRequest)(nil),               // 39: claviger.v1.VerifyRequest
-	(*VerifyResponse)(nil),              // 40: claviger.v1.VerifyResponse
-	(*DecapsulateRequest)(nil),          // 41: claviger.v1.DecapsulateRequest
-	(*DecapsulateResponse)(nil),         // 42: claviger.v1.DecapsulateResponse
-	(*ContextPair)(nil),                 // 43: claviger.v1.ContextPair
-	(*ReadOptions)(nil),                 // 44: claviger.v1.ReadOptions
-	(*EncryptionContext)(nil),           // 45: claviger.v1.EncryptionContext
-	(*ItemError)(nil),                   // 46: claviger.v1.ItemError
+	(SignaturePadding)(0),               // 1: claviger.v1.SignaturePadding
+	(SignatureHash)(0),                  // 2: claviger.v1.SignatureHash
+	(SaltLength)(0),                     // 3: claviger.v1.SaltLength
+	(*EncryptRequest)(nil),              // 4: claviger.v1.EncryptRequest
+	(*EncryptResponse)(nil),             // 5: claviger.v1.EncryptResponse
+	(*DecryptRequest)(nil),              // 6: claviger.v1.DecryptRequest
+	(*DecryptResponse)(nil),             // 7: claviger.v1.DecryptResponse
+	(*ReEncryptRequest)(nil),            // 8: claviger.v1.ReEncryptRequest
+	(*ReEncryptResponse)(nil),           // 9: claviger.v1.ReEncryptResponse
+	(*BatchEncryptRequest)(nil),         // 10: claviger.v1.BatchEncryptRequest
+	(*BatchEncryptResponse)(nil),        // 11: claviger.v1.BatchEncryptResponse
+	(*BatchEncryptResult)(nil),          // 12: claviger.v1.BatchEncryptResult
+	(*BatchDecryptRequest)(nil),         // 13: claviger.v1.BatchDecryptRequest
+	(*BatchDecryptResponse)(nil),        // 14: claviger.v1.BatchDecryptResponse
+	(*BatchDecryptResult)(nil),          // 15: claviger.v1.BatchDecryptResult
+	(*BatchReEncryptRequest)(nil),       // 16: claviger.v1.BatchReEncryptRequest
+	(*BatchReEncryptResponse)(nil),      // 17: claviger.v1.BatchReEncryptResponse
+	(*BatchReEncryptResult)(nil),        // 18: claviger.v1.BatchReEncryptResult
+	(*PipelineRequest)(nil),             // 19: claviger.v1.PipelineRequest
+	(*PipelineResponse)(nil),            // 20: claviger.v1.PipelineResponse
+	(*EncryptStreamRequest)(nil),        // 21: claviger.v1.EncryptStreamRequest
+	(*EncryptStreamStart)(nil),          // 22: claviger.v1.EncryptStreamStart
+	(*EncryptStreamResponse)(nil),       // 23: claviger.v1.EncryptStreamResponse
+	(*EncryptStreamStarted)(nil),        // 24: claviger.v1.EncryptStreamStarted
+	(*DecryptStreamRequest)(nil),        // 25: claviger.v1.DecryptStreamRequest
+	(*DecryptStreamStart)(nil),          // 26: claviger.v1.DecryptStreamStart
+	(*DecryptStreamResponse)(nil),       // 27: claviger.v1.DecryptStreamResponse
+	(*DecryptStreamStarted)(nil),        // 28: claviger.v1.DecryptStreamStarted
+	(*GenerateDataKeyRequest)(nil),      // 29: claviger.v1.GenerateDataKeyRequest
+	(*GenerateDataKeyResponse)(nil),     // 30: claviger.v1.GenerateDataKeyResponse
+	(*GenerateRandomBytesRequest)(nil),  // 31: claviger.v1.GenerateRandomBytesRequest
+	(*GenerateRandomBytesResponse)(nil), // 32: claviger.v1.GenerateRandomBytesResponse
+	(*GenerateFileKeyRequest)(nil),      // 33: claviger.v1.GenerateFileKeyRequest
+	(*GenerateFileKeyResponse)(nil),     // 34: claviger.v1.GenerateFileKeyResponse
+	(*GenerateMessageKeyRequest)(nil),   // 35: claviger.v1.GenerateMessageKeyRequest
+	(*GenerateMessageKeyResponse)(nil),  // 36: claviger.v1.GenerateMessageKeyResponse
+	(*OpenMessageKeyRequest)(nil),       // 37: claviger.v1.OpenMessageKeyRequest
+	(*OpenMessageKeyResponse)(nil),      // 38: claviger.v1.OpenMessageKeyResponse
+	(*SignRequest)(nil),                 // 39: claviger.v1.SignRequest
+	(*SignVersionRequest)(nil),          // 40: claviger.v1.SignVersionRequest
+	(*SignResponse)(nil),                // 41: claviger.v1.SignResponse
+	(*VerifyRequest)(nil),               // 42: claviger.v1.VerifyRequest
+	(*VerifyResponse)(nil),              // 43: claviger.v1.VerifyResponse
+	(*DecapsulateRequest)(nil),          // 44: claviger.v1.DecapsulateRequest
+	(*DecapsulateResponse)(nil),         // 45: claviger.v1.DecapsulateResponse
+	(*SignatureScheme)(nil),             // 46: claviger.v1.SignatureScheme
+	(*SignWithOptionsRequest)(nil),      // 47: claviger.v1.SignWithOptionsRequest
+	(*VerifyWithOptionsRequest)(nil),    // 48: claviger.v1.VerifyWithOptionsRequest
+	(*ContextPair)(nil),                 // 49: claviger.v1.ContextPair
+	(*ReadOptions)(nil),                 // 50: claviger.v1.ReadOptions
+	(*EncryptionContext)(nil),           // 51: claviger.v1.EncryptionContext
+	(*ItemError)(nil),                   // 52: claviger.v1.ItemError
 }
 var file_claviger_v1_crypto_proto_depIdxs = []int32{
-	43, // 0: claviger.v1.EncryptRequest.context:type_name -> claviger.v1.ContextPair
-	44, // 1: claviger.v1.EncryptRequest.read:type_name -> claviger.v1.ReadOptions
-	43, // 2: claviger.v1.DecryptRequest.context:type_name -> claviger.v1.ContextPair
-	44, // 3: claviger.v1.DecryptRequest.read:type_name -> claviger.v1.ReadOptions
-	43, // 4: claviger.v1.ReEncryptRequest.context:type_name -> claviger.v1.ContextPair
-	45, // 5: claviger.v1.ReEncryptRequest.new_context:type_name -> claviger.v1.EncryptionContext
-	44, // 6: claviger.v1.ReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
-	1,  // 7: claviger.v1.BatchEncryptRequest.requests:type_name -> claviger.v1.EncryptRequest
-	44, // 8: claviger.v1.BatchEncryptRequest.read:type_name -> claviger.v1.ReadOptions
-	9,  // 9: claviger.v1.BatchEncryptResponse.results:type_name -> claviger.v1.BatchEncryptResult
-	2,  // 10: claviger.v1.BatchEncryptResult.response:type_name -> claviger.v1.EncryptResponse
-	46, // 11: claviger.v1.BatchEncryptResult.error:type_name -> claviger.v1.ItemError
-	3,  // 12: claviger.v1.BatchDecryptRequest.requests:type_name -> claviger.v1.DecryptRequest
-	44, // 13: claviger.v1.BatchDecryptRequest.read:type_name -> claviger.v1.ReadOptions
-	12, // 14: claviger.v1.BatchDecryptResponse.results:type_name -> claviger.v1.BatchDecryptResult
-	4,  // 15: claviger.v1.BatchDecryptResult.response:type_name -> claviger.v1.DecryptResponse
-	46, // 16: claviger.v1.BatchDecryptResult.error:type_name -> claviger.v1.ItemError
-	5,  // 17: claviger.v1.BatchReEncryptRequest.requests:type_name -> claviger.v1.ReEncryptRequest
-	44, // 18: claviger.v1.BatchReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
-	15, // 19: claviger.v1.BatchReEncryptResponse.results:type_name -> claviger.v1.BatchReEncryptResult
-	6,  // 20: claviger.v1.BatchReEncryptResult.response:type_name -> claviger.v1.ReEncryptResponse
-	46, // 21: claviger.v1.BatchReEncryptResult.error:type_name -> claviger.v1.ItemError
-	1,  // 22: claviger.v1.PipelineRequest.encrypt:type_name -> claviger.v1.EncryptRequest
-	3,  // 23: claviger.v1.PipelineRequest.decrypt:type_name -> claviger.v1.DecryptRequest
-	5,  // 24: claviger.v1.PipelineRequest.re_encrypt:type_name -> claviger.v1.ReEncryptRequest
-	2,  // 25: claviger.v1.PipelineResponse.encrypt:type_name -> claviger.v1.EncryptResponse
-	4,  // 26: claviger.v1.PipelineResponse.decrypt:type_name -> claviger.v1.DecryptResponse
-	6,  // 27: claviger.v1.PipelineResponse.re_encrypt:type_name -> claviger.v1.ReEncryptResponse
-	46, // 28: claviger.v1.PipelineResponse.error:type_name -> claviger.v1.ItemError
-	19, // 29: claviger.v1.EncryptStreamRequest.start:type_name -> claviger.v1.EncryptStreamStart
-	43, // 30: claviger.v1.EncryptStreamStart.context:type_name -> claviger.v1.ContextPair
-	21, // 31: claviger.v1.EncryptStreamResponse.started:type_name -> claviger.v1.EncryptStreamStarted
-	23, // 32: claviger.v1.DecryptStreamRequest.start:type_name -> claviger.v1.DecryptStreamStart
-	43, // 33: claviger.v1.DecryptStreamStart.context:type_name -> claviger.v1.ContextPair
-	25, // 34: claviger.v1.DecryptStreamResponse.started:type_name -> claviger.v1.DecryptStreamStarted
-	43, // 35: claviger.v1.GenerateDataKeyRequest.context:type_name -> claviger.v1.ContextPair
-	44, // 36: claviger.v1.GenerateDataKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	43, // 37: claviger.v1.GenerateFileKeyRequest.context:type_name -> claviger.v1.ContextPair
-	44, // 38: claviger.v1.GenerateFileKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	43, // 39: claviger.v1.GenerateMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
-	44, // 40: claviger.v1.GenerateMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	43, // 41: claviger.v1.OpenMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
-	44, // 42: claviger.v1.OpenMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	44, // 43: claviger.v1.SignRequest.read:type_name -> claviger.v1.ReadOptions
+	49, // 0: claviger.v1.EncryptRequest.context:type_name -> claviger.v1.ContextPair
+	50, // 1: claviger.v1.EncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	49, // 2: claviger.v1.DecryptRequest.context:type_name -> claviger.v1.ContextPair
+	50, // 3: claviger.v1.DecryptRequest.read:type_name -> claviger.v1.ReadOptions
+	49, // 4: claviger.v1.ReEncryptRequest.context:type_name -> claviger.v1.ContextPair
+	51, // 5: claviger.v1.ReEncryptRequest.new_context:type_name -> claviger.v1.EncryptionContext
+	50, // 6: claviger.v1.ReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	4,  // 7: claviger.v1.BatchEncryptRequest.requests:type_name -> claviger.v1.EncryptRequest
+	50, // 8: claviger.v1.BatchEncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	12, // 9: claviger.v1.BatchEncryptResponse.results:type_name -> claviger.v1.BatchEncryptResult
+	5,  // 10: claviger.v1.BatchEncryptResult.response:type_name -> claviger.v1.EncryptResponse
+	52, // 11: claviger.v1.BatchEncryptResult.error:type_name -> claviger.v1.ItemError
+	6,  // 12: claviger.v1.BatchDecryptRequest.requests:type_name -> claviger.v1.DecryptRequest
+	50, // 13: claviger.v1.BatchDecryptRequest.read:type_name -> claviger.v1.ReadOptions
+	15, // 14: claviger.v1.BatchDecryptResponse.results:type_name -> claviger.v1.BatchDecryptResult
+	7,  // 15: claviger.v1.BatchDecryptResult.response:type_name -> claviger.v1.DecryptResponse
+	52, // 16: claviger.v1.BatchDecryptResult.error:type_name -> claviger.v1.ItemError
+	8,  // 17: claviger.v1.BatchReEncryptRequest.requests:type_name -> claviger.v1.ReEncryptRequest
+	50, // 18: claviger.v1.BatchReEncryptRequest.read:type_name -> claviger.v1.ReadOptions
+	18, // 19: claviger.v1.BatchReEncryptResponse.results:type_name -> claviger.v1.BatchReEncryptResult
+	9,  // 20: claviger.v1.BatchReEncryptResult.response:type_name -> claviger.v1.ReEncryptResponse
+	52, // 21: claviger.v1.BatchReEncryptResult.error:type_name -> claviger.v1.ItemError
+	4,  // 22: claviger.v1.PipelineRequest.encrypt:type_name -> claviger.v1.EncryptRequest
+	6,  // 23: claviger.v1.PipelineRequest.decrypt:type_name -> claviger.v1.DecryptRequest
+	8,  // 24: claviger.v1.PipelineRequest.re_encrypt:type_name -> claviger.v1.ReEncryptRequest
+	5,  // 25: claviger.v1.PipelineResponse.encrypt:type_name -> claviger.v1.EncryptResponse
+	7,  // 26: claviger.v1.PipelineResponse.decrypt:type_name -> claviger.v1.DecryptResponse
+	9,  // 27: claviger.v1.PipelineResponse.re_encrypt:type_name -> claviger.v1.ReEncryptResponse
+	52, // 28: claviger.v1.PipelineResponse.error:type_name -> claviger.v1.ItemError
+	22, // 29: claviger.v1.EncryptStreamRequest.start:type_name -> claviger.v1.EncryptStreamStart
+	49, // 30: claviger.v1.EncryptStreamStart.context:type_name -> claviger.v1.ContextPair
+	24, // 31: claviger.v1.EncryptStreamResponse.started:type_name -> claviger.v1.EncryptStreamStarted
+	26, // 32: claviger.v1.DecryptStreamRequest.start:type_name -> claviger.v1.DecryptStreamStart
+	49, // 33: claviger.v1.DecryptStreamStart.context:type_name -> claviger.v1.ContextPair
+	28, // 34: claviger.v1.DecryptStreamResponse.started:type_name -> claviger.v1.DecryptStreamStarted
+	49, // 35: claviger.v1.GenerateDataKeyRequest.context:type_name -> claviger.v1.ContextPair
+	50, // 36: claviger.v1.GenerateDataKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	49, // 37: claviger.v1.GenerateFileKeyRequest.context:type_name -> claviger.v1.ContextPair
+	50, // 38: claviger.v1.GenerateFileKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	49, // 39: claviger.v1.GenerateMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
+	50, // 40: claviger.v1.GenerateMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	49, // 41: claviger.v1.OpenMessageKeyRequest.context:type_name -> claviger.v1.ContextPair
+	50, // 42: claviger.v1.OpenMessageKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	50, // 43: claviger.v1.SignRequest.read:type_name -> claviger.v1.ReadOptions
 	0,  // 44: claviger.v1.SignVersionRequest.format:type_name -> claviger.v1.SignatureFormat
-	44, // 45: claviger.v1.SignVersionRequest.read:type_name -> claviger.v1.ReadOptions
-	44, // 46: claviger.v1.VerifyRequest.read:type_name -> claviger.v1.ReadOptions
-	44, // 47: claviger.v1.DecapsulateRequest.read:type_name -> claviger.v1.ReadOptions
-	1,  // 48: claviger.v1.Crypto.Encrypt:input_type -> claviger.v1.EncryptRequest
-	3,  // 49: claviger.v1.Crypto.Decrypt:input_type -> claviger.v1.DecryptRequest
-	5,  // 50: claviger.v1.Crypto.ReEncrypt:input_type -> claviger.v1.ReEncryptRequest
-	7,  // 51: claviger.v1.Crypto.BatchEncrypt:input_type -> claviger.v1.BatchEncryptRequest
-	10, // 52: claviger.v1.Crypto.BatchDecrypt:input_type -> claviger.v1.BatchDecryptRequest
-	13, // 53: claviger.v1.Crypto.BatchReEncrypt:input_type -> claviger.v1.BatchReEncryptRequest
-	16, // 54: claviger.v1.Crypto.Pipeline:input_type -> claviger.v1.PipelineRequest
-	18, // 55: claviger.v1.Crypto.EncryptStream:input_type -> claviger.v1.EncryptStreamRequest
-	22, // 56: claviger.v1.Crypto.DecryptStream:input_type -> claviger.v1.DecryptStreamRequest
-	26, // 57: claviger.v1.Crypto.GenerateDataKey:input_type -> claviger.v1.GenerateDataKeyRequest
-	28, // 58: claviger.v1.Crypto.GenerateRandomBytes:input_type -> claviger.v1.GenerateRandomBytesRequest
-	30, // 59: claviger.v1.Crypto.GenerateFileKey:input_type -> claviger.v1.GenerateFileKeyRequest
-	32, // 60: claviger.v1.Crypto.GenerateMessageKey:input_type -> claviger.v1.GenerateMessageKeyRequest
-	34, // 61: claviger.v1.Crypto.OpenMessageKey:input_type -> claviger.v1.OpenMessageKeyRequest
-	36, // 62: claviger.v1.Crypto.Sign:input_type -> claviger.v1.SignRequest
-	37, // 63: claviger.v1.Crypto.SignVersion:input_type -> claviger.v1.SignVersionRequest
-	39, // 64: claviger.v1.Crypto.Verify:input_type -> claviger.v1.VerifyRequest
-	41, // 65: claviger.v1.Crypto.Decapsulate:input_type -> claviger.v1.DecapsulateRequest
-	2,  // 66: claviger.v1.Crypto.Encrypt:output_type -> claviger.v1.EncryptResponse
-	4,  // 67: claviger.v1.Crypto.Decrypt:output_type -> claviger.v1.DecryptResponse
-	6,  // 68: claviger.v1.Crypto.ReEncrypt:output_type -> claviger.v1.ReEncryptResponse
-	8,  // 69: claviger.v1.Crypto.BatchEncrypt:output_type -> claviger.v1.BatchEncryptResponse
-	11, // 70: claviger.v1.Crypto.BatchDecrypt:output_type -> claviger.v1.BatchDecryptResponse
-	14, // 71: claviger.v1.Crypto.BatchReEncrypt:output_type -> claviger.v1.BatchReEncryptResponse
-	17, // 72: claviger.v1.Crypto.Pipeline:output_type -> claviger.v1.PipelineResponse
-	20, // 73: claviger.v1.Crypto.EncryptStream:output_type -> claviger.v1.EncryptStreamResponse
-	24, // 74: claviger.v1.Crypto.DecryptStream:output_type -> claviger.v1.DecryptStreamResponse
-	27, // 75: claviger.v1.Crypto.GenerateDataKey:output_type -> claviger.v1.GenerateDataKeyResponse
-	29, // 76: claviger.v1.Crypto.GenerateRandomBytes:output_type -> claviger.v1.GenerateRandomBytesResponse
-	31, // 77: claviger.v1.Crypto.GenerateFileKey:output_type -> claviger.v1.GenerateFileKeyResponse
-	33, // 78: claviger.v1.Crypto.GenerateMessageKey:output_type -> claviger.v1.GenerateMessageKeyResponse
-	35, // 79: claviger.v1.Crypto.OpenMessageKey:output_type -> claviger.v1.OpenMessageKeyResponse
-	38, // 80: claviger.v1.Crypto.Sign:output_type -> claviger.v1.SignResponse
-	38, // 81: claviger.v1.Crypto.SignVersion:output_type -> claviger.v1.SignResponse
-	40, // 82: claviger.v1.Crypto.Verify:output_type -> claviger.v1.VerifyResponse
-	42, // 83: claviger.v1.Crypto.Decapsulate:output_type -> claviger.v1.DecapsulateResponse
-	66, // [66:84] is the sub-list for method output_type
-	48, // [48:66] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	50, // 45: claviger.v1.SignVersionRequest.read:type_name -> claviger.v1.ReadOptions
+	50, // 46: claviger.v1.VerifyRequest.read:type_name -> claviger.v1.ReadOptions
+	50, // 47: claviger.v1.DecapsulateRequest.read:type_name -> claviger.v1.ReadOptions
+	1,  // 48: claviger.v1.SignatureScheme.padding:type_name -> claviger.v1.SignaturePadding
+	2,  // 49: claviger.v1.SignatureScheme.hash:type_name -> claviger.v1.SignatureHash
+	3,  // 50: claviger.v1.SignatureScheme.salt_length:type_name -> claviger.v1.SaltLength
+	40, // 51: claviger.v1.SignWithOptionsRequest.request:type_name -> claviger.v1.SignVersionRequest
+	46, // 52: claviger.v1.SignWithOptionsRequest.scheme:type_name -> claviger.v1.SignatureScheme
+	42, // 53: claviger.v1.VerifyWithOptionsRequest.request:type_name -> claviger.v1.VerifyRequest
+	46, // 54: claviger.v1.VerifyWithOptionsRequest.scheme:type_name -> claviger.v1.SignatureScheme
+	4,  // 55: claviger.v1.Crypto.Encrypt:input_type -> claviger.v1.EncryptRequest
+	6,  // 56: claviger.v1.Crypto.Decrypt:input_type -> claviger.v1.DecryptRequest
+	8,  // 57: claviger.v1.Crypto.ReEncrypt:input_type -> claviger.v1.ReEncryptRequest
+	10, // 58: claviger.v1.Crypto.BatchEncrypt:input_type -> claviger.v1.BatchEncryptRequest
+	13, // 59: claviger.v1.Crypto.BatchDecrypt:input_type -> claviger.v1.BatchDecryptRequest
+	16, // 60: claviger.v1.Crypto.BatchReEncrypt:input_type -> claviger.v1.BatchReEncryptRequest
+	19, // 61: claviger.v1.Crypto.Pipeline:input_type -> claviger.v1.PipelineRequest
+	21, // 62: claviger.v1.Crypto.EncryptStream:input_type -> claviger.v1.EncryptStreamRequest
+	25, // 63: claviger.v1.Crypto.DecryptStream:input_type -> claviger.v1.DecryptStreamRequest
+	29, // 64: claviger.v1.Crypto.GenerateDataKey:input_type -> claviger.v1.GenerateDataKeyRequest
+	31, // 65: claviger.v1.Crypto.GenerateRandomBytes:input_type -> claviger.v1.GenerateRandomBytesRequest
+	33, // 66: claviger.v1.Crypto.GenerateFileKey:input_type -> claviger.v1.GenerateFileKeyRequest
+	35, // 67: claviger.v1.Crypto.GenerateMessageKey:input_type -> claviger.v1.GenerateMessageKeyRequest
+	37, // 68: claviger.v1.Crypto.OpenMessageKey:input_type -> claviger.v1.OpenMessageKeyRequest
+	39, // 69: claviger.v1.Crypto.Sign:input_type -> claviger.v1.SignRequest
+	40, // 70: claviger.v1.Crypto.SignVersion:input_type -> claviger.v1.SignVersionRequest
+	42, // 71: claviger.v1.Crypto.Verify:input_type -> claviger.v1.VerifyRequest
+	47, // 72: claviger.v1.Crypto.SignWithOptions:input_type -> claviger.v1.SignWithOptionsRequest
+	48, // 73: claviger.v1.Crypto.VerifyWithOptions:input_type -> claviger.v1.VerifyWithOptionsRequest
+	44, // 74: claviger.v1.Crypto.Decapsulate:input_type -> claviger.v1.DecapsulateRequest
+	5,  // 75: claviger.v1.Crypto.Encrypt:output_type -> claviger.v1.EncryptResponse
+	7,  // 76: claviger.v1.Crypto.Decrypt:output_type -> claviger.v1.DecryptResponse
+	9,  // 77: claviger.v1.Crypto.ReEncrypt:output_type -> claviger.v1.ReEncryptResponse
+	11, // 78: claviger.v1.Crypto.BatchEncrypt:output_type -> claviger.v1.BatchEncryptResponse
+	14, // 79: claviger.v1.Crypto.BatchDecrypt:output_type -> claviger.v1.BatchDecryptResponse
+	17, // 80: claviger.v1.Crypto.BatchReEncrypt:output_type -> claviger.v1.BatchReEncryptResponse
+	20, // 81: claviger.v1.Crypto.Pipeline:output_type -> claviger.v1.PipelineResponse
+	23, // 82: claviger.v1.Crypto.EncryptStream:output_type -> claviger.v1.EncryptStreamResponse
+	27, // 83: claviger.v1.Crypto.DecryptStream:output_type -> claviger.v1.DecryptStreamResponse
+	30, // 84: claviger.v1.Crypto.GenerateDataKey:output_type -> claviger.v1.GenerateDataKeyResponse
+	32, // 85: claviger.v1.Crypto.GenerateRandomBytes:output_type -> claviger.v1.GenerateRandomBytesResponse
+	34, // 86: claviger.v1.Crypto.GenerateFileKey:output_type -> claviger.v1.GenerateFileKeyResponse
+	36, // 87: claviger.v1.Crypto.GenerateMessageKey:output_type -> claviger.v1.GenerateMessageKeyResponse
+	38, // 88: claviger.v1.Crypto.OpenMessageKey:output_type -> claviger.v1.OpenMessageKeyResponse
+	41, // 89: claviger.v1.Crypto.Sign:output_type -> claviger.v1.SignResponse
+	41, // 90: claviger.v1.Crypto.SignVersion:output_type -> claviger.v1.SignResponse
+	43, // 91: claviger.v1.Crypto.Verify:output_type -> claviger.v1.VerifyResponse
+	41, // 92: claviger.v1.Crypto.SignWithOptions:output_type -> claviger.v1.SignResponse
+	43, // 93: claviger.v1.Crypto.VerifyWithOptions:output_type -> claviger.v1.VerifyResponse
+	45, // 94: claviger.v1.Crypto.Decapsulate:output_type -> claviger.v1.DecapsulateResponse
+	75, // [75:95] is the sub-list for method output_type
+	55, // [55:75] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_crypto_proto_init() }
@@ -3482,8 +3848,8 @@ func file_claviger_v1_crypto_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_crypto_proto_rawDesc), len(file_claviger_v1_crypto_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   42,
+			NumEnums:      4,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

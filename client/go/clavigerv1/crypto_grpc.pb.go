@@ -38,6 +38,8 @@ const (
 	Crypto_Sign_FullMethodName                = "/claviger.v1.Crypto/Sign"
 	Crypto_SignVersion_FullMethodName         = "/claviger.v1.Crypto/SignVersion"
 	Crypto_Verify_FullMethodName              = "/claviger.v1.Crypto/Verify"
+	Crypto_SignWithOptions_FullMethodName     = "/claviger.v1.Crypto/SignWithOptions"
+	Crypto_VerifyWithOptions_FullMethodName   = "/claviger.v1.Crypto/VerifyWithOptions"
 	Crypto_Decapsulate_FullMethodName         = "/claviger.v1.Crypto/Decapsulate"
 )
 
@@ -128,6 +130,10 @@ type CryptoClient interface {
 	// Verifies a signature or an HMAC. The call returns OK only if the signature or HMAC is valid. An invalid one fails with
 	// INVALID_ARGUMENT and the reason `bad_signature`.
 	Verify(ctx context.Context, in *VerifyRequest, opts ...grpc.CallOption) (*VerifyResponse, error)
+	// Works like SignVersion, but lets you choose the hash and the padding.
+	SignWithOptions(ctx context.Context, in *SignWithOptionsRequest, opts ...grpc.CallOption) (*SignResponse, error)
+	// Works like Verify, but lets you choose the hash and the padding.
+	VerifyWithOptions(ctx context.Context, in *VerifyWithOptionsRequest, opts ...grpc.CallOption) (*VerifyResponse, error)
 	// Returns the shared secret of a key encapsulation or of an ECDH key agreement. Needs the right `decrypt`.
 	Decapsulate(ctx context.Context, in *DecapsulateRequest, opts ...grpc.CallOption) (*DecapsulateResponse, error)
 }
@@ -319,6 +325,26 @@ func (c *cryptoClient) Verify(ctx context.Context, in *VerifyRequest, opts ...gr
 	return out, nil
 }
 
+func (c *cryptoClient) SignWithOptions(ctx context.Context, in *SignWithOptionsRequest, opts ...grpc.CallOption) (*SignResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SignResponse)
+	err := c.cc.Invoke(ctx, Crypto_SignWithOptions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *cryptoClient) VerifyWithOptions(ctx context.Context, in *VerifyWithOptionsRequest, opts ...grpc.CallOption) (*VerifyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VerifyResponse)
+	err := c.cc.Invoke(ctx, Crypto_VerifyWithOptions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *cryptoClient) Decapsulate(ctx context.Context, in *DecapsulateRequest, opts ...grpc.CallOption) (*DecapsulateResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DecapsulateResponse)
@@ -416,6 +442,10 @@ type CryptoServer interface {
 	// Verifies a signature or an HMAC. The call returns OK only if the signature or HMAC is valid. An invalid one fails with
 	// INVALID_ARGUMENT and the reason `bad_signature`.
 	Verify(context.Context, *VerifyRequest) (*VerifyResponse, error)
+	// Works like SignVersion, but lets you choose the hash and the padding.
+	SignWithOptions(context.Context, *SignWithOptionsRequest) (*SignResponse, error)
+	// Works like Verify, but lets you choose the hash and the padding.
+	VerifyWithOptions(context.Context, *VerifyWithOptionsRequest) (*VerifyResponse, error)
 	// Returns the shared secret of a key encapsulation or of an ECDH key agreement. Needs the right `decrypt`.
 	Decapsulate(context.Context, *DecapsulateRequest) (*DecapsulateResponse, error)
 	mustEmbedUnimplementedCryptoServer()
@@ -478,6 +508,12 @@ func (UnimplementedCryptoServer) SignVersion(context.Context, *SignVersionReques
 }
 func (UnimplementedCryptoServer) Verify(context.Context, *VerifyRequest) (*VerifyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Verify not implemented")
+}
+func (UnimplementedCryptoServer) SignWithOptions(context.Context, *SignWithOptionsRequest) (*SignResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SignWithOptions not implemented")
+}
+func (UnimplementedCryptoServer) VerifyWithOptions(context.Context, *VerifyWithOptionsRequest) (*VerifyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method VerifyWithOptions not implemented")
 }
 func (UnimplementedCryptoServer) Decapsulate(context.Context, *DecapsulateRequest) (*DecapsulateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Decapsulate not implemented")
@@ -776,6 +812,42 @@ func _Crypto_Verify_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Crypto_SignWithOptions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SignWithOptionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CryptoServer).SignWithOptions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Crypto_SignWithOptions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CryptoServer).SignWithOptions(ctx, req.(*SignWithOptionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Crypto_VerifyWithOptions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VerifyWithOptionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CryptoServer).VerifyWithOptions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Crypto_VerifyWithOptions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CryptoServer).VerifyWithOptions(ctx, req.(*VerifyWithOptionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Crypto_Decapsulate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DecapsulateRequest)
 	if err := dec(in); err != nil {
@@ -856,6 +928,14 @@ var Crypto_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Verify",
 			Handler:    _Crypto_Verify_Handler,
+		},
+		{
+			MethodName: "SignWithOptions",
+			Handler:    _Crypto_SignWithOptions_Handler,
+		},
+		{
+			MethodName: "VerifyWithOptions",
+			Handler:    _Crypto_VerifyWithOptions_Handler,
 		},
 		{
 			MethodName: "Decapsulate",

@@ -63,6 +63,17 @@ const (
 	Algorithm_ALGORITHM_ECDH_P384   Algorithm = 28
 	// A wrapping key for ImportKey.
 	Algorithm_ALGORITHM_RSA_OAEP_4096_SHA256_AES_256 Algorithm = 29
+	// These keys sign with every scheme of SignWithOptions. The default is PSS with SHA-256. Algorithms from here on need feature level 8.
+	Algorithm_ALGORITHM_RSA_SIGN_2048 Algorithm = 30
+	Algorithm_ALGORITHM_RSA_SIGN_3072 Algorithm = 31
+	Algorithm_ALGORITHM_RSA_SIGN_4096 Algorithm = 32
+	// These keys use OAEP with SHA-256. Through the AWS KMS API, they can also use SHA-1.
+	Algorithm_ALGORITHM_RSA_DECRYPT_OAEP_2048 Algorithm = 33
+	Algorithm_ALGORITHM_RSA_DECRYPT_OAEP_3072 Algorithm = 34
+	Algorithm_ALGORITHM_RSA_DECRYPT_OAEP_4096 Algorithm = 35
+	Algorithm_ALGORITHM_EC_SIGN_P521_SHA512   Algorithm = 36
+	// Signatures are not normalized to a low s.
+	Algorithm_ALGORITHM_EC_SIGN_SECP256K1_SHA256 Algorithm = 37
 )
 
 // Enum value maps for Algorithm.
@@ -98,6 +109,14 @@ var (
 		27: "ALGORITHM_ECDH_P256",
 		28: "ALGORITHM_ECDH_P384",
 		29: "ALGORITHM_RSA_OAEP_4096_SHA256_AES_256",
+		30: "ALGORITHM_RSA_SIGN_2048",
+		31: "ALGORITHM_RSA_SIGN_3072",
+		32: "ALGORITHM_RSA_SIGN_4096",
+		33: "ALGORITHM_RSA_DECRYPT_OAEP_2048",
+		34: "ALGORITHM_RSA_DECRYPT_OAEP_3072",
+		35: "ALGORITHM_RSA_DECRYPT_OAEP_4096",
+		36: "ALGORITHM_EC_SIGN_P521_SHA512",
+		37: "ALGORITHM_EC_SIGN_SECP256K1_SHA256",
 	}
 	Algorithm_value = map[string]int32{
 		"ALGORITHM_UNSPECIFIED":                  0,
@@ -130,6 +149,14 @@ var (
 		"ALGORITHM_ECDH_P256":                    27,
 		"ALGORITHM_ECDH_P384":                    28,
 		"ALGORITHM_RSA_OAEP_4096_SHA256_AES_256": 29,
+		"ALGORITHM_RSA_SIGN_2048":                30,
+		"ALGORITHM_RSA_SIGN_3072":                31,
+		"ALGORITHM_RSA_SIGN_4096":                32,
+		"ALGORITHM_RSA_DECRYPT_OAEP_2048":        33,
+		"ALGORITHM_RSA_DECRYPT_OAEP_3072":        34,
+		"ALGORITHM_RSA_DECRYPT_OAEP_4096":        35,
+		"ALGORITHM_EC_SIGN_P521_SHA512":          36,
+		"ALGORITHM_EC_SIGN_SECP256K1_SHA256":     37,
 	}
 )
 
@@ -267,7 +294,7 @@ func (KeyVersionState) EnumDescriptor() ([]byte, []int) {
 
 type Key struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The key's name: `tenants/{tenant}/keys/{key}`.
+	// The key's name: `tenants/{tenant}/keys/{key}`. `{key}` matches `[A-Za-z0-9][A-Za-z0-9._-]{0,127}`, and is case-sensitive.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The key's 16-byte ID. It never changes, and every ciphertext in Claviger's format contains it.
 	Id        []byte    `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
@@ -741,6 +768,7 @@ type GetKeyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           *Key                   `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Annotations   *KeyAnnotations        `protobuf:"bytes,3,opt,name=annotations,proto3" json:"annotations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -787,6 +815,13 @@ func (x *GetKeyResponse) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *GetKeyResponse) GetAnnotations() *KeyAnnotations {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
 }
 
 type ListKeysRequest struct {
@@ -2979,6 +3014,791 @@ func (x *UpdateTenantResponse) GetRevision() uint64 {
 	return 0
 }
 
+// Information about a key for people and tools. It does not affect rights, or how the key works.
+type KeyAnnotations struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Up to 8,192 characters.
+	Description string `protobuf:"bytes,1,opt,name=description,proto3" json:"description,omitempty"`
+	// Up to 50 tags. A name has 1 to 128 characters, and cannot start with `aws:`. A value has up to 256 characters.
+	Tags map[string]string `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The short names of the key's aliases, such as `shop/orders`.
+	Aliases       []string `protobuf:"bytes,3,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyAnnotations) Reset() {
+	*x = KeyAnnotations{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyAnnotations) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyAnnotations) ProtoMessage() {}
+
+func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyAnnotations.ProtoReflect.Descriptor instead.
+func (*KeyAnnotations) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *KeyAnnotations) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *KeyAnnotations) GetTags() map[string]string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *KeyAnnotations) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+type CreateKeyWithOptionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   *CreateKeyRequest      `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// KeyAnnotations describes the limits of `description` and `tags`.
+	Description string            `protobuf:"bytes,2,opt,name=description,proto3" json:"description,omitempty"`
+	Tags        map[string]string `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Used if `key.request_id` is empty.
+	RequestId     []byte `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateKeyWithOptionsRequest) Reset() {
+	*x = CreateKeyWithOptionsRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateKeyWithOptionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateKeyWithOptionsRequest) ProtoMessage() {}
+
+func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateKeyWithOptionsRequest.ProtoReflect.Descriptor instead.
+func (*CreateKeyWithOptionsRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *CreateKeyWithOptionsRequest) GetKey() *CreateKeyRequest {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *CreateKeyWithOptionsRequest) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *CreateKeyWithOptionsRequest) GetTags() map[string]string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *CreateKeyWithOptionsRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type UpdateKeyAnnotationsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// If set, replaces the description.
+	Description *string `protobuf:"bytes,2,opt,name=description,proto3,oneof" json:"description,omitempty"`
+	// Tags to add or replace. All other tags stay.
+	SetTags map[string]string `protobuf:"bytes,3,rep,name=set_tags,json=setTags,proto3" json:"set_tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The names of tags to remove. It is not an error if the key has no such tag.
+	RemoveTags    []string `protobuf:"bytes,4,rep,name=remove_tags,json=removeTags,proto3" json:"remove_tags,omitempty"`
+	RequestId     []byte   `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateKeyAnnotationsRequest) Reset() {
+	*x = UpdateKeyAnnotationsRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateKeyAnnotationsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateKeyAnnotationsRequest) ProtoMessage() {}
+
+func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateKeyAnnotationsRequest.ProtoReflect.Descriptor instead.
+func (*UpdateKeyAnnotationsRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *UpdateKeyAnnotationsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UpdateKeyAnnotationsRequest) GetDescription() string {
+	if x != nil && x.Description != nil {
+		return *x.Description
+	}
+	return ""
+}
+
+func (x *UpdateKeyAnnotationsRequest) GetSetTags() map[string]string {
+	if x != nil {
+		return x.SetTags
+	}
+	return nil
+}
+
+func (x *UpdateKeyAnnotationsRequest) GetRemoveTags() []string {
+	if x != nil {
+		return x.RemoveTags
+	}
+	return nil
+}
+
+func (x *UpdateKeyAnnotationsRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type UpdateKeyAnnotationsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateKeyAnnotationsResponse) Reset() {
+	*x = UpdateKeyAnnotationsResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateKeyAnnotationsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateKeyAnnotationsResponse) ProtoMessage() {}
+
+func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateKeyAnnotationsResponse.ProtoReflect.Descriptor instead.
+func (*UpdateKeyAnnotationsResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *UpdateKeyAnnotationsResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type Alias struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The alias's name: `tenants/{tenant}/aliases/{alias}`. `{alias}` matches `[A-Za-z0-9/_-]{1,250}`, and cannot start with `aws/`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The full name of a key in the same tenant.
+	Key           string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	UpdateTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=update_time,json=updateTime,proto3" json:"update_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Alias) Reset() {
+	*x = Alias{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Alias) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Alias) ProtoMessage() {}
+
+func (x *Alias) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Alias.ProtoReflect.Descriptor instead.
+func (*Alias) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *Alias) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Alias) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Alias) GetCreateTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreateTime
+	}
+	return nil
+}
+
+func (x *Alias) GetUpdateTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UpdateTime
+	}
+	return nil
+}
+
+type CreateAliasRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The alias's name: `tenants/{tenant}/aliases/{alias}`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The full name of a key in the same tenant.
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateAliasRequest) Reset() {
+	*x = CreateAliasRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateAliasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateAliasRequest) ProtoMessage() {}
+
+func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateAliasRequest.ProtoReflect.Descriptor instead.
+func (*CreateAliasRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *CreateAliasRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateAliasRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *CreateAliasRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type CreateAliasResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Alias         *Alias                 `protobuf:"bytes,1,opt,name=alias,proto3" json:"alias,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateAliasResponse) Reset() {
+	*x = CreateAliasResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateAliasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateAliasResponse) ProtoMessage() {}
+
+func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateAliasResponse.ProtoReflect.Descriptor instead.
+func (*CreateAliasResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *CreateAliasResponse) GetAlias() *Alias {
+	if x != nil {
+		return x.Alias
+	}
+	return nil
+}
+
+func (x *CreateAliasResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type UpdateAliasRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The alias's name: `tenants/{tenant}/aliases/{alias}`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The full name of a key in the same tenant.
+	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	RequestId     []byte `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateAliasRequest) Reset() {
+	*x = UpdateAliasRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateAliasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateAliasRequest) ProtoMessage() {}
+
+func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateAliasRequest.ProtoReflect.Descriptor instead.
+func (*UpdateAliasRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *UpdateAliasRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UpdateAliasRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *UpdateAliasRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type UpdateAliasResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Alias         *Alias                 `protobuf:"bytes,1,opt,name=alias,proto3" json:"alias,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateAliasResponse) Reset() {
+	*x = UpdateAliasResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateAliasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateAliasResponse) ProtoMessage() {}
+
+func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateAliasResponse.ProtoReflect.Descriptor instead.
+func (*UpdateAliasResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *UpdateAliasResponse) GetAlias() *Alias {
+	if x != nil {
+		return x.Alias
+	}
+	return nil
+}
+
+func (x *UpdateAliasResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type DeleteAliasRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The alias's name: `tenants/{tenant}/aliases/{alias}`.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	RequestId     []byte `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteAliasRequest) Reset() {
+	*x = DeleteAliasRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteAliasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteAliasRequest) ProtoMessage() {}
+
+func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteAliasRequest.ProtoReflect.Descriptor instead.
+func (*DeleteAliasRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *DeleteAliasRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DeleteAliasRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type DeleteAliasResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The alias as it was before the call.
+	Alias         *Alias `protobuf:"bytes,1,opt,name=alias,proto3" json:"alias,omitempty"`
+	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteAliasResponse) Reset() {
+	*x = DeleteAliasResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteAliasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteAliasResponse) ProtoMessage() {}
+
+func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteAliasResponse.ProtoReflect.Descriptor instead.
+func (*DeleteAliasResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *DeleteAliasResponse) GetAlias() *Alias {
+	if x != nil {
+		return x.Alias
+	}
+	return nil
+}
+
+func (x *DeleteAliasResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type ListAliasesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The tenant: `tenants/{tenant}`. To get the aliases of one key, use GetKey.
+	Parent string `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
+	// The maximum number of aliases in a page, up to 256. 0 means 100. A short or empty page does not mean that the list has ended.
+	PageSize uint32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The `next_page_token` of the previous response. Keep `parent` the same.
+	PageToken     []byte `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAliasesRequest) Reset() {
+	*x = ListAliasesRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAliasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAliasesRequest) ProtoMessage() {}
+
+func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAliasesRequest.ProtoReflect.Descriptor instead.
+func (*ListAliasesRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *ListAliasesRequest) GetParent() string {
+	if x != nil {
+		return x.Parent
+	}
+	return ""
+}
+
+func (x *ListAliasesRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListAliasesRequest) GetPageToken() []byte {
+	if x != nil {
+		return x.PageToken
+	}
+	return nil
+}
+
+type ListAliasesResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Aliases []*Alias               `protobuf:"bytes,1,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// Empty on the last page.
+	NextPageToken []byte `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAliasesResponse) Reset() {
+	*x = ListAliasesResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAliasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAliasesResponse) ProtoMessage() {}
+
+func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAliasesResponse.ProtoReflect.Descriptor instead.
+func (*ListAliasesResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *ListAliasesResponse) GetAliases() []*Alias {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *ListAliasesResponse) GetNextPageToken() []byte {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return nil
+}
+
+func (x *ListAliasesResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 var File_claviger_v1_keys_proto protoreflect.FileDescriptor
 
 const file_claviger_v1_keys_proto_rawDesc = "" +
@@ -3038,10 +3858,11 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"Q\n" +
 	"\rGetKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
-	"\x04read\x18\x02 \x01(\v2\x18.claviger.v1.ReadOptionsR\x04read\"P\n" +
+	"\x04read\x18\x02 \x01(\v2\x18.claviger.v1.ReadOptionsR\x04read\"\x8f\x01\n" +
 	"\x0eGetKeyResponse\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\x93\x01\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12=\n" +
+	"\vannotations\x18\x03 \x01(\v2\x1b.claviger.v1.KeyAnnotationsR\vannotations\"\x93\x01\n" +
 	"\x0fListKeysRequest\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\tR\x06parent\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +
@@ -3213,7 +4034,77 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\t_keys_max\"_\n" +
 	"\x14UpdateTenantResponse\x12+\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x13.claviger.v1.TenantR\x06tenant\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision*\x99\b\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc0\x01\n" +
+	"\x0eKeyAnnotations\x12 \n" +
+	"\vdescription\x18\x01 \x01(\tR\vdescription\x129\n" +
+	"\x04tags\x18\x02 \x03(\v2%.claviger.v1.KeyAnnotations.TagsEntryR\x04tags\x12\x18\n" +
+	"\aaliases\x18\x03 \x03(\tR\aaliases\x1a7\n" +
+	"\tTagsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x90\x02\n" +
+	"\x1bCreateKeyWithOptionsRequest\x12/\n" +
+	"\x03key\x18\x01 \x01(\v2\x1d.claviger.v1.CreateKeyRequestR\x03key\x12 \n" +
+	"\vdescription\x18\x02 \x01(\tR\vdescription\x12F\n" +
+	"\x04tags\x18\x03 \x03(\v22.claviger.v1.CreateKeyWithOptionsRequest.TagsEntryR\x04tags\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x04 \x01(\fR\trequestId\x1a7\n" +
+	"\tTagsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x02\n" +
+	"\x1bUpdateKeyAnnotationsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
+	"\vdescription\x18\x02 \x01(\tH\x00R\vdescription\x88\x01\x01\x12P\n" +
+	"\bset_tags\x18\x03 \x03(\v25.claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntryR\asetTags\x12\x1f\n" +
+	"\vremove_tags\x18\x04 \x03(\tR\n" +
+	"removeTags\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x05 \x01(\fR\trequestId\x1a:\n" +
+	"\fSetTagsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0e\n" +
+	"\f_description\":\n" +
+	"\x1cUpdateKeyAnnotationsResponse\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"\xa7\x01\n" +
+	"\x05Alias\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12;\n" +
+	"\vcreate_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"createTime\x12;\n" +
+	"\vupdate_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"updateTime\"Y\n" +
+	"\x12CreateAliasRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x03 \x01(\fR\trequestId\"[\n" +
+	"\x13CreateAliasResponse\x12(\n" +
+	"\x05alias\x18\x01 \x01(\v2\x12.claviger.v1.AliasR\x05alias\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"Y\n" +
+	"\x12UpdateAliasRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x03 \x01(\fR\trequestId\"[\n" +
+	"\x13UpdateAliasResponse\x12(\n" +
+	"\x05alias\x18\x01 \x01(\v2\x12.claviger.v1.AliasR\x05alias\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"G\n" +
+	"\x12DeleteAliasRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"[\n" +
+	"\x13DeleteAliasResponse\x12(\n" +
+	"\x05alias\x18\x01 \x01(\v2\x12.claviger.v1.AliasR\x05alias\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"h\n" +
+	"\x12ListAliasesRequest\x12\x16\n" +
+	"\x06parent\x18\x01 \x01(\tR\x06parent\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\fR\tpageToken\"\x87\x01\n" +
+	"\x13ListAliasesResponse\x12,\n" +
+	"\aaliases\x18\x01 \x03(\v2\x12.claviger.v1.AliasR\aaliases\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\fR\rnextPageToken\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision*\xaa\n" +
+	"\n" +
 	"\tAlgorithm\x12\x19\n" +
 	"\x15ALGORITHM_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ALGORITHM_AES_256_GCM\x10\x01\x12\x19\n" +
@@ -3245,7 +4136,15 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x15ALGORITHM_ECDH_X25519\x10\x1a\x12\x17\n" +
 	"\x13ALGORITHM_ECDH_P256\x10\x1b\x12\x17\n" +
 	"\x13ALGORITHM_ECDH_P384\x10\x1c\x12*\n" +
-	"&ALGORITHM_RSA_OAEP_4096_SHA256_AES_256\x10\x1d*T\n" +
+	"&ALGORITHM_RSA_OAEP_4096_SHA256_AES_256\x10\x1d\x12\x1b\n" +
+	"\x17ALGORITHM_RSA_SIGN_2048\x10\x1e\x12\x1b\n" +
+	"\x17ALGORITHM_RSA_SIGN_3072\x10\x1f\x12\x1b\n" +
+	"\x17ALGORITHM_RSA_SIGN_4096\x10 \x12#\n" +
+	"\x1fALGORITHM_RSA_DECRYPT_OAEP_2048\x10!\x12#\n" +
+	"\x1fALGORITHM_RSA_DECRYPT_OAEP_3072\x10\"\x12#\n" +
+	"\x1fALGORITHM_RSA_DECRYPT_OAEP_4096\x10#\x12!\n" +
+	"\x1dALGORITHM_EC_SIGN_P521_SHA512\x10$\x12&\n" +
+	"\"ALGORITHM_EC_SIGN_SECP256K1_SHA256\x10%*T\n" +
 	"\bKeyState\x12\x19\n" +
 	"\x15KEY_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11KEY_STATE_ENABLED\x10\x01\x12\x16\n" +
@@ -3255,7 +4154,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x19KEY_VERSION_STATE_ENABLED\x10\x01\x12\x1e\n" +
 	"\x1aKEY_VERSION_STATE_DISABLED\x10\x02\x12'\n" +
 	"#KEY_VERSION_STATE_DESTROY_SCHEDULED\x10\x03\x12\x1f\n" +
-	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\xc7\r\n" +
+	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\x82\x12\n" +
 	"\x04Keys\x12P\n" +
 	"\tCreateKey\x12\x1d.claviger.v1.CreateKeyRequest\x1a\x1e.claviger.v1.CreateKeyResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
 	"\x06GetKey\x12\x1a.claviger.v1.GetKeyRequest\x1a\x1b.claviger.v1.GetKeyResponse\"\x04\x88\xc3\x1c\x01\x12M\n" +
@@ -3267,7 +4166,13 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\tRotateKey\x12\x1d.claviger.v1.RotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
 	"\x11PrepareKeyVersion\x12%.claviger.v1.PrepareKeyVersionRequest\x1a&.claviger.v1.PrepareKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12b\n" +
 	"\x0fGetPublicKeySet\x12#.claviger.v1.GetPublicKeySetRequest\x1a$.claviger.v1.GetPublicKeySetResponse\"\x04\x88\xc3\x1c\x01\x12Y\n" +
-	"\fGetPublicKey\x12 .claviger.v1.GetPublicKeyRequest\x1a!.claviger.v1.GetPublicKeyResponse\"\x04\x88\xc3\x1c\x01\x12e\n" +
+	"\fGetPublicKey\x12 .claviger.v1.GetPublicKeyRequest\x1a!.claviger.v1.GetPublicKeyResponse\"\x04\x88\xc3\x1c\x01\x12f\n" +
+	"\x14CreateKeyWithOptions\x12(.claviger.v1.CreateKeyWithOptionsRequest\x1a\x1e.claviger.v1.CreateKeyResponse\"\x04\x88\xc3\x1c\x01\x12q\n" +
+	"\x14UpdateKeyAnnotations\x12(.claviger.v1.UpdateKeyAnnotationsRequest\x1a).claviger.v1.UpdateKeyAnnotationsResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
+	"\vCreateAlias\x12\x1f.claviger.v1.CreateAliasRequest\x1a .claviger.v1.CreateAliasResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
+	"\vUpdateAlias\x12\x1f.claviger.v1.UpdateAliasRequest\x1a .claviger.v1.UpdateAliasResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
+	"\vDeleteAlias\x12\x1f.claviger.v1.DeleteAliasRequest\x1a .claviger.v1.DeleteAliasResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
+	"\vListAliases\x12\x1f.claviger.v1.ListAliasesRequest\x1a .claviger.v1.ListAliasesResponse\"\x04\x88\xc3\x1c\x01\x12e\n" +
 	"\x10EnableKeyVersion\x12$.claviger.v1.EnableKeyVersionRequest\x1a%.claviger.v1.EnableKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
 	"\x11DisableKeyVersion\x12%.claviger.v1.DisableKeyVersionRequest\x1a&.claviger.v1.DisableKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
 	"\x11DestroyKeyVersion\x12%.claviger.v1.DestroyKeyVersionRequest\x1a&.claviger.v1.DestroyKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
@@ -3291,153 +4196,192 @@ func file_claviger_v1_keys_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_claviger_v1_keys_proto_goTypes = []any{
-	(Algorithm)(0),                    // 0: claviger.v1.Algorithm
-	(KeyState)(0),                     // 1: claviger.v1.KeyState
-	(KeyVersionState)(0),              // 2: claviger.v1.KeyVersionState
-	(*Key)(nil),                       // 3: claviger.v1.Key
-	(*KeyVersion)(nil),                // 4: claviger.v1.KeyVersion
-	(*CreateKeyRequest)(nil),          // 5: claviger.v1.CreateKeyRequest
-	(*CreateKeyResponse)(nil),         // 6: claviger.v1.CreateKeyResponse
-	(*GetKeyRequest)(nil),             // 7: claviger.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),            // 8: claviger.v1.GetKeyResponse
-	(*ListKeysRequest)(nil),           // 9: claviger.v1.ListKeysRequest
-	(*ListKeysResponse)(nil),          // 10: claviger.v1.ListKeysResponse
-	(*UpdateKeyRequest)(nil),          // 11: claviger.v1.UpdateKeyRequest
-	(*Labels)(nil),                    // 12: claviger.v1.Labels
-	(*UpdateKeyResponse)(nil),         // 13: claviger.v1.UpdateKeyResponse
-	(*EnableKeyRequest)(nil),          // 14: claviger.v1.EnableKeyRequest
-	(*EnableKeyResponse)(nil),         // 15: claviger.v1.EnableKeyResponse
-	(*DisableKeyRequest)(nil),         // 16: claviger.v1.DisableKeyRequest
-	(*DisableKeyResponse)(nil),        // 17: claviger.v1.DisableKeyResponse
-	(*RotateKeyRequest)(nil),          // 18: claviger.v1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),         // 19: claviger.v1.RotateKeyResponse
-	(*PrepareKeyVersionRequest)(nil),  // 20: claviger.v1.PrepareKeyVersionRequest
-	(*PrepareKeyVersionResponse)(nil), // 21: claviger.v1.PrepareKeyVersionResponse
-	(*GetPublicKeySetRequest)(nil),    // 22: claviger.v1.GetPublicKeySetRequest
-	(*GetPublicKeySetResponse)(nil),   // 23: claviger.v1.GetPublicKeySetResponse
-	(*GetPublicKeyRequest)(nil),       // 24: claviger.v1.GetPublicKeyRequest
-	(*GetPublicKeyResponse)(nil),      // 25: claviger.v1.GetPublicKeyResponse
-	(*EnableKeyVersionRequest)(nil),   // 26: claviger.v1.EnableKeyVersionRequest
-	(*EnableKeyVersionResponse)(nil),  // 27: claviger.v1.EnableKeyVersionResponse
-	(*DisableKeyVersionRequest)(nil),  // 28: claviger.v1.DisableKeyVersionRequest
-	(*DisableKeyVersionResponse)(nil), // 29: claviger.v1.DisableKeyVersionResponse
-	(*DestroyKeyVersionRequest)(nil),  // 30: claviger.v1.DestroyKeyVersionRequest
-	(*DestroyKeyVersionResponse)(nil), // 31: claviger.v1.DestroyKeyVersionResponse
-	(*RestoreKeyVersionRequest)(nil),  // 32: claviger.v1.RestoreKeyVersionRequest
-	(*RestoreKeyVersionResponse)(nil), // 33: claviger.v1.RestoreKeyVersionResponse
-	(*ImportKeyRequest)(nil),          // 34: claviger.v1.ImportKeyRequest
-	(*ImportKeyResponse)(nil),         // 35: claviger.v1.ImportKeyResponse
-	(*ExportKeyVersionRequest)(nil),   // 36: claviger.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),  // 37: claviger.v1.ExportKeyVersionResponse
-	(*Tenant)(nil),                    // 38: claviger.v1.Tenant
-	(*ListTenantsRequest)(nil),        // 39: claviger.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),       // 40: claviger.v1.ListTenantsResponse
-	(*GetTenantRequest)(nil),          // 41: claviger.v1.GetTenantRequest
-	(*GetTenantResponse)(nil),         // 42: claviger.v1.GetTenantResponse
-	(*UpdateTenantRequest)(nil),       // 43: claviger.v1.UpdateTenantRequest
-	(*UpdateTenantResponse)(nil),      // 44: claviger.v1.UpdateTenantResponse
-	nil,                               // 45: claviger.v1.Key.LabelsEntry
-	nil,                               // 46: claviger.v1.CreateKeyRequest.LabelsEntry
-	nil,                               // 47: claviger.v1.Labels.LabelsEntry
-	nil,                               // 48: claviger.v1.ImportKeyRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil),     // 49: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 50: google.protobuf.Duration
-	(*ReadOptions)(nil),               // 51: claviger.v1.ReadOptions
+	(Algorithm)(0),                       // 0: claviger.v1.Algorithm
+	(KeyState)(0),                        // 1: claviger.v1.KeyState
+	(KeyVersionState)(0),                 // 2: claviger.v1.KeyVersionState
+	(*Key)(nil),                          // 3: claviger.v1.Key
+	(*KeyVersion)(nil),                   // 4: claviger.v1.KeyVersion
+	(*CreateKeyRequest)(nil),             // 5: claviger.v1.CreateKeyRequest
+	(*CreateKeyResponse)(nil),            // 6: claviger.v1.CreateKeyResponse
+	(*GetKeyRequest)(nil),                // 7: claviger.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),               // 8: claviger.v1.GetKeyResponse
+	(*ListKeysRequest)(nil),              // 9: claviger.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),             // 10: claviger.v1.ListKeysResponse
+	(*UpdateKeyRequest)(nil),             // 11: claviger.v1.UpdateKeyRequest
+	(*Labels)(nil),                       // 12: claviger.v1.Labels
+	(*UpdateKeyResponse)(nil),            // 13: claviger.v1.UpdateKeyResponse
+	(*EnableKeyRequest)(nil),             // 14: claviger.v1.EnableKeyRequest
+	(*EnableKeyResponse)(nil),            // 15: claviger.v1.EnableKeyResponse
+	(*DisableKeyRequest)(nil),            // 16: claviger.v1.DisableKeyRequest
+	(*DisableKeyResponse)(nil),           // 17: claviger.v1.DisableKeyResponse
+	(*RotateKeyRequest)(nil),             // 18: claviger.v1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),            // 19: claviger.v1.RotateKeyResponse
+	(*PrepareKeyVersionRequest)(nil),     // 20: claviger.v1.PrepareKeyVersionRequest
+	(*PrepareKeyVersionResponse)(nil),    // 21: claviger.v1.PrepareKeyVersionResponse
+	(*GetPublicKeySetRequest)(nil),       // 22: claviger.v1.GetPublicKeySetRequest
+	(*GetPublicKeySetResponse)(nil),      // 23: claviger.v1.GetPublicKeySetResponse
+	(*GetPublicKeyRequest)(nil),          // 24: claviger.v1.GetPublicKeyRequest
+	(*GetPublicKeyResponse)(nil),         // 25: claviger.v1.GetPublicKeyResponse
+	(*EnableKeyVersionRequest)(nil),      // 26: claviger.v1.EnableKeyVersionRequest
+	(*EnableKeyVersionResponse)(nil),     // 27: claviger.v1.EnableKeyVersionResponse
+	(*DisableKeyVersionRequest)(nil),     // 28: claviger.v1.DisableKeyVersionRequest
+	(*DisableKeyVersionResponse)(nil),    // 29: claviger.v1.DisableKeyVersionResponse
+	(*DestroyKeyVersionRequest)(nil),     // 30: claviger.v1.DestroyKeyVersionRequest
+	(*DestroyKeyVersionResponse)(nil),    // 31: claviger.v1.DestroyKeyVersionResponse
+	(*RestoreKeyVersionRequest)(nil),     // 32: claviger.v1.RestoreKeyVersionRequest
+	(*RestoreKeyVersionResponse)(nil),    // 33: claviger.v1.RestoreKeyVersionResponse
+	(*ImportKeyRequest)(nil),             // 34: claviger.v1.ImportKeyRequest
+	(*ImportKeyResponse)(nil),            // 35: claviger.v1.ImportKeyResponse
+	(*ExportKeyVersionRequest)(nil),      // 36: claviger.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),     // 37: claviger.v1.ExportKeyVersionResponse
+	(*Tenant)(nil),                       // 38: claviger.v1.Tenant
+	(*ListTenantsRequest)(nil),           // 39: claviger.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),          // 40: claviger.v1.ListTenantsResponse
+	(*GetTenantRequest)(nil),             // 41: claviger.v1.GetTenantRequest
+	(*GetTenantResponse)(nil),            // 42: claviger.v1.GetTenantResponse
+	(*UpdateTenantRequest)(nil),          // 43: claviger.v1.UpdateTenantRequest
+	(*UpdateTenantResponse)(nil),         // 44: claviger.v1.UpdateTenantResponse
+	(*KeyAnnotations)(nil),               // 45: claviger.v1.KeyAnnotations
+	(*CreateKeyWithOptionsRequest)(nil),  // 46: claviger.v1.CreateKeyWithOptionsRequest
+	(*UpdateKeyAnnotationsRequest)(nil),  // 47: claviger.v1.UpdateKeyAnnotationsRequest
+	(*UpdateKeyAnnotationsResponse)(nil), // 48: claviger.v1.UpdateKeyAnnotationsResponse
+	(*Alias)(nil),                        // 49: claviger.v1.Alias
+	(*CreateAliasRequest)(nil),           // 50: claviger.v1.CreateAliasRequest
+	(*CreateAliasResponse)(nil),          // 51: claviger.v1.CreateAliasResponse
+	(*UpdateAliasRequest)(nil),           // 52: claviger.v1.UpdateAliasRequest
+	(*UpdateAliasResponse)(nil),          // 53: claviger.v1.UpdateAliasResponse
+	(*DeleteAliasRequest)(nil),           // 54: claviger.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),          // 55: claviger.v1.DeleteAliasResponse
+	(*ListAliasesRequest)(nil),           // 56: claviger.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),          // 57: claviger.v1.ListAliasesResponse
+	nil,                                  // 58: claviger.v1.Key.LabelsEntry
+	nil,                                  // 59: claviger.v1.CreateKeyRequest.LabelsEntry
+	nil,                                  // 60: claviger.v1.Labels.LabelsEntry
+	nil,                                  // 61: claviger.v1.ImportKeyRequest.LabelsEntry
+	nil,                                  // 62: claviger.v1.KeyAnnotations.TagsEntry
+	nil,                                  // 63: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	nil,                                  // 64: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	(*timestamppb.Timestamp)(nil),        // 65: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),          // 66: google.protobuf.Duration
+	(*ReadOptions)(nil),                  // 67: claviger.v1.ReadOptions
 }
 var file_claviger_v1_keys_proto_depIdxs = []int32{
 	0,  // 0: claviger.v1.Key.algorithm:type_name -> claviger.v1.Algorithm
 	1,  // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
 	4,  // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
-	45, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
-	49, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	49, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
-	50, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	49, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	50, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	49, // 9: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	58, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
+	65, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	65, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
+	66, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	65, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	66, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	65, // 9: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
 	2,  // 10: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
-	49, // 11: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
-	49, // 12: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
+	65, // 11: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
+	65, // 12: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
 	0,  // 13: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	46, // 14: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
-	50, // 15: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	50, // 16: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	59, // 14: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
+	66, // 15: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	66, // 16: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	3,  // 17: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
-	51, // 18: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	67, // 18: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	3,  // 19: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
-	51, // 20: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
-	3,  // 21: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
-	12, // 22: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
-	50, // 23: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	47, // 24: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
-	3,  // 25: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 26: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 27: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 28: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 29: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
-	51, // 30: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
-	51, // 31: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	0,  // 32: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
-	3,  // 33: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	3,  // 34: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	3,  // 35: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
-	3,  // 36: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
-	0,  // 37: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	48, // 38: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
-	3,  // 39: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
-	0,  // 40: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
-	50, // 41: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
-	50, // 42: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	51, // 43: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
-	38, // 44: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	50, // 45: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
-	50, // 46: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	38, // 47: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	5,  // 48: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
-	7,  // 49: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
-	9,  // 50: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
-	11, // 51: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
-	14, // 52: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
-	16, // 53: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
-	18, // 54: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	20, // 55: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	22, // 56: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	24, // 57: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	26, // 58: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	28, // 59: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	30, // 60: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	32, // 61: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	34, // 62: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	36, // 63: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	39, // 64: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	41, // 65: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	43, // 66: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	6,  // 67: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
-	8,  // 68: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
-	10, // 69: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
-	13, // 70: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
-	15, // 71: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
-	17, // 72: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	19, // 73: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	21, // 74: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	23, // 75: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	25, // 76: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
-	27, // 77: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	29, // 78: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	31, // 79: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	33, // 80: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	35, // 81: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	37, // 82: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	40, // 83: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	42, // 84: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	44, // 85: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	67, // [67:86] is the sub-list for method output_type
-	48, // [48:67] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	45, // 20: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
+	67, // 21: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
+	3,  // 22: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
+	12, // 23: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
+	66, // 24: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	60, // 25: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
+	3,  // 26: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
+	3,  // 27: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
+	3,  // 28: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
+	3,  // 29: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
+	3,  // 30: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
+	67, // 31: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
+	67, // 32: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	0,  // 33: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
+	3,  // 34: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	3,  // 35: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	3,  // 36: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
+	3,  // 37: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
+	0,  // 38: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
+	61, // 39: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
+	3,  // 40: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
+	0,  // 41: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
+	66, // 42: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
+	66, // 43: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	67, // 44: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
+	38, // 45: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	66, // 46: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
+	66, // 47: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	38, // 48: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	62, // 49: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	5,  // 50: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
+	63, // 51: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	64, // 52: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	65, // 53: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	65, // 54: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	49, // 55: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	49, // 56: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	49, // 57: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	49, // 58: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	5,  // 59: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
+	7,  // 60: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
+	9,  // 61: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
+	11, // 62: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
+	14, // 63: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
+	16, // 64: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
+	18, // 65: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
+	20, // 66: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	22, // 67: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	24, // 68: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	46, // 69: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	47, // 70: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	50, // 71: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	52, // 72: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	54, // 73: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	56, // 74: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	26, // 75: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	28, // 76: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	30, // 77: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	32, // 78: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	34, // 79: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	36, // 80: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	39, // 81: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	41, // 82: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	43, // 83: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	6,  // 84: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
+	8,  // 85: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
+	10, // 86: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
+	13, // 87: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
+	15, // 88: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
+	17, // 89: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
+	19, // 90: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	21, // 91: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	23, // 92: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	25, // 93: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	6,  // 94: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
+	48, // 95: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	51, // 96: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	53, // 97: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	55, // 98: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	57, // 99: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	27, // 100: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	29, // 101: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	31, // 102: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	33, // 103: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	35, // 104: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	37, // 105: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	40, // 106: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	42, // 107: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	44, // 108: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	84, // [84:109] is the sub-list for method output_type
+	59, // [59:84] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_keys_proto_init() }
@@ -3448,13 +4392,14 @@ func file_claviger_v1_keys_proto_init() {
 	file_claviger_v1_common_proto_init()
 	file_claviger_v1_keys_proto_msgTypes[8].OneofWrappers = []any{}
 	file_claviger_v1_keys_proto_msgTypes[40].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[44].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_keys_proto_rawDesc), len(file_claviger_v1_keys_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   46,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

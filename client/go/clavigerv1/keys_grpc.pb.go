@@ -21,25 +21,31 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Keys_CreateKey_FullMethodName         = "/claviger.v1.Keys/CreateKey"
-	Keys_GetKey_FullMethodName            = "/claviger.v1.Keys/GetKey"
-	Keys_ListKeys_FullMethodName          = "/claviger.v1.Keys/ListKeys"
-	Keys_UpdateKey_FullMethodName         = "/claviger.v1.Keys/UpdateKey"
-	Keys_EnableKey_FullMethodName         = "/claviger.v1.Keys/EnableKey"
-	Keys_DisableKey_FullMethodName        = "/claviger.v1.Keys/DisableKey"
-	Keys_RotateKey_FullMethodName         = "/claviger.v1.Keys/RotateKey"
-	Keys_PrepareKeyVersion_FullMethodName = "/claviger.v1.Keys/PrepareKeyVersion"
-	Keys_GetPublicKeySet_FullMethodName   = "/claviger.v1.Keys/GetPublicKeySet"
-	Keys_GetPublicKey_FullMethodName      = "/claviger.v1.Keys/GetPublicKey"
-	Keys_EnableKeyVersion_FullMethodName  = "/claviger.v1.Keys/EnableKeyVersion"
-	Keys_DisableKeyVersion_FullMethodName = "/claviger.v1.Keys/DisableKeyVersion"
-	Keys_DestroyKeyVersion_FullMethodName = "/claviger.v1.Keys/DestroyKeyVersion"
-	Keys_RestoreKeyVersion_FullMethodName = "/claviger.v1.Keys/RestoreKeyVersion"
-	Keys_ImportKey_FullMethodName         = "/claviger.v1.Keys/ImportKey"
-	Keys_ExportKeyVersion_FullMethodName  = "/claviger.v1.Keys/ExportKeyVersion"
-	Keys_ListTenants_FullMethodName       = "/claviger.v1.Keys/ListTenants"
-	Keys_GetTenant_FullMethodName         = "/claviger.v1.Keys/GetTenant"
-	Keys_UpdateTenant_FullMethodName      = "/claviger.v1.Keys/UpdateTenant"
+	Keys_CreateKey_FullMethodName            = "/claviger.v1.Keys/CreateKey"
+	Keys_GetKey_FullMethodName               = "/claviger.v1.Keys/GetKey"
+	Keys_ListKeys_FullMethodName             = "/claviger.v1.Keys/ListKeys"
+	Keys_UpdateKey_FullMethodName            = "/claviger.v1.Keys/UpdateKey"
+	Keys_EnableKey_FullMethodName            = "/claviger.v1.Keys/EnableKey"
+	Keys_DisableKey_FullMethodName           = "/claviger.v1.Keys/DisableKey"
+	Keys_RotateKey_FullMethodName            = "/claviger.v1.Keys/RotateKey"
+	Keys_PrepareKeyVersion_FullMethodName    = "/claviger.v1.Keys/PrepareKeyVersion"
+	Keys_GetPublicKeySet_FullMethodName      = "/claviger.v1.Keys/GetPublicKeySet"
+	Keys_GetPublicKey_FullMethodName         = "/claviger.v1.Keys/GetPublicKey"
+	Keys_CreateKeyWithOptions_FullMethodName = "/claviger.v1.Keys/CreateKeyWithOptions"
+	Keys_UpdateKeyAnnotations_FullMethodName = "/claviger.v1.Keys/UpdateKeyAnnotations"
+	Keys_CreateAlias_FullMethodName          = "/claviger.v1.Keys/CreateAlias"
+	Keys_UpdateAlias_FullMethodName          = "/claviger.v1.Keys/UpdateAlias"
+	Keys_DeleteAlias_FullMethodName          = "/claviger.v1.Keys/DeleteAlias"
+	Keys_ListAliases_FullMethodName          = "/claviger.v1.Keys/ListAliases"
+	Keys_EnableKeyVersion_FullMethodName     = "/claviger.v1.Keys/EnableKeyVersion"
+	Keys_DisableKeyVersion_FullMethodName    = "/claviger.v1.Keys/DisableKeyVersion"
+	Keys_DestroyKeyVersion_FullMethodName    = "/claviger.v1.Keys/DestroyKeyVersion"
+	Keys_RestoreKeyVersion_FullMethodName    = "/claviger.v1.Keys/RestoreKeyVersion"
+	Keys_ImportKey_FullMethodName            = "/claviger.v1.Keys/ImportKey"
+	Keys_ExportKeyVersion_FullMethodName     = "/claviger.v1.Keys/ExportKeyVersion"
+	Keys_ListTenants_FullMethodName          = "/claviger.v1.Keys/ListTenants"
+	Keys_GetTenant_FullMethodName            = "/claviger.v1.Keys/GetTenant"
+	Keys_UpdateTenant_FullMethodName         = "/claviger.v1.Keys/UpdateTenant"
 )
 
 // KeysClient is the client API for Keys service.
@@ -72,6 +78,20 @@ type KeysClient interface {
 	GetPublicKeySet(ctx context.Context, in *GetPublicKeySetRequest, opts ...grpc.CallOption) (*GetPublicKeySetResponse, error)
 	// Returns the public key of an enabled key version.
 	GetPublicKey(ctx context.Context, in *GetPublicKeyRequest, opts ...grpc.CallOption) (*GetPublicKeyResponse, error)
+	// Works like CreateKey, and also sets the key's description and tags.
+	CreateKeyWithOptions(ctx context.Context, in *CreateKeyWithOptionsRequest, opts ...grpc.CallOption) (*CreateKeyResponse, error)
+	// Changes a key's description, and sets or removes single tags.
+	UpdateKeyAnnotations(ctx context.Context, in *UpdateKeyAnnotationsRequest, opts ...grpc.CallOption) (*UpdateKeyAnnotationsResponse, error)
+	// Gives a key a second name for the AWS KMS API. Other APIs do not resolve aliases, and an alias gives no right. Fails with
+	// ALREADY_EXISTS if a key or an alias of the tenant has that name. A key can have up to 50 aliases.
+	CreateAlias(ctx context.Context, in *CreateAliasRequest, opts ...grpc.CallOption) (*CreateAliasResponse, error)
+	// Points an alias to another key of the same type and usage. After this call returns, no new request reaches the old key through
+	// the alias.
+	UpdateAlias(ctx context.Context, in *UpdateAliasRequest, opts ...grpc.CallOption) (*UpdateAliasResponse, error)
+	// Deletes an alias, and keeps its key. The call needs approval if UpdateAlias does.
+	DeleteAlias(ctx context.Context, in *DeleteAliasRequest, opts ...grpc.CallOption) (*DeleteAliasResponse, error)
+	// Lists the aliases of the keys that the caller is allowed to see. The list is paginated.
+	ListAliases(ctx context.Context, in *ListAliasesRequest, opts ...grpc.CallOption) (*ListAliasesResponse, error)
 	// Enables a disabled key version.
 	EnableKeyVersion(ctx context.Context, in *EnableKeyVersionRequest, opts ...grpc.CallOption) (*EnableKeyVersionResponse, error)
 	// Disables one key version. Like DisableKey, it takes effect on every node.
@@ -203,6 +223,66 @@ func (c *keysClient) GetPublicKey(ctx context.Context, in *GetPublicKeyRequest, 
 	return out, nil
 }
 
+func (c *keysClient) CreateKeyWithOptions(ctx context.Context, in *CreateKeyWithOptionsRequest, opts ...grpc.CallOption) (*CreateKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateKeyResponse)
+	err := c.cc.Invoke(ctx, Keys_CreateKeyWithOptions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keysClient) UpdateKeyAnnotations(ctx context.Context, in *UpdateKeyAnnotationsRequest, opts ...grpc.CallOption) (*UpdateKeyAnnotationsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateKeyAnnotationsResponse)
+	err := c.cc.Invoke(ctx, Keys_UpdateKeyAnnotations_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keysClient) CreateAlias(ctx context.Context, in *CreateAliasRequest, opts ...grpc.CallOption) (*CreateAliasResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateAliasResponse)
+	err := c.cc.Invoke(ctx, Keys_CreateAlias_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keysClient) UpdateAlias(ctx context.Context, in *UpdateAliasRequest, opts ...grpc.CallOption) (*UpdateAliasResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateAliasResponse)
+	err := c.cc.Invoke(ctx, Keys_UpdateAlias_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keysClient) DeleteAlias(ctx context.Context, in *DeleteAliasRequest, opts ...grpc.CallOption) (*DeleteAliasResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteAliasResponse)
+	err := c.cc.Invoke(ctx, Keys_DeleteAlias_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keysClient) ListAliases(ctx context.Context, in *ListAliasesRequest, opts ...grpc.CallOption) (*ListAliasesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListAliasesResponse)
+	err := c.cc.Invoke(ctx, Keys_ListAliases_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *keysClient) EnableKeyVersion(ctx context.Context, in *EnableKeyVersionRequest, opts ...grpc.CallOption) (*EnableKeyVersionResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(EnableKeyVersionResponse)
@@ -323,6 +403,20 @@ type KeysServer interface {
 	GetPublicKeySet(context.Context, *GetPublicKeySetRequest) (*GetPublicKeySetResponse, error)
 	// Returns the public key of an enabled key version.
 	GetPublicKey(context.Context, *GetPublicKeyRequest) (*GetPublicKeyResponse, error)
+	// Works like CreateKey, and also sets the key's description and tags.
+	CreateKeyWithOptions(context.Context, *CreateKeyWithOptionsRequest) (*CreateKeyResponse, error)
+	// Changes a key's description, and sets or removes single tags.
+	UpdateKeyAnnotations(context.Context, *UpdateKeyAnnotationsRequest) (*UpdateKeyAnnotationsResponse, error)
+	// Gives a key a second name for the AWS KMS API. Other APIs do not resolve aliases, and an alias gives no right. Fails with
+	// ALREADY_EXISTS if a key or an alias of the tenant has that name. A key can have up to 50 aliases.
+	CreateAlias(context.Context, *CreateAliasRequest) (*CreateAliasResponse, error)
+	// Points an alias to another key of the same type and usage. After this call returns, no new request reaches the old key through
+	// the alias.
+	UpdateAlias(context.Context, *UpdateAliasRequest) (*UpdateAliasResponse, error)
+	// Deletes an alias, and keeps its key. The call needs approval if UpdateAlias does.
+	DeleteAlias(context.Context, *DeleteAliasRequest) (*DeleteAliasResponse, error)
+	// Lists the aliases of the keys that the caller is allowed to see. The list is paginated.
+	ListAliases(context.Context, *ListAliasesRequest) (*ListAliasesResponse, error)
 	// Enables a disabled key version.
 	EnableKeyVersion(context.Context, *EnableKeyVersionRequest) (*EnableKeyVersionResponse, error)
 	// Disables one key version. Like DisableKey, it takes effect on every node.
@@ -383,6 +477,24 @@ func (UnimplementedKeysServer) GetPublicKeySet(context.Context, *GetPublicKeySet
 }
 func (UnimplementedKeysServer) GetPublicKey(context.Context, *GetPublicKeyRequest) (*GetPublicKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPublicKey not implemented")
+}
+func (UnimplementedKeysServer) CreateKeyWithOptions(context.Context, *CreateKeyWithOptionsRequest) (*CreateKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateKeyWithOptions not implemented")
+}
+func (UnimplementedKeysServer) UpdateKeyAnnotations(context.Context, *UpdateKeyAnnotationsRequest) (*UpdateKeyAnnotationsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateKeyAnnotations not implemented")
+}
+func (UnimplementedKeysServer) CreateAlias(context.Context, *CreateAliasRequest) (*CreateAliasResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateAlias not implemented")
+}
+func (UnimplementedKeysServer) UpdateAlias(context.Context, *UpdateAliasRequest) (*UpdateAliasResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateAlias not implemented")
+}
+func (UnimplementedKeysServer) DeleteAlias(context.Context, *DeleteAliasRequest) (*DeleteAliasResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteAlias not implemented")
+}
+func (UnimplementedKeysServer) ListAliases(context.Context, *ListAliasesRequest) (*ListAliasesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListAliases not implemented")
 }
 func (UnimplementedKeysServer) EnableKeyVersion(context.Context, *EnableKeyVersionRequest) (*EnableKeyVersionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method EnableKeyVersion not implemented")
@@ -612,6 +724,114 @@ func _Keys_GetPublicKey_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Keys_CreateKeyWithOptions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateKeyWithOptionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).CreateKeyWithOptions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_CreateKeyWithOptions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).CreateKeyWithOptions(ctx, req.(*CreateKeyWithOptionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Keys_UpdateKeyAnnotations_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateKeyAnnotationsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).UpdateKeyAnnotations(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_UpdateKeyAnnotations_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).UpdateKeyAnnotations(ctx, req.(*UpdateKeyAnnotationsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Keys_CreateAlias_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateAliasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).CreateAlias(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_CreateAlias_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).CreateAlias(ctx, req.(*CreateAliasRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Keys_UpdateAlias_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateAliasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).UpdateAlias(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_UpdateAlias_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).UpdateAlias(ctx, req.(*UpdateAliasRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Keys_DeleteAlias_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteAliasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).DeleteAlias(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_DeleteAlias_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).DeleteAlias(ctx, req.(*DeleteAliasRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Keys_ListAliases_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListAliasesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).ListAliases(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_ListAliases_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).ListAliases(ctx, req.(*ListAliasesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Keys_EnableKeyVersion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(EnableKeyVersionRequest)
 	if err := dec(in); err != nil {
@@ -820,6 +1040,30 @@ var Keys_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetPublicKey",
 			Handler:    _Keys_GetPublicKey_Handler,
+		},
+		{
+			MethodName: "CreateKeyWithOptions",
+			Handler:    _Keys_CreateKeyWithOptions_Handler,
+		},
+		{
+			MethodName: "UpdateKeyAnnotations",
+			Handler:    _Keys_UpdateKeyAnnotations_Handler,
+		},
+		{
+			MethodName: "CreateAlias",
+			Handler:    _Keys_CreateAlias_Handler,
+		},
+		{
+			MethodName: "UpdateAlias",
+			Handler:    _Keys_UpdateAlias_Handler,
+		},
+		{
+			MethodName: "DeleteAlias",
+			Handler:    _Keys_DeleteAlias_Handler,
+		},
+		{
+			MethodName: "ListAliases",
+			Handler:    _Keys_ListAliases_Handler,
 		},
 		{
 			MethodName: "EnableKeyVersion",

@@ -39,6 +39,15 @@ def test_a_change_keeps_its_request_id_and_reads_ask_for_its_revision(authority:
     assert (read.name, read.read.min_revision) == ("tenants/default/keys/a", 7)
 
 
+def test_a_wrapped_request_asks_for_the_newest_revision(authority: Authority, serve: Serve) -> None:
+    requests: list[bytes] = []
+    request = crypto_pb2.SignWithOptionsRequest(request=crypto_pb2.SignVersionRequest())
+    with Client(authority.config(serve(fail_first(requests)))) as client:
+        client.at_least(7)
+        client.call(request, crypto_pb2.SignResponse)
+    assert crypto_pb2.SignWithOptionsRequest.FromString(requests[-1]).request.read.min_revision == 7
+
+
 def test_a_change_without_a_request_id_is_not_repeated(authority: Authority, serve: Serve) -> None:
     requests: list[bytes] = []
     with Client(authority.config(serve(fail_first(requests)))) as client, pytest.raises(UnavailableError):

@@ -41,6 +41,7 @@ def test_retry_policies_are_declared_and_pinned() -> None:
 
 
 def test_creating_an_rsa_key_is_slow() -> None:
-    method = find_method(keys_pb2.CreateKeyRequest.DESCRIPTOR)
     for name in keys_pb2.Algorithm.keys():
-        assert method.is_slow(keys_pb2.CreateKeyRequest(algorithm=name)) == name.startswith("ALGORITHM_RSA_")
+        plain = keys_pb2.CreateKeyRequest(algorithm=name)
+        for request in (plain, keys_pb2.CreateKeyWithOptionsRequest(key=plain)):
+            assert find_method(request.DESCRIPTOR).is_slow(request) == name.startswith("ALGORITHM_RSA_")

@@ -192,7 +192,7 @@ class AsyncClient:
         timed = self._start_timeout()
         key_set = await timed._call(request, keys.GetPublicKeySetResponse)
         kid = f"{request.name}/versions/{key_set.primary_version}"
-        algorithm = next((key.get("alg") for key in json.loads(key_set.jwks)["keys"] if key["kid"] == kid), None)
+        algorithm = _jws_algorithm(next((key for key in json.loads(key_set.jwks)["keys"] if key["kid"] == kid), {}))
         if algorithm is None:
             raise RefusedError(f"{kid} is not an enabled version of a key that signs JWTs", "bad_request")
         header = {"alg": algorithm, "kid": kid, "typ": "JWT", **headers}
@@ -381,6 +381,11 @@ def _without_destination(item: Item) -> Item:
     if item.destination is not None or item.new_context is not None:
         raise RefusedError("only re_encrypt_batch takes destination and new_context", "bad_request")
     return item
+
+
+def _jws_algorithm(jwk: Mapping[str, str]) -> str | None:
+    """An RSA key with several schemes has no `alg`. Its default is PSS with SHA-256."""
+    return jwk.get("alg", "PS256" if (jwk.get("kty"), jwk.get("use")) == ("RSA", "sig") else None)
 
 
 def _base64url(data: bytes) -> str:

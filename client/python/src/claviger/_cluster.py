@@ -110,6 +110,8 @@ class Cluster:
             request.request_id = os.urandom(16)
         if method.has_read and self.revision > request.read.min_revision:
             request.read.min_revision = self.revision
+        if method.has_inner_read and self.revision > request.request.read.min_revision:
+            request.request.read.min_revision = self.revision
         limit = deadline / 3 if method.is_slow(request) else min(FIRST_ATTEMPT, deadline / 3)
 
         first, end = self._preferred, now + deadline

@@ -19,6 +19,7 @@ class Method:
     path: str
     response_name: str
     has_read: bool
+    has_inner_read: bool  # in the field `request`, as in SignWithOptionsRequest
     has_request_id: bool
     retry_policy: int
 
@@ -28,6 +29,8 @@ class Method:
 
     def is_slow(self, request: object) -> bool:
         """Whether a healthy node may take seconds to answer."""
+        if isinstance(request, keys.CreateKeyWithOptionsRequest):
+            request = request.key
         creates_rsa_key = isinstance(request, keys.CreateKeyRequest) and request.algorithm in _RSA_ALGORITHMS
         return creates_rsa_key or self.retry_policy == common.RETRY_POLICY_SEQUENTIAL
 
@@ -40,10 +43,12 @@ def find_method(message: Any) -> Method:
         for method in service.method:
             is_unary = not (method.client_streaming or method.server_streaming)
             if is_unary and method.input_type == f".{message.full_name}":
+                inner = getattr(message.fields_by_name.get("request"), "message_type", None)
                 return Method(
                     path=f"/{file.package}.{service.name}/{method.name}",
                     response_name=method.output_type.removeprefix("."),
                     has_read="read" in message.fields_by_name,
+                    has_inner_read=inner is not None and "read" in inner.fields_by_name,
                     has_request_id="request_id" in message.fields_by_name,
                     retry_policy=method.options.Extensions[common.retry],
                 )

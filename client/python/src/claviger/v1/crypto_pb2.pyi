@@ -6,9 +6,19 @@ from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+SALT_LENGTH_DIGEST: SaltLength
+SALT_LENGTH_MAX: SaltLength
+SALT_LENGTH_UNSPECIFIED: SaltLength
 SIGNATURE_FORMAT_DER: SignatureFormat
 SIGNATURE_FORMAT_JWS: SignatureFormat
 SIGNATURE_FORMAT_UNSPECIFIED: SignatureFormat
+SIGNATURE_HASH_SHA256: SignatureHash
+SIGNATURE_HASH_SHA384: SignatureHash
+SIGNATURE_HASH_SHA512: SignatureHash
+SIGNATURE_HASH_UNSPECIFIED: SignatureHash
+SIGNATURE_PADDING_PKCS1: SignaturePadding
+SIGNATURE_PADDING_PSS: SignaturePadding
+SIGNATURE_PADDING_UNSPECIFIED: SignaturePadding
 
 class BatchDecryptRequest(_message.Message):
     __slots__ = ["read", "requests"]
@@ -426,6 +436,24 @@ class SignVersionRequest(_message.Message):
     version: int
     def __init__(self, name: _Optional[str] = ..., data: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., version: _Optional[int] = ..., format: _Optional[_Union[SignatureFormat, str]] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
 
+class SignWithOptionsRequest(_message.Message):
+    __slots__ = ["request", "scheme"]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    SCHEME_FIELD_NUMBER: _ClassVar[int]
+    request: SignVersionRequest
+    scheme: SignatureScheme
+    def __init__(self, request: _Optional[_Union[SignVersionRequest, _Mapping]] = ..., scheme: _Optional[_Union[SignatureScheme, _Mapping]] = ...) -> None: ...
+
+class SignatureScheme(_message.Message):
+    __slots__ = ["hash", "padding", "salt_length"]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    PADDING_FIELD_NUMBER: _ClassVar[int]
+    SALT_LENGTH_FIELD_NUMBER: _ClassVar[int]
+    hash: SignatureHash
+    padding: SignaturePadding
+    salt_length: SaltLength
+    def __init__(self, padding: _Optional[_Union[SignaturePadding, str]] = ..., hash: _Optional[_Union[SignatureHash, str]] = ..., salt_length: _Optional[_Union[SaltLength, str]] = ...) -> None: ...
+
 class VerifyRequest(_message.Message):
     __slots__ = ["data", "digest", "name", "read", "signature", "version"]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -450,5 +478,22 @@ class VerifyResponse(_message.Message):
     version: int
     def __init__(self, version: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
+class VerifyWithOptionsRequest(_message.Message):
+    __slots__ = ["request", "scheme"]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    SCHEME_FIELD_NUMBER: _ClassVar[int]
+    request: VerifyRequest
+    scheme: SignatureScheme
+    def __init__(self, request: _Optional[_Union[VerifyRequest, _Mapping]] = ..., scheme: _Optional[_Union[SignatureScheme, _Mapping]] = ...) -> None: ...
+
 class SignatureFormat(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class SignaturePadding(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class SignatureHash(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class SaltLength(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

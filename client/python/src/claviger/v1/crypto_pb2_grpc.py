@@ -99,6 +99,16 @@ class CryptoStub(object):
                 request_serializer=claviger_dot_v1_dot_crypto__pb2.VerifyRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_crypto__pb2.VerifyResponse.FromString,
                 )
+        self.SignWithOptions = channel.unary_unary(
+                '/claviger.v1.Crypto/SignWithOptions',
+                request_serializer=claviger_dot_v1_dot_crypto__pb2.SignWithOptionsRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_crypto__pb2.SignResponse.FromString,
+                )
+        self.VerifyWithOptions = channel.unary_unary(
+                '/claviger.v1.Crypto/VerifyWithOptions',
+                request_serializer=claviger_dot_v1_dot_crypto__pb2.VerifyWithOptionsRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_crypto__pb2.VerifyResponse.FromString,
+                )
         self.Decapsulate = channel.unary_unary(
                 '/claviger.v1.Crypto/Decapsulate',
                 request_serializer=claviger_dot_v1_dot_crypto__pb2.DecapsulateRequest.SerializeToString,
@@ -277,6 +287,20 @@ class CryptoServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SignWithOptions(self, request, context):
+        """Works like SignVersion, but lets you choose the hash and the padding.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def VerifyWithOptions(self, request, context):
+        """Works like Verify, but lets you choose the hash and the padding.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Decapsulate(self, request, context):
         """Returns the shared secret of a key encapsulation or of an ECDH key agreement. Needs the right `decrypt`.
         """
@@ -370,6 +394,16 @@ def add_CryptoServicer_to_server(servicer, server):
             'Verify': grpc.unary_unary_rpc_method_handler(
                     servicer.Verify,
                     request_deserializer=claviger_dot_v1_dot_crypto__pb2.VerifyRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_crypto__pb2.VerifyResponse.SerializeToString,
+            ),
+            'SignWithOptions': grpc.unary_unary_rpc_method_handler(
+                    servicer.SignWithOptions,
+                    request_deserializer=claviger_dot_v1_dot_crypto__pb2.SignWithOptionsRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_crypto__pb2.SignResponse.SerializeToString,
+            ),
+            'VerifyWithOptions': grpc.unary_unary_rpc_method_handler(
+                    servicer.VerifyWithOptions,
+                    request_deserializer=claviger_dot_v1_dot_crypto__pb2.VerifyWithOptionsRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_crypto__pb2.VerifyResponse.SerializeToString,
             ),
             'Decapsulate': grpc.unary_unary_rpc_method_handler(
@@ -672,6 +706,40 @@ class Crypto(object):
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Crypto/Verify',
             claviger_dot_v1_dot_crypto__pb2.VerifyRequest.SerializeToString,
+            claviger_dot_v1_dot_crypto__pb2.VerifyResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SignWithOptions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Crypto/SignWithOptions',
+            claviger_dot_v1_dot_crypto__pb2.SignWithOptionsRequest.SerializeToString,
+            claviger_dot_v1_dot_crypto__pb2.SignResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def VerifyWithOptions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Crypto/VerifyWithOptions',
+            claviger_dot_v1_dot_crypto__pb2.VerifyWithOptionsRequest.SerializeToString,
             claviger_dot_v1_dot_crypto__pb2.VerifyResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

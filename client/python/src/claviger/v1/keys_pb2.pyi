@@ -14,6 +14,8 @@ ALGORITHM_ECDH_X25519: Algorithm
 ALGORITHM_EC_SIGN_ED25519: Algorithm
 ALGORITHM_EC_SIGN_P256_SHA256: Algorithm
 ALGORITHM_EC_SIGN_P384_SHA384: Algorithm
+ALGORITHM_EC_SIGN_P521_SHA512: Algorithm
+ALGORITHM_EC_SIGN_SECP256K1_SHA256: Algorithm
 ALGORITHM_HMAC_SHA256: Algorithm
 ALGORITHM_HMAC_SHA384: Algorithm
 ALGORITHM_HMAC_SHA512: Algorithm
@@ -23,11 +25,17 @@ ALGORITHM_ML_KEM_768: Algorithm
 ALGORITHM_PQ_SIGN_ML_DSA_44: Algorithm
 ALGORITHM_PQ_SIGN_ML_DSA_65: Algorithm
 ALGORITHM_PQ_SIGN_ML_DSA_87: Algorithm
+ALGORITHM_RSA_DECRYPT_OAEP_2048: Algorithm
 ALGORITHM_RSA_DECRYPT_OAEP_2048_SHA256: Algorithm
+ALGORITHM_RSA_DECRYPT_OAEP_3072: Algorithm
 ALGORITHM_RSA_DECRYPT_OAEP_3072_SHA256: Algorithm
+ALGORITHM_RSA_DECRYPT_OAEP_4096: Algorithm
 ALGORITHM_RSA_DECRYPT_OAEP_4096_SHA256: Algorithm
 ALGORITHM_RSA_DECRYPT_OAEP_4096_SHA512: Algorithm
 ALGORITHM_RSA_OAEP_4096_SHA256_AES_256: Algorithm
+ALGORITHM_RSA_SIGN_2048: Algorithm
+ALGORITHM_RSA_SIGN_3072: Algorithm
+ALGORITHM_RSA_SIGN_4096: Algorithm
 ALGORITHM_RSA_SIGN_PKCS1_2048_SHA256: Algorithm
 ALGORITHM_RSA_SIGN_PKCS1_3072_SHA256: Algorithm
 ALGORITHM_RSA_SIGN_PKCS1_4096_SHA256: Algorithm
@@ -46,6 +54,36 @@ KEY_VERSION_STATE_DESTROY_SCHEDULED: KeyVersionState
 KEY_VERSION_STATE_DISABLED: KeyVersionState
 KEY_VERSION_STATE_ENABLED: KeyVersionState
 KEY_VERSION_STATE_UNSPECIFIED: KeyVersionState
+
+class Alias(_message.Message):
+    __slots__ = ["create_time", "key", "name", "update_time"]
+    CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_TIME_FIELD_NUMBER: _ClassVar[int]
+    create_time: _timestamp_pb2.Timestamp
+    key: str
+    name: str
+    update_time: _timestamp_pb2.Timestamp
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class CreateAliasRequest(_message.Message):
+    __slots__ = ["key", "name", "request_id"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    name: str
+    request_id: bytes
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class CreateAliasResponse(_message.Message):
+    __slots__ = ["alias", "revision"]
+    ALIAS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    alias: Alias
+    revision: int
+    def __init__(self, alias: _Optional[_Union[Alias, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class CreateKeyRequest(_message.Message):
     __slots__ = ["algorithm", "deletion_protected", "destroy_scheduled_duration", "exportable", "labels", "name", "request_id", "rotation_period"]
@@ -81,6 +119,41 @@ class CreateKeyResponse(_message.Message):
     key: Key
     revision: int
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class CreateKeyWithOptionsRequest(_message.Message):
+    __slots__ = ["description", "key", "request_id", "tags"]
+    class TagsEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    description: str
+    key: CreateKeyRequest
+    request_id: bytes
+    tags: _containers.ScalarMap[str, str]
+    def __init__(self, key: _Optional[_Union[CreateKeyRequest, _Mapping]] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class DeleteAliasRequest(_message.Message):
+    __slots__ = ["name", "request_id"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    request_id: bytes
+    def __init__(self, name: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class DeleteAliasResponse(_message.Message):
+    __slots__ = ["alias", "revision"]
+    ALIAS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    alias: Alias
+    revision: int
+    def __init__(self, alias: _Optional[_Union[Alias, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class DestroyKeyVersionRequest(_message.Message):
     __slots__ = ["all_versions", "name", "request_id", "version"]
@@ -203,12 +276,14 @@ class GetKeyRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
 
 class GetKeyResponse(_message.Message):
-    __slots__ = ["key", "revision"]
+    __slots__ = ["annotations", "key", "revision"]
+    ANNOTATIONS_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    annotations: KeyAnnotations
     key: Key
     revision: int
-    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ..., annotations: _Optional[_Union[KeyAnnotations, _Mapping]] = ...) -> None: ...
 
 class GetPublicKeyRequest(_message.Message):
     __slots__ = ["name", "read", "version"]
@@ -342,6 +417,23 @@ class Key(_message.Message):
     versions: _containers.RepeatedCompositeFieldContainer[KeyVersion]
     def __init__(self, name: _Optional[str] = ..., id: _Optional[bytes] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., state: _Optional[_Union[KeyState, str]] = ..., primary_version: _Optional[int] = ..., min_decrypt_version: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[KeyVersion, _Mapping]]] = ..., labels: _Optional[_Mapping[str, str]] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., revision: _Optional[int] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., next_rotation_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., deletion_protected: bool = ..., exportable: bool = ...) -> None: ...
 
+class KeyAnnotations(_message.Message):
+    __slots__ = ["aliases", "description", "tags"]
+    class TagsEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    ALIASES_FIELD_NUMBER: _ClassVar[int]
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    aliases: _containers.RepeatedScalarFieldContainer[str]
+    description: str
+    tags: _containers.ScalarMap[str, str]
+    def __init__(self, description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., aliases: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class KeyVersion(_message.Message):
     __slots__ = ["create_time", "destroy_time", "imported", "last_use_time", "number", "state"]
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -370,6 +462,26 @@ class Labels(_message.Message):
     LABELS_FIELD_NUMBER: _ClassVar[int]
     labels: _containers.ScalarMap[str, str]
     def __init__(self, labels: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
+class ListAliasesRequest(_message.Message):
+    __slots__ = ["page_size", "page_token", "parent"]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    page_size: int
+    page_token: bytes
+    parent: str
+    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+
+class ListAliasesResponse(_message.Message):
+    __slots__ = ["aliases", "next_page_token", "revision"]
+    ALIASES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    aliases: _containers.RepeatedCompositeFieldContainer[Alias]
+    next_page_token: bytes
+    revision: int
+    def __init__(self, aliases: _Optional[_Iterable[_Union[Alias, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class ListKeysRequest(_message.Message):
     __slots__ = ["page_size", "page_token", "parent", "read"]
@@ -480,6 +592,51 @@ class Tenant(_message.Message):
     objects_max: int
     rotation_period: _duration_pb2.Duration
     def __init__(self, name: _Optional[str] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keys_max: _Optional[int] = ..., keys: _Optional[int] = ..., objects_max: _Optional[int] = ..., objects: _Optional[int] = ...) -> None: ...
+
+class UpdateAliasRequest(_message.Message):
+    __slots__ = ["key", "name", "request_id"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    name: str
+    request_id: bytes
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class UpdateAliasResponse(_message.Message):
+    __slots__ = ["alias", "revision"]
+    ALIAS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    alias: Alias
+    revision: int
+    def __init__(self, alias: _Optional[_Union[Alias, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+
+class UpdateKeyAnnotationsRequest(_message.Message):
+    __slots__ = ["description", "name", "remove_tags", "request_id", "set_tags"]
+    class SetTagsEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_TAGS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    SET_TAGS_FIELD_NUMBER: _ClassVar[int]
+    description: str
+    name: str
+    remove_tags: _containers.RepeatedScalarFieldContainer[str]
+    request_id: bytes
+    set_tags: _containers.ScalarMap[str, str]
+    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., set_tags: _Optional[_Mapping[str, str]] = ..., remove_tags: _Optional[_Iterable[str]] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class UpdateKeyAnnotationsResponse(_message.Message):
+    __slots__ = ["revision"]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    def __init__(self, revision: _Optional[int] = ...) -> None: ...
 
 class UpdateKeyRequest(_message.Message):
     __slots__ = ["deletion_protected", "expected_revision", "labels", "min_decrypt_version", "name", "request_id", "rotation_period"]

@@ -64,6 +64,36 @@ class KeysStub(object):
                 request_serializer=claviger_dot_v1_dot_keys__pb2.GetPublicKeyRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_keys__pb2.GetPublicKeyResponse.FromString,
                 )
+        self.CreateKeyWithOptions = channel.unary_unary(
+                '/claviger.v1.Keys/CreateKeyWithOptions',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.CreateKeyWithOptionsRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.CreateKeyResponse.FromString,
+                )
+        self.UpdateKeyAnnotations = channel.unary_unary(
+                '/claviger.v1.Keys/UpdateKeyAnnotations',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyAnnotationsRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyAnnotationsResponse.FromString,
+                )
+        self.CreateAlias = channel.unary_unary(
+                '/claviger.v1.Keys/CreateAlias',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.CreateAliasRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.CreateAliasResponse.FromString,
+                )
+        self.UpdateAlias = channel.unary_unary(
+                '/claviger.v1.Keys/UpdateAlias',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.UpdateAliasRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateAliasResponse.FromString,
+                )
+        self.DeleteAlias = channel.unary_unary(
+                '/claviger.v1.Keys/DeleteAlias',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.DeleteAliasRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.DeleteAliasResponse.FromString,
+                )
+        self.ListAliases = channel.unary_unary(
+                '/claviger.v1.Keys/ListAliases',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.ListAliasesRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.ListAliasesResponse.FromString,
+                )
         self.EnableKeyVersion = channel.unary_unary(
                 '/claviger.v1.Keys/EnableKeyVersion',
                 request_serializer=claviger_dot_v1_dot_keys__pb2.EnableKeyVersionRequest.SerializeToString,
@@ -190,6 +220,50 @@ class KeysServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateKeyWithOptions(self, request, context):
+        """Works like CreateKey, and also sets the key's description and tags.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateKeyAnnotations(self, request, context):
+        """Changes a key's description, and sets or removes single tags.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateAlias(self, request, context):
+        """Gives a key a second name for the AWS KMS API. Other APIs do not resolve aliases, and an alias gives no right. Fails with
+        ALREADY_EXISTS if a key or an alias of the tenant has that name. A key can have up to 50 aliases.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateAlias(self, request, context):
+        """Points an alias to another key of the same type and usage. After this call returns, no new request reaches the old key through
+        the alias.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteAlias(self, request, context):
+        """Deletes an alias, and keeps its key. The call needs approval if UpdateAlias does.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListAliases(self, request, context):
+        """Lists the aliases of the keys that the caller is allowed to see. The list is paginated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def EnableKeyVersion(self, request, context):
         """Enables a disabled key version.
         """
@@ -308,6 +382,36 @@ def add_KeysServicer_to_server(servicer, server):
                     servicer.GetPublicKey,
                     request_deserializer=claviger_dot_v1_dot_keys__pb2.GetPublicKeyRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_keys__pb2.GetPublicKeyResponse.SerializeToString,
+            ),
+            'CreateKeyWithOptions': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateKeyWithOptions,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.CreateKeyWithOptionsRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.CreateKeyResponse.SerializeToString,
+            ),
+            'UpdateKeyAnnotations': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateKeyAnnotations,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyAnnotationsRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyAnnotationsResponse.SerializeToString,
+            ),
+            'CreateAlias': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateAlias,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.CreateAliasRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.CreateAliasResponse.SerializeToString,
+            ),
+            'UpdateAlias': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateAlias,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateAliasRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.UpdateAliasResponse.SerializeToString,
+            ),
+            'DeleteAlias': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteAlias,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.DeleteAliasRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.DeleteAliasResponse.SerializeToString,
+            ),
+            'ListAliases': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAliases,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.ListAliasesRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.ListAliasesResponse.SerializeToString,
             ),
             'EnableKeyVersion': grpc.unary_unary_rpc_method_handler(
                     servicer.EnableKeyVersion,
@@ -531,6 +635,108 @@ class Keys(object):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/GetPublicKey',
             claviger_dot_v1_dot_keys__pb2.GetPublicKeyRequest.SerializeToString,
             claviger_dot_v1_dot_keys__pb2.GetPublicKeyResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CreateKeyWithOptions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/CreateKeyWithOptions',
+            claviger_dot_v1_dot_keys__pb2.CreateKeyWithOptionsRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.CreateKeyResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def UpdateKeyAnnotations(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/UpdateKeyAnnotations',
+            claviger_dot_v1_dot_keys__pb2.UpdateKeyAnnotationsRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.UpdateKeyAnnotationsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CreateAlias(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/CreateAlias',
+            claviger_dot_v1_dot_keys__pb2.CreateAliasRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.CreateAliasResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def UpdateAlias(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/UpdateAlias',
+            claviger_dot_v1_dot_keys__pb2.UpdateAliasRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.UpdateAliasResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeleteAlias(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/DeleteAlias',
+            claviger_dot_v1_dot_keys__pb2.DeleteAliasRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.DeleteAliasResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListAliases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/ListAliases',
+            claviger_dot_v1_dot_keys__pb2.ListAliasesRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.ListAliasesResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
