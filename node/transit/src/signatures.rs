@@ -292,7 +292,7 @@ impl SignatureOptions {
             }
             _ if takes_all => "must be pss or pkcs1v15",
             (RsaScheme::Pss, _) => {
-                "must be pss for this key; for pkcs1v15, create a key of a type such as RSA_SIGN_2048"
+                "must be pss for this key; for pkcs1v15, create a key of a type such as RSA_SIGN_PKCS1_2048_SHA256, or RSA_SIGN_2048 for both"
             }
             _ => "must be pkcs1v15 for this key; for pss, create a key of a type such as RSA_SIGN_2048",
         };
