@@ -144,6 +144,15 @@ def test_only_an_administrator_undoes_a_stop(app: AwsCaller):
     assert app.describe(key)["KeyState"] == "Enabled"
 
 
+def test_denied_changes_are_audited_under_their_key(app: AwsCaller):
+    key = app.create_aws_key()
+    app.kms.disable_key(KeyId=key)
+    refusal(app.kms.enable_key, KeyId=key)
+    refusal(app.add_caller("other=manage").kms.schedule_key_deletion, KeyId=key)
+    records = app.node.audit("--key", key, "--tenant", app.tenant, "--refused", "--output", "csv")
+    assert "EnableKey" in records and "DestroyKeyVersion" in records, records
+
+
 def test_deletion_takes_all_versions_after_the_longest_wait(app: AwsCaller):
     for key, asked, own, tenants in (("asked", 20, 10, 8), ("own", 7, 20, 8), ("tenants", 7, 10, 20)):
         app.admin("key", "create", key, "--destroy-after", own)
