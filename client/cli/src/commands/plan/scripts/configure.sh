@@ -3,6 +3,9 @@ status=$(claviger operator status --wait 10 2>&1) || {
   echo "$status" >&2
   fail "not all nodes are open. After custodians have offered their shares, run this script again"
 }
+# Just after it first opens, a cluster enables credentials and adds their calls to the policy. A concurrent change of the policy
+# would seem to remove those calls, and would wait for custodians.
+for _ in 1 2 3 4 5 6 7 8 9 10; do claviger credential list > /dev/null 2>&1 && break; sleep 1; done
 unfinished=
 run claviger approval policy --add DestroyKeyVersion || unfinished=yes
 for uri in $ADMINISTRATORS; do run claviger role grant "$uri" administrator || unfinished=yes; done
