@@ -194,10 +194,11 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     let snapshot = cluster.folder.join("snapshot");
     run_line_expecting_success(&root, &format!("operator snapshot save --out {}", path(&snapshot)));
     follow_link_and_assert_page(&browser, "Overview", "A snapshot was stored and read back");
-    cluster.node_mut(3).unwrap().kill().unwrap();
-    follow_link_and_assert_page(&browser, "Keys", "invoices\tdisabled");
     let text = follow_link_and_assert_page(&browser, "Audit log", "reads of your own");
     assert!(text.contains("\tDisableKey\tok\toperator/root") && !text.contains("\toperator/viewer\t"), "{text}");
+    cluster.node_mut(3).unwrap().kill().unwrap();
+    follow_link_and_assert_page(&browser, "Keys", "invoices\tdisabled");
+    follow_link_and_assert_page(&browser, "Audit log", "reads of your own");
     follow_link_and_assert_page(&browser, "Search", "records of node 3 are missing");
     let text = follow_link_and_assert_page(&browser, "Overview", "2 of 3 nodes open");
     assert!(text.contains("Degraded") && text.contains("3\tunreachable"), "{text}");

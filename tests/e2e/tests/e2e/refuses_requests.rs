@@ -42,13 +42,13 @@ fn refuses_malformed_names() {
             connect_to_first_node(cluster, &cluster.administrator).await,
             connect_to_first_node(cluster, &cluster.service).await,
         );
-        let long = format!("tenants/default/keys/{}", "x".repeat(64));
+        let long = format!("tenants/default/keys/{}", "x".repeat(129));
         let names = [
             "",
             "invoices",
             "tenants/default/keys/",
             "tenants//keys/a",
-            "tenants/default/keys/UPPER",
+            "tenants/UPPER/keys/a",
             "tenants/default/keys/a/b",
             "tenants/default/keys/-a",
             "tenants/default/keys/a b",

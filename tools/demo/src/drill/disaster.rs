@@ -47,7 +47,7 @@ pub fn verify_transcripts(drill: &mut DrillState) -> Result<()> {
     output.lines().for_each(|line| drill.narrator.print_note(line));
     let actions = [
         "opened at node",
-        "epoch 2; their duties",
+        "duties for the shares of epoch 2",
         "new shares dealt, epoch 2",
         "node 1 alone, generation 2",
         "node 9 alone, generation 3",

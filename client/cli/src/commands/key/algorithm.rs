@@ -109,7 +109,8 @@ mod tests {
                 "rsa-2048",
                 "rsa_sign_pss_2048_sha256 rsa_sign_pkcs1_2048_sha256 rsa_decrypt_oaep_2048_sha256 rsa_sign_2048 rsa_decrypt_oaep_2048",
             ),
-            ("secp256k1", ""),
+            ("secp256k1", "ec_sign_secp256k1_sha256"),
+            ("brainpool", ""),
         ] {
             assert_eq!(find_similar_names(typed).join(" "), wanted, "{typed}");
         }
