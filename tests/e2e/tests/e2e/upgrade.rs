@@ -192,7 +192,7 @@ impl Upgrade {
         must(&tina, "key create plain");
         for line in NEED_LEVEL_8 {
             let refusal = tina.must(&line.split(' ').collect::<Vec<_>>()).expect_err(line).to_string();
-            assert!(refusal.contains("upgrade"), "{refusal}");
+            assert!(refusal.contains("needs a higher feature level"), "{refusal}");
         }
         self.create_and_destroy_object(old).await.unwrap();
         let revoke = format!("role revoke {} auditor", identity_uri("operator", "leaver"));
