@@ -104,7 +104,7 @@ impl Score {
 
 const RULES: [(&str, Option<Rule>); 4] = [
     ("**false alarms a week**, for 100 callers", None),
-    ("of them for many decryptions", Some(Rule::ManyDecryptions)),
+    ("false alarms for too many decryptions", Some(Rule::ManyDecryptions)),
     ("for many refusals", Some(Rule::ManyRefusals)),
     ("for a first use", Some(Rule::FirstUse)),
 ];

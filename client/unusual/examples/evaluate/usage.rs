@@ -133,8 +133,8 @@ impl Abuse {
     pub fn title(self) -> String {
         match self {
             Abuse::Bulk(times) => format!("decrypting at {times} times the usual peak, for 2 hours"),
-            Abuse::Slow => "a tenth of the usual peak more, for 2 weeks".into(),
-            Abuse::OtherKey => "200 decryptions with a key that it never used".into(),
+            Abuse::Slow => "extra decryptions at 10 % of the usual peak, for 2 weeks".into(),
+            Abuse::OtherKey => "200 decryptions with a key that the caller never used".into(),
             Abuse::Probing => "300 refused calls in an hour".into(),
         }
     }
