@@ -11,3 +11,24 @@ done
 
 claviger audit search --operation sign --by caller > shown
 grep service/release shown
+
+# The steps of the GitHub job and of the GitLab job, with the variables that each of them sets. A file stands in for GitHub's token service.
+run_job() {
+  mkdir "$1"
+  cp release.txt "$1"
+  /usr/bin/python3 - "$2" > "$1/steps.sh" <<'END'
+import re, shlex, sys, yaml
+page = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", open("tokens-ci.md").read(), re.S)[int(sys.argv[1])])
+job = page.get("jobs", page)["release"]
+for name, value in (job.get("env") or job["variables"]).items():
+    print(f"export {name}={shlex.quote(value)}")
+print(*job.get("script") or [step["run"] for step in job["steps"]], sep="\n")
+END
+  sed -i "s/claviger.example.org:7004/127.0.0.2:$port/; s#/etc/claviger/ca.crt#$CLAVIGER_CA#" "$1/steps.sh"
+  (cd "$1" && env -u CLAVIGER_CERT -u CLAVIGER_KEY_FILE bash -euo pipefail steps.sh)
+  openssl dgst -sha256 -verify releases.pem -signature "$1/release.sig" release.txt
+}
+
+jq --raw-input '{value: .}' job.jwt > answer.json
+ACTIONS_ID_TOKEN_REQUEST_TOKEN=unused ACTIONS_ID_TOKEN_REQUEST_URL="file://$PWD/answer.json?api-version=2.0" run_job github 0
+JOB_JWT=$(cat job.jwt) run_job gitlab 1
