@@ -113,7 +113,7 @@ def test_only_symmetric_keys_rotate(app: AwsCaller):
     assert not status()["KeyRotationEnabled"] and "NextRotationDate" not in status()
 
     blob = kms.encrypt(KeyId=key, Plaintext=b"text")["CiphertextBlob"]
-    assert [kms.rotate_key_on_demand(KeyId=key)["KeyId"] for _ in range(3)] == [key] * 3
+    assert [kms.rotate_key_on_demand(KeyId=key)["KeyId"] for _ in range(3)] == [app.describe(key)["Arn"]] * 3
     assert [days_until(one["RotationDate"]) for one in app.list_all("list_key_rotations", "Rotations", KeyId=key, Limit=2)] == [0] * 3
     assert kms.decrypt(CiphertextBlob=blob)["Plaintext"] == b"text"
 
@@ -142,6 +142,21 @@ def test_only_an_administrator_undoes_a_stop(app: AwsCaller):
     assert refusal(kms.enable_key, KeyId=key).startswith("AccessDeniedException")
     app.admin("key", "enable", key, "--version", 1)
     assert app.describe(key)["KeyState"] == "Enabled"
+
+
+def test_a_disabled_key_that_is_pending_deletion_reports_the_deletion(app: AwsCaller):
+    kms, key, signer = app.kms, app.create_aws_key(), app.create_aws_key(KeySpec="ECC_NIST_P256", KeyUsage="SIGN_VERIFY")
+    uses = [
+        (kms.encrypt, dict(KeyId=key, Plaintext=b"text")),
+        (kms.decrypt, dict(CiphertextBlob=kms.encrypt(KeyId=key, Plaintext=b"text")["CiphertextBlob"])),
+        (kms.generate_data_key, dict(KeyId=key, KeySpec="AES_256")),
+        (kms.sign, dict(KeyId=signer, Message=b"text", SigningAlgorithm="ECDSA_SHA_256")),
+    ]
+    for change, expected in (kms.disable_key, "DisabledException"), (kms.schedule_key_deletion, "KMSInvalidStateException: .*is pending deletion"):
+        change(KeyId=key)
+        change(KeyId=signer)
+        for call, fields in uses:
+            assert re.match(expected, refusal(call, **fields)), call
 
 
 def test_denied_changes_are_audited_under_their_key(app: AwsCaller):

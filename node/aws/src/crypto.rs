@@ -6,6 +6,7 @@
 use crate::fields::{CIPHERTEXT_BYTES_MAX, PLAINTEXT_BYTES_MAX, RequestFields, describe_undecoded_value};
 use crate::key_id::{CallScope, KeyArn, KeyId};
 use crate::key_spec::{KeyUsage, ONLY_VERSION, SYMMETRIC, parse_oaep_hash, run_if_key_fits};
+use crate::key_state::prefer_pending_deletion;
 use crate::reply::{ErrorCode, Refusal};
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
 use claviger_core::error::{Error, InvalidRequest};
@@ -102,7 +103,9 @@ pub async fn generate_data_key(
     fields.refuse_remaining()?;
     let arn = scope.resolve(key).await?;
     let req = DataKeyRequest { name: arn.name.clone(), context, length_bytes, without_plaintext, read: arn.read };
-    let (key, _) = call!(scope.session, GenerateDataKey, |service, ctx| service.generate_data_key(ctx, req).await)?;
+    let (key, _) = call!(scope.session, GenerateDataKey, |service, ctx| {
+        prefer_pending_deletion((service, ctx), &arn.name, service.generate_data_key(ctx, req).await).await
+    })?;
     let blob = encode_blob(&arn.name, SYMMETRIC, &key.encrypted.ciphertext, key.encrypted.version)?;
     let plaintext = key.plaintext.map(|plaintext| format!(r#","Plaintext":"{}""#, BASE64.encode(plaintext.expose())));
     Ok(format!(r#"{{"CiphertextBlob":"{blob}","KeyId":"{arn}"{}}}"#, plaintext.unwrap_or_default()))

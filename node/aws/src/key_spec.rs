@@ -1,5 +1,6 @@
 //! AWS's names for our algorithms.
 
+use crate::key_state::prefer_pending_deletion;
 use crate::reply::Refusal;
 use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, Purpose};
 use claviger_core::crypto::scheme::{OaepHash, SignaturePadding, SignatureScheme};
@@ -170,7 +171,7 @@ pub async fn run_if_key_fits<T>(
             if KeySpec::for_algorithm(algorithm)
                 .is_some_and(|spec| spec.usage == expects.0 && spec.algorithms.contains(&expects.1)) =>
         {
-            work.await
+            prefer_pending_deletion((service, ctx), name, work.await).await
         }
         Some(algorithm) => {
             ctx.set_audited_key(name);

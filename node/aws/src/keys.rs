@@ -3,11 +3,12 @@
 use crate::fields::RequestFields;
 use crate::key_id::{CallScope, KeyArn, KeyId};
 use crate::key_spec::{KeySpec, ONLY_VERSION};
+use crate::key_state::key_state;
 use crate::pages::{PageRequest, bad_marker, format_page, parse_position};
 use crate::reply::{ErrorCode, Refusal};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::annotations::KeyAnnotations;
-use claviger_core::keys::key::{Algorithm, KeyRecord, VersionState};
+use claviger_core::keys::key::{Algorithm, KeyRecord};
 use claviger_core::time::UnixMs;
 use claviger_server::call;
 use claviger_server::service::{KeyVersionRef, ListKeysParams, ReadOptions};
@@ -142,19 +143,4 @@ fn add_key_spec(answer: &mut Value, algorithm: Algorithm) -> Result<(), Refusal>
     answer["KeyUsage"] = usage.as_str().into();
     answer[format!("{}s", usage.algorithm_field())] = json!(algorithms);
     Ok(())
-}
-
-/// `KeyState`, and the time of a pending deletion. None if the key is destroyed.
-fn key_state(key: &KeyRecord) -> Option<(&'static str, Option<UnixMs>)> {
-    let is_symmetric = key.algorithm == Algorithm::Aes256Gcm;
-    let remaining: Vec<VersionState> = (key.versions.iter())
-        .filter(|version| (is_symmetric || version.number == ONLY_VERSION) && !version.state.is_destroyed())
-        .map(|version| version.state)
-        .collect();
-    let deletion = |state: &VersionState| if let VersionState::DestroyScheduled(at) = state { Some(*at) } else { None };
-    if let Some(deletions) = remaining.iter().map(deletion).collect::<Option<Vec<UnixMs>>>() {
-        return Some(("PendingDeletion", Some(deletions.into_iter().max()?)));
-    }
-    let is_enabled = key.version_for_decryption(if is_symmetric { key.primary } else { ONLY_VERSION }).is_ok();
-    Some((if is_enabled { "Enabled" } else { "Disabled" }, None))
 }

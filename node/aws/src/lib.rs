@@ -12,6 +12,7 @@ pub mod fuzz;
 mod invocation;
 mod key_id;
 mod key_spec;
+mod key_state;
 mod keys;
 mod lifecycle;
 mod pages;

@@ -49,7 +49,7 @@ pub async fn rotate(scope: &CallScope<'_>, fields: RequestFields, invocation: In
     let key = fetch_rotatable_key(scope, fields).await?;
     let req = KeyRequest { name: key.record.name, idempotency_key: invocation.idempotency_key };
     call!(scope.session, RotateKey, |service, ctx| service.rotate_key(ctx, req).await)?;
-    Ok(json!({ "KeyId": key.arn.name.key.as_str() }).to_string())
+    Ok(json!({ "KeyId": key.arn.to_string() }).to_string())
 }
 
 pub async fn get_status(scope: &CallScope<'_>, fields: RequestFields) -> Result<String, Refusal> {

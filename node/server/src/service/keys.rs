@@ -254,8 +254,9 @@ impl Service {
             && self.inspect_key_locally(caller, name, |_| ()) == Err(InvalidRequest::NotFound.into())
     }
 
-    /// This authorizes nothing, so this node's own records are good enough if they have the key.
-    async fn inspect_key<T>(
+    /// None if the key is absent or hidden from the caller. This authorizes nothing, so this node's own records are good enough if
+    /// they have the key.
+    pub async fn inspect_key<T>(
         &self,
         ctx: &RequestContext,
         name: &KeyName,
