@@ -1,8 +1,6 @@
 //! The first page of the help. It groups the commands by who uses them, which clap cannot do by itself.
 
 #[cfg(test)]
-mod manual_tests;
-#[cfg(test)]
 mod tests;
 
 use clap::Command;

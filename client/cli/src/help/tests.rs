@@ -1,5 +1,7 @@
 //! Checks the groups of the help, and generates `docs/commands.md` from it.
 
+mod manual;
+
 use super::{GROUPS, group_commands};
 use crate::args::Cli;
 use clap::builder::StyledStr;
