@@ -18,6 +18,7 @@ pub(super) struct RaftMetrics {
     leader: Gauge,
     term: Gauge,
     last_log_index: Gauge,
+    purged_index: Gauge,
     applied_index: Gauge,
     founded: Gauge,
     peers_lag: Family<PeerLabel, Gauge>,
@@ -51,6 +52,7 @@ impl RaftMetrics {
             leader: register_gauge(r, "raft_leader_id", leader_help),
             term: register_gauge(r, "raft_term", "The newest term that this node knows"),
             last_log_index: register_gauge(r, "raft_last_log_index", "Log index of the last entry that this node has"),
+            purged_index: register_gauge(r, "raft_purged_index", "Log index of the last entry that was removed"),
             applied_index: register_gauge(r, "raft_applied_index", "Log index of the last entry applied"),
             founded: register_gauge(r, "founded", "1 once the node has applied the initialization of its cluster"),
             peers_lag,
@@ -70,6 +72,7 @@ impl RaftMetrics {
         self.leader.set(sample.leader.map_or(0, |node| to_gauge_value(node.0)));
         self.term.set(to_gauge_value(sample.term));
         self.last_log_index.set(to_gauge_value(sample.last_log_index));
+        self.purged_index.set(to_gauge_value(sample.purged_index));
         self.applied_index.set(to_gauge_value(sample.applied_index));
         self.founded.set(i64::from(sample.initialized));
         // Filled again at each scrape, to leave out removed members, and all members when this node no longer leads.

@@ -5,6 +5,7 @@ use claviger_harness::attempts;
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::block_on_test_with_timeout;
 use claviger_harness::load::{self, LoadWorker, new_client};
+use claviger_harness::metrics::read_metric;
 use claviger_harness::process::LOOK_EVERY;
 use claviger_proto::v1::{GetKeyRequest, GetSealStatusRequest, SealState};
 use std::time::{Duration, Instant};
@@ -13,9 +14,6 @@ use std::time::{Duration, Instant};
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(120);
 /// Raft settings under which a few thousand keys cause log compaction and a snapshot of many chunks.
 const SMALL_RAFT_LIMITS: &str = "[raft]\nsnapshot_entries = 50\nkeep_entries = 20\nsnapshot_chunk_bytes = 4096\n";
-/// After this many further entries, those that a node needs are surely gone: it exceeds the entries kept for the node
-/// plus those removed at once.
-const COMPACTION_MARGIN_ENTRIES: u64 = 260;
 const WRITERS: usize = 4;
 /// Log messages of the receiver: a transfer starts or resumes; a transfer is complete.
 const LOG_RECEIVING: &str = "receiving a snapshot";
@@ -65,13 +63,14 @@ impl LoadedCluster {
         lagging
     }
 
-    /// Waits until the log no longer has the entries that a node would need if it were down now.
+    /// Waits until the log no longer has the entries that a node would need if it were down now. Counting new entries is not enough:
+    /// openraft postpones a purge while it still tries to send those entries to the stopped node.
     async fn wait_for_log_compaction(&self) {
         let (leader, _) = self.cluster.wait_for_leader(None).await.unwrap();
-        let end = self.last_log_index(leader).await + self.kept_entries + COMPACTION_MARGIN_ENTRIES;
+        let needed = self.last_log_index(leader).await + 1;
         let started = Instant::now();
-        while self.last_log_index(leader).await < end {
-            assert!(started.elapsed() < CAUGHT_UP_WITHIN, "writers do not write");
+        while read_metric(&self.cluster, leader, "claviger_raft_purged_index").unwrap().unwrap() < needed as f64 {
+            assert!(started.elapsed() < CAUGHT_UP_WITHIN, "the leader keeps entry {needed}");
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
