@@ -3,6 +3,7 @@
 use crate::addresses::{FailedAddresses, connect_to_any};
 use crate::config::Endpoint;
 use crate::renewal::ReloadingCredentials;
+use crate::socket::Socket;
 use crate::tls::CertificateRequestRecorder;
 use crate::tls_alert::{AlertCell, AlertRecordingStream};
 use hyper_util::rt::TokioIo;
@@ -251,14 +252,14 @@ async fn connect_tcp_and_tls(
     endpoint: &Endpoint,
     address: SocketAddr,
     mut tls: Arc<rustls::ClientConfig>,
-) -> Result<(SocketAddr, TlsStream<TcpStream>), ConnectFailed> {
+) -> Result<(SocketAddr, TlsStream<Socket>), ConnectFailed> {
     let unreachable = |e: io::Error| ConnectFailed::Unreachable(e.to_string());
     let recorder = CertificateRequestRecorder::attach(&mut tls);
     let (connector, mut dropped) = (TlsConnector::from(tls), 0);
     let stream = loop {
         let tcp = TcpStream::connect(address).await.map_err(unreachable)?;
         tcp.set_nodelay(true).map_err(unreachable)?;
-        match connector.connect(server_name(endpoint.authority()), tcp).await {
+        match connector.connect(server_name(endpoint.authority()), Socket::new(tcp)).await {
             Err(e)
                 if matches!(e.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
                     && dropped < DROPPED_HANDSHAKES_MAX =>

@@ -57,6 +57,7 @@ mod security_keys;
 mod shared_stream;
 mod signatures;
 mod snapshot;
+mod socket;
 mod stream;
 mod tls;
 mod tls_alert;

@@ -1,27 +1,27 @@
 //! A TLS connection that keeps the alert with which the node ended it. In TLS 1.3 a node checks our certificate after
 //! the handshake is over for us, and gRPC only reports that the connection broke.
 
+use crate::socket::Socket;
 use rustls::AlertDescription;
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 /// Set when an alert has arrived.
 pub(crate) type AlertCell = Arc<OnceLock<AlertDescription>>;
 
 pub(crate) struct AlertRecordingStream {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Socket>,
     alert: AlertCell,
     /// Why writing has failed.
     write_error: Option<Error>,
 }
 
 impl AlertRecordingStream {
-    pub(crate) fn new(stream: TlsStream<TcpStream>) -> (Self, AlertCell) {
+    pub(crate) fn new(stream: TlsStream<Socket>) -> (Self, AlertCell) {
         let alert = AlertCell::default();
         (AlertRecordingStream { stream, alert: alert.clone(), write_error: None }, alert)
     }

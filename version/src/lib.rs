@@ -10,3 +10,7 @@ pub const COMMIT: &str = env!("CLAVIGER_BUILD_COMMIT");
 
 /// What `--version` prints after the program's name.
 pub const VERSION_AND_COMMIT: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("CLAVIGER_BUILD_COMMIT"), ")");
+
+/// How the PKCS #11 module names its build. It has no `--version`, so the packaging looks for this text in the library.
+pub const PKCS11_MODULE: &str =
+    concat!("claviger-pkcs11 ", env!("CARGO_PKG_VERSION"), " (", env!("CLAVIGER_BUILD_COMMIT"), ")");

@@ -18,7 +18,7 @@ fuzz_target!(
 );
 
 /// All targets, each with its crate's seeds.
-fn all_targets() -> [(&'static [FuzzTarget], Vec<Vec<u8>>); 8] {
+fn all_targets() -> [(&'static [FuzzTarget], Vec<Vec<u8>>); 9] {
     [
         (claviger_core::fuzz::TARGETS, claviger_core::fuzz::seeds()),
         (claviger_ledger::fuzz::TARGETS, claviger_ledger::fuzz::seeds()),
@@ -28,6 +28,7 @@ fn all_targets() -> [(&'static [FuzzTarget], Vec<Vec<u8>>); 8] {
         (claviger_google::fuzz::TARGETS, claviger_google::fuzz::seeds()),
         (claviger_aws::fuzz::TARGETS, claviger_aws::fuzz::seeds()),
         (clavigerd::fuzz::TARGETS, clavigerd::fuzz::seeds()),
+        (claviger_pkcs11_module::fuzz::TARGETS, claviger_pkcs11_module::fuzz::seeds()),
     ]
 }
 

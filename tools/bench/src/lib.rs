@@ -13,6 +13,7 @@ pub mod failover;
 pub mod file;
 pub mod growth;
 pub mod meter;
+pub mod pkcs11;
 pub mod protocols;
 pub mod regions;
 pub mod restore;
@@ -43,6 +44,8 @@ pub enum BenchPart {
     Bulk,
     /// Signatures, RSA and key agreement, against the library alone.
     Algorithms,
+    /// `C_Sign` through the PKCS #11 module, against the Rust client.
+    Pkcs11,
     /// An encryption through each protocol, against our own gRPC; with tokens, against a certificate.
     Protocols,
     /// `claviger encrypt` of a large file, against `cp` and the cipher alone.
@@ -144,6 +147,7 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         BenchPart::Calls,
         BenchPart::Bulk,
         BenchPart::Algorithms,
+        BenchPart::Pkcs11,
         BenchPart::File,
         BenchPart::Writes,
         BenchPart::Failover,
@@ -165,6 +169,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         if has(BenchPart::Algorithms) {
             print_line(format_args!("bench: other algorithms, against the library alone"));
             measure_alternately(plan, algorithms::build_cases(&cluster, plan.call_duration).await?, results).await?;
+        }
+        if has(BenchPart::Pkcs11) {
+            print_line(format_args!("bench: the PKCS #11 module, against the Rust client"));
+            pkcs11::measure_module_against_client(plan, &cluster, results).await?;
         }
         if has(BenchPart::File) {
             print_line(format_args!("bench: a large file, against cp"));

@@ -49,6 +49,9 @@ struct BenchArgs {
     /// The other build of the node, for `builds`.
     #[arg(long, value_name = "FILE", value_parser = resolve_program, required_if_eq("only", "builds"))]
     against: Option<String>,
+    /// The part `pkcs11` passes this to the copy of this program that loads the module.
+    #[arg(long, hide = true)]
+    pkcs11_host: Option<String>,
 }
 
 fn resolve_program(file: &str) -> std::io::Result<String> {
@@ -78,9 +81,21 @@ impl BenchArgs {
     }
 }
 
+fn run_pkcs11_host(task: &str) -> ExitCode {
+    let result = claviger_bench::pkcs11::run_host(task);
+    match &result {
+        Ok(sample) => print_line(format_args!("{}", serde_json::json!(sample))),
+        Err(error) => print_line(format_args!("bench: FAILED: {error}")),
+    }
+    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 #[tokio::main]
 async fn main() -> ExitCode {
     let cli = BenchArgs::parse();
+    if let Some(task) = &cli.pkcs11_host {
+        return run_pkcs11_host(task);
+    }
     let mut results = BenchResults::default();
     let result = run_bench_plan(&cli.to_plan(), &mut results).await;
     add_encrypt_and_write_ratios(&mut results);

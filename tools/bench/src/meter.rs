@@ -2,13 +2,13 @@
 //! little; CPU time shows what an operation costs.
 
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// One measurement.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BenchSample {
     /// Operations a second.
     pub rate: f64,

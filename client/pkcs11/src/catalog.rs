@@ -1,0 +1,256 @@
+//! Lists the keys and certificates, searches them, and gives each object a handle.
+
+use crate::attributes::{Attribute, Object, needs_public_key, number};
+use crate::certificates::{Certificate, read_certificates};
+use crate::cluster::Cluster;
+use crate::config::Settings;
+use crate::error::{Error, Result};
+use crate::key::{KeyVersion, PublicKey};
+use crate::lock;
+use crate::log::Log;
+use crate::token::Token;
+use claviger_client::v1;
+use cryptoki_sys::*;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Programs read every public key that they find, one call each.
+const VERSIONS_MAX: usize = 1_024;
+/// A program's searches come in bursts, and one list serves a burst.
+const LIST_AGE_MAX: Duration = Duration::from_secs(2);
+/// The same for a search that names a known label or ID. Some programs repeat such a search for every signature.
+const LIST_AGE_MAX_FOR_KNOWN_KEY: Duration = Duration::from_secs(60);
+
+/// The attributes that an object must have.
+pub type Template = [(CK_ATTRIBUTE_TYPE, Vec<u8>)];
+
+/// Sessions and objects share this counter. A handle is never reused, also not after `C_Finalize` or a fork.
+pub fn new_handle() -> CK_ULONG {
+    static NEXT: AtomicUsize = AtomicUsize::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed) as CK_ULONG
+}
+
+pub struct Catalog {
+    pub settings: Settings,
+    pub cluster: Box<dyn Cluster>,
+    pub log: Log,
+    state: Mutex<CatalogState>,
+}
+
+#[derive(Clone, Default)]
+struct CatalogState {
+    listing: Arc<Listing>,
+    /// When the list was last renewed, or when that last failed. None before the first list.
+    listed_at: Option<Instant>,
+    /// By the version's ID.
+    public_keys: BTreeMap<Vec<u8>, Arc<PublicKey>>,
+    /// Objects stay after they leave the list, so that a node can say why a key no longer signs.
+    objects: BTreeMap<CK_OBJECT_HANDLE, Object>,
+    /// By class, version ID and certificate.
+    handles: BTreeMap<(CK_OBJECT_CLASS, Vec<u8>, Vec<u8>), CK_OBJECT_HANDLE>,
+}
+
+#[derive(Default)]
+struct Listing {
+    versions: Vec<Arc<KeyVersion>>,
+    certificates: Vec<Arc<Certificate>>,
+}
+
+impl Catalog {
+    pub fn new(settings: Settings, cluster: Box<dyn Cluster>) -> Self {
+        Catalog { log: Log::new(settings.log.clone()), settings, cluster, state: Mutex::default() }
+    }
+
+    /// A copy for the child of a fork. If a thread of the parent held the lock, it is never released here, and the copy starts empty.
+    pub fn inherit(&self, cluster: Box<dyn Cluster>) -> Self {
+        let state = self.state.try_lock().map(|state| state.clone()).unwrap_or_default();
+        Catalog { state: Mutex::new(state), ..Catalog::new(self.settings.clone(), cluster) }
+    }
+
+    pub fn object(&self, handle: CK_OBJECT_HANDLE) -> Option<Object> {
+        lock(&self.state).objects.get(&handle).cloned()
+    }
+
+    pub fn attributes(&self, handle: CK_OBJECT_HANDLE, wanted: &[CK_ATTRIBUTE_TYPE]) -> Result<Vec<Attribute>> {
+        let object = self.object(handle).ok_or(CKR_OBJECT_HANDLE_INVALID)?;
+        let version = object.version().filter(|_| wanted.iter().copied().any(needs_public_key));
+        let public_key = version.map(|version| self.public_key(version)).transpose()?;
+        Ok(wanted.iter().map(|attribute| object.attribute(*attribute, public_key.as_deref())).collect())
+    }
+
+    pub fn search(&self, token: Token, template: &Template) -> Result<Vec<CK_OBJECT_HANDLE>> {
+        // Through p11-kit, unrelated programs search for secret keys, trust objects and certificates. That needs no node.
+        let may_find_certificates = self.settings.certificates.is_some() && allows_class(template, CKO_CERTIFICATE);
+        if !(may_find_certificates || allows_class(template, CKO_PRIVATE_KEY) || allows_class(template, CKO_PUBLIC_KEY))
+        {
+            return Ok(Vec::new());
+        }
+        let age = lock(&self.state).listed_at.map_or(Duration::MAX, |at| at.elapsed());
+        if age < LIST_AGE_MAX || (age < LIST_AGE_MAX_FOR_KNOWN_KEY && template.iter().any(names_key)) {
+            let found = self.search_listing(token, template)?;
+            if age < LIST_AGE_MAX || !found.is_empty() {
+                return Ok(found);
+            }
+        }
+        self.renew_listing()?;
+        self.search_listing(token, template)
+    }
+
+    fn search_listing(&self, token: Token, template: &Template) -> Result<Vec<CK_OBJECT_HANDLE>> {
+        let listing = lock(&self.state).listing.clone();
+        let may_find_certificates = !listing.certificates.is_empty() && allows_class(template, CKO_CERTIFICATE);
+        let needs_public_keys =
+            may_find_certificates || template.iter().any(|(attribute, _)| needs_public_key(*attribute));
+        let mut found = Vec::new();
+        for version in listing.versions.iter().filter(|version| Token::for_key(version.kind) == token) {
+            let mut objects = vec![Object::PrivateKey(version.clone())];
+            if !matches(&objects[0], None, template.iter().filter(|wanted| names_key(wanted))) {
+                continue;
+            }
+            if template.iter().any(names_key) {
+                self.warn_if_unusable(version);
+            }
+            let public_key = if needs_public_keys && version.can_sign {
+                self.skip_if_refused(self.public_key(version))?
+            } else {
+                None
+            };
+            // A disabled version keeps its private key, so that using it logs the reason. OpenSSH and Java must not offer it.
+            if version.can_sign {
+                let certificate =
+                    public_key.as_ref().and_then(|key| listing.certificates.iter().find(|one| one.certifies(key)));
+                objects.push(Object::PublicKey(version.clone()));
+                objects.extend(certificate.map(|one| Object::Certificate(one.clone(), Some(version.clone()))));
+            }
+            found.extend(objects.into_iter().filter(|object| matches(object, public_key.as_deref(), template.iter())));
+        }
+        // Java builds a chain with searches by subject. In other searches, OpenSSH would take a CA's certificate for a key.
+        if found.is_empty() && template.iter().any(|(attribute, _)| *attribute == CKA_SUBJECT) {
+            let issuers =
+                listing.certificates.iter().filter(|one| one.is_ca).map(|one| Object::Certificate(one.clone(), None));
+            found.extend(issuers.filter(|object| matches(object, None, template.iter())));
+        }
+        let mut state = lock(&self.state);
+        Ok(found.into_iter().map(|object| state.register(object)).collect())
+    }
+
+    /// Programs that look for a public key would only say that it is missing. Other keys of the tenant are not their concern.
+    fn warn_if_unusable(&self, version: &KeyVersion) {
+        if !version.can_sign {
+            let KeyVersion { label, name, .. } = version;
+            self.log.warn(format!("{label} is disabled or retired; `claviger key get {name}` shows its state"));
+        }
+    }
+
+    fn public_key(&self, version: &KeyVersion) -> Result<Arc<PublicKey>> {
+        if let Some(known) = lock(&self.state).public_keys.get(&version.id) {
+            return Ok(known.clone());
+        }
+        let fetched = Arc::new(self.cluster.get_public_key(version)?);
+        lock(&self.state).public_keys.insert(version.id.clone(), fetched.clone());
+        Ok(fetched)
+    }
+
+    /// One key that the nodes refuse must not hide the others.
+    fn skip_if_refused<T>(&self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(Error { code: CKR_FUNCTION_REJECTED, message }) => {
+                self.log.warn(message.unwrap_or_default());
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Keeps the old list if no node answers.
+    fn renew_listing(&self) -> Result<()> {
+        let has_list = lock(&self.state).listed_at.is_some();
+        let versions = match self.list_versions() {
+            Err(error) if has_list && error.code == CKR_DEVICE_ERROR => {
+                self.log.report(&error);
+                lock(&self.state).listing.versions.clone()
+            }
+            result => result?,
+        };
+        let certificates = self.settings.certificates.iter().flat_map(|folder| read_certificates(folder, &self.log));
+        let listing = Arc::new(Listing { versions, certificates: certificates.collect() });
+        let mut state = lock(&self.state);
+        (state.listing, state.listed_at) = (listing, Some(Instant::now()));
+        Ok(())
+    }
+
+    fn list_versions(&self) -> Result<Vec<Arc<KeyVersion>>> {
+        let mut versions = Vec::new();
+        let Some(names) = &self.settings.keys else { return self.list_tenant() };
+        for name in names {
+            let Some(key) = self.skip_if_refused(self.cluster.get_key(name))? else { continue };
+            let found = KeyVersion::list(&key);
+            if found.is_empty() {
+                self.log.warn(format!("{name} has no ECDSA, Ed25519 or RSA version that signs; remove it from `keys`"));
+            }
+            found
+                .iter()
+                .filter(|version| version.number == key.primary_version)
+                .for_each(|one| self.warn_if_unusable(one));
+            versions.extend(found.into_iter().map(Arc::new));
+        }
+        Ok(versions)
+    }
+
+    fn list_tenant(&self) -> Result<Vec<Arc<KeyVersion>>> {
+        let parent = format!("tenants/{}", self.settings.tenant);
+        let mut request = v1::ListKeysRequest { parent: parent.clone(), page_size: 256, ..Default::default() };
+        let mut versions = Vec::new();
+        loop {
+            let page = self.cluster.list_keys(request.clone())?;
+            versions.extend(page.keys.iter().flat_map(KeyVersion::list).map(Arc::new));
+            if versions.len() > VERSIONS_MAX {
+                let why = format!(
+                    "{parent} has more than {VERSIONS_MAX} signing key versions; name the wanted keys in `keys`"
+                );
+                return Err(Error::new(CKR_FUNCTION_FAILED, why));
+            }
+            if page.unreadable_keys > 0 {
+                self.log.warn(format!("a node cannot decrypt some keys of {parent}; run `claviger doctor`"));
+            }
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+        if versions.is_empty() {
+            self.log
+                .warn(format!("this program sees no signing key in {parent}; check `tenant`, and its right `sign`"));
+        }
+        Ok(versions)
+    }
+}
+
+impl CatalogState {
+    /// An object keeps its handle from one list to the next.
+    fn register(&mut self, object: Object) -> CK_OBJECT_HANDLE {
+        let id = object.version().map(|version| version.id.clone()).unwrap_or_default();
+        let der = if let Object::Certificate(certificate, _) = &object { certificate.der.clone() } else { Vec::new() };
+        let handle = *self.handles.entry((object.class(), id, der)).or_insert_with(new_handle);
+        self.objects.insert(handle, object);
+        handle
+    }
+}
+
+fn allows_class(template: &Template, class: CK_OBJECT_CLASS) -> bool {
+    template.iter().all(|(attribute, value)| *attribute != CKA_CLASS || *value == number(class))
+}
+
+fn names_key((attribute, _): &(CK_ATTRIBUTE_TYPE, Vec<u8>)) -> bool {
+    matches!(*attribute, CKA_LABEL | CKA_ID)
+}
+
+fn matches<'a>(
+    object: &Object,
+    public_key: Option<&PublicKey>,
+    mut wanted: impl Iterator<Item = &'a (CK_ATTRIBUTE_TYPE, Vec<u8>)>,
+) -> bool {
+    wanted.all(|(attribute, value)| object.attribute(*attribute, public_key).as_ref() == Ok(value))
+}

@@ -1,0 +1,131 @@
+//! The calls to the nodes. The threads of the program drive them, so nothing runs between two calls.
+
+use crate::config::Connection;
+use crate::error::{Error, Result};
+use crate::key::{KeyVersion, PublicKey};
+use crate::lock;
+use crate::sign::SignRequest;
+use claviger_client::{Client, Error as ClientError, message, v1};
+use cryptoki_sys::{CKR_DEVICE_ERROR, CKR_FUNCTION_REJECTED};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// What the module asks of the nodes. The fuzz target answers without a network.
+pub trait Cluster: Send + Sync {
+    fn list_keys(&self, request: v1::ListKeysRequest) -> Result<v1::ListKeysResponse>;
+    fn get_key(&self, name: &str) -> Result<v1::Key>;
+    fn get_public_key(&self, key: &KeyVersion) -> Result<PublicKey>;
+    fn sign(&self, key: &KeyVersion, request: SignRequest) -> Result<Vec<u8>>;
+}
+
+pub struct RemoteCluster {
+    connection: Connection,
+    /// Built by the first call that can read the credentials.
+    client: Mutex<Option<Arc<(Runtime, Client)>>>,
+}
+
+impl RemoteCluster {
+    pub fn new(connection: Connection) -> Self {
+        RemoteCluster { connection, client: Mutex::new(None) }
+    }
+
+    fn client(&self) -> std::result::Result<Arc<(Runtime, Client)>, ClientError> {
+        let mut known = lock(&self.client);
+        if let Some(client) = &*known {
+            return Ok(client.clone());
+        }
+        let client = match &self.connection {
+            Connection::Certificate(config) => Client::new(config)?,
+            Connection::Token(config) => Client::with_token(config)?,
+        };
+        // Only a name lookup starts a thread. That thread must not stay, or it could receive the program's signals.
+        let runtime = Builder::new_current_thread().enable_all().thread_keep_alive(Duration::ZERO).build();
+        let runtime = runtime.map_err(|cause| ClientError::Unavailable {
+            why: claviger_client::Why::Other,
+            message: format!("this process cannot open a connection: {cause}"),
+            tried: Vec::new(),
+        })?;
+        Ok(known.insert(Arc::new((runtime, client))).clone())
+    }
+
+    fn call<T: Send, Call>(&self, call: impl FnOnce(Client) -> Call + Send) -> std::result::Result<T, ClientError>
+    where
+        Call: Future<Output = std::result::Result<T, ClientError>>,
+    {
+        let run = || {
+            let (runtime, client) = &*self.client()?;
+            // On the heap, because the program's thread may have a small stack.
+            runtime.block_on(Box::pin(call(client.clone())))
+        };
+        // Exit handlers run after the thread's local variables are gone, and tokio needs those.
+        if Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+            let result = std::thread::scope(|scope| scope.spawn(run).join());
+            return result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        }
+        run()
+    }
+}
+
+impl Cluster for RemoteCluster {
+    fn list_keys(&self, request: v1::ListKeysRequest) -> Result<v1::ListKeysResponse> {
+        let action = format!("list the keys of {}", request.parent);
+        let names = format!("{}/keys/NAME", request.parent);
+        self.call(|client| async move { client.list_keys(request).await })
+            .map_err(|error| explain(&action, &names, error))
+    }
+
+    fn get_key(&self, name: &str) -> Result<v1::Key> {
+        let answer = self.call(|client| async move { client.get_key(name).await });
+        Ok(answer.map_err(|error| explain(&format!("find the key {name}"), name, error))?.key.unwrap_or_default())
+    }
+
+    fn get_public_key(&self, key: &KeyVersion) -> Result<PublicKey> {
+        let action = format!("get the public key of {}", key.label);
+        let answer = self.call(|client| async move { client.get_public_key(&key.name, key.number).await });
+        let pem = answer.map_err(|error| explain(&action, &key.name, error))?.pem;
+        PublicKey::from_pem(&pem)
+            .ok_or_else(|| Error::new(CKR_DEVICE_ERROR, format!("cannot {action}: it is malformed")))
+    }
+
+    fn sign(&self, key: &KeyVersion, (request, scheme): SignRequest) -> Result<Vec<u8>> {
+        let answer = self.call(|client| async move {
+            match scheme {
+                None => client.sign_version(request).await,
+                scheme => {
+                    let request = message!(v1::SignWithOptionsRequest { request: Some(request), scheme });
+                    client.sign_with_options(request).await
+                }
+            }
+        });
+        Ok(answer.map_err(|error| explain(&format!("sign with {}", key.label), &key.name, error))?.signature.to_vec())
+    }
+}
+
+/// `name` is the full name of the key, for the commands in the remedy.
+fn explain(action: &str, name: &str, error: ClientError) -> Error {
+    let (code, remedy) = match &error {
+        ClientError::Refused { reason, .. } if reason == "disabled" => (
+            CKR_FUNCTION_REJECTED,
+            format!("`claviger key get {name}` shows what is disabled, and `claviger key enable` enables it"),
+        ),
+        ClientError::Refused { reason, .. } if reason == "not_found" => {
+            (CKR_FUNCTION_REJECTED, "check the settings `tenant` and `keys`".into())
+        }
+        ClientError::Refused { .. } => {
+            (CKR_FUNCTION_REJECTED, format!("`claviger key get {name}` shows which versions can be used"))
+        }
+        ClientError::Denied { .. } => (
+            CKR_FUNCTION_REJECTED,
+            format!("this program needs a valid certificate or token with the right {name}=sign"),
+        ),
+        ClientError::Unavailable { .. } => (CKR_DEVICE_ERROR, "check `addr` and `claviger operator status`".into()),
+        ClientError::Broken { .. } => (CKR_DEVICE_ERROR, "read the logs of the nodes".into()),
+        ClientError::Config(_) => (
+            CKR_DEVICE_ERROR,
+            "this process's user must be able to read the files; for a server's workers, use their group and mode 0640"
+                .into(),
+        ),
+    };
+    Error::new(code, format!("cannot {action}: {error}; {remedy}"))
+}

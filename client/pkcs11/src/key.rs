@@ -1,0 +1,144 @@
+//! The versions of signing keys, and their public keys.
+
+use crate::mechanism::{Family, Hash, Mechanism, SHA256, SHA512};
+use claviger_client::v1::{self, Algorithm, KeyState, KeyVersionState};
+use rustls_pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
+use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
+
+#[derive(Clone, Copy)]
+pub enum KeyKind {
+    Ec(&'static Curve),
+    Ed25519,
+    /// `scheme` is set if the key has only one padding and hash.
+    Rsa {
+        bits: usize,
+        scheme: Option<(Family, &'static Hash)>,
+    },
+}
+
+pub struct Curve {
+    /// In DER.
+    pub oid: &'static [u8],
+    pub order_bytes: usize,
+    /// The length of the digest that the nodes expect by default.
+    pub digest_bytes: usize,
+}
+
+const P256: Curve = Curve { oid: &[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7], order_bytes: 32, digest_bytes: 32 };
+const P384: Curve = Curve { oid: &[6, 5, 0x2b, 0x81, 4, 0, 0x22], order_bytes: 48, digest_bytes: 48 };
+const P521: Curve = Curve { oid: &[6, 5, 0x2b, 0x81, 4, 0, 0x23], order_bytes: 66, digest_bytes: 64 };
+const SECP256K1: Curve = Curve { oid: &[6, 5, 0x2b, 0x81, 4, 0, 0x0a], order_bytes: 32, digest_bytes: 32 };
+
+impl KeyKind {
+    /// None if the module cannot sign with such keys.
+    fn from_algorithm(algorithm: Algorithm) -> Option<KeyKind> {
+        let rsa = |bits, scheme| KeyKind::Rsa { bits, scheme };
+        Some(match algorithm {
+            Algorithm::EcSignEd25519 => KeyKind::Ed25519,
+            Algorithm::EcSignP256Sha256 => KeyKind::Ec(&P256),
+            Algorithm::EcSignP384Sha384 => KeyKind::Ec(&P384),
+            Algorithm::EcSignP521Sha512 => KeyKind::Ec(&P521),
+            Algorithm::EcSignSecp256k1Sha256 => KeyKind::Ec(&SECP256K1),
+            Algorithm::RsaSign2048 => rsa(2048, None),
+            Algorithm::RsaSign3072 => rsa(3072, None),
+            Algorithm::RsaSign4096 => rsa(4096, None),
+            Algorithm::RsaSignPss2048Sha256 => rsa(2048, Some((Family::RsaPss, &SHA256))),
+            Algorithm::RsaSignPss3072Sha256 => rsa(3072, Some((Family::RsaPss, &SHA256))),
+            Algorithm::RsaSignPss4096Sha256 => rsa(4096, Some((Family::RsaPss, &SHA256))),
+            Algorithm::RsaSignPss4096Sha512 => rsa(4096, Some((Family::RsaPss, &SHA512))),
+            Algorithm::RsaSignPkcs12048Sha256 => rsa(2048, Some((Family::RsaPkcs1, &SHA256))),
+            Algorithm::RsaSignPkcs13072Sha256 => rsa(3072, Some((Family::RsaPkcs1, &SHA256))),
+            Algorithm::RsaSignPkcs14096Sha256 => rsa(4096, Some((Family::RsaPkcs1, &SHA256))),
+            Algorithm::RsaSignPkcs14096Sha512 => rsa(4096, Some((Family::RsaPkcs1, &SHA512))),
+            _ => return None,
+        })
+    }
+
+    pub fn allows(self, mechanism: &Mechanism) -> bool {
+        match self {
+            KeyKind::Ec(_) => mechanism.family == Family::Ecdsa,
+            KeyKind::Ed25519 => mechanism.family == Family::Eddsa,
+            KeyKind::Rsa { scheme: None, .. } => matches!(mechanism.family, Family::RsaPkcs1 | Family::RsaPss),
+            KeyKind::Rsa { scheme: Some((family, hash)), .. } => {
+                mechanism.family == family && mechanism.hash.is_none_or(|wanted| wanted == hash)
+            }
+        }
+    }
+
+    pub fn signature_bytes(self) -> usize {
+        match self {
+            KeyKind::Ec(curve) => 2 * curve.order_bytes,
+            KeyKind::Ed25519 => 64,
+            KeyKind::Rsa { bits, .. } => bits / 8,
+        }
+    }
+}
+
+/// One version of a key, as it was last listed. Key names are never reused, so its label always means the same public key.
+pub struct KeyVersion {
+    /// `tenants/{tenant}/keys/{key}`
+    pub name: String,
+    pub number: u32,
+    /// `web` for version 1, `web@2` for version 2.
+    pub label: String,
+    /// The key's ID, followed by the version's number.
+    pub id: Vec<u8>,
+    pub algorithm: Algorithm,
+    pub kind: KeyKind,
+    /// False while the key or the version is disabled or retired.
+    pub can_sign: bool,
+    pub is_imported: bool,
+    pub is_exportable: bool,
+}
+
+impl KeyVersion {
+    /// The versions up to the primary one that are not destroyed. Empty if the module cannot sign with the key.
+    pub fn list(key: &v1::Key) -> Vec<KeyVersion> {
+        let Some(kind) = KeyKind::from_algorithm(key.algorithm()) else { return Vec::new() };
+        let short_name = key.name.rsplit('/').next().unwrap_or_default();
+        let is_listed = |version: &&v1::KeyVersion| {
+            version.number <= key.primary_version && version.state() != KeyVersionState::Destroyed
+        };
+        let convert = |version: &v1::KeyVersion| KeyVersion {
+            name: key.name.clone(),
+            number: version.number,
+            label: if version.number == 1 { short_name.into() } else { format!("{short_name}@{}", version.number) },
+            id: [&key.id[..], &version.number.to_be_bytes()].concat(),
+            algorithm: key.algorithm(),
+            kind,
+            can_sign: key.state() != KeyState::Disabled
+                && version.number >= key.min_decrypt_version
+                && matches!(version.state(), KeyVersionState::Enabled | KeyVersionState::Unspecified),
+            is_imported: version.imported,
+            is_exportable: key.exportable,
+        };
+        key.versions.iter().filter(is_listed).map(convert).collect()
+    }
+
+    /// As the command line writes it, such as `rsa_sign_2048`.
+    pub fn algorithm_name(&self) -> String {
+        self.algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_ascii_lowercase()
+    }
+}
+
+pub struct PublicKey {
+    /// The SubjectPublicKeyInfo, in DER.
+    pub info: Vec<u8>,
+    /// The key without its algorithm. For a curve, this is the point.
+    pub raw: Vec<u8>,
+    /// The modulus and the exponent, without leading zeros.
+    pub rsa: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl PublicKey {
+    pub fn from_pem(pem: &str) -> Option<PublicKey> {
+        let der = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes()).ok()?;
+        let (_, info) = SubjectPublicKeyInfo::from_der(&der).ok()?;
+        let unsigned = |number: &[u8]| number.iter().copied().skip_while(|byte| *byte == 0).collect();
+        let rsa = match info.parsed() {
+            Ok(x509_parser::public_key::PublicKey::RSA(key)) => Some((unsigned(key.modulus), unsigned(key.exponent))),
+            _ => None,
+        };
+        Some(PublicKey { info: der.to_vec(), raw: info.subject_public_key.data.to_vec(), rsa })
+    }
+}

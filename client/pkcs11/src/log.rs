@@ -1,0 +1,63 @@
+//! The module's log: one line for each failure, in a file or on standard error.
+
+use crate::error::Error;
+use crate::lock;
+use nix::libc::O_NONBLOCK;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::collections::BTreeSet;
+use std::fs::OpenOptions;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::SystemTime;
+
+/// At four bytes each, a line still fits into `PIPE_BUF`, so one write takes it whole.
+const MESSAGE_CHARS_MAX: usize = 700;
+
+#[derive(Default)]
+pub struct Log {
+    file: Option<PathBuf>,
+    warnings: Mutex<BTreeSet<String>>,
+}
+
+impl Log {
+    pub fn new(file: Option<PathBuf>) -> Self {
+        Log { file, warnings: Mutex::default() }
+    }
+
+    pub fn report(&self, error: &Error) {
+        error.message.iter().for_each(|message| self.write(message));
+    }
+
+    /// Logs a problem that every search would find again, but only once.
+    pub fn warn(&self, message: String) {
+        let is_new = lock(&self.warnings).insert(message.clone());
+        if is_new {
+            self.write(&message);
+        }
+    }
+
+    /// Opens the file for each line, because it may be rotated, and because daemons close descriptors that they do not know.
+    fn write(&self, message: &str) {
+        let printable = message.chars().map(|character| if character.is_control() { ' ' } else { character });
+        let message: String = printable.take(MESSAGE_CHARS_MAX).collect();
+        let Some(path) = &self.file else { return write_line(std::io::stderr().as_fd(), &message) };
+        match OpenOptions::new().append(true).create(true).mode(0o640).custom_flags(O_NONBLOCK).open(path) {
+            Ok(file) => {
+                let time = humantime::format_rfc3339_seconds(SystemTime::now());
+                write_line(file.as_fd(), &format!("{time} [{}] {message}", std::process::id()));
+            }
+            Err(cause) => Log::default().write(&format!("{message} (cannot log to {}: {cause})", path.display())),
+        }
+    }
+}
+
+/// Drops the line if a pipe is full or has no reader: the write would block the program, or kill it with SIGPIPE. This avoids the
+/// lock of `Stderr`, which another thread may have held during a fork.
+fn write_line(to: BorrowedFd<'_>, text: &str) {
+    let mut wanted = [PollFd::new(to, PollFlags::POLLOUT)];
+    if poll(&mut wanted, PollTimeout::ZERO).is_ok() && wanted[0].revents() == Some(PollFlags::POLLOUT) {
+        let _ = nix::unistd::write(to, format!("claviger-pkcs11: {text}\n").as_bytes()); // there is no other place to report to
+    }
+}

@@ -1,0 +1,104 @@
+//! The module's state in this process, and what the child of a fork inherits.
+//!
+//! Nothing here is ever dropped. A child shares its parent's epoll set and TLS stream, so dropping them would disturb the parent. And
+//! `C_Finalize` may run in an exit handler, where a runtime cannot shut down.
+
+use crate::catalog::Catalog;
+use crate::cluster::RemoteCluster;
+use crate::config::{Environment, Settings, load_settings};
+use crate::error::{Error, Result};
+use crate::lock;
+use crate::log::Log;
+use crate::module::Module;
+use crate::token::Token;
+use cryptoki_sys::*;
+use std::sync::{Mutex, OnceLock};
+
+/// The first process that called `C_Initialize`. This process is that one, or one of its descendants.
+static FIRST: OnceLock<Box<Process>> = OnceLock::new();
+
+#[derive(Default)]
+struct Process {
+    id: u32,
+    is_initialized: Mutex<bool>,
+    /// Empty while there is no settings file.
+    module: OnceLock<Module>,
+    /// Set only in the memory of a descendant. With this list, a child never waits for a lock of its parent.
+    descendant: OnceLock<Box<Process>>,
+}
+
+/// From the first process to the newest one.
+fn lineage() -> impl Iterator<Item = &'static Process> {
+    std::iter::successors(FIRST.get(), |process| process.descendant.get()).map(|process| &**process)
+}
+
+fn this_process() -> Option<&'static Process> {
+    lineage().last().filter(|process| process.id == std::process::id())
+}
+
+fn register_this_process() -> &'static Process {
+    let id = std::process::id();
+    let place = match lineage().last() {
+        Some(newest) if newest.id == id => return newest,
+        Some(ancestor) => &ancestor.descendant,
+        None => &FIRST,
+    };
+    place.get_or_init(|| Box::new(Process { id, ..Process::default() }))
+}
+
+pub fn initialize(environment: Environment) -> Result<()> {
+    let process = register_this_process();
+    let mut is_initialized = lock(&process.is_initialized);
+    if *is_initialized {
+        return Err(CKR_CRYPTOKI_ALREADY_INITIALIZED.into());
+    }
+    if process.module.get().is_none() {
+        let connect = |settings: &Settings| Box::new(RemoteCluster::new(settings.connection.clone()));
+        // A child does not read the file again: nginx clears the environment of its workers.
+        let catalog = match lineage().filter_map(|ancestor| ancestor.module.get()).last() {
+            Some(parent) => Some(parent.catalog.inherit(connect(&parent.catalog.settings))),
+            None => load_settings(environment)?.map(|settings| Catalog::new(settings.clone(), connect(&settings))),
+        };
+        if let Some(catalog) = catalog {
+            process.module.get_or_init(|| Module::new(catalog));
+        }
+    }
+    *is_initialized = true;
+    Ok(())
+}
+
+pub fn finalize() -> Result<()> {
+    let process = this_process().ok_or(CKR_CRYPTOKI_NOT_INITIALIZED)?;
+    let mut is_initialized = lock(&process.is_initialized);
+    if !std::mem::take(&mut *is_initialized) {
+        return Err(CKR_CRYPTOKI_NOT_INITIALIZED.into());
+    }
+    if let Some(module) = process.module.get() {
+        Token::ALL.into_iter().for_each(|token| module.close_all_sessions(token));
+    }
+    Ok(())
+}
+
+/// None without a settings file. The module then has no slots.
+pub fn configured_module() -> Result<Option<&'static Module>> {
+    let process = this_process().filter(|process| *lock(&process.is_initialized));
+    Ok(process.ok_or(CKR_CRYPTOKI_NOT_INITIALIZED)?.module.get())
+}
+
+/// For calls that name a session.
+pub fn module() -> Result<&'static Module> {
+    configured_module()?.ok_or(CKR_SESSION_HANDLE_INVALID.into())
+}
+
+/// For calls that name a slot.
+pub fn token(slot: CK_SLOT_ID) -> Result<Token> {
+    configured_module()?.ok_or(CKR_SLOT_ID_INVALID)?;
+    Token::in_slot(slot)
+}
+
+pub fn report(error: &Error) {
+    match this_process().and_then(|process| process.module.get()) {
+        Some(module) => module.catalog.log.report(error),
+        None => Log::default().report(error),
+    }
+}

@@ -1,0 +1,56 @@
+//! A TCP stream that never raises SIGPIPE.
+//!
+//! A vectored write of the standard library calls `writev`, which raises the signal on a broken connection. A plain write calls `send`
+//! with `MSG_NOSIGNAL`. Rust programs ignore the signal, but it kills a C program that has loaded the PKCS #11 module.
+
+use std::io::{IoSlice, Result};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+pub(crate) struct Socket {
+    stream: TcpStream,
+    /// Joins several TLS records, so that they still take one system call.
+    joined: Vec<u8>,
+}
+
+impl Socket {
+    pub(crate) fn new(stream: TcpStream) -> Self {
+        Socket { stream, joined: Vec::new() }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, to)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<Result<usize>> {
+        if let [only] = slices {
+            return self.poll_write(cx, only);
+        }
+        let Socket { stream, joined } = self.get_mut();
+        joined.clear();
+        slices.iter().for_each(|slice| joined.extend_from_slice(slice));
+        Pin::new(stream).poll_write(cx, joined)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
