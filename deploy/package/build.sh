@@ -1,46 +1,30 @@
 #!/usr/bin/env bash
-# Packs programs that are already built: a Debian package, and a tar file for other systems.
+# Packs programs that are already built: the Debian packages claviger and claviger-pkcs11, and a tar file for other systems.
 #
 #   deploy/package/build.sh PROGRAMS OUT
 #
-#   PROGRAMS   the folder with clavigerd, claviger, claviger-backup and claviger-kms-plugin
-#   OUT        the folder for the two files
+#   PROGRAMS   the folder with clavigerd, claviger, claviger-backup, claviger-kms-plugin and libclaviger_pkcs11_module.so
+#   OUT        the folder for the three files
 #
-# DEBFULLNAME and DEBEMAIL say who maintains the package, as for Debian's own tools. The programs may need only libraries of Debian's
-# packages; tests lift that with FOR_THIS_MACHINE=1, because they throw their package away. They can also set QUICK=1, which leaves out the
-# tar file, the libraries' licences, and the source files that the manual links to.
-set -euo pipefail
-umask 022
+# Tests can set QUICK=1, which leaves out the tar file, the libraries' licences, and the source files that the manual links to. common.sh
+# describes the other variables.
+# shellcheck source=deploy/package/common.sh
+. "$(dirname "$0")/common.sh"
 
-programs=$(realpath "$1")
-mkdir -p "$2"
-out=$(realpath "$2")
-cd "$(dirname "$0")/../.."
-
-# From the programs, which may have been built from another commit than the one that is checked out.
 built=$("$programs/clavigerd" --version)
 for program in claviger claviger-backup claviger-kms-plugin; do
   if [ "$("$programs/$program" --version)" != "$program ${built#* }" ]; then
-    echo "package: $program in $programs is of another build than $built; build all four with: make release" >&2
-    exit 1
+    fail "$program in $programs is of another build than $built; build all four with: make release"
   fi
 done
-read -r _ version commit <<< "${built//[()]/}"
-commit=${commit:-unknown}
-debian_version=${version/-/\~}
-maintainer="${DEBFULLNAME:-Claviger} <${DEBEMAIL:-maintainers@claviger.invalid}>"
-# The same commit gives the same files.
-SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
-export SOURCE_DATE_EPOCH
+set_version "$built"
 
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
 name=claviger-$version-linux-$(uname -m)
 tree=$work/$name
-root=$work/root
 doc=$root/usr/share/doc/claviger
 
-# What the tar file holds: the programs, their man pages, and the manual where it lies in the repository, so that its links work.
+# What the tar file and the package claviger both hold: the programs, their man pages, and the manual where it lies in the repository, so
+# that its links work.
 make_tree() {
   mkdir -p "$tree/bin"
   for program in clavigerd claviger claviger-backup claviger-kms-plugin; do
@@ -51,7 +35,8 @@ make_tree() {
   deploy/package/files.py < "$work/linked" > "$work/packed"
   tar --create --null --files-from="$work/packed" | tar --extract --no-same-permissions -C "$tree"
   deploy/package/man.py "$programs" "$tree/man"
-  [ -n "${QUICK:-}" ] || deploy/package/licences.py clavigerd claviger-cli claviger-backup claviger-kms-plugin > "$tree/LICENSES-of-libraries.txt"
+  local crates=(clavigerd claviger-cli claviger-backup claviger-kms-plugin claviger-pkcs11-module)
+  [ -n "${QUICK:-}" ] || deploy/package/licences.py "${crates[@]}" > "$tree/LICENSES-of-libraries.txt"
 }
 
 make_root() {
@@ -68,6 +53,8 @@ make_root() {
   completions bash bash-completion/completions/claviger
   completions zsh zsh/vendor-completions/_claviger
   completions fish fish/vendor_completions.d/claviger.fish
+  install -D -m 755 -t "$root/DEBIAN" deploy/package/{postinst,prerm,postrm}
+  echo /etc/needrestart/conf.d/claviger.conf > "$root/DEBIAN/conffiles"
 }
 
 completions() {
@@ -75,35 +62,24 @@ completions() {
   "$programs/claviger" completions "$1" > "$root/usr/share/$2"
 }
 
-# What Debian wants to know of a package.
-describe() {
-  local depends
-  depends=$(libraries)
-  cat > "$doc/copyright" <<END
-Copyright: the contributors to Claviger.
-Claviger is licensed under the Apache License, version 2.0: see /usr/share/common-licenses/Apache-2.0.
-The libraries in its programs, their licences and copyright notices: see LICENSES-of-libraries.txt.
-END
-  gzip -9n > "$doc/changelog.gz" <<END
-claviger ($debian_version) unstable; urgency=medium
+make_tar() {
+  mkdir "$tree/lib"
+  strip --strip-unneeded -o "$tree/lib/claviger-pkcs11.so" "$programs/libclaviger_pkcs11_module.so"
+  tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
+  echo "$out/$name.tar.gz"
+}
 
-  * Built from commit $commit. CHANGELOG.md says how to upgrade.
+# OUT changes only after all checks have passed.
+deploy/package/pkcs11.sh "$programs" "$work/pkcs11" > /dev/null
+make_tree
+make_root
+depends=$(list_dependencies "$root"/usr/bin/*)
 
- -- $maintainer  $(date -R -u -d "@$SOURCE_DATE_EPOCH")
-END
-  install -D -m 755 -t "$root/DEBIAN" deploy/package/{postinst,prerm,postrm}
-  echo /etc/needrestart/conf.d/claviger.conf > "$root/DEBIAN/conffiles"
-  (cd "$root" && find etc usr -type f -exec md5sum {} + | sort -k 2 > DEBIAN/md5sums)
-  cat > "$root/DEBIAN/control" <<END
-Package: claviger
-Version: $debian_version
-Architecture: $(dpkg --print-architecture)
-Maintainer: $maintainer
-Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f 1)
+rm -f "$out"/claviger[-_]*
+build_deb claviger <<END
 Depends: $depends, procps, systemd | systemd-standalone-sysusers, systemd | systemd-standalone-tmpfiles
 Suggests: jq, openssh-client
 Section: admin
-Priority: optional
 Description: key management service of three or five nodes
  Programs ask Claviger to encrypt and decrypt, and the keys never leave it.
  Its nodes replicate the keys, and store them encrypted. Custodians open them
@@ -112,28 +88,7 @@ Description: key management service of three or five nodes
  This package holds the node (clavigerd), the command line (claviger), the
  backup program (claviger-backup) and the plugin for Kubernetes
  (claviger-kms-plugin). It starts none of them.
- .
- Built from commit $commit.
 END
-}
-
-# The packages, and their versions, that the programs need to start.
-libraries() {
-  mkdir -p "$work/debian"
-  touch "$work/debian/control"
-  # Its warnings are about the missing debian/ folder, so they are shown only if it fails.
-  if ! (cd "$work" && dpkg-shlibdeps ${FOR_THIS_MACHINE:+--ignore-missing-info} -O "$root"/usr/bin/* > depends 2> warnings); then
-    cat "$work/warnings" >&2
-    echo "package: the programs in $programs need a library that no Debian package holds; build them with: make release" >&2
-    return 1
-  fi
-  sed 's/^shlibs:Depends=//' "$work/depends"
-}
-
-make_tree
-make_root
-describe
-rm -f "$out"/claviger[-_]*
-[ -n "${QUICK:-}" ] || tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
-dpkg-deb --root-owner-group --build "$root" "$out" >/dev/null
-ls "$out"/claviger[-_]*
+mv "$work"/pkcs11/*.deb "$out"
+ls "$out"/claviger-pkcs11_*.deb
+[ -n "${QUICK:-}" ] || make_tar

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs the Debian package into an empty root, and takes the tour with its programs and its pages. Wants root.
+# Installs each Debian package into an empty root, loads the PKCS #11 module, and takes the tour with the programs and pages. Wants root.
 #
-#   deploy/package/check.sh PROGRAMS      the folder with clavigerd, claviger, claviger-backup and claviger-kms-plugin
+#   deploy/package/check.sh PROGRAMS      the folder with clavigerd, claviger, claviger-backup, claviger-kms-plugin and the module
 set -euo pipefail
 
 here=$(dirname "$0")
@@ -14,8 +14,10 @@ main() {
   FOR_THIS_MACHINE=1 DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 "$here/build.sh" "$1" "$work/out" > /dev/null
   mkdir -p "$root/var/lib/dpkg"
   touch "$root/var/lib/dpkg/status"
+  module_installs_alone
+  refuses_workspace_module "$1"
 
-  in_root --install "$work"/out/*.deb
+  in_root --install "$work"/out/claviger_*.deb
   [ "$(stat -c %a:%u "$root/etc/claviger/tls")" = "700:$(id_of claviger)" ] || fail "/etc/claviger/tls is not the node's alone"
   names_its_build
   quietly "a link of the manual leads nowhere" env -C "$root/usr/share/doc/claviger" deploy/package/links.py
@@ -30,7 +32,8 @@ main() {
 
   tar -C "$work" -xzf "$work"/out/*.tar.gz
   quietly "the programs of the tar file do not start" "$work"/claviger-*/bin/clavigerd --version
-  echo "package: installed into an empty root, toured, upgraded and purged"
+  load_module "$work"/claviger-*/lib/claviger-pkcs11.so
+  echo "package: installed into an empty root, loaded, toured, upgraded and purged"
 }
 
 # The root has no other packages, so those that ours depends on are this host's.
@@ -42,12 +45,41 @@ id_of() {
   sed -n "s/^$1:x:\([0-9]*\):.*/\1/p" "$root/etc/passwd"
 }
 
+module_installs_alone() {
+  local depends module
+  depends=$(dpkg-deb --field "$work"/out/claviger-pkcs11_*.deb Depends)
+  [[ $depends = libc6\ * && ! $depends =~ rocksdb|claviger ]] || fail "claviger-pkcs11 has the wrong dependencies: $depends"
+  in_root --install "$work"/out/claviger-pkcs11_*.deb
+  # The file that p11-kit would load.
+  module=$(sed -n 's/^module: //p' "$root/usr/share/p11-kit/modules/claviger.module")
+  module=$root/usr/lib/$(dpkg-architecture --query DEB_HOST_MULTIARCH)/pkcs11/$module
+  load_module "$module"
+  # With FOR_THIS_MACHINE, Depends would not name conda-forge's RocksDB.
+  [[ $(ldd "$module") != *rocksdb* ]] || fail "the PKCS #11 module links RocksDB"
+  [ -d "$root/etc/claviger-pkcs11" ] || fail "claviger-pkcs11 lacks /etc/claviger-pkcs11"
+  in_root --purge claviger-pkcs11
+  [ -z "$(find "$root" -name 'claviger*')" ] || fail "a purge leaves files of claviger-pkcs11"
+}
+
+# Only a workspace build has the signal driver. Look for its symbols, so that this fails if tokio changes the text that pkcs11.sh matches.
+refuses_workspace_module() {
+  nm --demangle "$1/libclaviger_pkcs11_module.so" > "$work/symbols"
+  grep -q 'tokio::runtime::signal::' "$work/symbols" || return 0
+  ! FOR_THIS_MACHINE='' "$here/pkcs11.sh" "$1" "$work/refused" > "$work/said" 2>&1 || fail "pkcs11.sh packs a module with a signal driver"
+  grep -q 'signal driver.*make release' "$work/said" || fail "pkcs11.sh fails for another reason: $(cat "$work/said")"
+}
+
+load_module() {
+  local program='import ctypes as c, sys; sys.exit(c.CDLL(sys.argv[1]).C_GetFunctionList(c.byref(c.c_void_p())) != 0)'
+  quietly "$1 does not load" python3 -c "$program" "$1"
+}
+
 names_its_build() {
   local version commit
-  version=$(dpkg-deb --field "$work"/out/*.deb Version)
-  commit=$(dpkg-deb --field "$work"/out/*.deb Description | sed -n 's/^ Built from commit \(.*\)\.$/\1/p')
+  version=$(dpkg-deb --field "$work"/out/claviger_*.deb Version)
+  commit=$(dpkg-deb --field "$work"/out/claviger_*.deb Description | sed -n 's/^ Built from commit \(.*\)\.$/\1/p')
   [ "$("$root/usr/bin/clavigerd" --version)" = "clavigerd ${version/\~/-} ($commit)" ] || fail "the package names another build than it holds"
-  dpkg-deb --field "$work"/out/*.deb Depends | grep -q '^libc6 ' || fail "the package does not depend on the C library"
+  dpkg-deb --field "$work"/out/claviger_*.deb Depends | grep -q '^libc6 ' || fail "the package does not depend on the C library"
 }
 
 has_man_pages() {

@@ -45,7 +45,7 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("package")
     env = dict(FOR_THIS_MACHINE="1", QUICK="1", DPKG_DEB_COMPRESSOR_TYPE="none", TMPDIR=str(folder))
     run(TOP / "deploy/package/build.sh", PROGRAMS, folder, env=env)
-    return next(folder.glob("*.deb"))
+    return next(folder.glob("claviger_*.deb"))
 
 
 @pytest.fixture
