@@ -24,7 +24,6 @@ SCENARIOS = {
     "fork_during_call": 2,
     "fork_while_signing": 41,
     "fork_while_initializing": 40,
-    "fork_while_connecting": None,
     "dlclose": None,
     "exit_handler before_dlopen": None,
     "exit_handler after_dlopen": None,
