@@ -7,6 +7,8 @@ import select
 import shutil
 import subprocess
 import sys
+import time
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -40,6 +42,14 @@ def format_settings(node: Node, **changes: object) -> str:
     """The settings of the program `app`. None leaves a setting out."""
     settings = dict(addr=f"127.0.0.1:{node.grpc}", ca=node.ca, cert=node.cert, key_file=node.key, deadline_ms=20_000) | changes
     return "".join(f"{name} = {json.dumps(value, default=str)}\n" for name, value in settings.items() if value is not None)
+
+
+def wait_until(is_true: Callable[[], object], seconds: float = WAIT_SECONDS) -> None:
+    """For changes that the module sees only when it renews its list."""
+    deadline = time.monotonic() + seconds
+    while not is_true():
+        assert time.monotonic() < deadline, f"timed out after {seconds} s"
+        time.sleep(0.05)
 
 
 def word(number: int) -> bytes:
@@ -108,6 +118,12 @@ class Module:
         new = self.standard_error.read_bytes()[self._log_bytes_read :]
         self._log_bytes_read += len(new)
         return new.decode()
+
+    def expect_log(self, *words: object) -> str:
+        """Requires exactly one new line, with all these words."""
+        log = self.read_log()
+        assert log.count("\n") == 1 and all(str(one) in log for one in words), log
+        return log
 
     def require(self, answer: str) -> None:
         assert answer == "OK", f"{answer}: {self.read_log()}"

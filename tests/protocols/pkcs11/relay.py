@@ -16,7 +16,7 @@ class Relay:
         self.node_port, self.listener = node_port, socket.create_server(("127.0.0.1", 0))
         self.port = self.listener.getsockname()[1]
         self.address = f"127.0.0.1:{self.port}"
-        self.connections = self.request_bytes = self.closed_by_node = 0
+        self.connections = self._request_bytes = self.closed_by_node = 0
         self.is_refusing = False
         self._peers: dict[socket.socket, socket.socket] = {}
         self._callers: set[socket.socket] = set()
@@ -34,6 +34,12 @@ class Relay:
         self._thread.join()
         for one in (self.listener, self._woken, *self._peers):
             one.close()
+
+    def count_request_bytes(self) -> int:
+        """Includes the bytes that the module has just sent."""
+        with self._changed:
+            assert self._changed.wait_for(lambda: not select.select(self._callers, [], [], 0)[0], WAIT_SECONDS)
+            return self._request_bytes
 
     def hold(self) -> None:
         with self._changed:
@@ -89,9 +95,10 @@ class Relay:
     def _accept(self) -> None:
         caller = self.listener.accept()[0]
         self.connections += 1
-        if self.is_refusing:
+        node = socket.socket()
+        if self.is_refusing or node.connect_ex(("127.0.0.1", self.node_port)):
+            node.close()
             return caller.close()
-        node = socket.create_connection(("127.0.0.1", self.node_port))
         for one in (caller, node):
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._peers |= {caller: node, node: caller}
@@ -101,7 +108,7 @@ class Relay:
         target, is_request = self._peers[source], source in self._callers
         with contextlib.suppress(OSError):
             if chunk := source.recv(65536):
-                self.request_bytes += len(chunk) * is_request
+                self._request_bytes += len(chunk) * is_request
                 return target.sendall(chunk) if is_request or self._held is None else self._held.append((target, chunk))
         self.closed_by_node += not is_request
         for one in (source, target):
