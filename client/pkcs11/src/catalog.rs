@@ -118,7 +118,10 @@ impl Catalog {
                 None
             };
             // A disabled version keeps its private key, so that using it logs the reason. OpenSSH and Java must not offer it.
-            if version.can_sign {
+            // ssh-agent exits when it meets a secp256k1 key, so only a search that names such a key finds it.
+            if version.can_sign
+                && (version.algorithm != v1::Algorithm::EcSignSecp256k1Sha256 || template.iter().any(names_key))
+            {
                 let certificate =
                     public_key.as_ref().and_then(|key| listing.certificates.iter().find(|one| one.certifies(key)));
                 objects.push(Object::PublicKey(version.clone()));

@@ -13,6 +13,7 @@ use crate::module::Module;
 use crate::token::Token;
 use cryptoki_sys::*;
 use std::sync::{Mutex, OnceLock};
+use x509_parser::prelude::{FromDer, X509Extension};
 
 /// The first process that called `C_Initialize`. This process is that one, or one of its descendants.
 static FIRST: OnceLock<Box<Process>> = OnceLock::new();
@@ -60,11 +61,19 @@ pub fn initialize(environment: Environment) -> Result<()> {
             None => load_settings(environment)?.map(|settings| Catalog::new(settings.clone(), connect(&settings))),
         };
         if let Some(catalog) = catalog {
+            initialize_libraries();
             process.module.get_or_init(|| Module::new(catalog));
         }
     }
     *is_initialized = true;
     Ok(())
+}
+
+/// These libraries initialize themselves at their first use. If another thread forked at that moment, the child would wait for ever.
+fn initialize_libraries() {
+    const EMPTY_BASIC_CONSTRAINTS: &[u8] = &[0x30, 9, 6, 3, 0x55, 0x1d, 0x13, 4, 2, 0x30, 0];
+    aws_lc_rs::init();
+    drop(X509Extension::from_der(EMPTY_BASIC_CONSTRAINTS));
 }
 
 pub fn finalize() -> Result<()> {
