@@ -1,7 +1,7 @@
 """OpenSSH and git with their key behind the PKCS #11 module, with the lines of docs/pkcs11.md."""
 
 import pytest
-from pkcs11_machine import ED25519, P256, P384, RSA, Machine, machine, nodes, package  # noqa: F401
+from pkcs11_machine import ED25519, P256, P384, RSA, SETTINGS, Machine, machine, nodes, package  # noqa: F401
 from pkcs11_programs import export_ssh_key, log_in_with_user_key, start_sshd
 
 LOG_IN_AS_ALICE = "ssh -i alice deploy@server.example.org id"
@@ -41,6 +41,17 @@ def test_sshd_proves_its_host_key_through_the_agent(machine: Machine):
         machine.shell(LOG_IN_AS_ALICE)
     machine.nodes.admin("key", "enable", machine.key)
     assert "(deploy)" in machine.shell(LOG_IN_AS_ALICE)
+
+
+def test_a_secp256k1_key_in_the_tenant_does_not_end_the_agent(machine: Machine):
+    machine.nodes.admin("key", "create", f"{machine.key}-wallet", "--algorithm", "ec_sign_secp256k1_sha256")
+    machine.nodes.admin("role", "grant", "spiffe://example.org/claviger/service/signer", f"{machine.key}-wallet=sign")
+    export_ssh_key(machine)
+    machine.shell(f"sed -i /^keys/d {SETTINGS}")
+    assert "Label: web-wallet" in machine.shell("p11tool --list-privkeys pkcs11:token=claviger")
+    assert machine.shell('ssh-keygen -D "$MODULE"') == (machine.folder / "web.pub").read_text()
+    machine.shell(machine.read_blocks("OpenSSH")[3] + "ssh-keygen -Y sign -f trusted.pub -n file web.pem")
+    assert 'Good "file" signature' in machine.shell("ssh-keygen -Y check-novalidate -n file -s web.pem.sig < web.pem")
 
 
 def test_git_signs_a_commit(machine: Machine):
