@@ -1,7 +1,7 @@
 /* Scenarios in which the host forks. */
 #include "host.h"
 
-enum { FORKS = 40 };
+enum { CHILDREN_MAX = 40 };
 
 /* Does what an nginx worker does. Nothing that the parent opened is valid here. */
 static Signer start_child(CK_SESSION_HANDLE inherited) {
@@ -68,7 +68,7 @@ SCENARIO(fork_twice) {
 SCENARIO(fork_while_signing) {
     Signer parent = start();
     start_signers();
-    for (int i = 0; i < FORKS; i++) {
+    for (int i = 0; i < atoi(variant); i++) {
         pid_t child = fork_child();
         if (!child) {
             start_child(parent.session);
@@ -94,20 +94,21 @@ SCENARIO(fork_during_call) {
 
 static atomic_bool is_done;
 
-static void *sign_first(void *unused) {
-    OK(sign(open_signer("ed")));
+static void *call_first(void *step) {
+    if (!strcmp(step, "initialize")) initialize();
+    else OK(sign(open_signer("ed")));
     is_done = 1;
-    return unused;
+    return NULL;
 }
 
-/* The first call also initializes the libraries inside the module. A child must not wait for that to end. */
-SCENARIO(fork_while_connecting) {
-    pid_t children[FORKS];
+/* The first C_Initialize and the first signature run one-time initializations. A child must not wait for one that its parent began. */
+SCENARIO(fork_during_first) {
+    pid_t children[CHILDREN_MAX];
     int count = 0, gate[2];
     CHECK(!pipe(gate));
     load();
-    initialize();
-    pthread_t thread = spawn(sign_first, NULL);
+    if (strcmp(variant, "initialize")) initialize();
+    pthread_t thread = spawn(call_first, (void *)variant);
     do {
         if (!(children[count++] = fork_child())) {
             CHECK(!close(gate[1]) && !read(gate[0], &(char){0}, 1));
@@ -115,7 +116,7 @@ SCENARIO(fork_while_connecting) {
             OK(sign(open_signer("ed")));
             exit(0);
         }
-    } while (!is_done && count < FORKS);
+    } while (!is_done && count < CHILDREN_MAX);
     join(thread);
     CHECK(!close(gate[1]));
     while (count) await_child(children[--count]);
@@ -129,10 +130,13 @@ static void *keep_initializing(void *unused) {
     return unused;
 }
 
+/* The very first C_Initialize belongs to fork_during_first. */
 SCENARIO(fork_while_initializing) {
     load();
+    initialize();
+    OK(p11->C_Finalize(NULL));
     pthread_t thread = spawn(keep_initializing, NULL);
-    for (int i = 0; i < FORKS; i++) {
+    for (int i = 0; i < atoi(variant); i++) {
         pid_t child = fork_child();
         if (!child) {
             initialize();

@@ -18,11 +18,11 @@
 #define CHECK(condition) ((condition) ? (void)0 : fail(__FILE__, __LINE__, #condition, errno))
 #define EXPECT(expected, call) \
     do { \
-        CK_RV answer = (call); \
-        if (answer != (expected)) fail(__FILE__, __LINE__, #call " is not " #expected, answer); \
+        CK_RV actual = (call); \
+        if (actual != (expected)) fail(__FILE__, __LINE__, #call " is not " #expected, actual); \
     } while (0)
 #define OK(call) EXPECT(CKR_OK, call)
-/* main finds a scenario by its name. `variant` is the next argument of the program, or "". */
+/* main finds a scenario by its name. `variant` is the next argument of the program, such as a number of forks, or "". */
 #define SCENARIO(name) void scenario_##name(__attribute__((unused)) const char *variant)
 
 enum { DESCRIPTORS_MAX = 64, SIGNERS = 4 };

@@ -79,7 +79,7 @@ static void *sign_often(void *unused) {
 
 /* The threads race for the first connection and the first list. */
 SCENARIO(many_threads) {
-    pthread_t threads[64];
+    pthread_t threads[atoi(variant)];
     load();
     initialize();
     for (size_t i = 0; i < COUNT(threads); i++) threads[i] = spawn(sign_often, NULL);
