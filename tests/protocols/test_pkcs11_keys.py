@@ -65,6 +65,14 @@ def test_unusable_names_in_keys_hide_no_other_key(keys: Tenant, open_session):
     assert "keys/missing" in missing and "`keys`" in missing and "keys/aes" in aes and "`keys`" in aes
 
 
+def test_only_a_search_that_names_a_secp256k1_key_finds_its_public_key(keys: Tenant, open_session):
+    """ssh-agent exits when it meets such a key."""
+    keys.key("create", "wallet", "--algorithm", "ec_sign_secp256k1_sha256")
+    session = open_session()
+    assert (session.list_labels(), session.list_labels(CKO.PUBLIC_KEY)) == (["wallet", "web"], ["web"])
+    assert session.find_key("wallet", CKO.PUBLIC_KEY)
+
+
 def test_a_wrong_tenant_is_logged(open_session):
     session = open_session(tenant="other")
     assert session.C_FindObjectsInit(None, 0) == "FUNCTION_REJECTED"
