@@ -1,5 +1,5 @@
-/* A PKCS #11 module over SoftHSM that behaves as another device does, as its maker documents it. CLAVIGER_TEST_DEVICE names the
- * behaviour:
+/* A PKCS #11 module over SoftHSM that behaves as another device does, as its maker documents it, or as a faulty one does.
+ * CLAVIGER_TEST_DEVICE names the behaviour:
  *   overwrites      uses a nonce of its own for AES-GCM, and writes it over the one that it was given
  *   zeroes          as that, and refuses a nonce that is not all zeroes: AWS CloudHSM
  *   appends         uses a nonce of its own, and appends it to the ciphertext: ProtectServer
@@ -7,9 +7,14 @@
  *   vendor-wrap     has no AES-GCM, and knows AES key wrap with padding by Luna's number alone
  *   standard-wrap   as that, with the number of PKCS #11 v3.0
  *   forgets         uses a nonce of its own, and does not say which
- *   beside          has another slot, whose token cannot be read */
+ *   beside          has another slot, whose token cannot be read
+ *   hangs           blocks in C_Sign while the file in CLAVIGER_TEST_HANG_FILE exists. Each blocked call appends one byte to it
+ *   basic           can neither generate Ed25519 keys nor sign with RSA-PSS
+ *   full            has no room for another key pair
+ *   extractable     generates extractable private keys, whatever the template says */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -18,11 +23,16 @@ typedef unsigned long num;
 typedef unsigned char byte;
 struct mechanism { num type; void *parameter; num length; };
 struct gcm { byte *iv; num iv_bytes, iv_bits; byte *aad; num aad_bytes, tag_bits; };
+struct attribute { num type; void *value; num length; };
 struct functions { byte version[2]; void *entry[68]; };
 
-enum { TOKEN_INFO = 6, ENCRYPT_INIT = 29, ENCRYPT = 30, WRAP_KEY = 60, UNWRAP_KEY = 61 }; /* places in CK_FUNCTION_LIST */
-enum { OK = 0, DEVICE_ERROR = 0x30, MECHANISM_INVALID = 0x70, MECHANISM_PARAM_INVALID = 0x71 };
+/* Places in CK_FUNCTION_LIST. */
+enum { TOKEN_INFO = 6, ENCRYPT_INIT = 29, ENCRYPT = 30, SIGN_INIT = 42, SIGN = 43, GENERATE_KEY_PAIR = 59, WRAP_KEY = 60, UNWRAP_KEY = 61 };
+enum { OK = 0, DEVICE_ERROR = 0x30, DEVICE_MEMORY = 0x31, MECHANISM_INVALID = 0x70, MECHANISM_PARAM_INVALID = 0x71 };
 #define AES_GCM 0x1087UL
+#define RSA_PKCS_PSS 0xDUL
+#define EC_EDWARDS_KEY_PAIR_GEN 0x1055UL
+#define EXTRACTABLE 0x162UL
 #define TOKEN_INITIALIZED 0x400UL
 #define SOFTHSM_WRAP 0x210AUL
 #define STANDARD_WRAP 0x210BUL
@@ -35,6 +45,7 @@ static byte *told; /* where the caller's nonce lies */
 
 static int is(const char *device) { return strcmp(getenv("CLAVIGER_TEST_DEVICE"), device) == 0; }
 static int wraps(void) { return is("vendor-wrap") || is("standard-wrap"); }
+static int keeps_nonce(void) { return is("beside") || is("hangs") || is("basic") || is("full") || is("extractable"); }
 
 static num token_info(num slot, byte *info) {
     num (*next)(num, byte *) = real->entry[TOKEN_INFO];
@@ -46,7 +57,7 @@ static num token_info(num slot, byte *info) {
 
 static num encrypt_init(num session, struct mechanism *mechanism, num key) {
     num (*next)(num, struct mechanism *, num) = real->entry[ENCRYPT_INIT];
-    if (mechanism->type != AES_GCM || is("beside")) return next(session, mechanism, key);
+    if (mechanism->type != AES_GCM || keeps_nonce()) return next(session, mechanism, key);
     if (wraps()) return MECHANISM_INVALID;
     struct gcm changed = *(struct gcm *)mechanism->parameter;
     struct mechanism by = {AES_GCM, &changed, sizeof changed};
@@ -92,6 +103,36 @@ static num unwrap_key(num session, struct mechanism *mechanism, num by, byte *da
     return own ? next(session, own, by, data, bytes, as, count, key) : MECHANISM_INVALID;
 }
 
+static num sign_init(num session, struct mechanism *mechanism, num key) {
+    num (*next)(num, struct mechanism *, num) = real->entry[SIGN_INIT];
+    return is("basic") && mechanism->type == RSA_PKCS_PSS ? MECHANISM_INVALID : next(session, mechanism, key);
+}
+
+static num sign(num session, byte *data, num bytes, byte *out, num *out_bytes) {
+    num (*next)(num, byte *, num, byte *, num *) = real->entry[SIGN];
+    const char *path = is("hangs") ? getenv("CLAVIGER_TEST_HANG_FILE") : NULL;
+    int file = path ? open(path, O_WRONLY | O_APPEND | O_CLOEXEC) : -1;
+    if (file >= 0) {
+        if (write(file, ".", 1) != 1 || close(file)) abort();
+        while (access(path, F_OK) == 0) usleep(20000);
+    }
+    return next(session, data, bytes, out, out_bytes);
+}
+
+static num generate_key_pair(num session, struct mechanism *mechanism, struct attribute *public, num public_count,
+                             struct attribute *private, num private_count, num *public_key, num *private_key) {
+    num (*next)(num, struct mechanism *, struct attribute *, num, struct attribute *, num, num *, num *) = real->entry[GENERATE_KEY_PAIR];
+    if (is("full")) return DEVICE_MEMORY;
+    if (is("basic") && mechanism->type == EC_EDWARDS_KEY_PAIR_GEN) return MECHANISM_INVALID;
+    static byte yes = 1;
+    struct attribute changed[private_count + 1];
+    for (num i = 0; i < private_count; i++) {
+        changed[i] = private[i];
+        if (is("extractable") && private[i].type == EXTRACTABLE) changed[i].value = &yes;
+    }
+    return next(session, mechanism, public, public_count, changed, private_count, public_key, private_key);
+}
+
 num C_GetFunctionList(struct functions **list) {
     void *softhsm = dlopen(getenv("CLAVIGER_TEST_SOFTHSM"), RTLD_NOW | RTLD_LOCAL);
     num (*get)(struct functions **) = softhsm ? dlsym(softhsm, "C_GetFunctionList") : NULL;
@@ -100,6 +141,9 @@ num C_GetFunctionList(struct functions **list) {
     ours.entry[TOKEN_INFO] = token_info;
     ours.entry[ENCRYPT_INIT] = encrypt_init;
     ours.entry[ENCRYPT] = encrypt;
+    ours.entry[SIGN_INIT] = sign_init;
+    ours.entry[SIGN] = sign;
+    ours.entry[GENERATE_KEY_PAIR] = generate_key_pair;
     ours.entry[WRAP_KEY] = wrap_key;
     ours.entry[UNWRAP_KEY] = unwrap_key;
     *list = &ours;
