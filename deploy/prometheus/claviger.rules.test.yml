@@ -122,6 +122,22 @@ tests:
           - labels: ALERTS{alertname="ClavigerHsmAway", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-1"}
             value: 1
 
+  - name: a key that an HSM lacks for five minutes fires until it is copied, and a late copy does not fire
+    interval: 1m
+    input_series:
+      - { series: 'claviger_hsm_keys_missing{instance="lost"}', values: "0 1x9 0x5" }
+      - { series: 'claviger_hsm_keys_missing{instance="late"}', values: "0x4 1x3 0x7" }
+      - { series: 'claviger_hsm_keys_missing{instance="complete"}', values: "0x16" }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="ClavigerHsmKeysMissing", alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - labels: '{instance="lost"}'
+            value: 1
+      - expr: ALERTS{alertname="ClavigerHsmKeysMissing"}
+        eval_time: 12m
+        exp_samples: []
+
   - name: an open node whose working HSM fits no slot fires
     interval: 1m
     input_series:

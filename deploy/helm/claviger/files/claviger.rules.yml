@@ -196,9 +196,22 @@ groups:
         annotations:
           summary: "The HSM of Claviger node {{ $labels.instance }} does not answer"
           description: >-
-            An open node keeps serving from memory, unless `[hsm] needed` is set. A node that starts now waits for its custodians.
-            `journalctl -u clavigerd` on its host shows the module's error. After a refused PIN, the node tries again only when the
-            PIN file holds a different one.
+            The node cannot sign with HSM keys. It keeps serving all other keys, unless `[hsm] needed` is set. A node that starts
+            now waits for its custodians. `journalctl -u clavigerd` on its host shows the module's error. After a refused PIN, the
+            node tries again only when the PIN file holds a different one.
+
+      - alert: ClavigerHsmKeysMissing
+        # Vendors replicate a new key with a delay.
+        expr: claviger_hsm_keys_missing > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The HSM of Claviger node {{ $labels.instance }} lacks key versions: {{ $value }}"
+          description: >-
+            The node cannot sign with these versions, and snapshots do not hold them. `claviger operator status` shows which
+            other nodes lack versions. `journalctl -u clavigerd` on the node's host has the IDs of the objects. Copy the objects
+            from another HSM, or restore them from the HSM's backup.
 
       - alert: ClavigerCannotOpenItself
         # A sealed node and an HSM that does not answer have alerts of their own.
