@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Makes v1.json, the test vectors of docs/formats.md, without any of the project's code.
 
-Written from docs/formats.md and the standards alone. Hashes come from hashlib; AES-GCM, Ed25519, X25519 and ChaCha20 from the
+Written from docs/formats.md and the standards alone. Hashes come from hashlib; AES-GCM, Ed25519, P-256, X25519 and ChaCha20 from the
 `cryptography` package (pip install cryptography); ML-KEM-768 (FIPS 203), Shamir over GF(2^8) and everything above them
 stand below in plain Python. Nothing is drawn: the same file comes out each time.
 
@@ -13,7 +13,7 @@ import hmac
 import json
 import struct
 
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms
@@ -449,6 +449,17 @@ def material_vector(keys, tenant, key_id, material_id, algorithm, usage, exporta
     }  # fmt: skip
 
 
+def hsm_materials(keys, tenant, key_id, material_id):
+    """A generated P-256 key, whose CKA_ID is its material id, and an attached Ed25519 key."""
+    generated = 6, 3, material_id, ec.derive_private_key(int.from_bytes(fill(0x61), "big"), ec.SECP256R1())
+    attached = 5, 4, bytes([0x0A, 0x1B, 0x2C]), Ed25519PrivateKey.from_private_bytes(fill(0x62))
+    for algorithm, origin, hsm_id, private in generated, attached:
+        public = private.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        vector = material_vector(keys, tenant, key_id, material_id, algorithm, 3, 0, origin, u16(1) + lp(hsm_id) + lp(public))
+        del vector["version_id"]
+        yield vector | {"hsm_id": hsm_id, "public_key": public, "label": f"claviger-{material_id.hex()}" if origin == 3 else None}
+
+
 def rsa_key(bits):
     """PKCS #8. Each prime lies at a known distance above a drawn number, which saves the search."""
     start = lambda top: int.from_bytes(u8(top) + Chance(fill(top)).fresh(bits // 16 - 1), "big")
@@ -855,6 +866,7 @@ def vectors():
         },
         "material": material_vector(keys, tenant, key_id, material_id, 1, 12, 0, 1, material),
         "materials": [material_vector(keys, tenant, key_id, material_id, *one) for one in materials()],
+        "hsm_materials": list(hsm_materials(keys, tenant, key_id, material_id)),
         "object": managed_object(ring, keys),
         "alias": alias(ring),
         "annotations": [

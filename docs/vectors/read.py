@@ -25,6 +25,7 @@ from make import u8, u16, u32, u64, xwing_decapsulate, xwing_public
 HEADER, SLOT, ROSTER, KEYRING, GENESIS, KEY, MATERIAL, BUCKETS = 1, 2, 3, 8, 9, 128, 129, 130
 REGIONAL = {2, 3, 4, 7, 10, 11, 12, 13, 14, 15, 134, 135}
 NO_TENANT = bytes(16)
+HSM_ORIGINS = {3: "generated in an HSM", 4: "attached in an HSM"}
 
 
 class Reader:
@@ -306,14 +307,25 @@ class Keys:
         return found
 
     def material(self, key, version, material):
-        """The key that encrypted with that version, and its tenant's tag."""
+        """The secret of an AES version or the reference of a version in an HSM, and its tenant's tag."""
         tenant = mac(self.index, b"claviger/v1/tenant-tag\0", ctx(lp(key["tenant"].encode())))[:16]
         fields = ctx(u8(MATERIAL), lp(b""), key["id"], u32(version), material)
         place = u8(MATERIAL) + NO_TENANT + mac(self.index, b"claviger/v1/record-tag\0", fields)
         sealed, wrapping = self.open_record(place), self.bucket_key(material)
-        kind = u8(key["algorithm"]), u32(12), u8(key["exportable"]), u8(key["origins"][version])
+        origin = key["origins"][version]
+        kind = u8(key["algorithm"]), u32(3 if origin in HSM_ORIGINS else 12), u8(key["exportable"]), u8(origin)
         context = ctx(tenant, key["id"], u32(version), material, *kind)
         return su_open(wrapping, "claviger/v1/material", context, sealed[2:]), tenant
+
+    def hsm_versions(self, key):
+        """Number, origin, CKA_ID and public key of each version that is in an HSM, and not destroyed."""
+        for number, material, _ in key["versions"]:
+            if origin := HSM_ORIGINS.get(key["origins"].get(number)):
+                reference = Reader(self.material(key, number, material)[0])
+                reference.format(1)
+                hsm_id, public = reference.lp(), reference.lp()
+                assert reference.over()
+                yield number, origin, hsm_id, public
 
     def bucket_key(self, chosen_by):
         bucket, epoch = bucket_of(chosen_by), int.from_bytes(self.buckets[2:6], "big")
@@ -348,6 +360,7 @@ class Keys:
         names = lambda key: (key["id"] + u32(number) + material for number, material, _ in key["versions"] if number in key["origins"])
         key = next((key for key in self.keys if data[8:36] in names(key)), None)
         assert key, "the snapshot has no such key, or the version was destroyed"
+        assert key["algorithm"] == 1, "not an AES key"
         material, tenant = self.material(key, version, data[28:36])
         bound = [tenant] if data[4] == 1 else []
         assert data[5] == 1 or data[75:80] in (bytes(5), b"\1" + bytes(4)), "an unknown kind of stream"
@@ -462,6 +475,8 @@ def main():
         for key in sorted(keys.keys, key=lambda key: key["name"]):
             state = {1: "enabled", 2: "disabled"}[key["state"]]
             print(key["name"], state, f"version {key['primary']}", *(f"{n}={v}" for n, v in key["labels"].items()))
+            for number, origin, hsm_id, public in keys.hsm_versions(key):
+                print(f"  version {number} {origin}: ID {hsm_id.hex()} public key {base64.b64encode(public).decode()}")
         for name, names, _ in sorted(keys.objects()):
             print(name, *map(repr, names))
 
