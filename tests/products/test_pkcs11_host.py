@@ -89,12 +89,18 @@ def test_a_tenant_with_too_many_versions_needs_the_setting_keys(own_node: Node, 
         assert module.open_session().list_labels() == ["web"]
 
 
-# The next two tests need the module as it is shipped: built alone. In a build of the workspace, tokio has a global socket pair.
+# The next three tests need the module as it is shipped: built alone. In a build of the workspace, tokio has a global socket pair.
 @pytest.mark.parametrize("kind", ["pipes", "sockets"])
 def test_a_child_keeps_its_own_descriptors(host: Host, relay: Relay, tmp_path: Path, kind: str):
     assert host.run(f"fork_and_reuse_descriptors {kind}", relay, log=tmp_path / "log") == ""
     assert relay.connections == 2
     assert (tmp_path / "log").read_text().count("cannot sign with disabled") == 2, "the parent and the child each log the failure"
+
+
+@pytest.mark.parametrize("step", ["initialize", "sign"])
+def test_a_child_never_waits_for_a_first_call_of_its_parent(host: Host, step: str):
+    for _ in range(50):
+        host.run(f"fork_during_first {step}")
 
 
 def test_the_module_recovers_from_a_lack_of_descriptors(host: Host):

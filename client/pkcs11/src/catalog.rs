@@ -22,6 +22,7 @@ const VERSIONS_MAX: usize = 1_024;
 const LIST_AGE_MAX: Duration = Duration::from_secs(2);
 /// The same for a search that names a known label or ID. Some programs repeat such a search for every signature.
 const LIST_AGE_MAX_FOR_KNOWN_KEY: Duration = Duration::from_secs(60);
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
 
 /// The attributes that an object must have.
 pub type Template = [(CK_ATTRIBUTE_TYPE, Vec<u8>)];
@@ -44,6 +45,8 @@ struct CatalogState {
     listing: Arc<Listing>,
     /// When the list was last renewed, or when that last failed. None before the first list.
     listed_at: Option<Instant>,
+    /// The last failure to get the first list. A program that goes on searching must not wait for the nodes each time.
+    first_failure: Option<(Error, Instant)>,
     /// By the version's ID.
     public_keys: BTreeMap<Vec<u8>, Arc<PublicKey>>,
     /// Objects stay after they leave the list, so that a node can say why a key no longer signs.
@@ -170,10 +173,20 @@ impl Catalog {
     /// Keeps the old list if no node answers.
     fn renew_listing(&self) -> Result<()> {
         let has_list = lock(&self.state).listed_at.is_some();
+        if let Some((error, _)) = lock(&self.state).first_failure.as_ref().filter(|(_, at)| at.elapsed() < LIST_AGE_MAX)
+        {
+            return Err(error.clone());
+        }
+        let started_at = Instant::now();
         let versions = match self.list_versions() {
             Err(error) if has_list && error.code == CKR_DEVICE_ERROR => {
                 self.log.report(&error);
                 lock(&self.state).listing.versions.clone()
+            }
+            // A quick failure is not kept, so that a program notices a repair at once.
+            Err(error) if started_at.elapsed() >= SLOW_FAILURE => {
+                lock(&self.state).first_failure = Some((error.clone(), Instant::now()));
+                return Err(error);
             }
             result => result?,
         };

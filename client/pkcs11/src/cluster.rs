@@ -2,13 +2,14 @@
 
 use crate::config::Connection;
 use crate::error::{Error, Result};
+use crate::fork_guard::without_fork;
 use crate::key::{KeyVersion, PublicKey};
 use crate::lock;
 use crate::sign::SignRequest;
 use claviger_client::{Client, Error as ClientError, message, v1};
 use cryptoki_sys::{CKR_DEVICE_ERROR, CKR_FUNCTION_REJECTED};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 /// What the module asks of the nodes. The fuzz target answers without a network.
@@ -17,25 +18,30 @@ pub trait Cluster: Send + Sync {
     fn get_key(&self, name: &str) -> Result<v1::Key>;
     fn get_public_key(&self, key: &KeyVersion) -> Result<PublicKey>;
     fn sign(&self, key: &KeyVersion, request: SignRequest) -> Result<Vec<u8>>;
+
+    /// Closes all descriptors. After `C_Finalize`, the program may close them itself and reuse their numbers.
+    fn disconnect(&self) {}
 }
+
+/// Nodes close a connection after 30 idle seconds. If a NAT or a change of network has dropped it silently, a call would wait in vain.
+const IDLE_MAX: Duration = Duration::from_secs(30);
 
 pub struct RemoteCluster {
     connection: Connection,
-    /// Built by the first call that can read the credentials.
-    client: Mutex<Option<Arc<(Runtime, Client)>>>,
+    /// Built by the first call that can read the credentials. The time of its last use is from the wall clock, which also runs while
+    /// the machine sleeps.
+    client: Mutex<Option<(Arc<BlockingClient>, SystemTime)>>,
 }
 
-impl RemoteCluster {
-    pub fn new(connection: Connection) -> Self {
-        RemoteCluster { connection, client: Mutex::new(None) }
-    }
+struct BlockingClient {
+    client: Client,
+    /// None only while it is dropped.
+    runtime: Option<Runtime>,
+}
 
-    fn client(&self) -> std::result::Result<Arc<(Runtime, Client)>, ClientError> {
-        let mut known = lock(&self.client);
-        if let Some(client) = &*known {
-            return Ok(client.clone());
-        }
-        let client = match &self.connection {
+impl BlockingClient {
+    fn new(connection: &Connection) -> std::result::Result<Self, ClientError> {
+        let client = match connection {
             Connection::Certificate(config) => Client::new(config)?,
             Connection::Token(config) => Client::with_token(config)?,
         };
@@ -46,24 +52,56 @@ impl RemoteCluster {
             message: format!("this process cannot open a connection: {cause}"),
             tried: Vec::new(),
         })?;
-        Ok(known.insert(Arc::new((runtime, client))).clone())
+        Ok(BlockingClient { client, runtime: Some(runtime) })
+    }
+
+    fn run<Call: Future>(&self, call: impl FnOnce(Client) -> Call) -> Call::Output {
+        // On the heap, because the program's thread may have a small stack.
+        self.runtime.as_ref().expect("it is not dropped").block_on(Box::pin(call(self.client.clone())))
+    }
+}
+
+impl Drop for BlockingClient {
+    /// Does not wait for a name lookup, which may hang.
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Exit handlers run after the thread's local variables are gone, and tokio needs those.
+fn is_thread_exiting() -> bool {
+    Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
+}
+
+impl RemoteCluster {
+    pub fn new(connection: Connection) -> Self {
+        RemoteCluster { connection, client: Mutex::new(None) }
+    }
+
+    fn client(&self) -> std::result::Result<Arc<BlockingClient>, ClientError> {
+        let mut known = lock(&self.client);
+        let connect = || without_fork(|| BlockingClient::new(&self.connection)).map(Arc::new);
+        let client = match known.take() {
+            Some((client, used_at)) if used_at.elapsed().unwrap_or_default() < IDLE_MAX => client,
+            // The program may no longer be able to read the credentials.
+            Some((idle, _)) => connect().unwrap_or(idle),
+            None => connect()?,
+        };
+        *known = Some((client.clone(), SystemTime::now()));
+        Ok(client)
     }
 
     fn call<T: Send, Call>(&self, call: impl FnOnce(Client) -> Call + Send) -> std::result::Result<T, ClientError>
     where
         Call: Future<Output = std::result::Result<T, ClientError>>,
     {
-        let run = || {
-            let (runtime, client) = &*self.client()?;
-            // On the heap, because the program's thread may have a small stack.
-            runtime.block_on(Box::pin(call(client.clone())))
-        };
-        // Exit handlers run after the thread's local variables are gone, and tokio needs those.
-        if Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
-            let result = std::thread::scope(|scope| scope.spawn(run).join());
-            return result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        if !is_thread_exiting() {
+            return self.client()?.run(call);
         }
-        run()
+        // With its own runtime: if a signal handler has called `exit`, the interrupted call still holds the shared one.
+        let result =
+            std::thread::scope(|scope| scope.spawn(|| BlockingClient::new(&self.connection)?.run(call)).join());
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
 
@@ -99,6 +137,12 @@ impl Cluster for RemoteCluster {
             }
         });
         Ok(answer.map_err(|error| explain(&format!("sign with {}", key.label), &key.name, error))?.signature.to_vec())
+    }
+
+    fn disconnect(&self) {
+        if !is_thread_exiting() {
+            *lock(&self.client) = None;
+        }
     }
 }
 

@@ -88,6 +88,10 @@ pub fn read_regular_file(path: &Path, bytes_max: u64) -> std::result::Result<Vec
 pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> std::result::Result<Settings, String> {
     let file: SettingsFile = toml::from_str(text).map_err(|error| describe_toml_error(text, &error))?;
     let resolve = |given: String| match environment {
+        // Later errors would quote the path.
+        _ if is_secret(&given) => {
+            Err("a setting holds a key, certificate or token itself; put it into a file, and name the file".into())
+        }
         Environment::Trusted => home::resolve_against_home_or_base(folder, &given)
             .ok_or_else(|| format!("{given}: HOME is not set; write the full path")),
         Environment::Untrusted => Ok(folder.join(given)),
@@ -125,6 +129,10 @@ pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> st
     })
 }
 
+fn is_secret(text: &str) -> bool {
+    ["claviger_CLAV", "eyJ"].iter().any(|start| text.trim_start().starts_with(start)) || text.contains("-----BEGIN")
+}
+
 /// Returns full names, each once.
 fn parse_key_names(names: &[String], tenant: &str) -> std::result::Result<Vec<String>, String> {
     let (prefix, mut full_names) = (format!("tenants/{tenant}/keys/"), Vec::new());
@@ -160,6 +168,15 @@ fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pasted_secret_is_refused_and_not_quoted() {
+        for secret in ["claviger_CLAVSECRET", "eyJSECRET.a.b", "-----BEGIN PRIVATE KEY-----SECRET"] {
+            let text = format!("addr = 'a:1'\nca = 'ca'\ntoken_file = '{secret}'");
+            let why = parse_settings(&text, Path::new("/"), Environment::Trusted).err().unwrap();
+            assert!(why.contains("put it into a file") && !why.contains("SECRET"), "{why}");
+        }
+    }
 
     #[test]
     fn a_setuid_program_takes_no_path_from_its_environment() {

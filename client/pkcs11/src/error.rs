@@ -4,7 +4,7 @@ use cryptoki_sys::CK_RV;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Error {
     pub code: CK_RV,
     /// The reason and the remedy. None if the code says it all, or if programs cause the error routinely.

@@ -6,6 +6,7 @@
 
 use crate::config::Environment;
 use crate::error::Result;
+use crate::fork_guard::{self, without_fork};
 use crate::module::SignResult;
 use crate::process;
 use crate::token::{self, CRYPTOKI_VERSION, Token};
@@ -90,7 +91,7 @@ unsafe extern "C" fn initialize(arguments: *mut c_void) -> CK_RV {
             }
         }
         let is_privileged = libc::getauxval(libc::AT_SECURE) != 0;
-        process::initialize(if is_privileged { Environment::Untrusted } else { Environment::Trusted })
+        without_fork(|| process::initialize(if is_privileged { Environment::Untrusted } else { Environment::Trusted }))
     })
 }
 
@@ -353,5 +354,9 @@ static FUNCTIONS: CK_FUNCTION_LIST = CK_FUNCTION_LIST {
 /// The only exported symbol.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn C_GetFunctionList(list: *mut *mut CK_FUNCTION_LIST) -> CK_RV {
+    static HAS_FORK_HANDLERS: AtomicBool = AtomicBool::new(false);
+    if !HAS_FORK_HANDLERS.swap(true, Ordering::Relaxed) {
+        libc::pthread_atfork(Some(fork_guard::acquire), Some(fork_guard::release), Some(fork_guard::release));
+    }
     guard(|| write_value(list, (&raw const FUNCTIONS).cast_mut()))
 }

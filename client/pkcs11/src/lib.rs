@@ -13,6 +13,7 @@ mod cluster;
 mod config;
 mod error;
 mod ffi;
+mod fork_guard;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;

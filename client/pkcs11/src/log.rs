@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::lock;
+use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc::O_NONBLOCK;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeSet;
@@ -42,7 +43,7 @@ impl Log {
     fn write(&self, message: &str) {
         let printable = message.chars().map(|character| if character.is_control() { ' ' } else { character });
         let message: String = printable.take(MESSAGE_CHARS_MAX).collect();
-        let Some(path) = &self.file else { return write_line(std::io::stderr().as_fd(), &message) };
+        let Some(path) = &self.file else { return write_to_standard_error(&message) };
         match OpenOptions::new().append(true).create(true).mode(0o640).custom_flags(O_NONBLOCK).open(path) {
             Ok(file) => {
                 let time = humantime::format_rfc3339_seconds(SystemTime::now());
@@ -50,6 +51,14 @@ impl Log {
             }
             Err(cause) => Log::default().write(&format!("{message} (cannot log to {}: {cause})", path.display())),
         }
+    }
+}
+
+/// If the program has closed its standard error, descriptor 2 may be the module's own connection. That one closes on `exec`.
+fn write_to_standard_error(text: &str) {
+    let stderr = std::io::stderr();
+    if fcntl(&stderr, FcntlArg::F_GETFD) == Ok(0) {
+        write_line(stderr.as_fd(), text);
     }
 }
 

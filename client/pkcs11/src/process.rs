@@ -1,7 +1,6 @@
 //! The module's state in this process, and what the child of a fork inherits.
 //!
-//! Nothing here is ever dropped. A child shares its parent's epoll set and TLS stream, so dropping them would disturb the parent. And
-//! `C_Finalize` may run in an exit handler, where a runtime cannot shut down.
+//! Nothing here is ever dropped. A child shares its parent's epoll set and TLS stream, so dropping them would disturb the parent.
 
 use crate::catalog::Catalog;
 use crate::cluster::RemoteCluster;
@@ -13,7 +12,8 @@ use crate::module::Module;
 use crate::token::Token;
 use cryptoki_sys::*;
 use std::sync::{Mutex, OnceLock};
-use x509_parser::prelude::{FromDer, X509Extension};
+use x509_parser::oid_registry::OID_X509_COMMON_NAME;
+use x509_parser::prelude::{FromDer, X509Extension, oid_registry, oid2abbrev};
 
 /// The first process that called `C_Initialize`. This process is that one, or one of its descendants.
 static FIRST: OnceLock<Box<Process>> = OnceLock::new();
@@ -69,11 +69,12 @@ pub fn initialize(environment: Environment) -> Result<()> {
     Ok(())
 }
 
-/// These libraries initialize themselves at their first use. If another thread forked at that moment, the child would wait for ever.
+/// These libraries would otherwise initialize themselves during a handshake, where `fork_guard` does not protect them.
 fn initialize_libraries() {
     const EMPTY_BASIC_CONSTRAINTS: &[u8] = &[0x30, 9, 6, 3, 0x55, 0x1d, 0x13, 4, 2, 0x30, 0];
     aws_lc_rs::init();
     drop(X509Extension::from_der(EMPTY_BASIC_CONSTRAINTS));
+    let _ = oid2abbrev(&OID_X509_COMMON_NAME, oid_registry());
 }
 
 pub fn finalize() -> Result<()> {
@@ -84,6 +85,7 @@ pub fn finalize() -> Result<()> {
     }
     if let Some(module) = process.module.get() {
         Token::ALL.into_iter().for_each(|token| module.close_all_sessions(token));
+        module.catalog.cluster.disconnect();
     }
     Ok(())
 }

@@ -1,0 +1,35 @@
+//! Keeps a fork out of the short steps in which libraries initialize themselves. A child would wait for ever for an initialization
+//! that a thread of its parent had begun. None of these steps uses the network.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// A hung file system, or a fork in a signal handler, must not block the program.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_micros(200);
+
+/// Not a mutex, because one fork handler takes it and another releases it.
+static IS_HELD: AtomicBool = AtomicBool::new(false);
+
+pub extern "C" fn acquire() {
+    let started_at = Instant::now();
+    while IS_HELD.swap(true, Ordering::Acquire) && started_at.elapsed() < WAIT_MAX {
+        std::thread::sleep(RETRY_DELAY);
+    }
+}
+
+pub extern "C" fn release() {
+    IS_HELD.store(false, Ordering::Release);
+}
+
+pub fn without_fork<T>(step: impl FnOnce() -> T) -> T {
+    struct Held;
+    impl Drop for Held {
+        fn drop(&mut self) {
+            release();
+        }
+    }
+    acquire();
+    let _held = Held;
+    step()
+}
