@@ -303,7 +303,7 @@ RUST_BENCH = PATH="$(TARGET)/tools:$$PATH" $(TARGET)/release/bench --out $(TARGE
 LIBRARY_BENCH = (export $(LIBRARY_ENV); PATH="$(abspath $(TARGET))/release:$$PATH" python tests/libraries/bench.py $(TARGET)/bench-libraries.json)
 
 .PHONY: bench
-bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|pkcs11|protocols|file|writes|failover|growth|libraries; not in the whole run: ONLY=teams, ONLY=audit, or ONLY=builds AGAINST=another clavigerd)
+bench: setup ## What operations cost, against an empty call and stream, and etcd: a table and bench.json, 15 minutes (ONLY=calls|bulk|algorithms|pkcs11|hsm|protocols|file|writes|failover|growth|libraries; not in the whole run: ONLY=teams, ONLY=audit, or ONLY=builds AGAINST=another clavigerd)
 	$(BENCH_PROGRAMS)
 	@# A missed floor in the first part does not hide the second.
 	status=0; \

@@ -41,6 +41,9 @@ func readDeclaredPolicies() map[string]pb.RetryPolicy {
 // choosePolicy gives an unknown method the safest policy.
 func choosePolicy(method string, request proto.Message) retryPolicy {
 	if outer, ok := request.(*pb.CreateKeyWithOptionsRequest); ok {
+		if outer.GetProtectionLevel() == pb.ProtectionLevel_PROTECTION_LEVEL_HSM {
+			return sequential // a second node would generate another key in the HSM
+		}
 		request = outer.GetKey()
 	}
 	if creation, ok := request.(*pb.CreateKeyRequest); ok && strings.Contains(creation.GetAlgorithm().String(), "RSA") {

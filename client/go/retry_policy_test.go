@@ -40,6 +40,10 @@ func TestRSACreationAndUnknownMethodsAreNotHedged(t *testing.T) {
 			t.Error("with options:", key, policy)
 		}
 	}
+	inHSM := &pb.CreateKeyWithOptionsRequest{ProtectionLevel: pb.ProtectionLevel_PROTECTION_LEVEL_HSM}
+	if policy := choosePolicy(pb.Keys_CreateKeyWithOptions_FullMethodName, inHSM); policy != sequential {
+		t.Error("in an HSM:", policy)
+	}
 	if policy := choosePolicy("/claviger.v1.Keys/GetUnknown", nil); policy != onlyIfUnsent {
 		t.Error("an unknown method:", policy)
 	}

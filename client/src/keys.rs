@@ -7,27 +7,32 @@ use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1;
 use claviger_proto::v1::RetryPolicy;
 
+fn is_rsa(algorithm: v1::Algorithm) -> bool {
+    algorithm.as_str_name().contains("RSA")
+}
+
 /// Names have the form `tenants/{tenant}/keys/{key}`. Each change gets a `request_id` here unless you give one. So the
 /// client can repeat it after any failure, and it is made only once.
 impl Client {
     /// Creates a key with its first version. Fails with `AlreadyExists` if the name is taken. A node can take several
     /// seconds for an RSA key: give the client a longer deadline for that.
     pub async fn create_key(&self, request: v1::CreateKeyRequest) -> Result<v1::CreateKeyResponse, Error> {
-        self.create_key_by::<rpc::CreateKey>(request.algorithm(), request).await
+        self.create_key_by::<rpc::CreateKey>(is_rsa(request.algorithm()), request).await
     }
 
-    /// As [`Client::create_key`], with a description and tags.
+    /// As [`Client::create_key`], with a description, tags and a protection level. A key in an HSM can take as long as an RSA key.
     pub async fn create_key_with_options(
         &self,
         request: v1::CreateKeyWithOptionsRequest,
     ) -> Result<v1::CreateKeyResponse, Error> {
         let algorithm = request.key.as_ref().map(v1::CreateKeyRequest::algorithm).unwrap_or_default();
-        self.create_key_by::<rpc::CreateKeyWithOptions>(algorithm, request).await
+        let is_slow = is_rsa(algorithm) || request.protection_level() == v1::ProtectionLevel::Hsm;
+        self.create_key_by::<rpc::CreateKeyWithOptions>(is_slow, request).await
     }
 
-    async fn create_key_by<R: Rpc>(&self, algorithm: v1::Algorithm, request: R::Request) -> Result<R::Response, Error> {
-        // An RSA key takes seconds, which a second node would spend as well.
-        let retry_policy = if algorithm.as_str_name().contains("RSA") { RetryPolicy::Sequential } else { R::RETRY };
+    async fn create_key_by<R: Rpc>(&self, is_slow: bool, request: R::Request) -> Result<R::Response, Error> {
+        // A slow key takes seconds, which a second node would spend as well.
+        let retry_policy = if is_slow { RetryPolicy::Sequential } else { R::RETRY };
         self.call_unchanged::<R>(self.deadline(), retry_policy, self.complete_request::<R>(request)).await
     }
 
@@ -93,7 +98,9 @@ impl Client {
     /// Gives a signing key a next version, whose public key can be published before a rotation lets it sign.
     pub async fn prepare_key_version(&self, name: &str) -> Result<v1::PrepareKeyVersionResponse, Error> {
         let request = v1::PrepareKeyVersionRequest { name: name.into(), ..Default::default() };
-        self.call(rpc::PrepareKeyVersion, request).await
+        // With a second attempt in flight, two nodes would generate a key in the HSM.
+        let request = self.complete_request::<rpc::PrepareKeyVersion>(request);
+        self.call_unchanged::<rpc::PrepareKeyVersion>(self.deadline(), RetryPolicy::Sequential, request).await
     }
 
     /// The public keys of the newest 16 versions that verify, the next one included, as a JWK Set.
@@ -138,6 +145,11 @@ impl Client {
     /// Creates a key from wrapped material, or adds a version to a key that was created so.
     pub async fn import_key(&self, request: v1::ImportKeyRequest) -> Result<v1::ImportKeyResponse, Error> {
         self.call(rpc::ImportKey, request).await
+    }
+
+    /// Creates a key from a private key that the nodes' HSM holds, or adds that object to a key in the HSM as its next version.
+    pub async fn attach_key(&self, request: v1::AttachKeyRequest) -> Result<v1::AttachKeyResponse, Error> {
+        self.call(rpc::AttachKey, request).await
     }
 
     /// Wraps a version of an exportable key for an RSA public key in PEM. Refused as `unapproved` until custodians have approved it.

@@ -135,6 +135,7 @@ pub fn key_json(key: &v1::Key) -> Value {
             "destroy_time": maybe(v.destroy_time), "last_use": last_use_date(v),
         })
     };
+    let hsm_object = |object: &v1::HsmObject| json!({ "version": object.version, "id": hex::encode(&object.id), "label": object.label, "attached": object.attached });
     json!({
         "name": key.name, "id": hex::encode(&key.id), "algorithm": algorithm_label(key.algorithm), "state": key_state_label(key.state),
         "primary_version": key.primary_version, "min_decrypt_version": key.min_decrypt_version,
@@ -143,7 +144,18 @@ pub fn key_json(key: &v1::Key) -> Value {
         "revision": key.revision, "deletion_protected": key.deletion_protected, "exportable": key.exportable,
         "rotation_period_seconds": period::to_seconds(key.rotation_period), "next_rotation_time": maybe(key.next_rotation_time),
         "destroy_scheduled_seconds": period::to_seconds(key.destroy_scheduled_duration),
+        "protection_level": if is_in_hsm(key) { "hsm" } else { "software" },
+        "hsm_objects": key.hsm_objects.iter().map(hsm_object).collect::<Vec<_>>(),
     })
+}
+
+pub fn is_in_hsm(key: &v1::Key) -> bool {
+    key.protection_level() == v1::ProtectionLevel::Hsm
+}
+
+/// For tables: the algorithm, with a mark if the key is in an HSM.
+pub fn algorithm_and_protection(key: &v1::Key) -> String {
+    algorithm_label(key.algorithm) + if is_in_hsm(key) { " (HSM)" } else { "" }
 }
 
 /// The primary version. It is not the last version if a signing key already has a next one.
@@ -165,7 +177,7 @@ pub fn key_row(key: &v1::Key) -> Vec<String> {
         state,
         versions,
         format_timestamp(key.update_time.as_ref()),
-        algorithm_label(key.algorithm),
+        algorithm_and_protection(key),
         labels.join(" "),
     ]
 }

@@ -9,6 +9,7 @@ use claviger_core::policy::Operation;
 pub fn for_verb(verb: &Verb) -> Option<Operation> {
     Some(match verb {
         Verb::Key(key::KeyVerb::Import(_)) => Operation::ImportKey,
+        Verb::Key(key::KeyVerb::Attach(_)) => Operation::AttachKey,
         Verb::Key(key::KeyVerb::Destroy(_)) => Operation::DestroyKeyVersion,
         Verb::Sign(_) => Operation::Sign,
         Verb::Verify(_) => Operation::Verify,

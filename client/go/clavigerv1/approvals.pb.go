@@ -37,7 +37,8 @@ type ApprovalPolicy struct {
 	// RotateRoot, AddSlot, RemoveSlot, RequireSlots and RotateBarrier.
 	//
 	// Some entries also cover other RPCs. EnableKey covers EnableKeyVersion. SetRole covers ImportKey, CreateCredential, SetIssuer
-	// and AddSecurityKey, and also AddGrants when a cluster administrator calls it. DeleteRole covers RemoveSecurityKey.
+	// and AddSecurityKey, and also AddGrants when a cluster administrator calls it. DeleteRole covers RemoveSecurityKey. AttachKey
+	// needs approval if ImportKey does.
 	Operations    []string `protobuf:"bytes,2,rep,name=operations,proto3" json:"operations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -240,6 +240,9 @@ type NodeStatus struct {
 	AutoUnseal string `protobuf:"bytes,30,opt,name=auto_unseal,json=autoUnseal,proto3" json:"auto_unseal,omitempty"`
 	// The slots that the node's HSM or unwrap program has unlocked successfully. Empty if the caller has no role.
 	UnlockedSlots []uint32 `protobuf:"varint,31,rep,packed,name=unlocked_slots,json=unlockedSlots,proto3" json:"unlocked_slots,omitempty"`
+	// The number of key versions that the node's HSM should hold, but lacks. Unset if the node is sealed or has not checked yet, and if
+	// the caller has no role.
+	HsmKeysMissing *uint32 `protobuf:"varint,32,opt,name=hsm_keys_missing,json=hsmKeysMissing,proto3,oneof" json:"hsm_keys_missing,omitempty"`
 	// The node's Raft role: "leader", "follower", "candidate" or "learner". It is "unknown" if the node is unreachable.
 	Role         string `protobuf:"bytes,5,opt,name=role,proto3" json:"role,omitempty"`
 	Term         uint64 `protobuf:"varint,6,opt,name=term,proto3" json:"term,omitempty"`
@@ -354,6 +357,13 @@ func (x *NodeStatus) GetUnlockedSlots() []uint32 {
 		return x.UnlockedSlots
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetHsmKeysMissing() uint32 {
+	if x != nil && x.HsmKeysMissing != nil {
+		return *x.HsmKeysMissing
+	}
+	return 0
 }
 
 func (x *NodeStatus) GetRole() string {
@@ -1247,7 +1257,7 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x06 \x01(\x04R\brevision\x12!\n" +
 	"\froster_epoch\x18\a \x01(\x04R\vrosterEpoch\x12\x16\n" +
 	"\x06moving\x18\b \x01(\bR\x06moving\x12#\n" +
-	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\"\xc3\x06\n" +
+	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\"\x87\a\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
@@ -1256,7 +1266,8 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\x0e2\x16.claviger.v1.SealStateR\x05state\x12\x1f\n" +
 	"\vauto_unseal\x18\x1e \x01(\tR\n" +
 	"autoUnseal\x12%\n" +
-	"\x0eunlocked_slots\x18\x1f \x03(\rR\runlockedSlots\x12\x12\n" +
+	"\x0eunlocked_slots\x18\x1f \x03(\rR\runlockedSlots\x12-\n" +
+	"\x10hsm_keys_missing\x18  \x01(\rH\x00R\x0ehsmKeysMissing\x88\x01\x01\x12\x12\n" +
 	"\x04role\x18\x05 \x01(\tR\x04role\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\x12$\n" +
 	"\x0elast_log_index\x18\a \x01(\x04R\flastLogIndex\x12#\n" +
@@ -1277,8 +1288,9 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\arefuses\x18\x15 \x01(\bR\arefuses\x12\x16\n" +
 	"\x06commit\x18\x16 \x01(\tR\x06commit\x12#\n" +
 	"\rreload_failed\x18\x17 \x01(\bR\freloadFailed\x12\x1d\n" +
-	"\aserving\x18\x18 \x01(\bH\x00R\aserving\x88\x01\x01\x12,\n" +
-	"\x12not_serving_reason\x18\x19 \x01(\tR\x10notServingReasonB\n" +
+	"\aserving\x18\x18 \x01(\bH\x01R\aserving\x88\x01\x01\x12,\n" +
+	"\x12not_serving_reason\x18\x19 \x01(\tR\x10notServingReasonB\x13\n" +
+	"\x11_hsm_keys_missingB\n" +
 	"\n" +
 	"\b_serving\"\x17\n" +
 	"\x15TransferLeaderRequest\"\x18\n" +

@@ -187,6 +187,59 @@ func (Algorithm) EnumDescriptor() ([]byte, []int) {
 	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{0}
 }
 
+// Where a key is used.
+type ProtectionLevel int32
+
+const (
+	// Treat this as software.
+	ProtectionLevel_PROTECTION_LEVEL_UNSPECIFIED ProtectionLevel = 0
+	// In the memory of the nodes.
+	ProtectionLevel_PROTECTION_LEVEL_SOFTWARE ProtectionLevel = 1
+	// In an HSM that the nodes share. Snapshots do not hold the private key.
+	ProtectionLevel_PROTECTION_LEVEL_HSM ProtectionLevel = 2
+)
+
+// Enum value maps for ProtectionLevel.
+var (
+	ProtectionLevel_name = map[int32]string{
+		0: "PROTECTION_LEVEL_UNSPECIFIED",
+		1: "PROTECTION_LEVEL_SOFTWARE",
+		2: "PROTECTION_LEVEL_HSM",
+	}
+	ProtectionLevel_value = map[string]int32{
+		"PROTECTION_LEVEL_UNSPECIFIED": 0,
+		"PROTECTION_LEVEL_SOFTWARE":    1,
+		"PROTECTION_LEVEL_HSM":         2,
+	}
+)
+
+func (x ProtectionLevel) Enum() *ProtectionLevel {
+	p := new(ProtectionLevel)
+	*p = x
+	return p
+}
+
+func (x ProtectionLevel) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ProtectionLevel) Descriptor() protoreflect.EnumDescriptor {
+	return file_claviger_v1_keys_proto_enumTypes[1].Descriptor()
+}
+
+func (ProtectionLevel) Type() protoreflect.EnumType {
+	return &file_claviger_v1_keys_proto_enumTypes[1]
+}
+
+func (x ProtectionLevel) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ProtectionLevel.Descriptor instead.
+func (ProtectionLevel) EnumDescriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{1}
+}
+
 type KeyState int32
 
 const (
@@ -220,11 +273,11 @@ func (x KeyState) String() string {
 }
 
 func (KeyState) Descriptor() protoreflect.EnumDescriptor {
-	return file_claviger_v1_keys_proto_enumTypes[1].Descriptor()
+	return file_claviger_v1_keys_proto_enumTypes[2].Descriptor()
 }
 
 func (KeyState) Type() protoreflect.EnumType {
-	return &file_claviger_v1_keys_proto_enumTypes[1]
+	return &file_claviger_v1_keys_proto_enumTypes[2]
 }
 
 func (x KeyState) Number() protoreflect.EnumNumber {
@@ -233,7 +286,7 @@ func (x KeyState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyState.Descriptor instead.
 func (KeyState) EnumDescriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{1}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{2}
 }
 
 type KeyVersionState int32
@@ -276,11 +329,11 @@ func (x KeyVersionState) String() string {
 }
 
 func (KeyVersionState) Descriptor() protoreflect.EnumDescriptor {
-	return file_claviger_v1_keys_proto_enumTypes[2].Descriptor()
+	return file_claviger_v1_keys_proto_enumTypes[3].Descriptor()
 }
 
 func (KeyVersionState) Type() protoreflect.EnumType {
-	return &file_claviger_v1_keys_proto_enumTypes[2]
+	return &file_claviger_v1_keys_proto_enumTypes[3]
 }
 
 func (x KeyVersionState) Number() protoreflect.EnumNumber {
@@ -289,7 +342,7 @@ func (x KeyVersionState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyVersionState.Descriptor instead.
 func (KeyVersionState) EnumDescriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{2}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{3}
 }
 
 type Key struct {
@@ -317,8 +370,11 @@ type Key struct {
 	DestroyScheduledDuration *durationpb.Duration `protobuf:"bytes,14,opt,name=destroy_scheduled_duration,json=destroyScheduledDuration,proto3" json:"destroy_scheduled_duration,omitempty"`
 	DeletionProtected        bool                 `protobuf:"varint,15,opt,name=deletion_protected,json=deletionProtected,proto3" json:"deletion_protected,omitempty"`
 	Exportable               bool                 `protobuf:"varint,16,opt,name=exportable,proto3" json:"exportable,omitempty"`
-	unknownFields            protoimpl.UnknownFields
-	sizeCache                protoimpl.SizeCache
+	ProtectionLevel          ProtectionLevel      `protobuf:"varint,17,opt,name=protection_level,json=protectionLevel,proto3,enum=claviger.v1.ProtectionLevel" json:"protection_level,omitempty"`
+	// One entry for each version of a key in an HSM. The object of a destroyed version stays in the HSM until you delete it.
+	HsmObjects    []*HsmObject `protobuf:"bytes,18,rep,name=hsm_objects,json=hsmObjects,proto3" json:"hsm_objects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Key) Reset() {
@@ -463,6 +519,20 @@ func (x *Key) GetExportable() bool {
 	return false
 }
 
+func (x *Key) GetProtectionLevel() ProtectionLevel {
+	if x != nil {
+		return x.ProtectionLevel
+	}
+	return ProtectionLevel_PROTECTION_LEVEL_UNSPECIFIED
+}
+
+func (x *Key) GetHsmObjects() []*HsmObject {
+	if x != nil {
+		return x.HsmObjects
+	}
+	return nil
+}
+
 type KeyVersion struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Number     uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
@@ -550,6 +620,78 @@ func (x *KeyVersion) GetLastUseTime() *timestamppb.Timestamp {
 	return nil
 }
 
+// The private key of one version, in the HSM.
+type HsmObject struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	// The CKA_ID. For an attached version, only GetKey returns this field, and only until the version is destroyed.
+	Id []byte `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// The CKA_LABEL. Empty for an attached version.
+	Label string `protobuf:"bytes,3,opt,name=label,proto3" json:"label,omitempty"`
+	// True if the version comes from AttachKey. The cluster cannot know whether a copy of its private key exists elsewhere.
+	Attached      bool `protobuf:"varint,4,opt,name=attached,proto3" json:"attached,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HsmObject) Reset() {
+	*x = HsmObject{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HsmObject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HsmObject) ProtoMessage() {}
+
+func (x *HsmObject) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HsmObject.ProtoReflect.Descriptor instead.
+func (*HsmObject) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HsmObject) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *HsmObject) GetId() []byte {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *HsmObject) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *HsmObject) GetAttached() bool {
+	if x != nil {
+		return x.Attached
+	}
+	return false
+}
+
 type CreateKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -576,7 +718,7 @@ type CreateKeyRequest struct {
 
 func (x *CreateKeyRequest) Reset() {
 	*x = CreateKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[2]
+	mi := &file_claviger_v1_keys_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -588,7 +730,7 @@ func (x *CreateKeyRequest) String() string {
 func (*CreateKeyRequest) ProtoMessage() {}
 
 func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[2]
+	mi := &file_claviger_v1_keys_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -601,7 +743,7 @@ func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{2}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateKeyRequest) GetName() string {
@@ -670,7 +812,7 @@ type CreateKeyResponse struct {
 
 func (x *CreateKeyResponse) Reset() {
 	*x = CreateKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[3]
+	mi := &file_claviger_v1_keys_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -682,7 +824,7 @@ func (x *CreateKeyResponse) String() string {
 func (*CreateKeyResponse) ProtoMessage() {}
 
 func (x *CreateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[3]
+	mi := &file_claviger_v1_keys_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -695,7 +837,7 @@ func (x *CreateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{3}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CreateKeyResponse) GetKey() *Key {
@@ -722,7 +864,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[4]
+	mi := &file_claviger_v1_keys_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -734,7 +876,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[4]
+	mi := &file_claviger_v1_keys_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -747,7 +889,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{4}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetKeyRequest) GetName() string {
@@ -775,7 +917,7 @@ type GetKeyResponse struct {
 
 func (x *GetKeyResponse) Reset() {
 	*x = GetKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[5]
+	mi := &file_claviger_v1_keys_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -787,7 +929,7 @@ func (x *GetKeyResponse) String() string {
 func (*GetKeyResponse) ProtoMessage() {}
 
 func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[5]
+	mi := &file_claviger_v1_keys_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -800,7 +942,7 @@ func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{5}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetKeyResponse) GetKey() *Key {
@@ -839,7 +981,7 @@ type ListKeysRequest struct {
 
 func (x *ListKeysRequest) Reset() {
 	*x = ListKeysRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[6]
+	mi := &file_claviger_v1_keys_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +993,7 @@ func (x *ListKeysRequest) String() string {
 func (*ListKeysRequest) ProtoMessage() {}
 
 func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[6]
+	mi := &file_claviger_v1_keys_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +1006,7 @@ func (x *ListKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListKeysRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{6}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListKeysRequest) GetParent() string {
@@ -909,7 +1051,7 @@ type ListKeysResponse struct {
 
 func (x *ListKeysResponse) Reset() {
 	*x = ListKeysResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[7]
+	mi := &file_claviger_v1_keys_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -921,7 +1063,7 @@ func (x *ListKeysResponse) String() string {
 func (*ListKeysResponse) ProtoMessage() {}
 
 func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[7]
+	mi := &file_claviger_v1_keys_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -934,7 +1076,7 @@ func (x *ListKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListKeysResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{7}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListKeysResponse) GetKeys() []*Key {
@@ -985,7 +1127,7 @@ type UpdateKeyRequest struct {
 
 func (x *UpdateKeyRequest) Reset() {
 	*x = UpdateKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[8]
+	mi := &file_claviger_v1_keys_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1139,7 @@ func (x *UpdateKeyRequest) String() string {
 func (*UpdateKeyRequest) ProtoMessage() {}
 
 func (x *UpdateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[8]
+	mi := &file_claviger_v1_keys_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1152,7 @@ func (x *UpdateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{8}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *UpdateKeyRequest) GetName() string {
@@ -1071,7 +1213,7 @@ type Labels struct {
 
 func (x *Labels) Reset() {
 	*x = Labels{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[9]
+	mi := &file_claviger_v1_keys_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1225,7 @@ func (x *Labels) String() string {
 func (*Labels) ProtoMessage() {}
 
 func (x *Labels) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[9]
+	mi := &file_claviger_v1_keys_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1238,7 @@ func (x *Labels) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Labels.ProtoReflect.Descriptor instead.
 func (*Labels) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{9}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Labels) GetLabels() map[string]string {
@@ -1116,7 +1258,7 @@ type UpdateKeyResponse struct {
 
 func (x *UpdateKeyResponse) Reset() {
 	*x = UpdateKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[10]
+	mi := &file_claviger_v1_keys_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1270,7 @@ func (x *UpdateKeyResponse) String() string {
 func (*UpdateKeyResponse) ProtoMessage() {}
 
 func (x *UpdateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[10]
+	mi := &file_claviger_v1_keys_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1283,7 @@ func (x *UpdateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{10}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *UpdateKeyResponse) GetKey() *Key {
@@ -1168,7 +1310,7 @@ type EnableKeyRequest struct {
 
 func (x *EnableKeyRequest) Reset() {
 	*x = EnableKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[11]
+	mi := &file_claviger_v1_keys_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1322,7 @@ func (x *EnableKeyRequest) String() string {
 func (*EnableKeyRequest) ProtoMessage() {}
 
 func (x *EnableKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[11]
+	mi := &file_claviger_v1_keys_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1335,7 @@ func (x *EnableKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyRequest.ProtoReflect.Descriptor instead.
 func (*EnableKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{11}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EnableKeyRequest) GetName() string {
@@ -1220,7 +1362,7 @@ type EnableKeyResponse struct {
 
 func (x *EnableKeyResponse) Reset() {
 	*x = EnableKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[12]
+	mi := &file_claviger_v1_keys_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +1374,7 @@ func (x *EnableKeyResponse) String() string {
 func (*EnableKeyResponse) ProtoMessage() {}
 
 func (x *EnableKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[12]
+	mi := &file_claviger_v1_keys_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +1387,7 @@ func (x *EnableKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyResponse.ProtoReflect.Descriptor instead.
 func (*EnableKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{12}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *EnableKeyResponse) GetKey() *Key {
@@ -1272,7 +1414,7 @@ type DisableKeyRequest struct {
 
 func (x *DisableKeyRequest) Reset() {
 	*x = DisableKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[13]
+	mi := &file_claviger_v1_keys_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1426,7 @@ func (x *DisableKeyRequest) String() string {
 func (*DisableKeyRequest) ProtoMessage() {}
 
 func (x *DisableKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[13]
+	mi := &file_claviger_v1_keys_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1439,7 @@ func (x *DisableKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyRequest.ProtoReflect.Descriptor instead.
 func (*DisableKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{13}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DisableKeyRequest) GetName() string {
@@ -1324,7 +1466,7 @@ type DisableKeyResponse struct {
 
 func (x *DisableKeyResponse) Reset() {
 	*x = DisableKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[14]
+	mi := &file_claviger_v1_keys_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1336,7 +1478,7 @@ func (x *DisableKeyResponse) String() string {
 func (*DisableKeyResponse) ProtoMessage() {}
 
 func (x *DisableKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[14]
+	mi := &file_claviger_v1_keys_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1349,7 +1491,7 @@ func (x *DisableKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyResponse.ProtoReflect.Descriptor instead.
 func (*DisableKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{14}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DisableKeyResponse) GetKey() *Key {
@@ -1376,7 +1518,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[15]
+	mi := &file_claviger_v1_keys_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1530,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[15]
+	mi := &file_claviger_v1_keys_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1543,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{15}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RotateKeyRequest) GetName() string {
@@ -1428,7 +1570,7 @@ type RotateKeyResponse struct {
 
 func (x *RotateKeyResponse) Reset() {
 	*x = RotateKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[16]
+	mi := &file_claviger_v1_keys_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1440,7 +1582,7 @@ func (x *RotateKeyResponse) String() string {
 func (*RotateKeyResponse) ProtoMessage() {}
 
 func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[16]
+	mi := &file_claviger_v1_keys_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1453,7 +1595,7 @@ func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{16}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RotateKeyResponse) GetKey() *Key {
@@ -1480,7 +1622,7 @@ type PrepareKeyVersionRequest struct {
 
 func (x *PrepareKeyVersionRequest) Reset() {
 	*x = PrepareKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[17]
+	mi := &file_claviger_v1_keys_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1492,7 +1634,7 @@ func (x *PrepareKeyVersionRequest) String() string {
 func (*PrepareKeyVersionRequest) ProtoMessage() {}
 
 func (x *PrepareKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[17]
+	mi := &file_claviger_v1_keys_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1505,7 +1647,7 @@ func (x *PrepareKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*PrepareKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{17}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PrepareKeyVersionRequest) GetName() string {
@@ -1533,7 +1675,7 @@ type PrepareKeyVersionResponse struct {
 
 func (x *PrepareKeyVersionResponse) Reset() {
 	*x = PrepareKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[18]
+	mi := &file_claviger_v1_keys_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1687,7 @@ func (x *PrepareKeyVersionResponse) String() string {
 func (*PrepareKeyVersionResponse) ProtoMessage() {}
 
 func (x *PrepareKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[18]
+	mi := &file_claviger_v1_keys_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1700,7 @@ func (x *PrepareKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*PrepareKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{18}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PrepareKeyVersionResponse) GetKey() *Key {
@@ -1585,7 +1727,7 @@ type GetPublicKeySetRequest struct {
 
 func (x *GetPublicKeySetRequest) Reset() {
 	*x = GetPublicKeySetRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[19]
+	mi := &file_claviger_v1_keys_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1739,7 @@ func (x *GetPublicKeySetRequest) String() string {
 func (*GetPublicKeySetRequest) ProtoMessage() {}
 
 func (x *GetPublicKeySetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[19]
+	mi := &file_claviger_v1_keys_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1752,7 @@ func (x *GetPublicKeySetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeySetRequest.ProtoReflect.Descriptor instead.
 func (*GetPublicKeySetRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{19}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetPublicKeySetRequest) GetName() string {
@@ -1639,7 +1781,7 @@ type GetPublicKeySetResponse struct {
 
 func (x *GetPublicKeySetResponse) Reset() {
 	*x = GetPublicKeySetResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[20]
+	mi := &file_claviger_v1_keys_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1793,7 @@ func (x *GetPublicKeySetResponse) String() string {
 func (*GetPublicKeySetResponse) ProtoMessage() {}
 
 func (x *GetPublicKeySetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[20]
+	mi := &file_claviger_v1_keys_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1806,7 @@ func (x *GetPublicKeySetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeySetResponse.ProtoReflect.Descriptor instead.
 func (*GetPublicKeySetResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{20}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetPublicKeySetResponse) GetJwks() string {
@@ -1700,7 +1842,7 @@ type GetPublicKeyRequest struct {
 
 func (x *GetPublicKeyRequest) Reset() {
 	*x = GetPublicKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[21]
+	mi := &file_claviger_v1_keys_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +1854,7 @@ func (x *GetPublicKeyRequest) String() string {
 func (*GetPublicKeyRequest) ProtoMessage() {}
 
 func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[21]
+	mi := &file_claviger_v1_keys_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +1867,7 @@ func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetPublicKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{21}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetPublicKeyRequest) GetName() string {
@@ -1762,7 +1904,7 @@ type GetPublicKeyResponse struct {
 
 func (x *GetPublicKeyResponse) Reset() {
 	*x = GetPublicKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[22]
+	mi := &file_claviger_v1_keys_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1916,7 @@ func (x *GetPublicKeyResponse) String() string {
 func (*GetPublicKeyResponse) ProtoMessage() {}
 
 func (x *GetPublicKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[22]
+	mi := &file_claviger_v1_keys_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1929,7 @@ func (x *GetPublicKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetPublicKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{22}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetPublicKeyResponse) GetPem() string {
@@ -1829,7 +1971,7 @@ type EnableKeyVersionRequest struct {
 
 func (x *EnableKeyVersionRequest) Reset() {
 	*x = EnableKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[23]
+	mi := &file_claviger_v1_keys_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +1983,7 @@ func (x *EnableKeyVersionRequest) String() string {
 func (*EnableKeyVersionRequest) ProtoMessage() {}
 
 func (x *EnableKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[23]
+	mi := &file_claviger_v1_keys_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +1996,7 @@ func (x *EnableKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*EnableKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{23}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EnableKeyVersionRequest) GetName() string {
@@ -1888,7 +2030,7 @@ type EnableKeyVersionResponse struct {
 
 func (x *EnableKeyVersionResponse) Reset() {
 	*x = EnableKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[24]
+	mi := &file_claviger_v1_keys_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +2042,7 @@ func (x *EnableKeyVersionResponse) String() string {
 func (*EnableKeyVersionResponse) ProtoMessage() {}
 
 func (x *EnableKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[24]
+	mi := &file_claviger_v1_keys_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +2055,7 @@ func (x *EnableKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*EnableKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{24}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *EnableKeyVersionResponse) GetKey() *Key {
@@ -1941,7 +2083,7 @@ type DisableKeyVersionRequest struct {
 
 func (x *DisableKeyVersionRequest) Reset() {
 	*x = DisableKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[25]
+	mi := &file_claviger_v1_keys_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +2095,7 @@ func (x *DisableKeyVersionRequest) String() string {
 func (*DisableKeyVersionRequest) ProtoMessage() {}
 
 func (x *DisableKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[25]
+	mi := &file_claviger_v1_keys_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2108,7 @@ func (x *DisableKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*DisableKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{25}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DisableKeyVersionRequest) GetName() string {
@@ -2000,7 +2142,7 @@ type DisableKeyVersionResponse struct {
 
 func (x *DisableKeyVersionResponse) Reset() {
 	*x = DisableKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[26]
+	mi := &file_claviger_v1_keys_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2012,7 +2154,7 @@ func (x *DisableKeyVersionResponse) String() string {
 func (*DisableKeyVersionResponse) ProtoMessage() {}
 
 func (x *DisableKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[26]
+	mi := &file_claviger_v1_keys_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2025,7 +2167,7 @@ func (x *DisableKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*DisableKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{26}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DisableKeyVersionResponse) GetKey() *Key {
@@ -2055,7 +2197,7 @@ type DestroyKeyVersionRequest struct {
 
 func (x *DestroyKeyVersionRequest) Reset() {
 	*x = DestroyKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[27]
+	mi := &file_claviger_v1_keys_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2209,7 @@ func (x *DestroyKeyVersionRequest) String() string {
 func (*DestroyKeyVersionRequest) ProtoMessage() {}
 
 func (x *DestroyKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[27]
+	mi := &file_claviger_v1_keys_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2222,7 @@ func (x *DestroyKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*DestroyKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{27}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DestroyKeyVersionRequest) GetName() string {
@@ -2121,7 +2263,7 @@ type DestroyKeyVersionResponse struct {
 
 func (x *DestroyKeyVersionResponse) Reset() {
 	*x = DestroyKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[28]
+	mi := &file_claviger_v1_keys_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2133,7 +2275,7 @@ func (x *DestroyKeyVersionResponse) String() string {
 func (*DestroyKeyVersionResponse) ProtoMessage() {}
 
 func (x *DestroyKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[28]
+	mi := &file_claviger_v1_keys_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2146,7 +2288,7 @@ func (x *DestroyKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*DestroyKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{28}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DestroyKeyVersionResponse) GetKey() *Key {
@@ -2176,7 +2318,7 @@ type RestoreKeyVersionRequest struct {
 
 func (x *RestoreKeyVersionRequest) Reset() {
 	*x = RestoreKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[29]
+	mi := &file_claviger_v1_keys_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2188,7 +2330,7 @@ func (x *RestoreKeyVersionRequest) String() string {
 func (*RestoreKeyVersionRequest) ProtoMessage() {}
 
 func (x *RestoreKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[29]
+	mi := &file_claviger_v1_keys_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2201,7 +2343,7 @@ func (x *RestoreKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*RestoreKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{29}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RestoreKeyVersionRequest) GetName() string {
@@ -2242,7 +2384,7 @@ type RestoreKeyVersionResponse struct {
 
 func (x *RestoreKeyVersionResponse) Reset() {
 	*x = RestoreKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[30]
+	mi := &file_claviger_v1_keys_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2396,7 @@ func (x *RestoreKeyVersionResponse) String() string {
 func (*RestoreKeyVersionResponse) ProtoMessage() {}
 
 func (x *RestoreKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[30]
+	mi := &file_claviger_v1_keys_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2409,7 @@ func (x *RestoreKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*RestoreKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{30}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RestoreKeyVersionResponse) GetKey() *Key {
@@ -2306,7 +2448,7 @@ type ImportKeyRequest struct {
 
 func (x *ImportKeyRequest) Reset() {
 	*x = ImportKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[31]
+	mi := &file_claviger_v1_keys_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2460,7 @@ func (x *ImportKeyRequest) String() string {
 func (*ImportKeyRequest) ProtoMessage() {}
 
 func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[31]
+	mi := &file_claviger_v1_keys_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2473,7 @@ func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyRequest.ProtoReflect.Descriptor instead.
 func (*ImportKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{31}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ImportKeyRequest) GetName() string {
@@ -2393,7 +2535,7 @@ type ImportKeyResponse struct {
 
 func (x *ImportKeyResponse) Reset() {
 	*x = ImportKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[32]
+	mi := &file_claviger_v1_keys_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2405,7 +2547,7 @@ func (x *ImportKeyResponse) String() string {
 func (*ImportKeyResponse) ProtoMessage() {}
 
 func (x *ImportKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[32]
+	mi := &file_claviger_v1_keys_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2560,7 @@ func (x *ImportKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyResponse.ProtoReflect.Descriptor instead.
 func (*ImportKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{32}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ImportKeyResponse) GetKey() *Key {
@@ -2429,6 +2571,145 @@ func (x *ImportKeyResponse) GetKey() *Key {
 }
 
 func (x *ImportKeyResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type AttachKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// An EC_SIGN or RSA_SIGN algorithm that fits the object.
+	Algorithm Algorithm         `protobuf:"varint,2,opt,name=algorithm,proto3,enum=claviger.v1.Algorithm" json:"algorithm,omitempty"`
+	Labels    map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The CKA_ID of the private key, up to 255 bytes. The object must be sensitive and not extractable.
+	HsmId []byte `protobuf:"bytes,4,opt,name=hsm_id,json=hsmId,proto3" json:"hsm_id,omitempty"`
+	// Optional: the PEM-encoded public key that the object must match. Without it, the node reads the public key from the token.
+	PublicKey     string `protobuf:"bytes,5,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
+	RequestId     []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AttachKeyRequest) Reset() {
+	*x = AttachKeyRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttachKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttachKeyRequest) ProtoMessage() {}
+
+func (x *AttachKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttachKeyRequest.ProtoReflect.Descriptor instead.
+func (*AttachKeyRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *AttachKeyRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AttachKeyRequest) GetAlgorithm() Algorithm {
+	if x != nil {
+		return x.Algorithm
+	}
+	return Algorithm_ALGORITHM_UNSPECIFIED
+}
+
+func (x *AttachKeyRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *AttachKeyRequest) GetHsmId() []byte {
+	if x != nil {
+		return x.HsmId
+	}
+	return nil
+}
+
+func (x *AttachKeyRequest) GetPublicKey() string {
+	if x != nil {
+		return x.PublicKey
+	}
+	return ""
+}
+
+func (x *AttachKeyRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type AttachKeyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           *Key                   `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AttachKeyResponse) Reset() {
+	*x = AttachKeyResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttachKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttachKeyResponse) ProtoMessage() {}
+
+func (x *AttachKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttachKeyResponse.ProtoReflect.Descriptor instead.
+func (*AttachKeyResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *AttachKeyResponse) GetKey() *Key {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *AttachKeyResponse) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
 	}
@@ -2448,7 +2729,7 @@ type ExportKeyVersionRequest struct {
 
 func (x *ExportKeyVersionRequest) Reset() {
 	*x = ExportKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[33]
+	mi := &file_claviger_v1_keys_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2460,7 +2741,7 @@ func (x *ExportKeyVersionRequest) String() string {
 func (*ExportKeyVersionRequest) ProtoMessage() {}
 
 func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[33]
+	mi := &file_claviger_v1_keys_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2473,7 +2754,7 @@ func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{33}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ExportKeyVersionRequest) GetName() string {
@@ -2517,7 +2798,7 @@ type ExportKeyVersionResponse struct {
 
 func (x *ExportKeyVersionResponse) Reset() {
 	*x = ExportKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[34]
+	mi := &file_claviger_v1_keys_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2810,7 @@ func (x *ExportKeyVersionResponse) String() string {
 func (*ExportKeyVersionResponse) ProtoMessage() {}
 
 func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[34]
+	mi := &file_claviger_v1_keys_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2823,7 @@ func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{34}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExportKeyVersionResponse) GetWrappedKey() []byte {
@@ -2596,7 +2877,7 @@ type Tenant struct {
 
 func (x *Tenant) Reset() {
 	*x = Tenant{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[35]
+	mi := &file_claviger_v1_keys_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2608,7 +2889,7 @@ func (x *Tenant) String() string {
 func (*Tenant) ProtoMessage() {}
 
 func (x *Tenant) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[35]
+	mi := &file_claviger_v1_keys_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2621,7 +2902,7 @@ func (x *Tenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tenant.ProtoReflect.Descriptor instead.
 func (*Tenant) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{35}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Tenant) GetName() string {
@@ -2683,7 +2964,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[36]
+	mi := &file_claviger_v1_keys_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2976,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[36]
+	mi := &file_claviger_v1_keys_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2989,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{36}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListTenantsRequest) GetPageToken() []byte {
@@ -2731,7 +3012,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	mi := &file_claviger_v1_keys_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +3024,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	mi := &file_claviger_v1_keys_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +3037,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{37}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListTenantsResponse) GetNames() []string {
@@ -2790,7 +3071,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	mi := &file_claviger_v1_keys_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2802,7 +3083,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	mi := &file_claviger_v1_keys_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2815,7 +3096,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{38}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -2842,7 +3123,7 @@ type GetTenantResponse struct {
 
 func (x *GetTenantResponse) Reset() {
 	*x = GetTenantResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[39]
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2854,7 +3135,7 @@ func (x *GetTenantResponse) String() string {
 func (*GetTenantResponse) ProtoMessage() {}
 
 func (x *GetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[39]
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2867,7 +3148,7 @@ func (x *GetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantResponse.ProtoReflect.Descriptor instead.
 func (*GetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{39}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetTenantResponse) GetTenant() *Tenant {
@@ -2899,7 +3180,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[40]
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2911,7 +3192,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[40]
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2924,7 +3205,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{40}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -2972,7 +3253,7 @@ type UpdateTenantResponse struct {
 
 func (x *UpdateTenantResponse) Reset() {
 	*x = UpdateTenantResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[41]
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +3265,7 @@ func (x *UpdateTenantResponse) String() string {
 func (*UpdateTenantResponse) ProtoMessage() {}
 
 func (x *UpdateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[41]
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +3278,7 @@ func (x *UpdateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantResponse.ProtoReflect.Descriptor instead.
 func (*UpdateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{41}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *UpdateTenantResponse) GetTenant() *Tenant {
@@ -3029,7 +3310,7 @@ type KeyAnnotations struct {
 
 func (x *KeyAnnotations) Reset() {
 	*x = KeyAnnotations{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3041,7 +3322,7 @@ func (x *KeyAnnotations) String() string {
 func (*KeyAnnotations) ProtoMessage() {}
 
 func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3054,7 +3335,7 @@ func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyAnnotations.ProtoReflect.Descriptor instead.
 func (*KeyAnnotations) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{42}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *KeyAnnotations) GetDescription() string {
@@ -3085,14 +3366,17 @@ type CreateKeyWithOptionsRequest struct {
 	Description string            `protobuf:"bytes,2,opt,name=description,proto3" json:"description,omitempty"`
 	Tags        map[string]string `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Used if `key.request_id` is empty.
-	RequestId     []byte `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RequestId []byte `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The default is software, and you cannot change it later. Only a cluster administrator can create a key in an HSM. Such a key needs
+	// an EC_SIGN or RSA_SIGN algorithm, and cannot be exportable. The call fails unless most voters can sign with the new key.
+	ProtectionLevel ProtectionLevel `protobuf:"varint,5,opt,name=protection_level,json=protectionLevel,proto3,enum=claviger.v1.ProtectionLevel" json:"protection_level,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CreateKeyWithOptionsRequest) Reset() {
 	*x = CreateKeyWithOptionsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3388,7 @@ func (x *CreateKeyWithOptionsRequest) String() string {
 func (*CreateKeyWithOptionsRequest) ProtoMessage() {}
 
 func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3401,7 @@ func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyWithOptionsRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyWithOptionsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{43}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CreateKeyWithOptionsRequest) GetKey() *CreateKeyRequest {
@@ -3148,6 +3432,13 @@ func (x *CreateKeyWithOptionsRequest) GetRequestId() []byte {
 	return nil
 }
 
+func (x *CreateKeyWithOptionsRequest) GetProtectionLevel() ProtectionLevel {
+	if x != nil {
+		return x.ProtectionLevel
+	}
+	return ProtectionLevel_PROTECTION_LEVEL_UNSPECIFIED
+}
+
 type UpdateKeyAnnotationsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3164,7 +3455,7 @@ type UpdateKeyAnnotationsRequest struct {
 
 func (x *UpdateKeyAnnotationsRequest) Reset() {
 	*x = UpdateKeyAnnotationsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3176,7 +3467,7 @@ func (x *UpdateKeyAnnotationsRequest) String() string {
 func (*UpdateKeyAnnotationsRequest) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3189,7 +3480,7 @@ func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{44}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UpdateKeyAnnotationsRequest) GetName() string {
@@ -3236,7 +3527,7 @@ type UpdateKeyAnnotationsResponse struct {
 
 func (x *UpdateKeyAnnotationsResponse) Reset() {
 	*x = UpdateKeyAnnotationsResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3248,7 +3539,7 @@ func (x *UpdateKeyAnnotationsResponse) String() string {
 func (*UpdateKeyAnnotationsResponse) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3261,7 +3552,7 @@ func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UpdateKeyAnnotationsResponse) GetRevision() uint64 {
@@ -3285,7 +3576,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3297,7 +3588,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3310,7 +3601,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Alias) GetName() string {
@@ -3354,7 +3645,7 @@ type CreateAliasRequest struct {
 
 func (x *CreateAliasRequest) Reset() {
 	*x = CreateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3366,7 +3657,7 @@ func (x *CreateAliasRequest) String() string {
 func (*CreateAliasRequest) ProtoMessage() {}
 
 func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3379,7 +3670,7 @@ func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasRequest.ProtoReflect.Descriptor instead.
 func (*CreateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CreateAliasRequest) GetName() string {
@@ -3413,7 +3704,7 @@ type CreateAliasResponse struct {
 
 func (x *CreateAliasResponse) Reset() {
 	*x = CreateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3425,7 +3716,7 @@ func (x *CreateAliasResponse) String() string {
 func (*CreateAliasResponse) ProtoMessage() {}
 
 func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3438,7 +3729,7 @@ func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasResponse.ProtoReflect.Descriptor instead.
 func (*CreateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CreateAliasResponse) GetAlias() *Alias {
@@ -3468,7 +3759,7 @@ type UpdateAliasRequest struct {
 
 func (x *UpdateAliasRequest) Reset() {
 	*x = UpdateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3771,7 @@ func (x *UpdateAliasRequest) String() string {
 func (*UpdateAliasRequest) ProtoMessage() {}
 
 func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3784,7 @@ func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UpdateAliasRequest) GetName() string {
@@ -3527,7 +3818,7 @@ type UpdateAliasResponse struct {
 
 func (x *UpdateAliasResponse) Reset() {
 	*x = UpdateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3539,7 +3830,7 @@ func (x *UpdateAliasResponse) String() string {
 func (*UpdateAliasResponse) ProtoMessage() {}
 
 func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3552,7 +3843,7 @@ func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasResponse.ProtoReflect.Descriptor instead.
 func (*UpdateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *UpdateAliasResponse) GetAlias() *Alias {
@@ -3580,7 +3871,7 @@ type DeleteAliasRequest struct {
 
 func (x *DeleteAliasRequest) Reset() {
 	*x = DeleteAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3883,7 @@ func (x *DeleteAliasRequest) String() string {
 func (*DeleteAliasRequest) ProtoMessage() {}
 
 func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3896,7 @@ func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasRequest.ProtoReflect.Descriptor instead.
 func (*DeleteAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeleteAliasRequest) GetName() string {
@@ -3633,7 +3924,7 @@ type DeleteAliasResponse struct {
 
 func (x *DeleteAliasResponse) Reset() {
 	*x = DeleteAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3936,7 @@ func (x *DeleteAliasResponse) String() string {
 func (*DeleteAliasResponse) ProtoMessage() {}
 
 func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3949,7 @@ func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasResponse.ProtoReflect.Descriptor instead.
 func (*DeleteAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeleteAliasResponse) GetAlias() *Alias {
@@ -3689,7 +3980,7 @@ type ListAliasesRequest struct {
 
 func (x *ListAliasesRequest) Reset() {
 	*x = ListAliasesRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3701,7 +3992,7 @@ func (x *ListAliasesRequest) String() string {
 func (*ListAliasesRequest) ProtoMessage() {}
 
 func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3714,7 +4005,7 @@ func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesRequest.ProtoReflect.Descriptor instead.
 func (*ListAliasesRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListAliasesRequest) GetParent() string {
@@ -3750,7 +4041,7 @@ type ListAliasesResponse struct {
 
 func (x *ListAliasesResponse) Reset() {
 	*x = ListAliasesResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3762,7 +4053,7 @@ func (x *ListAliasesResponse) String() string {
 func (*ListAliasesResponse) ProtoMessage() {}
 
 func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3775,7 +4066,7 @@ func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesResponse.ProtoReflect.Descriptor instead.
 func (*ListAliasesResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListAliasesResponse) GetAliases() []*Alias {
@@ -3803,7 +4094,7 @@ var File_claviger_v1_keys_proto protoreflect.FileDescriptor
 
 const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\n" +
-	"\x16claviger/v1/keys.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd7\x06\n" +
+	"\x16claviger/v1/keys.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd9\a\n" +
 	"\x03Key\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x124\n" +
@@ -3825,7 +4116,10 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x12deletion_protected\x18\x0f \x01(\bR\x11deletionProtected\x12\x1e\n" +
 	"\n" +
 	"exportable\x18\x10 \x01(\bR\n" +
-	"exportable\x1a9\n" +
+	"exportable\x12G\n" +
+	"\x10protection_level\x18\x11 \x01(\x0e2\x1c.claviger.v1.ProtectionLevelR\x0fprotectionLevel\x127\n" +
+	"\vhsm_objects\x18\x12 \x03(\v2\x16.claviger.v1.HsmObjectR\n" +
+	"hsmObjects\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x02\n" +
@@ -3837,7 +4131,12 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x01(\x0e2\x1c.claviger.v1.KeyVersionStateR\x05state\x12=\n" +
 	"\fdestroy_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vdestroyTime\x12\x1a\n" +
 	"\bimported\x18\x05 \x01(\bR\bimported\x12>\n" +
-	"\rlast_use_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vlastUseTime\"\xe5\x03\n" +
+	"\rlast_use_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vlastUseTime\"g\n" +
+	"\tHsmObject\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
+	"\x05label\x18\x03 \x01(\tR\x05label\x12\x1a\n" +
+	"\battached\x18\x04 \x01(\bR\battached\"\xe5\x03\n" +
 	"\x10CreateKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12A\n" +
@@ -3987,6 +4286,21 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
 	"\x11ImportKeyResponse\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xaf\x02\n" +
+	"\x10AttachKeyRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
+	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12A\n" +
+	"\x06labels\x18\x03 \x03(\v2).claviger.v1.AttachKeyRequest.LabelsEntryR\x06labels\x12\x15\n" +
+	"\x06hsm_id\x18\x04 \x01(\fR\x05hsmId\x12\x1d\n" +
+	"\n" +
+	"public_key\x18\x05 \x01(\tR\tpublicKey\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x06 \x01(\fR\trequestId\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
+	"\x11AttachKeyResponse\x12\"\n" +
+	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\x85\x01\n" +
 	"\x17ExportKeyVersionRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -4041,13 +4355,14 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\aaliases\x18\x03 \x03(\tR\aaliases\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x90\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd9\x02\n" +
 	"\x1bCreateKeyWithOptionsRequest\x12/\n" +
 	"\x03key\x18\x01 \x01(\v2\x1d.claviger.v1.CreateKeyRequestR\x03key\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12F\n" +
 	"\x04tags\x18\x03 \x03(\v22.claviger.v1.CreateKeyWithOptionsRequest.TagsEntryR\x04tags\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x04 \x01(\fR\trequestId\x1a7\n" +
+	"request_id\x18\x04 \x01(\fR\trequestId\x12G\n" +
+	"\x10protection_level\x18\x05 \x01(\x0e2\x1c.claviger.v1.ProtectionLevelR\x0fprotectionLevel\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x02\n" +
@@ -4144,7 +4459,11 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x1fALGORITHM_RSA_DECRYPT_OAEP_3072\x10\"\x12#\n" +
 	"\x1fALGORITHM_RSA_DECRYPT_OAEP_4096\x10#\x12!\n" +
 	"\x1dALGORITHM_EC_SIGN_P521_SHA512\x10$\x12&\n" +
-	"\"ALGORITHM_EC_SIGN_SECP256K1_SHA256\x10%*T\n" +
+	"\"ALGORITHM_EC_SIGN_SECP256K1_SHA256\x10%*l\n" +
+	"\x0fProtectionLevel\x12 \n" +
+	"\x1cPROTECTION_LEVEL_UNSPECIFIED\x10\x00\x12\x1d\n" +
+	"\x19PROTECTION_LEVEL_SOFTWARE\x10\x01\x12\x18\n" +
+	"\x14PROTECTION_LEVEL_HSM\x10\x02*T\n" +
 	"\bKeyState\x12\x19\n" +
 	"\x15KEY_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11KEY_STATE_ENABLED\x10\x01\x12\x16\n" +
@@ -4154,7 +4473,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x19KEY_VERSION_STATE_ENABLED\x10\x01\x12\x1e\n" +
 	"\x1aKEY_VERSION_STATE_DISABLED\x10\x02\x12'\n" +
 	"#KEY_VERSION_STATE_DESTROY_SCHEDULED\x10\x03\x12\x1f\n" +
-	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\x82\x12\n" +
+	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\xd4\x12\n" +
 	"\x04Keys\x12P\n" +
 	"\tCreateKey\x12\x1d.claviger.v1.CreateKeyRequest\x1a\x1e.claviger.v1.CreateKeyResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
 	"\x06GetKey\x12\x1a.claviger.v1.GetKeyRequest\x1a\x1b.claviger.v1.GetKeyResponse\"\x04\x88\xc3\x1c\x01\x12M\n" +
@@ -4177,7 +4496,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x11DisableKeyVersion\x12%.claviger.v1.DisableKeyVersionRequest\x1a&.claviger.v1.DisableKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
 	"\x11DestroyKeyVersion\x12%.claviger.v1.DestroyKeyVersionRequest\x1a&.claviger.v1.DestroyKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
 	"\x11RestoreKeyVersion\x12%.claviger.v1.RestoreKeyVersionRequest\x1a&.claviger.v1.RestoreKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
-	"\tImportKey\x12\x1d.claviger.v1.ImportKeyRequest\x1a\x1e.claviger.v1.ImportKeyResponse\"\x04\x88\xc3\x1c\x01\x12e\n" +
+	"\tImportKey\x12\x1d.claviger.v1.ImportKeyRequest\x1a\x1e.claviger.v1.ImportKeyResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
+	"\tAttachKey\x12\x1d.claviger.v1.AttachKeyRequest\x1a\x1e.claviger.v1.AttachKeyResponse\"\x04\x88\xc3\x1c\x02\x12e\n" +
 	"\x10ExportKeyVersion\x12$.claviger.v1.ExportKeyVersionRequest\x1a%.claviger.v1.ExportKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
 	"\vListTenants\x12\x1f.claviger.v1.ListTenantsRequest\x1a .claviger.v1.ListTenantsResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
 	"\tGetTenant\x12\x1d.claviger.v1.GetTenantRequest\x1a\x1e.claviger.v1.GetTenantResponse\"\x04\x88\xc3\x1c\x01\x12Y\n" +
@@ -4195,193 +4515,206 @@ func file_claviger_v1_keys_proto_rawDescGZIP() []byte {
 	return file_claviger_v1_keys_proto_rawDescData
 }
 
-var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_claviger_v1_keys_proto_goTypes = []any{
 	(Algorithm)(0),                       // 0: claviger.v1.Algorithm
-	(KeyState)(0),                        // 1: claviger.v1.KeyState
-	(KeyVersionState)(0),                 // 2: claviger.v1.KeyVersionState
-	(*Key)(nil),                          // 3: claviger.v1.Key
-	(*KeyVersion)(nil),                   // 4: claviger.v1.KeyVersion
-	(*CreateKeyRequest)(nil),             // 5: claviger.v1.CreateKeyRequest
-	(*CreateKeyResponse)(nil),            // 6: claviger.v1.CreateKeyResponse
-	(*GetKeyRequest)(nil),                // 7: claviger.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),               // 8: claviger.v1.GetKeyResponse
-	(*ListKeysRequest)(nil),              // 9: claviger.v1.ListKeysRequest
-	(*ListKeysResponse)(nil),             // 10: claviger.v1.ListKeysResponse
-	(*UpdateKeyRequest)(nil),             // 11: claviger.v1.UpdateKeyRequest
-	(*Labels)(nil),                       // 12: claviger.v1.Labels
-	(*UpdateKeyResponse)(nil),            // 13: claviger.v1.UpdateKeyResponse
-	(*EnableKeyRequest)(nil),             // 14: claviger.v1.EnableKeyRequest
-	(*EnableKeyResponse)(nil),            // 15: claviger.v1.EnableKeyResponse
-	(*DisableKeyRequest)(nil),            // 16: claviger.v1.DisableKeyRequest
-	(*DisableKeyResponse)(nil),           // 17: claviger.v1.DisableKeyResponse
-	(*RotateKeyRequest)(nil),             // 18: claviger.v1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),            // 19: claviger.v1.RotateKeyResponse
-	(*PrepareKeyVersionRequest)(nil),     // 20: claviger.v1.PrepareKeyVersionRequest
-	(*PrepareKeyVersionResponse)(nil),    // 21: claviger.v1.PrepareKeyVersionResponse
-	(*GetPublicKeySetRequest)(nil),       // 22: claviger.v1.GetPublicKeySetRequest
-	(*GetPublicKeySetResponse)(nil),      // 23: claviger.v1.GetPublicKeySetResponse
-	(*GetPublicKeyRequest)(nil),          // 24: claviger.v1.GetPublicKeyRequest
-	(*GetPublicKeyResponse)(nil),         // 25: claviger.v1.GetPublicKeyResponse
-	(*EnableKeyVersionRequest)(nil),      // 26: claviger.v1.EnableKeyVersionRequest
-	(*EnableKeyVersionResponse)(nil),     // 27: claviger.v1.EnableKeyVersionResponse
-	(*DisableKeyVersionRequest)(nil),     // 28: claviger.v1.DisableKeyVersionRequest
-	(*DisableKeyVersionResponse)(nil),    // 29: claviger.v1.DisableKeyVersionResponse
-	(*DestroyKeyVersionRequest)(nil),     // 30: claviger.v1.DestroyKeyVersionRequest
-	(*DestroyKeyVersionResponse)(nil),    // 31: claviger.v1.DestroyKeyVersionResponse
-	(*RestoreKeyVersionRequest)(nil),     // 32: claviger.v1.RestoreKeyVersionRequest
-	(*RestoreKeyVersionResponse)(nil),    // 33: claviger.v1.RestoreKeyVersionResponse
-	(*ImportKeyRequest)(nil),             // 34: claviger.v1.ImportKeyRequest
-	(*ImportKeyResponse)(nil),            // 35: claviger.v1.ImportKeyResponse
-	(*ExportKeyVersionRequest)(nil),      // 36: claviger.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),     // 37: claviger.v1.ExportKeyVersionResponse
-	(*Tenant)(nil),                       // 38: claviger.v1.Tenant
-	(*ListTenantsRequest)(nil),           // 39: claviger.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),          // 40: claviger.v1.ListTenantsResponse
-	(*GetTenantRequest)(nil),             // 41: claviger.v1.GetTenantRequest
-	(*GetTenantResponse)(nil),            // 42: claviger.v1.GetTenantResponse
-	(*UpdateTenantRequest)(nil),          // 43: claviger.v1.UpdateTenantRequest
-	(*UpdateTenantResponse)(nil),         // 44: claviger.v1.UpdateTenantResponse
-	(*KeyAnnotations)(nil),               // 45: claviger.v1.KeyAnnotations
-	(*CreateKeyWithOptionsRequest)(nil),  // 46: claviger.v1.CreateKeyWithOptionsRequest
-	(*UpdateKeyAnnotationsRequest)(nil),  // 47: claviger.v1.UpdateKeyAnnotationsRequest
-	(*UpdateKeyAnnotationsResponse)(nil), // 48: claviger.v1.UpdateKeyAnnotationsResponse
-	(*Alias)(nil),                        // 49: claviger.v1.Alias
-	(*CreateAliasRequest)(nil),           // 50: claviger.v1.CreateAliasRequest
-	(*CreateAliasResponse)(nil),          // 51: claviger.v1.CreateAliasResponse
-	(*UpdateAliasRequest)(nil),           // 52: claviger.v1.UpdateAliasRequest
-	(*UpdateAliasResponse)(nil),          // 53: claviger.v1.UpdateAliasResponse
-	(*DeleteAliasRequest)(nil),           // 54: claviger.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),          // 55: claviger.v1.DeleteAliasResponse
-	(*ListAliasesRequest)(nil),           // 56: claviger.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),          // 57: claviger.v1.ListAliasesResponse
-	nil,                                  // 58: claviger.v1.Key.LabelsEntry
-	nil,                                  // 59: claviger.v1.CreateKeyRequest.LabelsEntry
-	nil,                                  // 60: claviger.v1.Labels.LabelsEntry
-	nil,                                  // 61: claviger.v1.ImportKeyRequest.LabelsEntry
-	nil,                                  // 62: claviger.v1.KeyAnnotations.TagsEntry
-	nil,                                  // 63: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	nil,                                  // 64: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	(*timestamppb.Timestamp)(nil),        // 65: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),          // 66: google.protobuf.Duration
-	(*ReadOptions)(nil),                  // 67: claviger.v1.ReadOptions
+	(ProtectionLevel)(0),                 // 1: claviger.v1.ProtectionLevel
+	(KeyState)(0),                        // 2: claviger.v1.KeyState
+	(KeyVersionState)(0),                 // 3: claviger.v1.KeyVersionState
+	(*Key)(nil),                          // 4: claviger.v1.Key
+	(*KeyVersion)(nil),                   // 5: claviger.v1.KeyVersion
+	(*HsmObject)(nil),                    // 6: claviger.v1.HsmObject
+	(*CreateKeyRequest)(nil),             // 7: claviger.v1.CreateKeyRequest
+	(*CreateKeyResponse)(nil),            // 8: claviger.v1.CreateKeyResponse
+	(*GetKeyRequest)(nil),                // 9: claviger.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),               // 10: claviger.v1.GetKeyResponse
+	(*ListKeysRequest)(nil),              // 11: claviger.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),             // 12: claviger.v1.ListKeysResponse
+	(*UpdateKeyRequest)(nil),             // 13: claviger.v1.UpdateKeyRequest
+	(*Labels)(nil),                       // 14: claviger.v1.Labels
+	(*UpdateKeyResponse)(nil),            // 15: claviger.v1.UpdateKeyResponse
+	(*EnableKeyRequest)(nil),             // 16: claviger.v1.EnableKeyRequest
+	(*EnableKeyResponse)(nil),            // 17: claviger.v1.EnableKeyResponse
+	(*DisableKeyRequest)(nil),            // 18: claviger.v1.DisableKeyRequest
+	(*DisableKeyResponse)(nil),           // 19: claviger.v1.DisableKeyResponse
+	(*RotateKeyRequest)(nil),             // 20: claviger.v1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),            // 21: claviger.v1.RotateKeyResponse
+	(*PrepareKeyVersionRequest)(nil),     // 22: claviger.v1.PrepareKeyVersionRequest
+	(*PrepareKeyVersionResponse)(nil),    // 23: claviger.v1.PrepareKeyVersionResponse
+	(*GetPublicKeySetRequest)(nil),       // 24: claviger.v1.GetPublicKeySetRequest
+	(*GetPublicKeySetResponse)(nil),      // 25: claviger.v1.GetPublicKeySetResponse
+	(*GetPublicKeyRequest)(nil),          // 26: claviger.v1.GetPublicKeyRequest
+	(*GetPublicKeyResponse)(nil),         // 27: claviger.v1.GetPublicKeyResponse
+	(*EnableKeyVersionRequest)(nil),      // 28: claviger.v1.EnableKeyVersionRequest
+	(*EnableKeyVersionResponse)(nil),     // 29: claviger.v1.EnableKeyVersionResponse
+	(*DisableKeyVersionRequest)(nil),     // 30: claviger.v1.DisableKeyVersionRequest
+	(*DisableKeyVersionResponse)(nil),    // 31: claviger.v1.DisableKeyVersionResponse
+	(*DestroyKeyVersionRequest)(nil),     // 32: claviger.v1.DestroyKeyVersionRequest
+	(*DestroyKeyVersionResponse)(nil),    // 33: claviger.v1.DestroyKeyVersionResponse
+	(*RestoreKeyVersionRequest)(nil),     // 34: claviger.v1.RestoreKeyVersionRequest
+	(*RestoreKeyVersionResponse)(nil),    // 35: claviger.v1.RestoreKeyVersionResponse
+	(*ImportKeyRequest)(nil),             // 36: claviger.v1.ImportKeyRequest
+	(*ImportKeyResponse)(nil),            // 37: claviger.v1.ImportKeyResponse
+	(*AttachKeyRequest)(nil),             // 38: claviger.v1.AttachKeyRequest
+	(*AttachKeyResponse)(nil),            // 39: claviger.v1.AttachKeyResponse
+	(*ExportKeyVersionRequest)(nil),      // 40: claviger.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),     // 41: claviger.v1.ExportKeyVersionResponse
+	(*Tenant)(nil),                       // 42: claviger.v1.Tenant
+	(*ListTenantsRequest)(nil),           // 43: claviger.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),          // 44: claviger.v1.ListTenantsResponse
+	(*GetTenantRequest)(nil),             // 45: claviger.v1.GetTenantRequest
+	(*GetTenantResponse)(nil),            // 46: claviger.v1.GetTenantResponse
+	(*UpdateTenantRequest)(nil),          // 47: claviger.v1.UpdateTenantRequest
+	(*UpdateTenantResponse)(nil),         // 48: claviger.v1.UpdateTenantResponse
+	(*KeyAnnotations)(nil),               // 49: claviger.v1.KeyAnnotations
+	(*CreateKeyWithOptionsRequest)(nil),  // 50: claviger.v1.CreateKeyWithOptionsRequest
+	(*UpdateKeyAnnotationsRequest)(nil),  // 51: claviger.v1.UpdateKeyAnnotationsRequest
+	(*UpdateKeyAnnotationsResponse)(nil), // 52: claviger.v1.UpdateKeyAnnotationsResponse
+	(*Alias)(nil),                        // 53: claviger.v1.Alias
+	(*CreateAliasRequest)(nil),           // 54: claviger.v1.CreateAliasRequest
+	(*CreateAliasResponse)(nil),          // 55: claviger.v1.CreateAliasResponse
+	(*UpdateAliasRequest)(nil),           // 56: claviger.v1.UpdateAliasRequest
+	(*UpdateAliasResponse)(nil),          // 57: claviger.v1.UpdateAliasResponse
+	(*DeleteAliasRequest)(nil),           // 58: claviger.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),          // 59: claviger.v1.DeleteAliasResponse
+	(*ListAliasesRequest)(nil),           // 60: claviger.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),          // 61: claviger.v1.ListAliasesResponse
+	nil,                                  // 62: claviger.v1.Key.LabelsEntry
+	nil,                                  // 63: claviger.v1.CreateKeyRequest.LabelsEntry
+	nil,                                  // 64: claviger.v1.Labels.LabelsEntry
+	nil,                                  // 65: claviger.v1.ImportKeyRequest.LabelsEntry
+	nil,                                  // 66: claviger.v1.AttachKeyRequest.LabelsEntry
+	nil,                                  // 67: claviger.v1.KeyAnnotations.TagsEntry
+	nil,                                  // 68: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	nil,                                  // 69: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	(*timestamppb.Timestamp)(nil),        // 70: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),          // 71: google.protobuf.Duration
+	(*ReadOptions)(nil),                  // 72: claviger.v1.ReadOptions
 }
 var file_claviger_v1_keys_proto_depIdxs = []int32{
 	0,  // 0: claviger.v1.Key.algorithm:type_name -> claviger.v1.Algorithm
-	1,  // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
-	4,  // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
-	58, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
-	65, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	65, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
-	66, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	65, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	66, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	65, // 9: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
-	2,  // 10: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
-	65, // 11: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
-	65, // 12: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
-	0,  // 13: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	59, // 14: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
-	66, // 15: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	66, // 16: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	3,  // 17: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
-	67, // 18: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	3,  // 19: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
-	45, // 20: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
-	67, // 21: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
-	3,  // 22: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
-	12, // 23: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
-	66, // 24: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	60, // 25: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
-	3,  // 26: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 27: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 28: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 29: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
-	3,  // 30: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
-	67, // 31: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
-	67, // 32: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
-	0,  // 33: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
-	3,  // 34: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	3,  // 35: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
-	3,  // 36: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
-	3,  // 37: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
-	0,  // 38: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	61, // 39: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
-	3,  // 40: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
-	0,  // 41: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
-	66, // 42: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
-	66, // 43: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	67, // 44: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
-	38, // 45: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	66, // 46: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
-	66, // 47: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	38, // 48: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	62, // 49: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
-	5,  // 50: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
-	63, // 51: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	64, // 52: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	65, // 53: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	65, // 54: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	49, // 55: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
-	49, // 56: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
-	49, // 57: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
-	49, // 58: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
-	5,  // 59: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
-	7,  // 60: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
-	9,  // 61: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
-	11, // 62: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
-	14, // 63: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
-	16, // 64: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
-	18, // 65: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	20, // 66: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	22, // 67: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	24, // 68: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	46, // 69: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
-	47, // 70: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
-	50, // 71: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
-	52, // 72: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
-	54, // 73: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
-	56, // 74: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
-	26, // 75: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	28, // 76: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	30, // 77: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	32, // 78: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	34, // 79: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	36, // 80: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	39, // 81: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	41, // 82: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	43, // 83: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	6,  // 84: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
-	8,  // 85: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
-	10, // 86: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
-	13, // 87: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
-	15, // 88: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
-	17, // 89: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	19, // 90: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	21, // 91: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	23, // 92: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	25, // 93: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
-	6,  // 94: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
-	48, // 95: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
-	51, // 96: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
-	53, // 97: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
-	55, // 98: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
-	57, // 99: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
-	27, // 100: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	29, // 101: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	31, // 102: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	33, // 103: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	35, // 104: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	37, // 105: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	40, // 106: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	42, // 107: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	44, // 108: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	84, // [84:109] is the sub-list for method output_type
-	59, // [59:84] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	2,  // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
+	5,  // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
+	62, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
+	70, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	70, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
+	71, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	70, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	71, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	1,  // 9: claviger.v1.Key.protection_level:type_name -> claviger.v1.ProtectionLevel
+	6,  // 10: claviger.v1.Key.hsm_objects:type_name -> claviger.v1.HsmObject
+	70, // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	3,  // 12: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
+	70, // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
+	70, // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
+	0,  // 15: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
+	63, // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
+	71, // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	71, // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	4,  // 19: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
+	72, // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	4,  // 21: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
+	49, // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
+	72, // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
+	4,  // 24: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
+	14, // 25: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
+	71, // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	64, // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
+	4,  // 28: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
+	4,  // 29: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
+	4,  // 30: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
+	4,  // 31: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
+	4,  // 32: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
+	72, // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
+	72, // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	0,  // 35: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
+	4,  // 36: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	4,  // 37: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
+	4,  // 38: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
+	4,  // 39: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
+	0,  // 40: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
+	65, // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
+	4,  // 42: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
+	0,  // 43: claviger.v1.AttachKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
+	66, // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
+	4,  // 45: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
+	0,  // 46: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
+	71, // 47: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
+	71, // 48: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	72, // 49: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
+	42, // 50: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	71, // 51: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
+	71, // 52: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	42, // 53: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	67, // 54: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	7,  // 55: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
+	68, // 56: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	1,  // 57: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
+	69, // 58: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	70, // 59: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	70, // 60: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	53, // 61: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	53, // 62: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	53, // 63: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	53, // 64: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	7,  // 65: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
+	9,  // 66: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
+	11, // 67: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
+	13, // 68: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
+	16, // 69: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
+	18, // 70: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
+	20, // 71: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
+	22, // 72: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	24, // 73: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	26, // 74: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	50, // 75: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	51, // 76: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	54, // 77: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	56, // 78: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	58, // 79: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	60, // 80: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	28, // 81: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	30, // 82: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	32, // 83: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	34, // 84: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	36, // 85: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	38, // 86: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
+	40, // 87: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	43, // 88: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	45, // 89: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	47, // 90: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	8,  // 91: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
+	10, // 92: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
+	12, // 93: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
+	15, // 94: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
+	17, // 95: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
+	19, // 96: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
+	21, // 97: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	23, // 98: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	25, // 99: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	27, // 100: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	8,  // 101: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
+	52, // 102: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	55, // 103: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	57, // 104: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	59, // 105: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	61, // 106: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	29, // 107: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	31, // 108: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	33, // 109: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	35, // 110: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	37, // 111: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	39, // 112: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
+	41, // 113: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	44, // 114: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	46, // 115: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	48, // 116: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	91, // [91:117] is the sub-list for method output_type
+	65, // [65:91] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_keys_proto_init() }
@@ -4390,16 +4723,16 @@ func file_claviger_v1_keys_proto_init() {
 		return
 	}
 	file_claviger_v1_common_proto_init()
-	file_claviger_v1_keys_proto_msgTypes[8].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[40].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[44].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[9].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[43].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_keys_proto_rawDesc), len(file_claviger_v1_keys_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   62,
+			NumEnums:      4,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -42,6 +42,7 @@ const (
 	Keys_DestroyKeyVersion_FullMethodName    = "/claviger.v1.Keys/DestroyKeyVersion"
 	Keys_RestoreKeyVersion_FullMethodName    = "/claviger.v1.Keys/RestoreKeyVersion"
 	Keys_ImportKey_FullMethodName            = "/claviger.v1.Keys/ImportKey"
+	Keys_AttachKey_FullMethodName            = "/claviger.v1.Keys/AttachKey"
 	Keys_ExportKeyVersion_FullMethodName     = "/claviger.v1.Keys/ExportKeyVersion"
 	Keys_ListTenants_FullMethodName          = "/claviger.v1.Keys/ListTenants"
 	Keys_GetTenant_FullMethodName            = "/claviger.v1.Keys/GetTenant"
@@ -69,6 +70,8 @@ type KeysClient interface {
 	// Rotation works differently if the key has a next version (see PrepareKeyVersion). The next version then becomes primary, and
 	// the added version becomes the new next version. If the old next version is not enabled, the added version replaces it, and the
 	// primary version does not change.
+	//
+	// A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
 	RotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
 	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
@@ -78,7 +81,7 @@ type KeysClient interface {
 	GetPublicKeySet(ctx context.Context, in *GetPublicKeySetRequest, opts ...grpc.CallOption) (*GetPublicKeySetResponse, error)
 	// Returns the public key of an enabled key version.
 	GetPublicKey(ctx context.Context, in *GetPublicKeyRequest, opts ...grpc.CallOption) (*GetPublicKeyResponse, error)
-	// Works like CreateKey, and also sets the key's description and tags.
+	// Works like CreateKey, and also sets the key's description, tags and protection level.
 	CreateKeyWithOptions(ctx context.Context, in *CreateKeyWithOptionsRequest, opts ...grpc.CallOption) (*CreateKeyResponse, error)
 	// Changes a key's description, and sets or removes single tags.
 	UpdateKeyAnnotations(ctx context.Context, in *UpdateKeyAnnotationsRequest, opts ...grpc.CallOption) (*UpdateKeyAnnotationsResponse, error)
@@ -104,6 +107,9 @@ type KeysClient interface {
 	RestoreKeyVersion(ctx context.Context, in *RestoreKeyVersionRequest, opts ...grpc.CallOption) (*RestoreKeyVersionResponse, error)
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
 	ImportKey(ctx context.Context, in *ImportKeyRequest, opts ...grpc.CallOption) (*ImportKeyResponse, error)
+	// Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
+	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.
+	AttachKey(ctx context.Context, in *AttachKeyRequest, opts ...grpc.CallOption) (*AttachKeyResponse, error)
 	// Exports one version of an exportable key, wrapped with an RSA public key that you provide. If the cluster has custodians, they
 	// must approve each export.
 	ExportKeyVersion(ctx context.Context, in *ExportKeyVersionRequest, opts ...grpc.CallOption) (*ExportKeyVersionResponse, error)
@@ -333,6 +339,16 @@ func (c *keysClient) ImportKey(ctx context.Context, in *ImportKeyRequest, opts .
 	return out, nil
 }
 
+func (c *keysClient) AttachKey(ctx context.Context, in *AttachKeyRequest, opts ...grpc.CallOption) (*AttachKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AttachKeyResponse)
+	err := c.cc.Invoke(ctx, Keys_AttachKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *keysClient) ExportKeyVersion(ctx context.Context, in *ExportKeyVersionRequest, opts ...grpc.CallOption) (*ExportKeyVersionResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExportKeyVersionResponse)
@@ -394,6 +410,8 @@ type KeysServer interface {
 	// Rotation works differently if the key has a next version (see PrepareKeyVersion). The next version then becomes primary, and
 	// the added version becomes the new next version. If the old next version is not enabled, the added version replaces it, and the
 	// primary version does not change.
+	//
+	// A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
 	RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
 	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
@@ -403,7 +421,7 @@ type KeysServer interface {
 	GetPublicKeySet(context.Context, *GetPublicKeySetRequest) (*GetPublicKeySetResponse, error)
 	// Returns the public key of an enabled key version.
 	GetPublicKey(context.Context, *GetPublicKeyRequest) (*GetPublicKeyResponse, error)
-	// Works like CreateKey, and also sets the key's description and tags.
+	// Works like CreateKey, and also sets the key's description, tags and protection level.
 	CreateKeyWithOptions(context.Context, *CreateKeyWithOptionsRequest) (*CreateKeyResponse, error)
 	// Changes a key's description, and sets or removes single tags.
 	UpdateKeyAnnotations(context.Context, *UpdateKeyAnnotationsRequest) (*UpdateKeyAnnotationsResponse, error)
@@ -429,6 +447,9 @@ type KeysServer interface {
 	RestoreKeyVersion(context.Context, *RestoreKeyVersionRequest) (*RestoreKeyVersionResponse, error)
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
 	ImportKey(context.Context, *ImportKeyRequest) (*ImportKeyResponse, error)
+	// Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
+	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.
+	AttachKey(context.Context, *AttachKeyRequest) (*AttachKeyResponse, error)
 	// Exports one version of an exportable key, wrapped with an RSA public key that you provide. If the cluster has custodians, they
 	// must approve each export.
 	ExportKeyVersion(context.Context, *ExportKeyVersionRequest) (*ExportKeyVersionResponse, error)
@@ -510,6 +531,9 @@ func (UnimplementedKeysServer) RestoreKeyVersion(context.Context, *RestoreKeyVer
 }
 func (UnimplementedKeysServer) ImportKey(context.Context, *ImportKeyRequest) (*ImportKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportKey not implemented")
+}
+func (UnimplementedKeysServer) AttachKey(context.Context, *AttachKeyRequest) (*AttachKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AttachKey not implemented")
 }
 func (UnimplementedKeysServer) ExportKeyVersion(context.Context, *ExportKeyVersionRequest) (*ExportKeyVersionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ExportKeyVersion not implemented")
@@ -922,6 +946,24 @@ func _Keys_ImportKey_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Keys_AttachKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AttachKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).AttachKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_AttachKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).AttachKey(ctx, req.(*AttachKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Keys_ExportKeyVersion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExportKeyVersionRequest)
 	if err := dec(in); err != nil {
@@ -1084,6 +1126,10 @@ var Keys_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ImportKey",
 			Handler:    _Keys_ImportKey_Handler,
+		},
+		{
+			MethodName: "AttachKey",
+			Handler:    _Keys_AttachKey_Handler,
 		},
 		{
 			MethodName: "ExportKeyVersion",

@@ -109,7 +109,8 @@ impl KeyVersion {
             can_sign: key.state() != KeyState::Disabled
                 && version.number >= key.min_decrypt_version
                 && matches!(version.state(), KeyVersionState::Enabled | KeyVersionState::Unspecified),
-            is_imported: version.imported,
+            is_imported: version.imported
+                || key.hsm_objects.iter().any(|one| one.version == version.number && one.attached),
             is_exportable: key.exportable,
         };
         key.versions.iter().filter(is_listed).map(convert).collect()

@@ -54,7 +54,7 @@ pub struct AwsRequest<'a> {
 /// Authenticates, answers and audits one request. `stranger`: the session of its connection, which has no caller.
 pub async fn handle_request(stranger: &Session, request: &AwsRequest<'_>, format: &ReplyFormat) -> AwsReply {
     if matches!((request.method, request.path), ("GET" | "HEAD", "/health")) {
-        return health_reply(stranger);
+        return health_reply(stranger, request.query);
     }
     let target = request.headers.get(TARGET_HEADER);
     let call = target.and_then(|target| target.to_str().ok()?.strip_prefix("TrentService.")).unwrap_or_default();
@@ -80,14 +80,10 @@ pub async fn handle_request(stranger: &Session, request: &AwsRequest<'_>, format
 }
 
 /// With the statuses of Transit's `sys/health`.
-fn health_reply(stranger: &Session) -> AwsReply {
+fn health_reply(stranger: &Session, query: &str) -> AwsReply {
     let seal = stranger.current_seal_state();
     let (initialized, sealed) = (seal != NodeSealState::Uninitialized, seal != NodeSealState::Open);
-    let status = match stranger.service.check_health().is_ok() {
-        true => 200,
-        false if initialized => 503,
-        false => 501,
-    };
+    let status = stranger.http_health_status(query);
     AwsReply::new(status, "application/json", format!(r#"{{"initialized":{initialized},"sealed":{sealed}}}"#))
 }
 

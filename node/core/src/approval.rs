@@ -94,6 +94,7 @@ impl ApprovalPolicy {
     pub fn requires_approval(&self, operation: Operation) -> bool {
         let implied_by = match operation {
             Operation::EnableKeyVersion => Operation::EnableKey,
+            Operation::AttachKey => return self.requires_approval(Operation::ImportKey),
             Operation::ImportKey | Operation::AddSecurityKey => Operation::SetRole,
             // A credential has the rights of its identity.
             Operation::CreateCredential | Operation::SetIssuer => Operation::SetRole,

@@ -136,6 +136,8 @@ pub enum InvalidRequest {
     BlockedByNode(NodeId, &'static str),
     /// A node in recovery mode has no address for these members, so it cannot ask whether they still run.
     MissingPeerAddresses(BTreeSet<NodeId>),
+    /// Too few voters can sign with a key in an HSM. Holds the members that cannot.
+    HsmKeyNotShared(BTreeSet<NodeId>),
     /// The node number belonged to the cluster before, and cannot be used again.
     NodeIdReused(NodeId),
     /// A request message, and the number of a field in it that this release does not know.
@@ -277,6 +279,7 @@ impl InvalidRequest {
             | InvalidRequest::NeedsUpgrade
             | InvalidRequest::BlockedByNode(..)
             | InvalidRequest::MissingPeerAddresses(_)
+            | InvalidRequest::HsmKeyNotShared(_)
             | InvalidRequest::UnknownField(..)
             | InvalidRequest::NodeIdReused(_) => InvalidRequestKind::BadRequest,
             InvalidRequest::RolesExclude => InvalidRequestKind::RolesExclude,
@@ -357,6 +360,15 @@ impl fmt::Display for InvalidRequest {
                     nodes.join(",")
                 );
             }
+            InvalidRequest::HsmKeyNotShared(nodes) => {
+                let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+                return write!(
+                    f,
+                    "this node and most voters must be able to sign with a key in an HSM, but these nodes cannot, or do not \
+                     respond: {}; the nodes must share one token, and their logs say what is wrong",
+                    nodes.join(", ")
+                );
+            }
             InvalidRequest::UnknownField(message, number) => {
                 return write!(
                     f,
@@ -420,6 +432,8 @@ pub enum UnavailableReason {
     RootKeyNotAccepted(NodeId),
     /// The node's HSM does not work.
     HsmUnavailable,
+    /// The node has no HSM, or its HSM cannot sign with the key.
+    HsmCannotSign,
     /// The node's HSM unlocks none of the slots.
     NoSlot,
     /// Custodians need an HSM to open the cluster, and the node has none that can.
@@ -488,7 +502,7 @@ impl UnavailableReason {
             UnavailableReason::Unproven => UnavailableKind::Unproven,
             UnavailableReason::CannotRetireSelf => UnavailableKind::Leaving,
             UnavailableReason::RootKeyNotAccepted(_) => UnavailableKind::NotTaken,
-            UnavailableReason::HsmUnavailable => UnavailableKind::HsmAway,
+            UnavailableReason::HsmUnavailable | UnavailableReason::HsmCannotSign => UnavailableKind::HsmAway,
             UnavailableReason::NoSlot => UnavailableKind::NoSlot,
             UnavailableReason::WithoutHsm => UnavailableKind::WithoutHsm,
             UnavailableReason::AuditLogLost => UnavailableKind::AuditLogLost,
@@ -519,6 +533,9 @@ impl fmt::Display for UnavailableReason {
             }
             UnavailableReason::CannotRetireSelf => "a node cannot retire itself; ask another node",
             UnavailableReason::HsmUnavailable => "the node's HSM does not work; the node's log says why",
+            UnavailableReason::HsmCannotSign => {
+                "this key is in an HSM, and this node cannot sign with it now; ask another node, and read this node's log"
+            }
             UnavailableReason::NoSlot => {
                 "the node's HSM unlocks none of the slots; give it its old key back, or let custodians open the node \
                  first and then run `claviger operator slot add` for it"

@@ -45,6 +45,8 @@ impl FeatureLevel {
     pub const ANNOTATIONS: FeatureLevel = FeatureLevel(8);
     /// The algorithms from number 30 on.
     pub const MORE_ALGORITHMS: FeatureLevel = FeatureLevel(8);
+    /// Key versions in an HSM.
+    pub const HSM_KEYS: FeatureLevel = FeatureLevel(8);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(8);
 

@@ -153,6 +153,10 @@ mutants! {
     UnsyncedRecordsSent "unsynced-records-sent";
     /// A rotation skips the next version of a signing key, so a version signs as soon as it is made.
     NewVersionSigns "new-version-signs";
+    /// A rotation gives a key in an HSM a version in software.
+    HsmKeyRotatedInSoftware "hsm-key-rotated-in-software";
+    /// A node deletes its new object from the HSM although the transaction may have been committed.
+    HsmKeyDiscardedInDoubt "hsm-key-discarded-in-doubt";
 }
 
 #[cfg(feature = "mutants")]

@@ -1,8 +1,11 @@
-//! The interface to a hardware security module (HSM), which encrypts small secrets with a key that never leaves it.
+//! The interface to a hardware security module (HSM), which encrypts small secrets and signs with keys that never leave it.
 
 use crate::disk::BoxFuture;
+use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, HsmSignRequest, VerifiedSignature};
+use claviger_core::name::MaterialId;
 use claviger_core::secret::SecretBytes;
 use std::fmt;
+use std::time::Duration;
 
 /// Longest secret that can be locked, in bytes.
 pub const HSM_SECRET_BYTES_MAX: usize = 128;
@@ -21,6 +24,90 @@ pub trait Hsm: Send + Sync + 'static {
 
     /// Checks that the HSM can use its key now.
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>>;
+
+    /// None if it cannot hold signing keys.
+    fn signer(&self) -> Option<&dyn HsmSigner> {
+        None
+    }
+}
+
+/// The future does not have to be polled: the work is queued by the call.
+pub type HsmKeyFuture<T> = BoxFuture<'static, Result<T, HsmKeyFailed>>;
+
+/// Signing keys in a token that the nodes share. A key is named by its `CKA_ID`. A key that could leave the token is never used.
+pub trait HsmSigner: Send + Sync {
+    /// Generates a key with `id` as its `CKA_ID`.
+    fn generate(&self, key_type: HsmKeyType, id: MaterialId) -> HsmKeyFuture<HsmKey>;
+
+    /// Deletes what [`HsmSigner::generate`] made for `id`. Waits for a generation that is still running.
+    fn discard(&self, id: MaterialId) -> HsmKeyFuture<()>;
+
+    /// Checks that the token holds exactly one such private key. Does not use the key.
+    fn find(&self, id: Vec<u8>) -> HsmKeyFuture<()>;
+
+    /// A SubjectPublicKeyInfo in DER.
+    fn read_public_key(&self, key_type: HsmKeyType, id: Vec<u8>) -> HsmKeyFuture<Vec<u8>>;
+
+    fn sign(&self, request: HsmSignRequest) -> HsmKeyFuture<VerifiedSignature>;
+
+    /// True while all signing threads hang in the device.
+    fn is_stuck(&self) -> bool;
+}
+
+/// How long a caller waits for a signature. A read index is valid for two seconds.
+pub const HSM_SIGN_WAIT: Duration = Duration::from_millis(1_500);
+
+/// Why an operation on a signing key failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HsmKeyFailed {
+    Missing,
+    Doubled,
+    Extractable,
+    WrongSignature,
+    NoPublicKey,
+    /// With the device's error.
+    Unsupported(String),
+    TokenFull,
+    /// With the device's error. The next attempt may succeed.
+    Unavailable(String),
+}
+
+impl HsmKeyFailed {
+    /// The reason and the remedy, without the device's own words.
+    pub fn explanation(&self) -> &'static str {
+        match self {
+            HsmKeyFailed::Missing => {
+                "the HSM's token has no private key with this ID: check the ID, or copy the key into the token"
+            }
+            HsmKeyFailed::Doubled => {
+                "the HSM's token has several private keys with this ID: delete all but the right one"
+            }
+            HsmKeyFailed::Extractable => {
+                "the key could leave the HSM, so it is not used: it must be sensitive, and not extractable"
+            }
+            HsmKeyFailed::WrongSignature => {
+                "the HSM's signature does not match the public key: the token holds another key under this ID"
+            }
+            HsmKeyFailed::NoPublicKey => {
+                "the HSM's token has no public key of this algorithm with this ID: check the algorithm, or pass the public key"
+            }
+            HsmKeyFailed::Unsupported(_) => {
+                "the HSM refuses this algorithm, scheme or input for this key: choose another one; the node's log has the HSM's error"
+            }
+            HsmKeyFailed::TokenFull => "the HSM's token is full: delete the objects of destroyed key versions",
+            HsmKeyFailed::Unavailable(_) => "the HSM does not work",
+        }
+    }
+}
+
+impl fmt::Display for HsmKeyFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            HsmKeyFailed::Unsupported(why) => write!(f, "the HSM refuses this algorithm, scheme or input: {why}"),
+            HsmKeyFailed::Unavailable(why) => write!(f, "the HSM does not work: {why}"),
+            other => f.write_str(other.explanation()),
+        }
+    }
 }
 
 /// Why an HSM operation failed.

@@ -1,12 +1,15 @@
 //! claviger-pkcs11: uses an HSM through the PKCS #11 module (OASIS PKCS #11 v2.40) of its vendor. The only crate that
 //! depends on cryptoki.
 //!
-//! One thread makes all calls to the module: initialization and login apply to the whole process, and a module that
-//! hangs must not block other tasks.
+//! Initialization and login apply to the whole process, so one thread does both. It also uses the key that locks slots. Signing keys
+//! have their own threads, so that a slow signature never delays a probe. No other task calls the module, which may hang.
 //!
 //! This crate does not decide what is locked, or when.
 
 mod key;
+mod login;
+mod signer;
+mod signing_keys;
 #[cfg(test)]
 mod softhsm;
 mod token;
@@ -15,7 +18,9 @@ mod token_worker;
 use claviger_core::secret::SecretBytes;
 use claviger_env::disk::BoxFuture;
 use claviger_env::entropy::Entropy;
-use claviger_env::hsm::{Hsm, HsmFailed};
+use claviger_env::hsm::{Hsm, HsmFailed, HsmSigner};
+use login::SharedLogin;
+use signer::Pkcs11Signer;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -46,21 +51,24 @@ type Job = Box<dyn FnOnce(&mut TokenWorker) + Send>;
 pub struct Pkcs11Hsm {
     jobs: Option<mpsc::Sender<Job>>,
     ended: std::sync::Mutex<mpsc::Receiver<()>>,
+    signer: Pkcs11Signer,
 }
 
 impl Pkcs11Hsm {
-    /// Starts the thread that calls the module. Does not call the module yet.
+    /// Starts the threads that call the module. Does not call the module yet.
     pub fn start(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>) -> io::Result<Self> {
         let (jobs, incoming) = mpsc::channel::<Job>();
         let (end, ended) = mpsc::channel();
+        let login = Arc::new(SharedLogin::default());
+        let signer = Pkcs11Signer::start(&login)?;
         let work = move || {
-            let mut worker = TokenWorker::new(settings, entropy);
+            let mut worker = TokenWorker::new(settings, entropy, login);
             incoming.into_iter().for_each(|job| job(&mut worker));
             drop(worker);
             drop(end);
         };
         thread::Builder::new().name("hsm".into()).spawn(work)?;
-        Ok(Pkcs11Hsm { jobs: Some(jobs), ended: ended.into() })
+        Ok(Pkcs11Hsm { jobs: Some(jobs), ended: ended.into(), signer })
     }
 
     fn run_on_worker<T: Send + 'static>(
@@ -106,6 +114,10 @@ impl Hsm for Pkcs11Hsm {
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>> {
         self.run_on_worker(TokenWorker::check_key_still_works)
     }
+
+    fn signer(&self) -> Option<&dyn HsmSigner> {
+        Some(&self.signer)
+    }
 }
 
 /// Generates the key that the settings name in its token, as an AES-256 key that cannot be extracted, and tests it.
@@ -113,5 +125,5 @@ impl Hsm for Pkcs11Hsm {
 /// # Errors
 /// There is a key of that label, the token refuses or would let the key be extracted, or no cipher of the device works.
 pub fn generate_key(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>) -> Result<(), HsmFailed> {
-    TokenWorker::new(settings, entropy).generate_key()
+    TokenWorker::new(settings, entropy, Arc::default()).generate_key()
 }

@@ -2,6 +2,7 @@
 
 use crate::Pkcs11Settings;
 use crate::key::TokenKey;
+use crate::login::Login;
 use claviger_core::secret::SecretBytes;
 use claviger_env::entropy::Entropy;
 use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
@@ -45,7 +46,7 @@ impl From<Error> for SessionFailed {
 }
 
 /// An error with its PKCS #11 name, in one line: cryptoki's own messages are paragraphs.
-fn describe_error(error: &Error) -> String {
+pub(crate) fn describe_error(error: &Error) -> String {
     match error {
         Error::LibraryLoading(error) => format!("the PKCS #11 module cannot be loaded: {error}"),
         Error::Pkcs11(error, function) => format!("the PKCS #11 module answers C_{function:?} with {error:?}"),
@@ -102,6 +103,11 @@ impl Pkcs11Library {
         let raw = self.log_in(settings, pin)?;
         let key = TokenKey::with_working_cipher(&raw, find_only_non_extractable_key(&raw, &settings.key)?, entropy)?;
         Ok(TokenSession { raw, key })
+    }
+
+    /// Lets other threads open sessions. A login applies to all sessions of the process.
+    pub fn share_login(&self, settings: &Pkcs11Settings) -> SessionResult<Login> {
+        Ok(Login::new(self.0.clone(), self.find_token_slot(&settings.token)?))
     }
 
     /// Generates a key that cannot be extracted, and tests it.
@@ -256,10 +262,14 @@ fn find_only_non_extractable_key(raw: &Raw, label: &str) -> SessionResult<Object
     }
 }
 
+pub(crate) fn stays_in_token(raw: &Raw, key: ObjectHandle) -> Result<bool, Error> {
+    let attributes = raw.get_attributes(key, &[AttributeType::Extractable, AttributeType::Sensitive])?;
+    Ok(attributes.contains(&Attribute::Extractable(false)) && attributes.contains(&Attribute::Sensitive(true)))
+}
+
 /// Refuses a key that can be extracted from its token.
 fn check_key_not_extractable(raw: &Raw, key: ObjectHandle) -> SessionResult<()> {
-    let attributes = raw.get_attributes(key, &[AttributeType::Extractable, AttributeType::Sensitive])?;
-    if attributes.contains(&Attribute::Extractable(false)) && attributes.contains(&Attribute::Sensitive(true)) {
+    if stays_in_token(raw, key)? {
         return Ok(());
     }
     Err(SessionFailed::Module(

@@ -1,8 +1,9 @@
-//! Makes all calls to the PKCS #11 module. Keeps a session while it works, and opens another one when it fails. Never
+//! Initializes the PKCS #11 module, logs in, and uses the key that locks slots. Keeps a session while it works, and opens another one when it fails. Never
 //! repeats a wrong PIN, because a token locks itself after a few of them.
 #![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
 use crate::Pkcs11Settings;
+use crate::login::SharedLogin;
 use crate::token::{PIN_REFUSED_MESSAGE, Pkcs11Library, SessionFailed, TokenSession};
 use claviger_core::crypto::constant_time_eq;
 use claviger_core::secret::SecretBytes;
@@ -21,6 +22,7 @@ pub(crate) struct TokenWorker {
     entropy: Arc<dyn Entropy>,
     library: Option<Pkcs11Library>,
     session: Option<TokenSession>,
+    shared_login: Arc<SharedLogin>,
     /// The last refused PIN, and the error.
     refused: Option<(SecretBytes, String)>,
     /// When the next login may be tried, and how long that wait was.
@@ -31,13 +33,14 @@ pub(crate) struct TokenWorker {
 }
 
 impl TokenWorker {
-    pub fn new(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>) -> Self {
+    pub fn new(settings: Pkcs11Settings, entropy: Arc<dyn Entropy>, shared_login: Arc<SharedLogin>) -> Self {
         let began = Instant::now();
         TokenWorker {
             settings,
             entropy,
             library: None,
             session: None,
+            shared_login,
             refused: None,
             login_backoff: None,
             began,
@@ -55,7 +58,12 @@ impl TokenWorker {
     }
 
     pub fn check_key_still_works(&mut self) -> Result<(), HsmFailed> {
-        self.run_in_session_retrying_once(TokenSession::check_key_still_works)
+        self.run_in_session_retrying_once(TokenSession::check_key_still_works).map_err(|failed| match failed {
+            HsmFailed::Unavailable(why) if self.shared_login.has_calls() => HsmFailed::Unavailable(format!(
+                "{why}; a call still hangs in the module, so restart the node if the HSM works again"
+            )),
+            failed => failed,
+        })
     }
 
     pub fn generate_key(&mut self) -> Result<(), HsmFailed> {
@@ -81,9 +89,7 @@ impl TokenWorker {
     ) -> Result<T, HsmFailed> {
         let session = match self.session.take() {
             Some(session) => session,
-            None => self.run_with_pin_if_login_is_allowed(|library, settings, pin, entropy| {
-                library.log_in_and_load_tested_key(settings, pin, entropy)
-            })?,
+            None => self.log_in()?,
         };
         let done = act(&session);
         // A module returns the same error for a wrong ciphertext and for a removed token. A probe tells them apart.
@@ -94,6 +100,14 @@ impl TokenWorker {
         drop(session);
         self.finalize_module();
         done.map_err(|why| HsmFailed::Unavailable(why.to_string()))
+    }
+
+    fn log_in(&mut self) -> Result<TokenSession, HsmFailed> {
+        let (session, login) = self.run_with_pin_if_login_is_allowed(|library, settings, pin, entropy| {
+            Ok((library.log_in_and_load_tested_key(settings, pin, entropy)?, library.share_login(settings)?))
+        })?;
+        self.shared_login.publish(login);
+        Ok(session)
     }
 
     /// Logs in with the current PIN and runs `act`. Fails without a login if that PIN was refused before, or if it is
@@ -152,9 +166,11 @@ impl TokenWorker {
     }
 
     /// Finalizes the module: after a token was removed, a module finds it again only when it is initialized again.
+    /// While another thread hangs in the module, finalizing could crash the process, so it is left for a later attempt.
     fn finalize_module(&mut self) {
         self.session = None;
-        if let Some(library) = &self.library {
+        let is_idle = self.shared_login.withdraw();
+        if let Some(library) = self.library.as_ref().filter(|_| is_idle) {
             library.finalize();
         }
     }

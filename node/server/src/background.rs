@@ -3,7 +3,7 @@
 use crate::api::GrpcHealth;
 use crate::audit_manager::AuditManager;
 use crate::membership::Membership;
-use crate::service::{PROBE_EVERY, Service, tick_cluster_time_loop};
+use crate::service::{PROBE_EVERY, Service, check_hsm_keys_loop, tick_cluster_time_loop};
 use crate::task::spawn_detached;
 use crate::unsealer::{Unsealer, auto_unseal_loop, maintain_barrier_terms_loop, merge_ceremonies_loop, probe_hsm_loop};
 use claviger_core::decide;
@@ -56,6 +56,7 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     spawn_detached(maintain_barrier_terms_loop(Arc::downgrade(unsealer)));
     spawn_detached(raise_feature_level_loop(Arc::downgrade(&unsealer.membership)));
     spawn_detached(crate::key_schedule::rotate_and_destroy_due_keys_loop(Arc::downgrade(service)));
+    spawn_detached(check_hsm_keys_loop(Arc::downgrade(service)));
     spawn_detached(store_last_use_loop(Arc::downgrade(service)));
     spawn_detached(watch_clock_and_cluster_time_loop(Arc::downgrade(service)));
     spawn_detached(tick_cluster_time_loop(Arc::downgrade(service)));
@@ -216,12 +217,14 @@ async fn report_health_loop(service: Weak<Service>, health: GrpcHealth) {
     else {
         return;
     };
-    let mut reported = false;
+    let mut reported = (false, false);
     loop {
         drop((open.borrow_and_update(), usable.borrow_and_update()));
-        let Some(serving) = service.upgrade().map(|service| service.check_health().is_ok()) else { return };
+        let check = |service: Arc<Service>| (service.check_health().is_ok(), service.check_hsm_health().is_ok());
+        let Some(serving) = service.upgrade().map(check) else { return };
         if serving != reported {
-            health.set_data_plane_serving(serving).await;
+            health.set_data_plane_serving(serving.0).await;
+            health.set_hsm_serving(serving.1).await;
             reported = serving;
         }
         let _ = runtime::timeout(HEALTH_EVERY, select(open.changed(), usable.changed())).await;

@@ -14,7 +14,8 @@ use crate::node_exit::NodeExit;
 use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
 use crate::service::{
-    CallLimits, CertificateStatus, ClockWatch, ClusterProbe, DiskUsage, FeatureLevelWatch, Service, WorkerPool,
+    CallLimits, CertificateStatus, ClockWatch, ClusterProbe, DiskUsage, FeatureLevelWatch, HsmSigning, Service,
+    WorkerPool,
 };
 use crate::unsealer::{InitOutcome, InitRequest, Unsealer};
 use claviger_core::audit::AuditRecord;
@@ -136,6 +137,8 @@ impl Node {
             clocks_compared_at: tokio::sync::Mutex::default(),
             stopping: watch::channel(false).0,
             hsm_findings: Default::default(),
+            hsm_signing: HsmSigning::new(),
+            hsm_inventory: Default::default(),
             config,
             env,
             ledger,
@@ -273,6 +276,7 @@ impl Node {
             audit_log_failed: service.audit_log.is_unwritable(),
             hsm_up: self.unsealer.auto_unseal.last_hsm_probe_succeeded(),
             hsm_opens_node: service.auto_unseal_state().0.map(|state| state.is_working()),
+            hsm_keys_missing: service.count_missing_hsm_versions(),
             shares: self.unsealer.share_verification_times(),
             cluster_time: service.ledger.applied_position().cluster_time,
             clock_leapt: service.clock_watch.read_and_detect_jump().since_jump.is_some(),

@@ -123,6 +123,7 @@ impl UnsealedKeys {
             clock,
             clock_confirmed: false,
             rsa_key: None,
+            hsm_key: None,
             unreadable_records: &*self.unreadable_records,
         }
     }

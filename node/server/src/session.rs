@@ -120,6 +120,18 @@ impl Session {
         Ok(self.service.authorizer.rights_of(&self.caller()?, &view, Some(&opened))?.tenants_in_grants())
     }
 
+    /// The status of a health check over HTTP, as Vault numbers it. `query` may ask for the keys in the HSM too. Any value of `hsm`
+    /// but a plain no does so: a typo must not give the weaker check.
+    pub fn http_health_status(&self, query: &str) -> u16 {
+        let mut values = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        let needs_hsm = values.any(|(name, value)| name == "hsm" && !matches!(value, "false" | "0"));
+        match if needs_hsm { self.service.check_hsm_health() } else { self.service.check_health() } {
+            Ok(()) => 200,
+            Err(_) if self.current_seal_state() == NodeSealState::Uninitialized => 501,
+            Err(_) => 503,
+        }
+    }
+
     pub fn current_seal_state(&self) -> NodeSealState {
         self.service.current_seal_state()
     }

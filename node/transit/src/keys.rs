@@ -249,6 +249,7 @@ fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
         "auto_rotate_period": key.policy.rotation.map_or(0, |rotation| rotation.period_ms / 1_000),
         "derived": is_derived(&key.labels), "convergent_encryption": false, "exportable": false, "allow_plaintext_backup": false,
         "supports_encryption": is_aes, "supports_decryption": is_aes, "supports_derivation": is_aes,
+        "protection_level": if key.is_in_hsm() { "hsm" } else { "software" },
         "supports_signing": is_asymmetric_signing_key(key.algorithm),
     }))
 }

@@ -106,9 +106,12 @@ async fn dispatch_by_method_and_path(
     };
     let path: Vec<&str> = request.path.split('/').filter(|part| !part.is_empty()).collect();
     match (method, path.strip_prefix(&["v1"]).unwrap_or_default()) {
-        ("GET", ["sys", "health"]) => Ok(report_status(session, StatusRoute::Health)),
-        ("GET", ["sys", "seal-status"]) => Ok(report_status(session, StatusRoute::SealStatus)),
-        ("GET", ["sys", "leader"]) => Ok(report_status(session, StatusRoute::Leader)),
+        ("GET", ["sys", "health"]) => {
+            query.take_bool("hsm")?;
+            Ok(report_status(session, StatusRoute::Health, request.query))
+        }
+        ("GET", ["sys", "seal-status"]) => Ok(report_status(session, StatusRoute::SealStatus, request.query)),
+        ("GET", ["sys", "leader"]) => Ok(report_status(session, StatusRoute::Leader, request.query)),
         ("GET", ["sys", "mounts"]) => system::list_mounts(session).await,
         ("POST", ["sys", "mounts", mount]) => {
             system::check_mount_is_usable(session, parse_segment("the mount", mount)?, fields).await

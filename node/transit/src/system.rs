@@ -35,9 +35,9 @@ impl StatusRoute {
     }
 }
 
-pub fn report_status(session: &Session, route: StatusRoute) -> TransitReply {
+pub fn report_status(session: &Session, route: StatusRoute, query: &str) -> TransitReply {
     match route {
-        StatusRoute::Health => health(session),
+        StatusRoute::Health => health(session, query),
         StatusRoute::SealStatus => seal_status(session),
         StatusRoute::Leader => fixed_no_ha_leader_reply(),
     }
@@ -52,13 +52,8 @@ fn seal_status(session: &Session) -> TransitReply {
     TransitReply::new(200, json)
 }
 
-fn health(session: &Session) -> TransitReply {
-    let status = match session.service.check_health().is_ok() {
-        true => 200,
-        false if session.current_seal_state() == NodeSealState::Uninitialized => 501,
-        false => 503,
-    };
-    seal_status(session).with_status(status)
+fn health(session: &Session, query: &str) -> TransitReply {
+    seal_status(session).with_status(session.http_health_status(query))
 }
 
 /// Every open node answers calls itself, so clients need not look for an active one.

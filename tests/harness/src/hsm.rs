@@ -10,7 +10,7 @@ use std::process::Command;
 
 /// Where Debian has the library.
 pub const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
-const PIN: &str = "271828";
+pub const PIN: &str = "271828";
 
 /// A token, and the folder with its files.
 pub struct HsmToken {

@@ -12,8 +12,10 @@ pub mod etcd;
 pub mod failover;
 pub mod file;
 pub mod growth;
+pub mod hsm;
 pub mod meter;
 pub mod pkcs11;
+pub mod pkcs11_host;
 pub mod protocols;
 pub mod regions;
 pub mod restore;
@@ -46,6 +48,8 @@ pub enum BenchPart {
     Algorithms,
     /// `C_Sign` through the PKCS #11 module, against the Rust client.
     Pkcs11,
+    /// Keys in SoftHSM, against the token alone; encryptions while the HSM hangs.
+    Hsm,
     /// An encryption through each protocol, against our own gRPC; with tokens, against a certificate.
     Protocols,
     /// `claviger encrypt` of a large file, against `cp` and the cipher alone.
@@ -179,6 +183,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
             file::measure_file_encryption_against_cp(plan, &cluster, results)?;
         }
         measure_against_etcd(plan, &mut cluster, results).await?;
+    }
+    if has(BenchPart::Hsm) {
+        print_line(format_args!("bench: keys in an HSM, against the token alone"));
+        hsm::measure_hsm_keys(plan, results).await?;
     }
     if has(BenchPart::Protocols) {
         print_line(format_args!("bench: other protocols, against gRPC"));

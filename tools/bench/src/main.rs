@@ -49,7 +49,7 @@ struct BenchArgs {
     /// The other build of the node, for `builds`.
     #[arg(long, value_name = "FILE", value_parser = resolve_program, required_if_eq("only", "builds"))]
     against: Option<String>,
-    /// The part `pkcs11` passes this to the copy of this program that loads the module.
+    /// The parts `pkcs11` and `hsm` pass this to the copy of this program that loads a module.
     #[arg(long, hide = true)]
     pkcs11_host: Option<String>,
 }
@@ -82,7 +82,7 @@ impl BenchArgs {
 }
 
 fn run_pkcs11_host(task: &str) -> ExitCode {
-    let result = claviger_bench::pkcs11::run_host(task);
+    let result = claviger_bench::pkcs11_host::run_host(task);
     match &result {
         Ok(sample) => print_line(format_args!("{}", serde_json::json!(sample))),
         Err(error) => print_line(format_args!("bench: FAILED: {error}")),

@@ -4,6 +4,7 @@ mod algorithm;
 mod alias;
 mod annotations;
 mod der;
+mod hsm;
 mod jwk;
 mod key_file;
 mod openssh;
@@ -47,6 +48,7 @@ Examples:
   claviger key create invoices
   claviger key create payments --rotate-every 90 --protected
   claviger key create releases --algorithm ec_sign_p256_sha256
+  claviger key create firmware --algorithm ec_sign_p384_sha384 --protection hsm
   claviger key create tenants/acme/keys/backup --label owner=ops --label env=prod";
 const GET_EXAMPLES: &str = "Examples:\n  claviger key get invoices\n  claviger key get invoices --output json";
 const LIST_EXAMPLES: &str = "Examples:\n  claviger key list\n  claviger key list --tenant acme --output json";
@@ -112,6 +114,9 @@ pub enum KeyVerb {
     /// Import a key that was created elsewhere.
     #[command(after_help = transfer::IMPORT_EXAMPLES)]
     Import(transfer::KeyImportArgs),
+    /// Use a signing key that already exists in the nodes' HSM.
+    #[command(after_help = hsm::ATTACH_EXAMPLES)]
+    Attach(hsm::KeyAttachArgs),
     /// Write a version of an exportable key to a file, wrapped with an RSA public key.
     #[command(after_help = transfer::EXPORT_EXAMPLES)]
     Export(transfer::KeyExportArgs),
@@ -145,7 +150,10 @@ pub struct KeyCreateArgs {
     /// [default: the tenant's setting, or 30].
     #[arg(long, value_name = "DAYS", value_parser = period::parse)]
     destroy_after: Option<Duration>,
-    /// Refuse `key destroy` until the protection is removed.
+    /// Where the key is kept and used. `hsm` works only for ec_sign and rsa_sign algorithms. You cannot change this later.
+    #[arg(long, value_name = "LEVEL", default_value = "software", ignore_case = true)]
+    protection: hsm::ProtectionLevel,
+    /// Refuse `key destroy` until `key update --protected=false`.
     #[arg(long)]
     protected: bool,
     /// Allow `key export`. You cannot change this later.
@@ -247,6 +255,7 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
         KeyVerb::Restore(args) => versions::cancel_scheduled_destruction(args, settings).await,
         KeyVerb::Public(args) => public::run(args, settings).await,
         KeyVerb::Import(args) => transfer::import(args, settings).await,
+        KeyVerb::Attach(args) => hsm::attach(args, settings).await,
         KeyVerb::Export(args) => transfer::export(args, settings).await,
     }
 }
@@ -306,10 +315,11 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
         exportable: args.exportable,
         ..Default::default()
     };
-    let takes_seconds = matches!(args.algorithm.family(), Family::Rsa(..));
+    let in_hsm = args.protection == hsm::ProtectionLevel::Hsm;
+    let takes_seconds = in_hsm || matches!(args.algorithm.family(), Family::Rsa(..));
     let client = if takes_seconds { settings.client_for_slow_calls()? } else { settings.new_client()? };
     // Nodes of 0.3.0 have only `CreateKey`.
-    let answer = if args.annotations.is_empty() {
+    let answer = if args.annotations.is_empty() && !in_hsm {
         client.create_key(request).await?
     } else {
         let (tags, description) = (args.annotations.unique_tags()?, args.annotations.description.unwrap_or_default());
@@ -317,11 +327,14 @@ async fn create(args: KeyCreateArgs, settings: &CliSettings) -> Result<CommandRe
             .create_key_with_options(message!(v1::CreateKeyWithOptionsRequest {
                 key: Some(request),
                 description,
-                tags
+                tags,
+                protection_level: if in_hsm { v1::ProtectionLevel::Hsm } else { v1::ProtectionLevel::Unspecified }
+                    .into(),
             }))
             .await?
     };
     tenant_typo::warn_if_first_key_of_tenant(&client, &name).await;
+    hsm::warn_to_back_up(answer.key.as_ref());
     check_node_applied_key_policy(
         &answer.key,
         args.rotate_every.or(args.destroy_after).is_some() || args.protected || args.exportable,

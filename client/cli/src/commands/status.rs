@@ -188,6 +188,7 @@ impl GatheredStatus {
         let mut notes: Vec<String> =
             serving.into_iter().chain(self.describe_broken_links()).chain(self.describe_empty_disks()).collect();
         notes.extend(describe_auto_unseal(&self.members().collect::<Vec<_>>()));
+        notes.extend(self.members().filter_map(describe_missing_hsm_keys));
         if !notes.is_empty() {
             text += &format!("\n\n{}", notes.join("\n"));
         }
@@ -208,6 +209,15 @@ impl GatheredStatus {
         }
         text + &self.running_ceremony().map(|c| format!("\n\n{}", ceremony_text(c))).unwrap_or_default()
     }
+}
+
+/// None unless the node knows that its HSM lacks key versions.
+pub fn describe_missing_hsm_keys(node: &v1::NodeStatus) -> Option<String> {
+    let versions = crate::display::pluralize(node.hsm_keys_missing.filter(|count| *count > 0)?, "key version");
+    Some(format!(
+        "The HSM of node {} lacks {versions}. The node's log has each ID and what is wrong. Copy a lost object from another HSM or a backup.",
+        node.node
+    ))
 }
 
 /// What a node says about the caller's share.
@@ -429,7 +439,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
         json!({
             "node": n.node, "address": n.address, "wanted": wanted_role_label(n.wanted()), "reachable": n.reachable,
             "state": seal_state_label(n.state), "role": n.role,
-            "auto_unseal": n.auto_unseal, "opens_itself": opens_itself(&n.auto_unseal),
+            "auto_unseal": n.auto_unseal, "opens_itself": opens_itself(&n.auto_unseal), "hsm_keys_missing": n.hsm_keys_missing,
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
             "version": n.version, "pid": n.pid, "feature_level": n.feature_level,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,

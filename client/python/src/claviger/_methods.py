@@ -30,6 +30,8 @@ class Method:
     def is_slow(self, request: object) -> bool:
         """Whether a healthy node may take seconds to answer."""
         if isinstance(request, keys.CreateKeyWithOptionsRequest):
+            if request.protection_level == keys.PROTECTION_LEVEL_HSM:
+                return True
             request = request.key
         creates_rsa_key = isinstance(request, keys.CreateKeyRequest) and request.algorithm in _RSA_ALGORITHMS
         return creates_rsa_key or self.retry_policy == common.RETRY_POLICY_SEQUENTIAL

@@ -4,6 +4,7 @@
 //! The table's keys are always 32 uniform bytes, and it draws no randomness. [`private`] has the further algorithms of users' keys.
 
 mod aws_lc;
+pub mod hsm_key;
 pub mod jose;
 pub mod kdf;
 pub mod kem;

@@ -280,7 +280,7 @@ pub(super) fn verify_with_public_key(
 }
 
 impl SignInput {
-    fn require_unhashed_data(&self) -> Result<&[u8], InvalidRequest> {
+    pub(super) fn require_unhashed_data(&self) -> Result<&[u8], InvalidRequest> {
         match self {
             SignInput::Data(data) => Ok(data),
             SignInput::Digest(_) => {
@@ -289,7 +289,7 @@ impl SignInput {
         }
     }
 
-    fn digest(&self, algorithm: Algorithm, scheme: SignatureScheme) -> Result<digest::Digest, Error> {
+    pub(super) fn digest(&self, algorithm: Algorithm, scheme: SignatureScheme) -> Result<digest::Digest, Error> {
         let (hash, own) = scheme.hash.zip(algorithm.prehash_algorithm()).ok_or(ALGORITHM_UNCHECKED)?;
         let digest = match self {
             SignInput::Data(data) => digest::digest(hash.digest_algorithm(), data),

@@ -96,7 +96,13 @@ pub fn import_key(
 }
 
 fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(), InvalidRequest> {
-    if key.versions.iter().all(|version| version.origin == Origin::Generated) {
+    if key.is_in_hsm() {
+        return Err(InvalidRequest::BadField(
+            "name",
+            "belongs to a key in an HSM, which accepts no import; choose a new name",
+        ));
+    }
+    if !key.versions.iter().any(|version| version.origin == Origin::Imported) {
         return Err(InvalidRequest::BadField("name", "is that of a key that was generated here; choose a new name"));
     }
     if key.algorithm != req.algorithm {
@@ -121,6 +127,9 @@ pub fn check_and_record_key_export(
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     let (key, _) = read_existing_key(txn_ctx, &permit)?;
+    if key.is_in_hsm() {
+        return Err(InvalidRequest::FailedPrecondition("this key is in an HSM, and cannot leave it").into());
+    }
     if !key.policy.exportable {
         let message = "this key was not created as exportable; to move its data, re-encrypt that with a key that was";
         return Err(InvalidRequest::FailedPrecondition(message).into());

@@ -2,6 +2,7 @@
 
 use super::aliases::reserve_name_for_key;
 use super::draft::TxnDraft;
+use super::hsm_keys::{NO_SCHEDULE, add_hsm_version, check_new_hsm_key, promote_next_hsm_version};
 use super::tenants::charge_key_quota;
 use super::{Decision, TxnContext, TxnMetadata};
 use crate::algorithm::Purpose;
@@ -16,7 +17,7 @@ use crate::keys::key::{
     Algorithm, DESTROY_WAIT_MS, KeyPolicy, KeyRecord, KeyState, KeyVersion, LABELS_MAX, Labels, RotationSchedule,
     VERSIONS_MAX, VersionState,
 };
-use crate::keys::material::{Material, MaterialContext, UsageMask, WrappingKeys};
+use crate::keys::material::{Material, MaterialContext, Origin, UsageMask, WrappingKeys};
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId};
 use crate::policy::{Action, CreateKey, DisableKey, EnableKey, Permit, PrepareKeyVersion, RotateKey, UpdateKey};
@@ -43,6 +44,8 @@ pub struct KeyOptions {
     pub destroy_wait_ms: Option<u64>,
     pub protected: bool,
     pub exportable: bool,
+    /// The key is generated in an HSM, and never leaves it.
+    pub in_hsm: bool,
 }
 
 /// The request is valid. Generate a key, and decide again with [`TxnContext::rsa_key`].
@@ -87,8 +90,11 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     req: CreateKeyRequest,
     drbg: &mut Drbg,
 ) -> Result<KeyRecord, Error> {
-    let next_rotation = req.options.next_rotation;
+    let KeyOptions { next_rotation, in_hsm, .. } = req.options;
     let mut key = new_empty_key_and_charge_quota(txn_ctx, draft, permit, req, drbg)?;
+    if in_hsm {
+        return add_hsm_version(txn_ctx, draft, (permit, &mut key), Origin::GeneratedInHsm, drbg).map(|()| key);
+    }
     generate_new_primary_version(txn_ctx, draft, &mut key, txn_ctx.display_time(), drbg)?;
     set_next_rotation(&mut key, next_rotation, txn_ctx.display_time())?;
     Ok(key)
@@ -104,6 +110,9 @@ pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
 ) -> Result<KeyRecord, Error> {
     let (CreateKeyRequest { algorithm, labels, options }, name) = (req, permit.key_name());
     check_label_count(&labels)?;
+    if options.in_hsm {
+        check_new_hsm_key(algorithm, &options)?;
+    }
     if algorithm as u8 >= Algorithm::RsaSign2048 as u8 {
         txn_ctx.require_feature_level(FeatureLevel::MORE_ALGORITHMS)?;
     }
@@ -169,7 +178,8 @@ fn set_next_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> 
     Ok(())
 }
 
-/// Adds a version, and makes it or the key's next version the primary one. Older versions still decrypt.
+/// Adds a version, and makes it or the key's next version the primary one. Older versions still decrypt. A key in an HSM
+/// needs a next version, and gets no new one.
 ///
 /// # Errors
 /// `NotFound`, `Disabled`, `TooMany`; `FailedPrecondition` if a program would restart a key that was stopped.
@@ -186,7 +196,11 @@ pub fn rotate_key(
         return Err(InvalidRequest::FailedPrecondition(message).into());
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    add_version_and_advance_primary(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
+    if key.is_in_hsm() && !mutation!(HsmKeyRotatedInSoftware) {
+        promote_next_hsm_version(txn_ctx, &mut key)?;
+    } else {
+        add_version_and_advance_primary(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
+    }
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
@@ -226,7 +240,10 @@ pub fn prepare_next_signing_key_version(
     key.require_enabled()?;
     txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
     let (mut draft, primary) = (TxnDraft::from_permit(txn_ctx, &permit), key.primary);
-    if key.prepared_next_version().is_none_or(|next| next.state != VersionState::Enabled) {
+    let needs_version = key.prepared_next_version().is_none_or(|next| next.state != VersionState::Enabled);
+    if needs_version && key.is_in_hsm() {
+        add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::GeneratedInHsm, drbg)?;
+    } else if needs_version {
         generate_new_primary_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
         key.primary = primary;
     }
@@ -273,6 +290,9 @@ pub fn update_key(
     }
     // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
     if let Some(period_ms) = req.rotation_period_ms {
+        if period_ms > 0 && key.is_in_hsm() {
+            return Err(NO_SCHEDULE.into());
+        }
         let since = key.versions.last().map_or(key.created, |newest| newest.created).min(txn_ctx.display_time());
         let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.prepared_next_version().is_some();
         key.policy.rotation = build_rotation_schedule(is_harmless, since, period_ms)?;
@@ -455,6 +475,9 @@ pub(super) fn write_key_and_finish(
 ) -> Result<Decision<KeyRecord>, Error> {
     if !key.is_readable_at_first_feature_level() {
         txn_ctx.require_feature_level(FeatureLevel::KEY_LIFECYCLE)?;
+    }
+    if !key.has_one_protection_level() {
+        return Err(InternalError("a key would mix versions in an HSM with versions in software").into());
     }
     key.updated = txn_ctx.display_time();
     let bytes = key.to_bytes();

@@ -13,6 +13,7 @@ pub(crate) mod custody;
 pub(crate) mod draft;
 mod feature_level;
 mod grants;
+mod hsm_keys;
 mod issuers;
 mod key_list;
 mod key_schedule;
@@ -70,6 +71,7 @@ pub use grants::{
     GrantChange, GrantList, add_grants, list_grants, list_grants_of_grantee, read_grants_of,
     read_grants_with_patterns_above, remove_grants,
 };
+pub use hsm_keys::{AttachKeyRequest, NEEDS_HSM_KEY, TestedHsmKey, attach_key, next_hsm_version, read_hsm_key};
 pub use issuers::{delete_issuer, issuer_of_refresher, read_issuers, set_issuer, set_issuer_keys};
 pub use key_list::{KeyList, list_keys};
 pub use key_schedule::{
@@ -148,6 +150,8 @@ pub struct TxnContext<'a> {
     pub clock_confirmed: bool,
     /// For a decision that has failed with [`NEEDS_RSA_KEY`]. An RSA key takes too long to be generated here.
     pub rsa_key: Option<&'a SecretBytes>,
+    /// For a decision that has failed with [`NEEDS_HSM_KEY`].
+    pub hsm_key: Option<&'a TestedHsmKey>,
     pub unreadable_records: &'a dyn UnreadableRecordObserver,
 }
 

@@ -222,6 +222,7 @@ impl TestCluster {
             clock: now,
             clock_confirmed: false,
             rsa_key: None,
+            hsm_key: None,
             unreadable_records: &(),
         }
     }

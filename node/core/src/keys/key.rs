@@ -9,6 +9,7 @@ pub use lifecycle::{DESTROY_WAIT_MS, KeyPolicy, RotationSchedule, VersionState};
 pub use tenant::{KEYS_MAX, TenantPolicy};
 
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
+use crate::crypto::hsm_key::HsmKeyType;
 use crate::error::InvalidRequest;
 use crate::keys::material::Origin;
 use crate::mutation;
@@ -70,7 +71,8 @@ impl Canonical for KeyVersion {
 
 /// The metadata of a key, without its material: the plaintext of a record in the key table.
 ///
-/// `versions` is ascending and contains `primary`, and `1 <= min_decrypt <= primary`.
+/// `versions` is ascending and contains `primary`, and `1 <= min_decrypt <= primary`. Either all versions are in an HSM, or none.
+/// A key in an HSM is an asymmetric signing key that is not exportable and has no rotation schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRecord {
     /// Never changes.
@@ -130,6 +132,11 @@ impl KeyRecord {
         if number < self.min_decrypt { Err(InvalidRequest::BelowMinimum) } else { Ok(version) }
     }
 
+    /// True if the private keys are in an HSM. A key keeps this property for all its versions.
+    pub fn is_in_hsm(&self) -> bool {
+        self.versions.first().is_some_and(|version| version.origin.is_in_hsm())
+    }
+
     /// True if no version has material any more.
     pub fn is_destroyed(&self) -> bool {
         self.versions.iter().rev().all(|version| version.state.is_destroyed())
@@ -157,8 +164,20 @@ impl KeyRecord {
     /// Checks the rules in the type's documentation. A record that breaks one is not read.
     fn is_valid(&self) -> bool {
         self.has_ascending_versions()
+            && self.has_one_protection_level()
             && self.find_version(self.primary).is_some()
             && (1..=self.primary).contains(&self.min_decrypt)
+    }
+
+    pub(crate) fn has_one_protection_level(&self) -> bool {
+        let in_hsm = self.is_in_hsm();
+        let suits_hsm = || {
+            HsmKeyType::for_algorithm(self.algorithm).is_ok()
+                && !self.policy.exportable
+                && self.policy.rotation.is_none()
+        };
+        let is_mixed = self.versions.iter().any(|version| version.origin.is_in_hsm() != in_hsm);
+        (!is_mixed || mutation!(HsmKeyRotatedInSoftware)) && (!in_hsm || suits_hsm())
     }
 
     /// The `VersionReused` mutation gives two versions the same number. The search then finds the last one.

@@ -3,8 +3,10 @@
 
 use crate::algorithm::{Family, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer, labeled_enum};
+use crate::crypto::hsm_key::HsmKey;
 use crate::crypto::kdf::{self, KdfContext, SALT_BYTES, SU_BYTES, label};
 use crate::drbg::{Drbg, Fresh};
+use crate::error::InternalError;
 use crate::keyring::Keyring;
 use crate::name::{KeyId, Lineage, MaterialId};
 use crate::object::ObjectRecord;
@@ -59,6 +61,19 @@ labeled_enum! {
         /// Drawn by a node of this cluster.
         Generated = 1 "generated",
         Imported = 2 "imported",
+        /// Generated in an HSM at this cluster's request. The material is only a reference.
+        GeneratedInHsm = 3 "generated_in_hsm",
+        /// As `GeneratedInHsm`, but the HSM held the key before.
+        AttachedInHsm = 4 "attached_in_hsm",
+    }
+}
+
+impl Origin {
+    pub fn is_in_hsm(self) -> bool {
+        match self {
+            Origin::Generated | Origin::Imported => false,
+            Origin::GeneratedInHsm | Origin::AttachedInHsm => true,
+        }
     }
 }
 
@@ -114,8 +129,15 @@ impl Material {
         Material { context, secret }
     }
 
-    pub fn secret(&self) -> &SecretBytes {
-        &self.secret
+    /// Fails for a key in an HSM, so that its reference is never taken for a private key.
+    pub fn secret(&self) -> Result<&SecretBytes, InternalError> {
+        let secret = Some(&self.secret).filter(|_| !self.context.origin.is_in_hsm());
+        secret.ok_or(InternalError("the secret of a key in an HSM was asked for"))
+    }
+
+    pub fn hsm_key(&self) -> Result<HsmKey, InternalError> {
+        let key = self.context.origin.is_in_hsm().then(|| HsmKey::from_bytes(self.secret.expose()).ok());
+        key.flatten().ok_or(InternalError("the material of a key is no reference to an HSM"))
     }
 
     pub fn context(&self) -> &MaterialContext {

@@ -164,6 +164,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(DestroyKeyVersion, AllowedStates::Open, AllowedCallers::KeyManagers),
     new_rule(RestoreKeyVersion, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(ImportKey, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(AttachKey, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ExportKeyVersion, AllowedStates::Open, ADMINISTRATOR),
     new_rule(UpdateTenant, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ListTenants, AllowedStates::Open, READER),

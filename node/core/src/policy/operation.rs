@@ -294,6 +294,7 @@ operations! {
     126 Keys         ListAliases            Segment,    8 ListKeys,            Unguarded      Other;
     127 Crypto       SignWithOptions        KeyName,    8 SignVersion,         Unguarded      Other;
     128 Crypto       VerifyWithOptions      KeyName,    8 Verify,              Unguarded      Other;
+    129 Keys         AttachKey              KeyName,    8 ImportKey,           SecurityKey    KeyCreation;
 }
 
 /// The highest number that 0.1.0 reads.

@@ -4,6 +4,7 @@
 use claviger_core::algorithm::{Family, HashAlgorithm};
 use claviger_core::cluster::member_list::{CustodianKeys, ShareHolder};
 use claviger_core::codec::Canonical;
+use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, hsm_label};
 use claviger_core::crypto::kdf::{self, KdfContext, Label, label};
 use claviger_core::crypto::kem::{self, KemPublic, KemSecret, SealedBox};
 use claviger_core::crypto::lthash::LtHash;
@@ -415,11 +416,15 @@ fn sealed_material_matches_vectors() {
         assert_eq!(context.usage, UsageMask::for_algorithm(algorithm));
         assert_eq!(wrapping_keys.seal_material(&material, fresh_from_hex(&v["salt"])), bytes_from_hex(&v["sealed"]));
         let opened = wrapping_keys.open_material(context, &bytes_from_hex(&v["sealed"])).unwrap();
-        assert_eq!(opened.secret().expose(), bytes_from_hex(&v["secret"]));
-        let is_usable = algorithm == Algorithm::Aes256Gcm || PrivateKey::parse(algorithm, opened.secret()).is_some();
+        assert_eq!(opened.secret().unwrap().expose(), bytes_from_hex(&v["secret"]));
+        let is_usable =
+            algorithm == Algorithm::Aes256Gcm || PrivateKey::parse(algorithm, opened.secret().unwrap()).is_some();
         assert!(is_usable, "{algorithm:?}");
         let id = VersionId { key: context.key, number: context.version, material: context.material, check: None };
-        assert_eq!(id.with_check_value(algorithm, opened.secret()).to_bytes(), bytes_from_hex(&v["version_id"]));
+        assert_eq!(
+            id.with_check_value(algorithm, opened.secret().unwrap()).to_bytes(),
+            bytes_from_hex(&v["version_id"])
+        );
     }
 }
 
@@ -638,4 +643,22 @@ fn formats_doc_lists_every_table_and_error_kind() {
     let is_table = |byte: &u8| RecordKey::from_bytes(&[[*byte].as_slice(), &[0; 48]].concat()).is_ok();
     let missing: Vec<u8> = (0..=u8::MAX).filter(is_table).filter(|t| !tables.contains(&format!("\n| {t} "))).collect();
     assert!(missing.is_empty(), "tables that are not in section 15 of docs/formats.md: {missing:?}");
+}
+
+#[test]
+fn references_to_an_hsm_match_vectors() {
+    let wrapping_keys = vector_wrapping_keys();
+    for v in non_empty_list(&load_vectors("hsm_materials")) {
+        let (material, sealed) = (parse_material(v), bytes_from_hex(&v["sealed"]));
+        let key = HsmKey { id: bytes_from_hex(&v["hsm_id"]), public_key: bytes_from_hex(&v["public_key"]) };
+        let context = material.context();
+        assert_eq!(key.to_bytes(), bytes_from_hex(&v["secret"]));
+        assert_eq!(wrapping_keys.seal_material(&material, fresh_from_hex(&v["salt"])), sealed);
+        assert!(HsmKeyType::for_algorithm(context.algorithm).unwrap().is_type_of(&key.public_key));
+        assert_eq!(wrapping_keys.open_material(context, &sealed).unwrap().hsm_key(), Ok(key));
+        assert!(context.origin == Origin::AttachedInHsm || v["label"] == hsm_label(&context.material));
+        assert!(
+            wrapping_keys.open_material(&MaterialContext { origin: Origin::Generated, ..*context }, &sealed).is_none()
+        );
+    }
 }

@@ -31,7 +31,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
         let caller = match StrangerRoute::of(head.method.as_str(), head.uri.path()) {
             Some(StrangerRoute::Status(route)) => {
                 let reply = match check_feature_level(&session).await {
-                    Ok(()) => claviger_transit::report_status(&session, route),
+                    Ok(()) => claviger_transit::report_status(&session, route, head.uri.query().unwrap_or_default()),
                     Err(error) => error.into(),
                 };
                 return respond(connection, session.connection.to_holder(), reply, false);

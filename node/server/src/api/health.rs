@@ -28,6 +28,9 @@ const DATA_PLANE: [&str; 7] = [
     <SecurityKeysServer<super::GrpcApi> as NamedService>::NAME,
 ];
 
+/// No service has this name. It reports whether the node can sign with every key in the HSM.
+const HSM: &str = "claviger.hsm";
+
 #[derive(Clone)]
 pub struct GrpcHealth {
     reporter: HealthReporter,
@@ -47,6 +50,7 @@ impl GrpcHealth {
             health.reporter.set_service_status(name, ServingStatus::Serving).await;
         }
         health.set_data_plane_serving(false).await;
+        health.set_hsm_serving(false).await;
         health
     }
 
@@ -55,6 +59,10 @@ impl GrpcHealth {
         for name in DATA_PLANE {
             self.reporter.set_service_status(name, serving_status(serving)).await;
         }
+    }
+
+    pub async fn set_hsm_serving(&self, serving: bool) {
+        self.reporter.set_service_status(HSM, serving_status(serving)).await;
     }
 
     pub(super) fn health_server(&self, service: Arc<Service>) -> HealthServer<LiveHealth> {
@@ -74,10 +82,12 @@ impl health_server::Health for LiveHealth {
     type WatchStream = <HealthService as health_server::Health>::WatchStream;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        if !DATA_PLANE.contains(&request.get_ref().service.as_str()) {
-            return self.reported.check(request).await;
-        }
-        let status = WireStatus::from(serving_status(self.service.check_health().is_ok()));
+        let health = match request.get_ref().service.as_str() {
+            HSM => self.service.check_hsm_health(),
+            name if DATA_PLANE.contains(&name) => self.service.check_health(),
+            _ => return self.reported.check(request).await,
+        };
+        let status = WireStatus::from(serving_status(health.is_ok()));
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 

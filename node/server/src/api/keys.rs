@@ -34,6 +34,7 @@ implement_service! {
         RestoreKeyVersion restore_key_version:
             parse_restore_key_version => service.restore_key_version => restore_key_version_response;
         ImportKey import_key: parse_import_key => service.import_key => import_key_response;
+        AttachKey attach_key: parse_attach_key => service.attach_key => attach_key_response;
         ExportKeyVersion export_key_version:
             parse_export_key_version => service.export_key_version => export_key_version_response;
         ListTenants list_tenants: parse_list_tenants => service.list_tenants => list_tenants_response;

@@ -281,9 +281,17 @@ impl CachedKey {
             version => version.material.clone(),
         };
         // Without the lock: checking an RSA key takes milliseconds.
-        let parsed = PrivateKey::parse(self.record.algorithm, material.secret());
+        let parsed = PrivateKey::parse(self.record.algorithm, material.secret()?);
         let private = Arc::new(parsed.ok_or(InternalError("the material of a key does not fit its algorithm"))?);
         Ok(self.lock_or_load_version_material(access, number)?.private.insert(private).clone())
+    }
+
+    /// The public key of a version whose state was checked. Never needs the HSM.
+    pub fn load_public_key(&self, access: &KeyAccess<'_>, number: u32) -> Result<Vec<u8>, Error> {
+        if self.record.is_in_hsm() {
+            return Ok(self.lock_or_load_version_material(access, number)?.material.hsm_key()?.public_key);
+        }
+        Ok(self.load_private_key_without_recording_use(access, number)?.public_key().to_vec())
     }
 
     /// The message key under the current salt, or under a new one. `number`: the primary version of the key.

@@ -14,9 +14,9 @@ pub use chunks::{
 
 pub use cached_keys::KeyCache;
 pub use private_keys::{
-    ExportedKeyVersion, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature, build_jwks_of_usable_versions,
-    decapsulate, export_key_version, public_key, sign_with_chosen_version, sign_with_primary_version,
-    unwrap_imported_key, verify,
+    ExportedKeyVersion, PublicKey, PublicKeySet, SignatureEncoding, Signing, SigningState, VersionedSignature,
+    build_jwks_of_usable_versions, decapsulate, export_key_version, public_key, sign_with_chosen_version,
+    sign_with_primary_version, unwrap_imported_key, verify,
 };
 
 use crate::seal::UnsealedKeys;

@@ -2,12 +2,14 @@
 
 use super::{DecryptOutput, KeyAccess};
 use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::crypto::hsm_key::HsmSignRequest;
 use claviger_core::crypto::key_wrap::{self, WrapRecipient};
 use claviger_core::crypto::private::SignInput;
 use claviger_core::crypto::scheme::SignatureScheme;
 use claviger_core::crypto::{jose, key_encoding};
 use claviger_core::decide::VersionId;
 use claviger_core::error::{Error, InternalError, InvalidRequest};
+use claviger_core::name::KeyName;
 use claviger_core::policy::{
     Decapsulate, ExportKeyVersion, GetPublicKey, GetPublicKeySet, ImportKey, Permit, Sign, SignVersion, Verify,
 };
@@ -48,36 +50,53 @@ pub struct ExportedKeyVersion {
     pub id: VersionId,
 }
 
+pub struct Signing {
+    pub algorithm: Algorithm,
+    pub version: u32,
+    pub state: SigningState,
+}
+
+pub enum SigningState {
+    /// ECDSA signatures are in DER.
+    Signed(Vec<u8>),
+    /// The request is valid, and the key may sign.
+    NeedsHsm(KeyName, Box<HsmSignRequest>),
+}
+
 pub fn sign_with_primary_version(
     access: &KeyAccess<'_>,
     permit: Permit<Sign>,
-    (input, scheme): (&SignInput, SignatureScheme),
-) -> Result<VersionedSignature, Error> {
-    let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
-    let version = key.record.version_for_encryption()?.number;
-    Ok(VersionedSignature {
-        signature: key.load_private_key_and_record_use(access, version)?.sign(input, scheme)?,
-        version,
-    })
+    input: (&SignInput, SignatureScheme),
+) -> Result<Signing, Error> {
+    sign(access, permit.key_name(), input, 0)
 }
 
 pub fn sign_with_chosen_version(
     access: &KeyAccess<'_>,
     permit: Permit<SignVersion>,
+    input: (&SignInput, SignatureScheme),
+    version: u32,
+) -> Result<Signing, Error> {
+    sign(access, permit.key_name(), input, version)
+}
+
+/// The caller's right to the key must be checked first.
+fn sign(
+    access: &KeyAccess<'_>,
+    name: &KeyName,
     (input, scheme): (&SignInput, SignatureScheme),
     version: u32,
-    format: SignatureEncoding,
-) -> Result<VersionedSignature, Error> {
-    let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
+) -> Result<Signing, Error> {
+    let key = access.key_for_purpose(name, Purpose::Sign)?;
     let version = key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number;
-    let der = key.load_private_key_and_record_use(access, version)?.sign(input, scheme)?;
-    let signature = match format {
-        SignatureEncoding::Der => der,
-        SignatureEncoding::Jws => {
-            jose::signature_to_jws(key.record.algorithm, &der).ok_or(InternalError("a signature is not in DER"))?
-        }
+    let algorithm = key.record.algorithm;
+    let state = if key.record.is_in_hsm() {
+        let hsm_key = key.load_material_and_record_use(access, version)?.hsm_key()?;
+        SigningState::NeedsHsm(name.clone(), Box::new(HsmSignRequest::new(hsm_key, algorithm, (input, scheme))?))
+    } else {
+        SigningState::Signed(key.load_private_key_and_record_use(access, version)?.sign(input, scheme)?)
     };
-    Ok(VersionedSignature { signature, version })
+    Ok(Signing { algorithm, version, state })
 }
 
 /// Returns the key version that verified the signature.
@@ -89,6 +108,13 @@ pub fn verify(
 ) -> Result<u32, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
     let version = key.usable_version(signed.version)?.number;
+    if key.record.is_in_hsm() {
+        if key.record.algorithm.is_slow() {
+            access.require_worker_thread()?;
+        }
+        let hsm_key = key.load_material_and_record_use(access, version)?.hsm_key()?;
+        return hsm_key.verify(key.record.algorithm, (input, scheme), &signed.signature).map(|()| version);
+    }
     key.load_private_key_and_record_use(access, version)?.verify(input, scheme, &signed.signature).map(|()| version)
 }
 
@@ -110,11 +136,7 @@ pub fn decapsulate(
 pub fn public_key(access: &KeyAccess<'_>, permit: Permit<GetPublicKey>, version: u32) -> Result<PublicKey, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::PublicKey)?;
     let version = key.usable_version(version)?.number;
-    Ok(PublicKey {
-        der: key.load_private_key_without_recording_use(access, version)?.public_key().to_vec(),
-        algorithm: key.record.algorithm,
-        version,
-    })
+    Ok(PublicKey { der: key.load_public_key(access, version)?, algorithm: key.record.algorithm, version })
 }
 
 pub fn build_jwks_of_usable_versions(
@@ -126,12 +148,8 @@ pub fn build_jwks_of_usable_versions(
     let usable = record.versions.iter().rev().filter(|version| record.version_for_decryption(version.number).is_ok());
     let mut keys = Vec::new();
     for version in usable.take(KEY_SET_VERSIONS_MAX) {
-        let jwk = jose::to_jwk(
-            &record.name,
-            version.number,
-            record.algorithm,
-            key.load_private_key_without_recording_use(access, version.number)?.public_key(),
-        );
+        let jwk =
+            jose::to_jwk(&record.name, version.number, record.algorithm, &key.load_public_key(access, version.number)?);
         keys.push(jwk.ok_or(InvalidRequest::FailedPrecondition(
             "the algorithm of this key has no JWK; ask for the public key in PEM",
         ))?);
@@ -192,11 +210,11 @@ pub fn export_key_version(
         check: None,
     };
     let (algorithm, material) = (key.record.algorithm, key.load_material_and_record_use(access, number)?);
-    let encoded = key_encoding::encode(algorithm, material.secret()).filter(|_| material.context().exportable);
+    let encoded = key_encoding::encode(algorithm, material.secret()?).filter(|_| material.context().exportable);
     let encoded = encoded.ok_or(InternalError("the material of this key cannot be exported"))?;
     Ok(ExportedKeyVersion {
         wrapped: recipient.wrap(&encoded, entropy::draw_fresh(access.entropy))?,
         algorithm,
-        id: id.with_check_value(algorithm, material.secret()),
+        id: id.with_check_value(algorithm, material.secret()?),
     })
 }

@@ -69,6 +69,8 @@ pub(crate) struct NodeMetricsSample {
     pub hsm_up: Option<bool>,
     /// True if the node's HSM would open it at the next start. None with neither HSM nor slot.
     pub hsm_opens_node: Option<bool>,
+    /// None while the node is sealed, and before its first check.
+    pub hsm_keys_missing: Option<u32>,
     /// The shares that open the cluster, and when each was last proven. Empty if custodians do not open the cluster.
     pub shares: Vec<(u8, Option<UnixMs>)>,
     /// 0 before the initialization.
@@ -218,6 +220,7 @@ mod tests {
             audit_log_failed: false,
             hsm_up: Some(true),
             hsm_opens_node: Some(false),
+            hsm_keys_missing: Some(2),
             shares: vec![(1, None), (2, Some(UnixMs(2_500)))],
             cluster_time: UnixMs(4_500),
             clock_leapt: true,
@@ -254,6 +257,7 @@ mod tests {
             "claviger_barrier_age_seconds 0.25",
             "claviger_hsm_up 1.0",
             "claviger_hsm_opens_node 0.0",
+            "claviger_hsm_keys_missing 2.0",
             "claviger_cluster_time_seconds 4.5",
             "claviger_clock_leapt 1",
             "claviger_share_proven_time_seconds{share=\"1\"} 0.0",

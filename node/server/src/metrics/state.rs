@@ -44,6 +44,7 @@ pub(super) struct StateMetrics {
     barrier_age: OptionalGauge,
     hsm_up: OptionalGauge,
     hsm_opens_node: OptionalGauge,
+    hsm_keys_missing: OptionalGauge,
     cluster_time: OptionalGauge,
     clock_leapt: Gauge,
     shares: Family<ShareLabel, SecondsGauge>,
@@ -60,6 +61,10 @@ impl StateMetrics {
         let hsm_opens_node = OptionalGauge::default();
         let help = "1 while the node's HSM unlocks a slot that opens the node; absent with neither HSM nor slot";
         r.register("hsm_opens_node", help, hsm_opens_node.clone());
+        let hsm_keys_missing = OptionalGauge::default();
+        let help =
+            "Key versions that the node's HSM should hold, but lacks; absent while sealed, and before the first check";
+        r.register("hsm_keys_missing", help, hsm_keys_missing.clone());
         let cluster_time = OptionalGauge::default();
         let help = "The time that the nodes have agreed on, since 1970; absent before the initialization";
         r.register_with_unit("cluster_time", help, Unit::Seconds, cluster_time.clone());
@@ -84,6 +89,7 @@ impl StateMetrics {
             barrier_age,
             hsm_up,
             hsm_opens_node,
+            hsm_keys_missing,
             cluster_time,
             clock_leapt: register_gauge(r, "clock_leapt", "1 for a day after the clock of this node has leapt"),
             shares,
@@ -102,6 +108,7 @@ impl StateMetrics {
         *self.barrier_age.0.lock() = sample.barrier_age.map(|age| age.as_secs_f64());
         *self.hsm_up.0.lock() = sample.hsm_up.map(|up| f64::from(u8::from(up)));
         *self.hsm_opens_node.0.lock() = sample.hsm_opens_node.map(|opens| f64::from(u8::from(opens)));
+        *self.hsm_keys_missing.0.lock() = sample.hsm_keys_missing.map(f64::from);
         *self.cluster_time.0.lock() = (sample.cluster_time.0 > 0).then(|| sample.cluster_time.0 as f64 / 1e3);
         self.clock_leapt.set(i64::from(sample.clock_leapt));
         // Filled again at each scrape: there may be fewer shares now.

@@ -3,7 +3,7 @@
 use super::data_keys::GeneratedDataKey;
 use super::pipeline::PipelineOutput;
 use crate::key_cache::{
-    DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, PublicKeySet, ReEncryptOutput, VersionedSignature,
+    DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, PublicKeySet, ReEncryptOutput, Signing,
 };
 use claviger_core::keys::ciphertext::StreamMessageKey;
 use claviger_core::secret::SecretBytes;
@@ -32,7 +32,7 @@ versioned_outputs! {
     ReEncryptOutput => |output| [output.source_version, output.version];
     GeneratedDataKey => |key| key.encrypted.used_versions();
     StreamMessageKey => |key| [key.header.header().version, 0];
-    VersionedSignature => |signature| [signature.version, 0];
+    Signing => |signing| [signing.version, 0];
     // The answer of `Verify`.
     u32 => |version| [*version, 0];
     PublicKey => |key| [key.version, 0];

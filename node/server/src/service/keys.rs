@@ -1,21 +1,25 @@
 //! Creates, lists, changes and rotates keys.
 
 use super::change::OptionalIdempotencyKey;
+use super::hsm_versions::PendingChange;
 use super::{ReadOptions, RequestContext, Service};
 use claviger_core::decide::{
-    self, CreateKeyRequest, Decision, KeyOptions, NEEDS_RSA_KEY, TxnContext, TxnMetadata, UpdateKeyRequest, subject,
+    self, CreateKeyRequest, Decision, KeyOptions, NEEDS_HSM_KEY, NEEDS_RSA_KEY, TxnContext, TxnMetadata,
+    UpdateKeyRequest, subject,
 };
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
 use claviger_core::keys::key::{Algorithm, KeyRecord, Labels, LastUse, VERSIONS_MANY, VERSIONS_MAX};
+use claviger_core::keys::material::Origin;
 use claviger_core::name::{KeyName, Segment};
 use claviger_core::policy::action::{
     CreateKey, DisableKey, EnableKey, Encrypt, GetKey, ListKeys, PrepareKeyVersion, RotateKey, UpdateKey,
 };
-use claviger_core::policy::{Action, Caller, Permit};
+use claviger_core::policy::{Action, Caller, Operation, Permit};
 use claviger_core::record::Version;
 use claviger_core::time::DAY_MS;
+use std::collections::BTreeMap;
 
 const PERIOD_MS_MAX: u64 = 36_500 * DAY_MS;
 /// With the value `true`, Transit encrypts with the key only if it gets a context. Stored keys depend on this name.
@@ -56,6 +60,8 @@ pub struct ListKeysParams {
 pub struct KeyDetails {
     pub last_use: LastUse,
     pub annotations: KeyAnnotations,
+    /// The `CKA_ID` of each attached version that is not destroyed, by its number.
+    pub attached_ids: BTreeMap<u32, Vec<u8>>,
 }
 
 pub struct KeyPage {
@@ -171,8 +177,8 @@ impl Service {
         .await
     }
 
-    /// Commits a change that generates a key version. An RSA key is generated only once the change has passed all other
-    /// checks. `algorithm` is set for a new key.
+    /// Commits a change that generates a key version. An RSA key, or a key in the HSM, is generated only once the change has
+    /// passed all other checks. `algorithm` is set for a new key.
     async fn commit_new_key_version<A: Action<On = KeyName>>(
         &self,
         ctx: &RequestContext,
@@ -181,13 +187,20 @@ impl Service {
         idempotency_key: OptionalIdempotencyKey,
         decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<KeyRecord>, Error>,
     ) -> Result<KeyWithRevision, Error> {
-        match self.commit_change(ctx, name.clone(), idempotency_key.clone(), &decide).await {
-            Err(error) if error == NEEDS_RSA_KEY => {}
+        let needs_hsm = match self.commit_change(ctx, name.clone(), idempotency_key.clone(), &decide).await {
+            Err(error) if error == NEEDS_RSA_KEY || error == NEEDS_HSM_KEY => error == NEEDS_HSM_KEY,
             result => return result,
-        }
-        let existing =
-            decide::read_key(&self.seal.unsealed_keys()?.txn_ctx(&self.ledger.view(), self.env.clock.now()), &name)?;
+        };
+        let existing = self.inspect_local_records(|txn_ctx| Ok(decide::read_key(txn_ctx, &name)?))?;
         let algorithm = algorithm.or(existing.map(|(key, _)| key.algorithm)).ok_or(InvalidRequest::NotFound)?;
+        if needs_hsm {
+            // Boxed, so that the futures of other changes stay small.
+            let change = PendingChange { ctx, name, idempotency_key, decide };
+            return match A::OPERATION {
+                Operation::RotateKey => Box::pin(self.test_next_hsm_version_and_commit(change)).await,
+                _ => Box::pin(self.generate_hsm_key_and_commit(change, algorithm)).await,
+            };
+        }
         let key = self.workers.generate_rsa(algorithm, ctx.time_left()).await?;
         self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, metadata, drbg)
@@ -229,7 +242,13 @@ impl Service {
         if key.0.is_destroyed() {
             annotations.aliases.clear();
         }
-        Ok((key, read_view.revision(), KeyDetails { last_use, annotations }))
+        let mut attached_ids = BTreeMap::new();
+        for version in
+            key.0.versions.iter().filter(|one| one.origin == Origin::AttachedInHsm && !one.state.is_destroyed())
+        {
+            attached_ids.insert(version.number, decide::read_hsm_key(&txn_ctx, &key.0, version.number)?.id);
+        }
+        Ok((key, read_view.revision(), KeyDetails { last_use, annotations, attached_ids }))
     }
 
     /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused anyway.

@@ -24,7 +24,10 @@ mod denial;
 mod feature_level;
 mod grants;
 mod health;
+mod hsm_inventory;
+mod hsm_signing;
 mod hsm_status;
+mod hsm_versions;
 mod idle_timeout;
 mod key_transfer;
 mod key_versions;
@@ -47,6 +50,8 @@ pub(crate) use clock_watch::ClockWatch;
 pub(crate) use cluster_time::tick_cluster_time_loop;
 pub(crate) use feature_level::FeatureLevelWatch;
 pub(crate) use health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
+pub(crate) use hsm_inventory::{HsmInventory, check_hsm_keys_loop};
+pub(crate) use hsm_signing::HsmSigning;
 pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
 pub(crate) use node_status::{CertificateStatus, DiskUsage};
 
@@ -64,6 +69,7 @@ pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 pub use data_keys::{DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX};
 pub use grants::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
 pub use hsm_status::AutoUnsealState;
+pub use hsm_versions::AttachKeyParams;
 pub use key_transfer::{ExportRequest, ImportRequest};
 pub use key_versions::KeyVersionRequest;
 pub use keys::{
@@ -142,6 +148,8 @@ pub struct Service {
     /// True once the node stops: streams accept no more input.
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) hsm_findings: HsmFindings,
+    pub(crate) hsm_signing: HsmSigning,
+    pub(crate) hsm_inventory: HsmInventory,
 }
 
 /// A view of the records that is as fresh as requested, and the opened keys, for the computation of one answer.

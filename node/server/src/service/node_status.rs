@@ -142,6 +142,7 @@ impl Service {
             seal: state.into(),
             auto_unseal: auto_unseal.map_or("", |state| state.as_str()).into(),
             unlocked_slots,
+            hsm_keys_missing: self.count_missing_hsm_versions(),
             role: raft_role_label(status.role).into(),
             term: status.term,
             last_log_index: end.map_or(0, |end| end.index),

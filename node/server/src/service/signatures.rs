@@ -1,10 +1,13 @@
 //! Signatures, MACs, key agreement and public keys. Each call also returns the revision that its answer reflects.
 
 use super::{ReadOptions, RequestContext, Service};
-use crate::key_cache::{self, DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, VersionedSignature};
+use crate::key_cache::{
+    self, DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, Signing, SigningState, VersionedSignature,
+};
+use claviger_core::crypto::jose;
 use claviger_core::crypto::private::SignInput;
 use claviger_core::crypto::scheme::SignatureScheme;
-use claviger_core::error::Error;
+use claviger_core::error::{Error, InternalError};
 use claviger_core::name::KeyName;
 
 #[derive(Clone)]
@@ -37,11 +40,11 @@ pub struct DecapsulateRequest {
 impl Service {
     pub async fn sign(&self, ctx: &RequestContext, req: SignRequest) -> Result<(VersionedSignature, u64), Error> {
         ctx.set_audited_key(&req.name);
-        self.run_key_operation(ctx, req.read, move |access| {
+        let signing = self.run_key_operation(ctx, req.read, move |access| {
             let permit = access.authorize(req.name.clone())?;
             key_cache::sign_with_primary_version(access.key_access()?, permit, (&req.input, req.scheme))
-        })
-        .await
+        });
+        self.finish_signing(ctx, signing.await?, SignatureEncoding::Der).await
     }
 
     pub async fn sign_version(
@@ -50,17 +53,31 @@ impl Service {
         req: SignVersionRequest,
     ) -> Result<(VersionedSignature, u64), Error> {
         ctx.set_audited_key(&req.sign.name);
-        self.run_key_operation(ctx, req.sign.read, move |access| {
-            let permit = access.authorize(req.sign.name.clone())?;
-            key_cache::sign_with_chosen_version(
-                access.key_access()?,
-                permit,
-                (&req.sign.input, req.sign.scheme),
-                req.version,
-                req.format,
-            )
-        })
-        .await
+        let SignVersionRequest { sign, version, format } = req;
+        let signing = self.run_key_operation(ctx, sign.read, move |access| {
+            let permit = access.authorize(sign.name.clone())?;
+            key_cache::sign_with_chosen_version(access.key_access()?, permit, (&sign.input, sign.scheme), version)
+        });
+        self.finish_signing(ctx, signing.await?, format).await
+    }
+
+    async fn finish_signing(
+        &self,
+        ctx: &RequestContext,
+        (Signing { algorithm, version, state }, revision): (Signing, u64),
+        format: SignatureEncoding,
+    ) -> Result<(VersionedSignature, u64), Error> {
+        let der = match state {
+            SigningState::Signed(der) => der,
+            SigningState::NeedsHsm(name, request) => Box::pin(self.sign_in_hsm(ctx, &name, *request)).await?,
+        };
+        let signature = match format {
+            SignatureEncoding::Der => der,
+            SignatureEncoding::Jws => {
+                jose::signature_to_jws(algorithm, &der).ok_or(InternalError("a signature is not in DER"))?
+            }
+        };
+        Ok((VersionedSignature { signature, version }, revision))
     }
 
     pub async fn verify(

@@ -289,7 +289,7 @@ impl Unsealer {
         }
         match self.call_peer_with_root_protocol_step(member, give, ANSWER_WAIT).await? {
             root_response::Step::Opened(response) => Ok(response.open),
-            root_response::Step::Key(_) | root_response::Step::Unlocked(_) => {
+            root_response::Step::Key(_) | root_response::Step::Unlocked(_) | root_response::Step::HsmKeyTested(_) => {
                 Err("it answered with something else".into())
             }
         }
@@ -367,6 +367,9 @@ impl Unsealer {
             root_request::Step::Unlocks(peer::Unlocks {}) => {
                 let slots = self.slots_unlockable_by_hsm().await.map_err(|e| e.to_string())?;
                 root_response::Step::Unlocked(peer::Unlocked { slots })
+            }
+            root_request::Step::TestHsmKey(test) => {
+                root_response::Step::HsmKeyTested(self.service.answer_hsm_key_test(&test).await)
             }
         };
         Ok(peer::RootResponse { step: Some(answer) }.encode_to_vec().into())

@@ -323,6 +323,32 @@ fn aliases_annotations_and_wide_names_still_open() {
 }
 
 #[test]
+fn keys_in_an_hsm_still_open_and_sign() {
+    let folder = Folder::new("format-4-hsm-keys").unwrap();
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-4/hsm-keys.tar.gz""#);
+    // This node has no HSM. It also renews the certificates.
+    let mut node = spawn_dev_node_with_options(&folder, &folder.join("node"), &[]).unwrap();
+    wait_until_open_and_parse_banner(&folder, &mut node).unwrap();
+    let script = r#"
+        for file in *.sig; do app verify -k "${file%.sig}" --version 1 -s "$file" message; done
+        admin key get attached > key.txt
+        for text in '1 .*attached in HSM' '2 (next) .*generated in HSM' '1  *0a1b2c'; do grep "$text" key.txt; done
+        refused 'cannot sign with it now' app sign -k attached message -o new
+    "#;
+    run_bash_script_expecting_success(&folder, script);
+    drop(node);
+    let script = r#"
+        . node/env
+        SOFTHSM2_CONF=softhsm2.conf CLAVIGERD_LISTEN_CLIENTS=$CLAVIGER_ADDR "${PROGRAM}d" run --config node/clavigerd.toml > log 2>&1 &
+        trap "kill $!; wait" EXIT
+        admin key rotate attached --deadline 30s
+        for file in *.sig; do app sign -k "${file%.sig}" message -o "$file.new"; done
+        cmp ec_sign_ed25519.sig{,.new}
+    "#;
+    run_bash_script_expecting_success(&folder, script);
+}
+
+#[test]
 fn slow_rsa_decryption_delays_neither_raft_nor_other_calls() {
     block_on_test_with_timeout(async {
         let cluster =

@@ -194,6 +194,13 @@ impl Upgrade {
             let refusal = tina.must(&line.split(' ').collect::<Vec<_>>()).expect_err(line).to_string();
             assert!(refusal.contains("needs a higher feature level"), "{refusal}");
         }
+        for line in [
+            "key create signer -a ec_sign_ed25519 --protection hsm",
+            "key attach signer -a ec_sign_ed25519 --hsm-id 01",
+        ] {
+            let refusal = root.must(&line.split(' ').collect::<Vec<_>>()).expect_err(line).to_string();
+            assert!(refusal.contains("needs a higher feature level"), "{refusal}");
+        }
         self.create_and_destroy_object(old).await.unwrap();
         let revoke = format!("role revoke {} auditor", identity_uri("operator", "leaver"));
         self.ask_and_approve(&root, &revoke);

@@ -19,6 +19,10 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
         Operation::ImportKey => {
             "\n(The requester may know this key, and so read or forge what it protects. wrapped_key is only a fingerprint.)"
         }
+        Operation::AttachKey => {
+            "\n(Programs with the right `sign` on this name can then sign with this object of the HSM. The cluster cannot know who made \
+             the object, or whether a copy exists elsewhere.)"
+        }
         Operation::AddGrants => {
             "\n(A `*` stands for all workloads or keys whose names begin so, future ones too. With RIGHT_ADMINISTER the grantee can \
              give any program the use of the tenant's keys.)"

@@ -3,7 +3,7 @@
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, Severity};
 use crate::commands::audit::logs::format_nodes;
-use crate::commands::status::{GatheredStatus, describe_auto_unseal_problem};
+use crate::commands::status::{GatheredStatus, describe_auto_unseal_problem, describe_missing_hsm_keys};
 use crate::display::{pluralize, shell_quote};
 use claviger_client::v1::{GetSealStatusResponse, NodeStatus, SealState};
 use indicatif::HumanBytes;
@@ -76,6 +76,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
         let links = status.describe_broken_links().into_iter();
         findings.extend(links.map(|link| Warning.finding(link + " Check the firewall.", "claviger operator status")));
     }
+    findings.extend(find_missing_hsm_keys(members));
     findings.extend(find_rehearsals(status));
     if counts.voters < 3 {
         let next = next_node_number(status);
@@ -88,6 +89,14 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
         findings.push(Warning.finding(message, fix));
     }
     CheckResult::new(findings, "Every node serves calls, and the cluster can lose one.")
+}
+
+/// Snapshots do not hold these keys, so they may be lost unless some voter has all of them.
+fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Item = CheckFinding> {
+    let severity = Severity::critical_when(!members.iter().any(|node| node.votes && node.hsm_keys_missing == Some(0)));
+    members.iter().filter_map(move |node| {
+        Some(severity.finding(describe_missing_hsm_keys(node)?, on_host("sudo journalctl -u clavigerd", node.node)))
+    })
 }
 
 pub fn find_rehearsals(status: &GatheredStatus) -> impl Iterator<Item = CheckFinding> {

@@ -8,7 +8,8 @@ use super::layout::{
 use crate::commands::checks::keys::rotation_age;
 use crate::commands::key;
 use crate::display::{
-    algorithm_label, format_timestamp_seconds, key_row, last_use_date, pluralize, shell_quote, version_state_label,
+    algorithm_and_protection, format_timestamp_seconds, key_row, last_use_date, pluralize, shell_quote,
+    version_state_label,
 };
 use crate::failure::Failure;
 use crate::html::{Tone, badge, definition_list};
@@ -59,7 +60,7 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
         let next = format_timestamp_seconds(key.next_rotation_time.as_ref());
         let mut row = vec![link("key", &[("name", &key.name)], &short(key)), key_state_badges(key)];
         row.extend(text_cells([
-            algorithm_label(key.algorithm),
+            algorithm_and_protection(key),
             key.primary_version.to_string(),
             next,
             aliases_text(key),
@@ -142,7 +143,7 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
     html! {
         p { (key_state_badges(&key)) }
         (definition_list(&[
-            ("Algorithm", algorithm_label(key.algorithm)),
+            ("Algorithm", algorithm_and_protection(&key)),
             ("Rotated every", key.rotation_period.map_or("no schedule".into(), period::to_text)),
             ("Next rotation", format_timestamp_seconds(key.next_rotation_time.as_ref())),
             ("Lowest version in use", key.min_decrypt_version.to_string()),

@@ -15,7 +15,7 @@ Adds a new primary version, which encrypts and signs from now on. Older versions
 with an older version, use `claviger sign --version`.
 
 If a signing key has a next version from `claviger key prepare`, that version becomes the primary version. The cluster \
-then prepares another next version.
+then prepares another next version. A key in an HSM needs `claviger key prepare` before each rotation.
 
 The AWS API always uses version 1 of an asymmetric or HMAC key. For AWS clients, create a new key instead of rotating.
 
@@ -24,7 +24,7 @@ Examples:
 pub const PREPARE_EXAMPLES: &str = "\
 The next version does not sign yet, so you have time to distribute its public key to all verifiers. From now on, each \
 rotation makes the next version the primary version and prepares another one. You can then also rotate the key on a \
-schedule.
+schedule. A key in an HSM has no schedule, and needs this command before each rotation.
 
 Examples:
   claviger key prepare tokens
@@ -50,6 +50,7 @@ pub async fn prepare_next_signing_version(
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
     let answer = settings.client_for_slow_calls()?.prepare_key_version(&full_key_name(args, settings)?).await?;
+    super::hsm::warn_to_back_up(answer.key.as_ref());
     let next = answer.key.as_ref().and_then(|key| key.versions.last()).map_or(0, |newest| newest.number);
     let mut report = key_report(answer.key, answer.revision)?;
     report.json["next_version"] = next.into();

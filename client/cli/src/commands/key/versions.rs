@@ -2,7 +2,7 @@
 
 use super::{KeyNameArgs, full_key_name, key_report};
 use crate::confirm::confirm_only_if_interactive;
-use crate::display::{format_timestamp, last_use_date, version_state_label};
+use crate::display::{format_timestamp, is_in_hsm, last_use_date, version_state_label};
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table};
 use crate::period;
@@ -106,6 +106,9 @@ pub async fn schedule_destruction(
     let response = client.destroy_key_version(request).await?;
     let mut report = version_change_report(response.key, response.revision)?;
     report.text += &format!("\n\n{what} {used}. `claviger key restore` brings it back until the time above.");
+    if is_in_hsm(&before) {
+        report.text += "\nThe private key stays in the HSM until you delete it there. Note its ID now: `claviger key get` shows it.";
+    }
     Ok(report)
 }
 
@@ -138,6 +141,7 @@ pub fn detailed_key_report(key: Option<v1::Key>, revision: u64) -> Result<Comman
         if key.exportable { "allowed" } else { "never" },
         version_table(&key, &VERSION_COLUMNS)
     );
+    report.text += &super::hsm::objects_text(&key);
     Ok(report)
 }
 
@@ -164,7 +168,13 @@ fn version_table(key: &v1::Key, head: &[&str]) -> String {
                 if prepared_next_version(key) == Some(version.number) { " (next)" } else { "" }
             ),
             version_state_label(version).into(),
-            if version.imported { "imported" } else { "generated" }.into(),
+            match key.hsm_objects.iter().find(|object| object.version == version.number) {
+                Some(object) if object.attached => "attached in HSM",
+                Some(_) => "generated in HSM",
+                None if version.imported => "imported",
+                None => "generated",
+            }
+            .into(),
             format_timestamp(version.create_time.as_ref()),
             version.destroy_time.map_or("-".into(), |at| format_timestamp(Some(&at))),
             last_use_date(version).unwrap_or("none recorded".into()),

@@ -4,8 +4,8 @@ use super::evidence_line::EvidenceLine;
 use super::facts::ClusterFacts;
 use crate::commands::checks::keys::rotation_age;
 use crate::display::{
-    algorithm_label, format_timestamp_seconds, key_state_label, pluralize, pluralize_with_is_or_are, shell_quote,
-    version_state_label,
+    algorithm_and_protection, format_timestamp_seconds, is_in_hsm, key_state_label, pluralize,
+    pluralize_with_is_or_are, shell_quote, version_state_label,
 };
 use crate::period;
 use claviger_client::v1;
@@ -21,14 +21,46 @@ pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
     let commands: Vec<String> = ["claviger tenant list".to_owned()].into_iter().chain(listed).collect();
     [inventory_evidence(facts), rotation_evidence(facts.keys(), facts.now), retired_keys_evidence(facts)]
         .map(|line| EvidenceLine { commands: commands.clone(), ..line })
-        .into()
+        .into_iter()
+        .chain(hsm_evidence(facts.keys().filter(|key| is_in_hsm(key)).count(), &facts.members))
+        .collect()
+}
+
+/// Empty unless the cluster has keys in an HSM.
+fn hsm_evidence(keys: usize, members: &[v1::NodeStatus]) -> Vec<EvidenceLine> {
+    if keys == 0 {
+        return Vec::new();
+    }
+    let open: Vec<_> = members.iter().filter(|node| node.state() == v1::SealState::Open).collect();
+    let complete = open.iter().filter(|node| node.hsm_keys_missing == Some(0)).count();
+    let finding = format!(
+        "There {} in an HSM. Open nodes whose HSM holds every version: {complete} of {}. The cluster relies on the HSM's own \
+         statement that a key cannot leave it.",
+        pluralize_with_is_or_are(keys, "key"),
+        open.len()
+    );
+    let row = |node: &&v1::NodeStatus| {
+        vec![node.node.to_string(), node.hsm_keys_missing.map_or("not checked".into(), |count| count.to_string())]
+    };
+    let present = EvidenceLine::new(
+        "hsm_keys",
+        "Every open node finds the keys in its HSM",
+        ["3.6.1", "A.8.24", "CC6.1", "", ""],
+    )
+    .with_status_and_finding(complete == open.len(), finding)
+    .with_details_table(&["node", "missing versions"], open.iter().map(row))
+    .with_command("claviger operator status");
+    let backup = EvidenceLine::new("hsm_backup", "The keys in the HSM are backed up", ["", "A.8.13", "A1.2", "", ""]);
+    let finding =
+        "Snapshots do not hold these keys. Show the records of the HSM's own backups, and of a test restore.".into();
+    vec![present, EvidenceLine { finding, ..backup }]
 }
 
 fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let mut kinds = BTreeMap::<_, (usize, usize)>::new();
     for (tenant, keys) in &facts.tenants {
         for key in keys {
-            let (count, exportable) = kinds.entry((tenant, algorithm_label(key.algorithm))).or_default();
+            let (count, exportable) = kinds.entry((tenant, algorithm_and_protection(key))).or_default();
             (*count, *exportable) = (*count + 1, *exportable + usize::from(key.exportable));
         }
     }
@@ -38,10 +70,13 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let (keys, tenants) =
         (pluralize_with_is_or_are(facts.keys().count(), "key"), pluralize(facts.tenants.len(), "tenant"));
     let controls = ["3.6.1 3.7.3 12.3.3", "A.5.9 A.8.24", "CC6.1", "164.312(a)(2)(iv)", "32(1)(a)"];
+    let except = if facts.keys().any(is_in_hsm) { ", except for the keys in an HSM" } else { "" };
     EvidenceLine::new("key_inventory", "All keys are listed, with their algorithms", controls)
         .with_status_and_finding(
             true,
-            format!("There {keys} in {tenants}, stored encrypted under the root key. KMIP objects are not counted."),
+            format!(
+                "There {keys} in {tenants}, stored encrypted under the root key{except}. KMIP objects are not counted."
+            ),
         )
         .with_details_table(&["tenant", "algorithm", "keys", "exportable"], rows)
 }
@@ -94,6 +129,23 @@ mod tests {
     use super::*;
     use crate::commands::report::evidence_line::EvidenceStatus;
     use crate::display::to_timestamp;
+
+    #[test]
+    fn hsm_keys_are_shown_only_if_every_open_node_has_found_them() {
+        let statuses = |keys, second: v1::SealState, missing| {
+            let node = |state: v1::SealState, hsm_keys_missing| v1::NodeStatus {
+                state: state.into(),
+                hsm_keys_missing,
+                ..Default::default()
+            };
+            let lines = hsm_evidence(keys, &[node(v1::SealState::Open, Some(0)), node(second, missing)]);
+            Vec::from_iter(lines.iter().map(|line| line.status.label()))
+        };
+        assert!(statuses(0, v1::SealState::Open, Some(0)).is_empty());
+        assert_eq!(statuses(1, v1::SealState::Sealed, None), ["shown", "not from here"]);
+        assert_eq!(statuses(1, v1::SealState::Open, Some(1))[0], "missing");
+        assert_eq!(statuses(1, v1::SealState::Open, None)[0], "missing");
+    }
 
     #[test]
     fn a_key_in_use_is_overdue_a_day_after_its_schedule_or_after_a_year() {

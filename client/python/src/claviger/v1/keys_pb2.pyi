@@ -54,6 +54,9 @@ KEY_VERSION_STATE_DESTROY_SCHEDULED: KeyVersionState
 KEY_VERSION_STATE_DISABLED: KeyVersionState
 KEY_VERSION_STATE_ENABLED: KeyVersionState
 KEY_VERSION_STATE_UNSPECIFIED: KeyVersionState
+PROTECTION_LEVEL_HSM: ProtectionLevel
+PROTECTION_LEVEL_SOFTWARE: ProtectionLevel
+PROTECTION_LEVEL_UNSPECIFIED: ProtectionLevel
 
 class Alias(_message.Message):
     __slots__ = ["create_time", "key", "name", "update_time"]
@@ -66,6 +69,37 @@ class Alias(_message.Message):
     name: str
     update_time: _timestamp_pb2.Timestamp
     def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
+class AttachKeyRequest(_message.Message):
+    __slots__ = ["algorithm", "hsm_id", "labels", "name", "public_key", "request_id"]
+    class LabelsEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    ALGORITHM_FIELD_NUMBER: _ClassVar[int]
+    HSM_ID_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PUBLIC_KEY_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    algorithm: Algorithm
+    hsm_id: bytes
+    labels: _containers.ScalarMap[str, str]
+    name: str
+    public_key: str
+    request_id: bytes
+    def __init__(self, name: _Optional[str] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., hsm_id: _Optional[bytes] = ..., public_key: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class AttachKeyResponse(_message.Message):
+    __slots__ = ["key", "revision"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    key: Key
+    revision: int
+    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class CreateAliasRequest(_message.Message):
     __slots__ = ["key", "name", "request_id"]
@@ -121,7 +155,7 @@ class CreateKeyResponse(_message.Message):
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class CreateKeyWithOptionsRequest(_message.Message):
-    __slots__ = ["description", "key", "request_id", "tags"]
+    __slots__ = ["description", "key", "protection_level", "request_id", "tags"]
     class TagsEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -131,13 +165,15 @@ class CreateKeyWithOptionsRequest(_message.Message):
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    PROTECTION_LEVEL_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     description: str
     key: CreateKeyRequest
+    protection_level: ProtectionLevel
     request_id: bytes
     tags: _containers.ScalarMap[str, str]
-    def __init__(self, key: _Optional[_Union[CreateKeyRequest, _Mapping]] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, key: _Optional[_Union[CreateKeyRequest, _Mapping]] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., request_id: _Optional[bytes] = ..., protection_level: _Optional[_Union[ProtectionLevel, str]] = ...) -> None: ...
 
 class DeleteAliasRequest(_message.Message):
     __slots__ = ["name", "request_id"]
@@ -341,6 +377,18 @@ class GetTenantResponse(_message.Message):
     tenant: Tenant
     def __init__(self, tenant: _Optional[_Union[Tenant, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
+class HsmObject(_message.Message):
+    __slots__ = ["attached", "id", "label", "version"]
+    ATTACHED_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    LABEL_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    attached: bool
+    id: bytes
+    label: str
+    version: int
+    def __init__(self, version: _Optional[int] = ..., id: _Optional[bytes] = ..., label: _Optional[str] = ..., attached: bool = ...) -> None: ...
+
 class ImportKeyRequest(_message.Message):
     __slots__ = ["algorithm", "labels", "name", "request_id", "version_id", "wrapped_key", "wrapping_key"]
     class LabelsEntry(_message.Message):
@@ -375,7 +423,7 @@ class ImportKeyResponse(_message.Message):
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Key(_message.Message):
-    __slots__ = ["algorithm", "create_time", "deletion_protected", "destroy_scheduled_duration", "exportable", "id", "labels", "min_decrypt_version", "name", "next_rotation_time", "primary_version", "revision", "rotation_period", "state", "update_time", "versions"]
+    __slots__ = ["algorithm", "create_time", "deletion_protected", "destroy_scheduled_duration", "exportable", "hsm_objects", "id", "labels", "min_decrypt_version", "name", "next_rotation_time", "primary_version", "protection_level", "revision", "rotation_period", "state", "update_time", "versions"]
     class LabelsEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -388,12 +436,14 @@ class Key(_message.Message):
     DELETION_PROTECTED_FIELD_NUMBER: _ClassVar[int]
     DESTROY_SCHEDULED_DURATION_FIELD_NUMBER: _ClassVar[int]
     EXPORTABLE_FIELD_NUMBER: _ClassVar[int]
+    HSM_OBJECTS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     LABELS_FIELD_NUMBER: _ClassVar[int]
     MIN_DECRYPT_VERSION_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     NEXT_ROTATION_TIME_FIELD_NUMBER: _ClassVar[int]
     PRIMARY_VERSION_FIELD_NUMBER: _ClassVar[int]
+    PROTECTION_LEVEL_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     ROTATION_PERIOD_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -404,18 +454,20 @@ class Key(_message.Message):
     deletion_protected: bool
     destroy_scheduled_duration: _duration_pb2.Duration
     exportable: bool
+    hsm_objects: _containers.RepeatedCompositeFieldContainer[HsmObject]
     id: bytes
     labels: _containers.ScalarMap[str, str]
     min_decrypt_version: int
     name: str
     next_rotation_time: _timestamp_pb2.Timestamp
     primary_version: int
+    protection_level: ProtectionLevel
     revision: int
     rotation_period: _duration_pb2.Duration
     state: KeyState
     update_time: _timestamp_pb2.Timestamp
     versions: _containers.RepeatedCompositeFieldContainer[KeyVersion]
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[bytes] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., state: _Optional[_Union[KeyState, str]] = ..., primary_version: _Optional[int] = ..., min_decrypt_version: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[KeyVersion, _Mapping]]] = ..., labels: _Optional[_Mapping[str, str]] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., revision: _Optional[int] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., next_rotation_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., deletion_protected: bool = ..., exportable: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[bytes] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., state: _Optional[_Union[KeyState, str]] = ..., primary_version: _Optional[int] = ..., min_decrypt_version: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[KeyVersion, _Mapping]]] = ..., labels: _Optional[_Mapping[str, str]] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., revision: _Optional[int] = ..., rotation_period: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., next_rotation_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., destroy_scheduled_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., deletion_protected: bool = ..., exportable: bool = ..., protection_level: _Optional[_Union[ProtectionLevel, str]] = ..., hsm_objects: _Optional[_Iterable[_Union[HsmObject, _Mapping]]] = ...) -> None: ...
 
 class KeyAnnotations(_message.Message):
     __slots__ = ["aliases", "description", "tags"]
@@ -687,6 +739,9 @@ class UpdateTenantResponse(_message.Message):
     def __init__(self, tenant: _Optional[_Union[Tenant, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Algorithm(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class ProtectionLevel(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []
 
 class KeyState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):

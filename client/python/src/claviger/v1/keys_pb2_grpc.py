@@ -119,6 +119,11 @@ class KeysStub(object):
                 request_serializer=claviger_dot_v1_dot_keys__pb2.ImportKeyRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_keys__pb2.ImportKeyResponse.FromString,
                 )
+        self.AttachKey = channel.unary_unary(
+                '/claviger.v1.Keys/AttachKey',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.AttachKeyRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.AttachKeyResponse.FromString,
+                )
         self.ExportKeyVersion = channel.unary_unary(
                 '/claviger.v1.Keys/ExportKeyVersion',
                 request_serializer=claviger_dot_v1_dot_keys__pb2.ExportKeyVersionRequest.SerializeToString,
@@ -192,6 +197,8 @@ class KeysServicer(object):
         Rotation works differently if the key has a next version (see PrepareKeyVersion). The next version then becomes primary, and
         the added version becomes the new next version. If the old next version is not enabled, the added version replaces it, and the
         primary version does not change.
+
+        A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -221,7 +228,7 @@ class KeysServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateKeyWithOptions(self, request, context):
-        """Works like CreateKey, and also sets the key's description and tags.
+        """Works like CreateKey, and also sets the key's description, tags and protection level.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -296,6 +303,14 @@ class KeysServicer(object):
 
     def ImportKey(self, request, context):
         """Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AttachKey(self, request, context):
+        """Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
+        as its next version. The call needs approval if ImportKey does. Needs feature level 8.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -437,6 +452,11 @@ def add_KeysServicer_to_server(servicer, server):
                     servicer.ImportKey,
                     request_deserializer=claviger_dot_v1_dot_keys__pb2.ImportKeyRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_keys__pb2.ImportKeyResponse.SerializeToString,
+            ),
+            'AttachKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.AttachKey,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.AttachKeyRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.AttachKeyResponse.SerializeToString,
             ),
             'ExportKeyVersion': grpc.unary_unary_rpc_method_handler(
                     servicer.ExportKeyVersion,
@@ -822,6 +842,23 @@ class Keys(object):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/ImportKey',
             claviger_dot_v1_dot_keys__pb2.ImportKeyRequest.SerializeToString,
             claviger_dot_v1_dot_keys__pb2.ImportKeyResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def AttachKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/AttachKey',
+            claviger_dot_v1_dot_keys__pb2.AttachKeyRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.AttachKeyResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

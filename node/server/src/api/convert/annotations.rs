@@ -19,7 +19,12 @@ pub(in crate::api) fn parse_create_key_with_options(
     if !key.request_id.is_empty() {
         req.request_id = std::mem::take(&mut key.request_id);
     }
-    let key = parse_create_key(key.clone())?;
+    let mut key = parse_create_key(key.clone())?;
+    key.options.in_hsm = match v1::ProtectionLevel::try_from(req.protection_level) {
+        Ok(v1::ProtectionLevel::Unspecified | v1::ProtectionLevel::Software) => false,
+        Ok(v1::ProtectionLevel::Hsm) => true,
+        Err(_) => return Err(bad_field("protection_level", "must be SOFTWARE or HSM")),
+    };
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
     let change = AnnotationChange { description: Some(req.description), set_tags: req.tags, remove_tags: Vec::new() };
     Ok((CreateKeyParams { idempotency_key, ..key }, change))

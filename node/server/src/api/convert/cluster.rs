@@ -23,6 +23,7 @@ pub(in crate::api) fn get_cluster_status_response(cluster: ClusterView) -> v1::G
         disk: Bytes::new(),
         auto_unseal: String::new(),
         unlocked_slots: Vec::new(),
+        hsm_keys_missing: None,
         ..node
     };
     let nodes = cluster.nodes.into_iter().map(node_status_to_proto);
@@ -81,6 +82,7 @@ fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
         state: state.into(),
         auto_unseal: report.auto_unseal,
         unlocked_slots: report.unlocked_slots,
+        hsm_keys_missing: report.hsm_keys_missing,
         role: report.role,
         term: report.term,
         last_log_index: report.last_log_index,

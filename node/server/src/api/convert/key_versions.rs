@@ -5,11 +5,12 @@ use super::{
     ConvertResult, bad_field, parse_bounded_bytes, parse_key_name, parse_labels, parse_name, take_idempotency_key,
 };
 use crate::key_cache::ExportedKeyVersion;
-use crate::service::{ExportRequest, ImportRequest, KeyVersionRequest, KeyWithRevision};
+use crate::service::{AttachKeyParams, ExportRequest, ImportRequest, KeyVersionRequest, KeyWithRevision};
 use claviger_core::codec::Canonical;
+use claviger_core::crypto::hsm_key::{HSM_ID_BYTES_MAX, HsmKeyType};
 use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
-use claviger_core::decide::{ImportKeyRequest, VersionId};
+use claviger_core::decide::{AttachKeyRequest, ImportKeyRequest, VersionId};
 use claviger_proto::v1;
 
 fn require_nonzero_version(version: u32) -> ConvertResult<u32> {
@@ -110,13 +111,42 @@ pub(in crate::api) fn import_key_response(key: KeyWithRevision) -> v1::ImportKey
     v1::ImportKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
 }
 
+pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> ConvertResult<AttachKeyParams> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    let algorithm = parse_algorithm(req.algorithm)?;
+    let key_type = HsmKeyType::for_algorithm(algorithm)?;
+    if req.hsm_id.is_empty() {
+        return Err(bad_field("hsm_id", "must be the CKA_ID of the private key"));
+    }
+    let public_key = (!req.public_key.is_empty()).then(|| parse_one_pem_block(req.public_key)).transpose()?;
+    if public_key.as_ref().is_some_and(|der| !key_type.is_type_of(der)) {
+        return Err(bad_field("public_key", "is not a public key of this algorithm"));
+    }
+    Ok(AttachKeyParams {
+        name: parse_key_name(&req.name)?,
+        key: AttachKeyRequest { algorithm, labels: parse_labels(req.labels)? },
+        id: parse_bounded_bytes("hsm_id", req.hsm_id, HSM_ID_BYTES_MAX)?,
+        public_key,
+        idempotency_key,
+    })
+}
+
+pub(in crate::api) fn attach_key_response(key: KeyWithRevision) -> v1::AttachKeyResponse {
+    v1::AttachKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+}
+
+/// Requires exactly one block, so that custodians cannot be shown a different key from the one that is used.
+fn parse_one_pem_block(public_key: String) -> ConvertResult<Vec<u8>> {
+    let blocks =
+        pem::parse_many(parse_bounded_bytes("public_key", public_key.into(), VALUE_BYTES_MAX)?).unwrap_or_default();
+    let [block] = &blocks[..] else { return Err(bad_field("public_key", "must be one public key in PEM")) };
+    Ok(block.contents().to_vec())
+}
+
 pub(in crate::api) fn parse_export_key_version(mut req: v1::ExportKeyVersionRequest) -> ConvertResult<ExportRequest> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    // Requires exactly one PEM block, so that custodians cannot be shown a different key from the one that is used.
-    let blocks =
-        pem::parse_many(parse_bounded_bytes("public_key", req.public_key.into(), VALUE_BYTES_MAX)?).unwrap_or_default();
-    let [block] = &blocks[..] else { return Err(bad_field("public_key", "must be one public key in PEM")) };
-    let recipient = WrapRecipient::parse(block.contents()).map_err(|reason| bad_field("public_key", reason))?;
+    let recipient = WrapRecipient::parse(&parse_one_pem_block(req.public_key)?)
+        .map_err(|reason| bad_field("public_key", reason))?;
     Ok(ExportRequest {
         name: parse_key_name(&req.name)?,
         version: require_nonzero_version(req.version)?,

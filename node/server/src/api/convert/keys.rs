@@ -8,6 +8,7 @@ use super::{
 use crate::service::{
     CreateKeyParams, KeyDetails, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, ReadOptions, UpdateKeyParams,
 };
+use claviger_core::crypto::hsm_key::hsm_label;
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
 use claviger_core::keys::key::{Algorithm, KeyState, KeyVersion, VersionState};
 use claviger_core::keys::material::Origin;
@@ -23,6 +24,7 @@ pub(in crate::api) fn parse_create_key(mut req: v1::CreateKeyRequest) -> Convert
         destroy_wait_ms: parse_duration_ms("destroy_scheduled_duration", req.destroy_scheduled_duration)?,
         protected: req.deletion_protected,
         exportable: req.exportable,
+        in_hsm: false,
     };
     Ok(CreateKeyParams {
         name: parse_key_name(&req.name)?,
@@ -42,11 +44,14 @@ pub(in crate::api) fn parse_get_key(req: v1::GetKeyRequest) -> ConvertResult<(Ke
 }
 
 pub(in crate::api) fn get_key_response(
-    (key, revision, KeyDetails { last_use, annotations }): (KeyWithRevision, u64, KeyDetails),
+    (key, revision, KeyDetails { last_use, annotations, mut attached_ids }): (KeyWithRevision, u64, KeyDetails),
 ) -> v1::GetKeyResponse {
     let mut key = key_to_proto(key);
     for version in &mut key.versions {
         version.last_use_time = last_use.last_used_day(version.number).map(timestamp_to_proto);
+    }
+    for object in key.hsm_objects.iter_mut().filter(|object| object.attached) {
+        object.id = attached_ids.remove(&object.version).unwrap_or_default().into();
     }
     v1::GetKeyResponse {
         key: Some(key),
@@ -147,6 +152,7 @@ pub(super) fn key_to_proto((key, revision): KeyWithRevision) -> v1::Key {
         KeyState::Enabled => v1::KeyState::Enabled,
         KeyState::Disabled => v1::KeyState::Disabled,
     };
+    let protection_level = if key.is_in_hsm() { v1::ProtectionLevel::Hsm } else { v1::ProtectionLevel::Software };
     v1::Key {
         name: key.name.to_string(),
         id: key.id.0.to_vec().into(),
@@ -164,6 +170,13 @@ pub(super) fn key_to_proto((key, revision): KeyWithRevision) -> v1::Key {
         destroy_scheduled_duration: duration_to_proto(key.policy.destroy_wait_ms),
         deletion_protected: key.policy.protected,
         exportable: key.policy.exportable,
+        protection_level: protection_level.into(),
+        hsm_objects: key
+            .versions
+            .iter()
+            .filter(|version| version.origin.is_in_hsm())
+            .map(hsm_object_to_proto)
+            .collect(),
     }
 }
 
@@ -181,6 +194,16 @@ fn key_version_to_proto(version: &KeyVersion) -> v1::KeyVersion {
         destroy_time,
         imported: version.origin == Origin::Imported,
         last_use_time: None,
+    }
+}
+
+fn hsm_object_to_proto(version: &KeyVersion) -> v1::HsmObject {
+    let generated = (version.origin == Origin::GeneratedInHsm).then_some(&version.material);
+    v1::HsmObject {
+        version: version.number,
+        id: generated.map(|material| material.0.to_vec()).unwrap_or_default().into(),
+        label: generated.map(hsm_label).unwrap_or_default(),
+        attached: version.origin == Origin::AttachedInHsm,
     }
 }
 

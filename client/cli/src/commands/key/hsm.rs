@@ -1,0 +1,138 @@
+//! Keys that stay in an HSM: `claviger key attach`, and what other commands say about such keys.
+
+use super::{KeyNameArgs, algorithm_parser, collect_unique_labels, full_key_name, key_report, read_public_key};
+use crate::display::is_in_hsm;
+use crate::failure::Failure;
+use crate::output::{CommandReport, format_table, warn};
+use crate::pairs::parse_name_value_pair;
+use crate::settings::CliSettings;
+use crate::{files, tenant_typo};
+use clap::{Args, ValueEnum};
+use claviger_client::{message, v1};
+use claviger_core::algorithm::Algorithm;
+use claviger_core::crypto::hsm_key::HsmKeyType;
+use std::path::{Path, PathBuf};
+
+pub const ATTACH_EXAMPLES: &str = "\
+Use this command for a key that you generated in the HSM yourself, or that is newer than a restored snapshot. The private \
+key must be sensitive and not extractable, and most voters must be able to sign with it. If KEY is already a key in the \
+HSM, the object becomes its next version, which signs after `claviger key rotate`.
+
+Examples:
+  claviger key attach root-ca --hsm-id 0a1b2c --algorithm ec_sign_p384_sha384
+  claviger key attach root-ca --hsm-id 0a1b2c --algorithm ec_sign_p384_sha384 --public-key root-ca.crt";
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ProtectionLevel {
+    /// The nodes store the key, and use it in their memory.
+    Software,
+    /// The key never leaves the HSM that the nodes share. Snapshots do not hold it.
+    Hsm,
+}
+
+/// An object in the HSM, and its name in the cluster.
+#[derive(Args)]
+pub struct KeyAttachArgs {
+    #[command(flatten)]
+    key: KeyNameArgs,
+    /// The CKA_ID of the private key, in hexadecimal.
+    #[arg(long, value_name = "HEX", value_parser = parse_object_id)]
+    hsm_id: ::std::vec::Vec<u8>,
+    /// The key's algorithm: one of the ec_sign or rsa_sign algorithms.
+    #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithm_parser())]
+    algorithm: Algorithm,
+    /// The public key or certificate that the object must match [default: the public key in the token].
+    #[arg(long, value_name = "FILE")]
+    public_key: Option<PathBuf>,
+    /// A label for the key. Can be used up to 32 times.
+    #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
+    labels: Vec<(String, String)>,
+}
+
+/// Also accepts the forms that p11tool (`0a:1b`) and PKCS #11 URIs (`%0a%1b`) use.
+fn parse_object_id(text: &str) -> Result<Vec<u8>, &'static str> {
+    let id = hex::decode(text.trim().replace([':', '%'], "")).ok().filter(|id| !id.is_empty());
+    id.ok_or("write two hexadecimal digits for each byte, as `pkcs11-tool --list-objects` shows the ID")
+}
+
+pub async fn attach(args: KeyAttachArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let (client, name) = (settings.client_for_slow_calls()?, full_key_name(&args.key, settings)?);
+    let public_key = args.public_key.map(|path| read_expected_key(&path, args.algorithm)).transpose()?;
+    let request = message!(v1::AttachKeyRequest {
+        name: name.clone(),
+        algorithm: args.algorithm as i32,
+        labels: collect_unique_labels(args.labels)?,
+        hsm_id: args.hsm_id.into(),
+        public_key: public_key.unwrap_or_default(),
+    });
+    let answer = client.attach_key(request).await?;
+    let newest = answer.key.as_ref().and_then(|key| key.versions.last()).map_or(1, |version| version.number);
+    if newest == 1 {
+        tenant_typo::warn_if_first_key_of_tenant(&client, &name).await;
+    }
+    warn_to_back_up(answer.key.as_ref());
+    let mut report = key_report(answer.key, answer.revision)?;
+    if newest > 1 {
+        report.json["next_version"] = newest.into();
+        report.text += &format!("\nversion {newest} signs after the next `claviger key rotate`");
+    }
+    Ok(report)
+}
+
+/// Returns the key in PEM.
+fn read_expected_key(path: &Path, algorithm: Algorithm) -> Result<String, Failure> {
+    let der = read_public_key(path)?;
+    if HsmKeyType::for_algorithm(algorithm).is_ok_and(|key_type| !key_type.is_type_of(&der)) {
+        return Err(files::file_error(path, format!("holds no public key for {}", algorithm.as_str().to_lowercase())));
+    }
+    Ok(pem::encode_config(
+        &pem::Pem::new("PUBLIC KEY", der),
+        pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
+    ))
+}
+
+/// For every command that adds a version.
+pub fn warn_to_back_up(key: Option<&v1::Key>) {
+    if key.is_some_and(is_in_hsm) {
+        warn(
+            "back up the HSM now: snapshots do not hold this key. `claviger operator status` shows the nodes whose HSM lacks it",
+        );
+    }
+}
+
+/// The objects of a key's versions, for `key get`. Empty for other keys.
+pub fn objects_text(key: &v1::Key) -> String {
+    if !is_in_hsm(key) {
+        return String::new();
+    }
+    let is_destroyed = |object: &v1::HsmObject| {
+        key.versions
+            .iter()
+            .any(|version| version.number == object.version && version.state() == v1::KeyVersionState::Destroyed)
+    };
+    let or_dash = |text: String| if text.is_empty() { "-".into() } else { text };
+    let row = |object: &v1::HsmObject| {
+        let needed = if is_destroyed(object) { "no" } else { "yes" };
+        vec![object.version.to_string(), or_dash(hex::encode(&object.id)), or_dash(object.label.clone()), needed.into()]
+    };
+    let table = format_table(
+        &["version", "ID in the HSM", "label in the HSM", "used by this key"],
+        &Vec::from_iter(key.hsm_objects.iter().map(row)),
+    );
+    let advice = "\nThe objects of destroyed versions are still in the HSM. Before you delete one, check that no other cluster \
+         uses the token, and that `claviger key attach` has not given the object to another version or key.";
+    format!("\n\n{table}{}", if key.hsm_objects.iter().any(is_destroyed) { advice } else { "" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_read_as_tools_print_it() {
+        for text in ["0a1b", "0A:1B", "%0a%1b", " 0a1b\n"] {
+            assert_eq!(parse_object_id(text), Ok(vec![0x0a, 0x1b]));
+        }
+        assert!(["", "a1b", "root-ca"].iter().all(|text| parse_object_id(text).is_err()));
+    }
+}

@@ -1,0 +1,139 @@
+//! Adds and promotes the versions of keys that stay in an HSM.
+//!
+//! Each change is decided twice. The first decision checks the request, and fails with [`NEEDS_HSM_KEY`]. The node then generates or
+//! finds the object, has the voters test it, and decides again with [`TxnContext::hsm_key`].
+
+use super::draft::TxnDraft;
+use super::keys::{
+    add_version_with_material, new_empty_key_and_charge_quota, next_version_number, write_key_and_finish,
+};
+use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key, read_key_version_material};
+use crate::algorithm::Algorithm;
+use crate::codec::Canonical;
+use crate::crypto::hsm_key::{HsmKey, HsmKeyType};
+use crate::drbg::Drbg;
+use crate::error::{Error, InternalError, InvalidRequest};
+use crate::feature_level::FeatureLevel;
+use crate::keys::key::{KeyRecord, KeyVersion, Labels, VersionState};
+use crate::keys::material::Origin;
+use crate::name::{KeyName, MaterialId};
+use crate::policy::{Action, AttachKey, Permit, RoleKind};
+use crate::secret::SecretBytes;
+
+/// The request is valid. Decide again with [`TxnContext::hsm_key`].
+pub const NEEDS_HSM_KEY: Error = Error::Internal(InternalError("the key in the HSM was not tested beforehand"));
+
+pub(super) const NO_SCHEDULE: InvalidRequest = InvalidRequest::BadField(
+    "rotation_period",
+    "cannot be set for a key in an HSM, because each version needs a backup first",
+);
+
+/// An object that this node and most voters have just signed with.
+pub struct TestedHsmKey {
+    /// The version that stands for the object, or will do so.
+    pub material: MaterialId,
+    pub key: HsmKey,
+}
+
+pub struct AttachKeyRequest {
+    pub algorithm: Algorithm,
+    /// Only for a new key.
+    pub labels: Labels,
+}
+
+/// Refuses the options that a key in an HSM cannot have.
+pub(super) fn check_new_hsm_key(algorithm: Algorithm, options: &KeyOptions) -> Result<(), InvalidRequest> {
+    HsmKeyType::for_algorithm(algorithm)?;
+    if options.exportable {
+        return Err(InvalidRequest::BadField("exportable", "cannot be set for a key in an HSM"));
+    }
+    let has_schedule = options.rotation_period_ms.is_some_and(|ms| ms > 0) || options.next_rotation.is_some();
+    if has_schedule { Err(NO_SCHEDULE) } else { Ok(()) }
+}
+
+/// Adds the tested object as a version. Only a key's first version becomes primary at once: later ones wait for a rotation, so
+/// that the HSM can be backed up before they sign.
+pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    (permit, key): (&Permit<A>, &mut KeyRecord),
+    origin: Origin,
+    drbg: &mut Drbg,
+) -> Result<(), Error> {
+    // A token holds only a few thousand objects.
+    if !permit.has_role(RoleKind::Administrator) {
+        return Err(InvalidRequest::FailedPrecondition(
+            "only a cluster administrator can add a key version to the HSM",
+        )
+        .into());
+    }
+    txn_ctx.require_feature_level(FeatureLevel::HSM_KEYS)?;
+    let (number, primary) = (next_version_number(key)?, key.primary);
+    let tested = txn_ctx.hsm_key.ok_or(NEEDS_HSM_KEY)?;
+    let version = KeyVersion { origin, ..KeyVersion::new(number, tested.material, txn_ctx.display_time()) };
+    add_version_with_material(txn_ctx, draft, key, version, &SecretBytes::from_vec(tested.key.to_bytes()), drbg)?;
+    key.primary = primary;
+    Ok(())
+}
+
+/// The version that a rotation makes primary.
+pub fn next_hsm_version(key: &KeyRecord) -> Result<&KeyVersion, InvalidRequest> {
+    key.prepared_next_version().filter(|next| next.state == VersionState::Enabled).ok_or(InvalidRequest::FailedPrecondition(
+        "this key is in an HSM, and has no enabled next version: run `claviger key prepare`, back up the HSM, and then rotate",
+    ))
+}
+
+/// Rotates a key without adding a version.
+pub(super) fn promote_next_hsm_version(txn_ctx: &TxnContext<'_>, key: &mut KeyRecord) -> Result<(), Error> {
+    let next = next_hsm_version(key)?;
+    txn_ctx.hsm_key.filter(|tested| tested.material == next.material).ok_or(NEEDS_HSM_KEY)?;
+    key.primary = next.number;
+    Ok(())
+}
+
+/// The reference that a version holds, whatever the key's state. The version must not be destroyed.
+pub fn read_hsm_key(txn_ctx: &TxnContext<'_>, key: &KeyRecord, number: u32) -> Result<HsmKey, InternalError> {
+    read_key_version_material(txn_ctx, key, number)?.hsm_key()
+}
+
+/// Creates a key from an object that the HSM already holds, or adds that object to a key in the HSM as its next version.
+pub fn attach_key(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<AttachKey>,
+    req: &AttachKeyRequest,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let mut key = match read_key(txn_ctx, permit.key_name())? {
+        Some((key, _)) => check_can_attach_version(&key, req).map(|()| key)?,
+        None => {
+            let options = KeyOptions { in_hsm: true, ..KeyOptions::default() };
+            let new = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options };
+            new_empty_key_and_charge_quota(txn_ctx, &mut draft, &permit, new, drbg)?
+        }
+    };
+    add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::AttachedInHsm, drbg)?;
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
+}
+
+fn check_can_attach_version(key: &KeyRecord, req: &AttachKeyRequest) -> Result<(), InvalidRequest> {
+    if !key.is_in_hsm() {
+        return Err(InvalidRequest::BadField("name", "belongs to a key that is not in an HSM; choose a new name"));
+    }
+    if key.algorithm != req.algorithm {
+        return Err(InvalidRequest::BadField("algorithm", "differs from the algorithm of the existing key"));
+    }
+    if !req.labels.is_empty() && req.labels != key.labels {
+        return Err(InvalidRequest::BadField("labels", "differ from the labels of the existing key"));
+    }
+    if next_hsm_version(key.require_enabled()?).is_ok() {
+        return Err(InvalidRequest::FailedPrecondition(
+            "this key already has a next version: rotate the key, or disable that version",
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! The threads that use signing keys: four that sign, and one that generates and deletes.
+#![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
+
+use crate::login::{Login, SharedLogin};
+use crate::signing_keys;
+use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, HsmSignRequest, VerifiedSignature};
+use claviger_core::name::MaterialId;
+use claviger_env::hsm::{HSM_SIGN_WAIT, HsmKeyFailed, HsmKeyFuture, HsmSigner};
+use parking_lot::Mutex;
+use std::sync::{Arc, mpsc};
+use std::time::Instant;
+use std::{io, thread};
+use tokio::sync::oneshot;
+
+const SIGNING_THREADS: usize = 4;
+
+type Job = Box<dyn FnOnce(&SharedLogin) + Send>;
+
+/// Its threads end when it is dropped.
+struct ThreadPool {
+    jobs: mpsc::Sender<Job>,
+    /// For each thread, when its current job began.
+    busy_since: Arc<Mutex<Vec<Option<Instant>>>>,
+}
+
+/// What happens to a queued job when its caller has stopped waiting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfAbandoned {
+    Skip,
+    Run,
+}
+
+impl ThreadPool {
+    fn start(name: &str, threads: usize, login: &Arc<SharedLogin>) -> io::Result<ThreadPool> {
+        let (jobs, queue) = mpsc::channel::<Job>();
+        let (queue, busy_since) = (Arc::new(Mutex::new(queue)), Arc::new(Mutex::new(vec![None; threads])));
+        for number in 0..threads {
+            let (queue, busy_since, login) = (queue.clone(), busy_since.clone(), login.clone());
+            thread::Builder::new().name(name.into()).spawn(move || {
+                for job in std::iter::from_fn(|| queue.lock().recv().ok()) {
+                    busy_since.lock()[number] = Some(Instant::now());
+                    job(&login);
+                    busy_since.lock()[number] = None;
+                }
+            })?;
+        }
+        Ok(ThreadPool { jobs, busy_since })
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        if_abandoned: IfAbandoned,
+        act: impl FnOnce(&Login) -> Result<T, HsmKeyFailed> + Send + 'static,
+    ) -> HsmKeyFuture<T> {
+        let (answer, done) = oneshot::channel();
+        let job = move |login: &SharedLogin| {
+            if if_abandoned == IfAbandoned::Run || !answer.is_closed() {
+                let logged_out = || Err(HsmKeyFailed::Unavailable("the node is not logged in to the token".into()));
+                drop(answer.send(login.call(act).unwrap_or_else(logged_out)));
+            }
+        };
+        // If this fails, `done` fails too.
+        drop(self.jobs.send(Box::new(job)));
+        Box::pin(async { done.await.unwrap_or_else(|_| Err(HsmKeyFailed::Unavailable("its thread has ended".into()))) })
+    }
+}
+
+pub(crate) struct Pkcs11Signer {
+    signing: ThreadPool,
+    /// An RSA key can take a minute. One thread also keeps a deletion behind its generation.
+    generating: ThreadPool,
+}
+
+impl Pkcs11Signer {
+    pub fn start(login: &Arc<SharedLogin>) -> io::Result<Pkcs11Signer> {
+        let signing = ThreadPool::start("hsm-sign", SIGNING_THREADS, login)?;
+        Ok(Pkcs11Signer { signing, generating: ThreadPool::start("hsm-generate", 1, login)? })
+    }
+
+    /// Refuses at once while no thread would take the job, so that the queue cannot grow.
+    fn run_on_signing_thread<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&Login) -> Result<T, HsmKeyFailed> + Send + 'static,
+    ) -> HsmKeyFuture<T> {
+        if self.is_stuck() {
+            let why = "all signing threads hang in the PKCS #11 module; restart the node if they do not return";
+            return Box::pin(std::future::ready(Err(HsmKeyFailed::Unavailable(why.into()))));
+        }
+        self.signing.run(IfAbandoned::Skip, act)
+    }
+}
+
+impl HsmSigner for Pkcs11Signer {
+    fn generate(&self, key_type: HsmKeyType, id: MaterialId) -> HsmKeyFuture<HsmKey> {
+        self.generating.run(IfAbandoned::Skip, move |login| signing_keys::generate(login, key_type, id))
+    }
+
+    fn discard(&self, id: MaterialId) -> HsmKeyFuture<()> {
+        self.generating.run(IfAbandoned::Run, move |login| signing_keys::discard(login, id))
+    }
+
+    fn find(&self, id: Vec<u8>) -> HsmKeyFuture<()> {
+        self.run_on_signing_thread(move |login| signing_keys::find(login, &id))
+    }
+
+    fn read_public_key(&self, key_type: HsmKeyType, id: Vec<u8>) -> HsmKeyFuture<Vec<u8>> {
+        self.run_on_signing_thread(move |login| signing_keys::find_public_key(login, key_type, &id))
+    }
+
+    fn sign(&self, request: HsmSignRequest) -> HsmKeyFuture<VerifiedSignature> {
+        self.run_on_signing_thread(move |login| signing_keys::sign(login, &request))
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.signing.busy_since.lock().iter().all(|since| since.is_some_and(|since| since.elapsed() >= HSM_SIGN_WAIT))
+    }
+}

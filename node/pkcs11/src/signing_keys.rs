@@ -1,0 +1,199 @@
+//! The PKCS #11 calls that generate, find, use and delete signing keys.
+
+use crate::login::Login;
+use crate::token::{describe_error, stays_in_token};
+use claviger_core::algorithm::HashAlgorithm;
+use claviger_core::crypto::hsm_key::{
+    HsmKey, HsmKeyType, HsmMechanism, HsmSignRequest, PublicKeyAttributes, VerifiedSignature, hsm_label,
+};
+use claviger_core::name::MaterialId;
+use claviger_env::hsm::HsmKeyFailed;
+use cryptoki::error::{Error, RvError};
+use cryptoki::mechanism::eddsa::{EddsaParams, EddsaSignatureScheme};
+use cryptoki::mechanism::rsa::{PkcsMgfType, PkcsPssParams};
+use cryptoki::mechanism::{Mechanism, MechanismType};
+use cryptoki::object::{Attribute, AttributeType, ObjectClass, ObjectHandle};
+use cryptoki::session::{Session, SessionState};
+
+/// Lets `?` convert the errors of cryptoki.
+struct Failure(HsmKeyFailed);
+
+impl From<HsmKeyFailed> for Failure {
+    fn from(failed: HsmKeyFailed) -> Self {
+        Failure(failed)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        use RvError::*;
+        Failure(match &error {
+            Error::Pkcs11(DeviceMemory, _) => HsmKeyFailed::TokenFull,
+            Error::Pkcs11(
+                MechanismInvalid
+                | MechanismParamInvalid
+                | CurveNotSupported
+                | DomainParamsInvalid
+                | KeySizeRange
+                | KeyTypeInconsistent
+                | KeyFunctionNotPermitted
+                | DataLenRange
+                | AttributeTypeInvalid
+                | AttributeValueInvalid
+                | TemplateIncomplete
+                | TemplateInconsistent
+                | FunctionNotSupported
+                | TokenWriteProtected,
+                _,
+            ) => HsmKeyFailed::Unsupported(describe_error(&error)),
+            _ => HsmKeyFailed::Unavailable(describe_error(&error)),
+        })
+    }
+}
+
+/// Tries again in a new session after an error that a failover inside the HSM would cause.
+fn in_session<T>(login: &Login, act: impl Fn(&Session) -> Result<T, Failure>) -> Result<T, HsmKeyFailed> {
+    let result = match login.in_session(&act) {
+        Err(Failure(HsmKeyFailed::Unavailable(_))) => login.in_session(&act),
+        result => result,
+    };
+    result.map_err(|Failure(failed)| failed)
+}
+
+pub fn generate(login: &Login, key_type: HsmKeyType, id: MaterialId) -> Result<HsmKey, HsmKeyFailed> {
+    let mut public = [&names(id)[..], &[Attribute::Token(true), Attribute::Verify(true)]].concat();
+    public.extend(key_type.curve_parameters().map(Attribute::EcParams));
+    let mut private =
+        [&names(id)[..], &[Attribute::Token(true), Attribute::Private(true), Attribute::Sign(true)]].concat();
+    private.extend([Attribute::Sensitive(true), Attribute::Extractable(false), Attribute::Derive(false)]);
+    private.extend([Attribute::Decrypt(false), Attribute::Unwrap(false)]);
+    public.extend([Attribute::Encrypt(false), Attribute::Wrap(false)]);
+    let mechanism = match key_type {
+        HsmKeyType::Ec(_) => Mechanism::EccKeyPairGen,
+        HsmKeyType::Ed25519 => Mechanism::EccEdwardsKeyPairGen,
+        HsmKeyType::Rsa(bits) => {
+            public.extend([Attribute::ModulusBits((bits as u64).into()), Attribute::PublicExponent(vec![1, 0, 1])]);
+            Mechanism::RsaPkcsKeyPairGen
+        }
+    };
+    // A search first replaces a dead session. The generation itself is not repeated, because it might leave two keys.
+    if !in_session(login, |session| Ok(session.find_objects(&names(id))?))?.is_empty() {
+        return Err(HsmKeyFailed::Doubled);
+    }
+    let generated = login.in_session(|session| {
+        let (public, private) = session.generate_key_pair(&mechanism, &public, &private)?;
+        if !stays_in_token(session, private)? {
+            return Err(HsmKeyFailed::Extractable.into());
+        }
+        read_public_key(session, key_type, public)?.ok_or(Failure(HsmKeyFailed::NoPublicKey))
+    });
+    generated.map(|public_key| HsmKey { id: id.0.to_vec(), public_key }).map_err(|Failure(failed)| failed)
+}
+
+fn names(id: MaterialId) -> [Attribute; 2] {
+    [Attribute::Id(id.0.to_vec()), Attribute::Label(hsm_label(&id).into_bytes())]
+}
+
+/// Reads the names back, because a device might match a search loosely, and a wrong deletion loses a key.
+pub fn discard(login: &Login, id: MaterialId) -> Result<(), HsmKeyFailed> {
+    login.private_keys.lock().remove(&id.0[..]);
+    in_session(login, |session| {
+        check_logged_in(session)?;
+        for object in session.find_objects(&names(id))? {
+            if session.get_attributes(object, &[AttributeType::Id, AttributeType::Label])? == names(id) {
+                session.destroy_object(object)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Without a login, a search succeeds but hides private objects (PKCS #11 v2.40 §5.7).
+fn check_logged_in(session: &Session) -> Result<(), Failure> {
+    match session.get_session_info()?.session_state() {
+        SessionState::RwUser | SessionState::RoUser => Ok(()),
+        _ => Err(HsmKeyFailed::Unavailable("the token has ended the node's login".into()).into()),
+    }
+}
+
+pub fn find(login: &Login, id: &[u8]) -> Result<(), HsmKeyFailed> {
+    in_session(login, |session| find_private_key(login, session, id).map(drop))
+}
+
+/// Also updates the cached handle.
+fn find_private_key(login: &Login, session: &Session, id: &[u8]) -> Result<ObjectHandle, Failure> {
+    let found = match find_objects(session, ObjectClass::PRIVATE_KEY, id)?[..] {
+        [] => check_logged_in(session).map(|()| Err(HsmKeyFailed::Missing))?,
+        [key] if stays_in_token(session, key)? => Ok(key),
+        [_] => Err(HsmKeyFailed::Extractable),
+        [..] => Err(HsmKeyFailed::Doubled),
+    };
+    match found {
+        Ok(key) => login.private_keys.lock().insert(id.to_vec(), key),
+        Err(_) => login.private_keys.lock().remove(id),
+    };
+    Ok(found?)
+}
+
+fn find_objects(session: &Session, class: ObjectClass, id: &[u8]) -> Result<Vec<ObjectHandle>, Error> {
+    session.find_objects(&[Attribute::Class(class), Attribute::Id(id.to_vec())])
+}
+
+/// An RSA private key shows its public parts, so its token needs no public object.
+pub fn find_public_key(login: &Login, key_type: HsmKeyType, id: &[u8]) -> Result<Vec<u8>, HsmKeyFailed> {
+    in_session(login, |session| {
+        let private = find_private_key(login, session, id)?;
+        for object in find_objects(session, ObjectClass::PUBLIC_KEY, id)?.into_iter().chain([private]) {
+            if let Some(public_key) = read_public_key(session, key_type, object)? {
+                return Ok(public_key);
+            }
+        }
+        Err(HsmKeyFailed::NoPublicKey.into())
+    })
+}
+
+fn read_public_key(session: &Session, key_type: HsmKeyType, object: ObjectHandle) -> Result<Option<Vec<u8>>, Error> {
+    let wanted: &[_] = match key_type {
+        HsmKeyType::Ec(_) | HsmKeyType::Ed25519 => &[AttributeType::EcPoint],
+        HsmKeyType::Rsa(_) => &[AttributeType::Modulus, AttributeType::PublicExponent],
+    };
+    Ok(match &session.get_attributes(object, wanted)?[..] {
+        [Attribute::EcPoint(point)] => key_type.encode_public_key(&PublicKeyAttributes::Point(point)),
+        [Attribute::Modulus(modulus), Attribute::PublicExponent(exponent)] => {
+            key_type.encode_public_key(&PublicKeyAttributes::Rsa { modulus, exponent })
+        }
+        _ => None,
+    })
+}
+
+pub fn sign(login: &Login, request: &HsmSignRequest) -> Result<VerifiedSignature, HsmKeyFailed> {
+    let sign_with = |session: &Session, key| {
+        let output = session.sign(&to_mechanism(request.mechanism), key, &request.mechanism_input)?;
+        request.verify_output(&output).ok_or(Failure(HsmKeyFailed::WrongSignature))
+    };
+    // A cached handle may be stale, or stand for another object by now. So only a failure with a new handle counts.
+    let cached = login.private_keys.lock().get(&request.key.id).copied();
+    if let Some(Ok(signature)) = cached.map(|key| login.in_session(|session| sign_with(session, key))) {
+        return Ok(signature);
+    }
+    in_session(login, |session| sign_with(session, find_private_key(login, session, &request.key.id)?))
+}
+
+fn to_mechanism(mechanism: HsmMechanism) -> Mechanism<'static> {
+    match mechanism {
+        HsmMechanism::Ecdsa => Mechanism::Ecdsa,
+        HsmMechanism::Eddsa => Mechanism::Eddsa(EddsaParams::new(EddsaSignatureScheme::Pure)),
+        HsmMechanism::RsaPkcs1 => Mechanism::RsaPkcs,
+        HsmMechanism::RsaPss { hash, salt_bytes } => {
+            let (hash_alg, mgf) = match hash {
+                HashAlgorithm::Sha256 => (MechanismType::SHA256, PkcsMgfType::MGF1_SHA256),
+                HashAlgorithm::Sha384 => (MechanismType::SHA384, PkcsMgfType::MGF1_SHA384),
+                HashAlgorithm::Sha512 => (MechanismType::SHA512, PkcsMgfType::MGF1_SHA512),
+            };
+            Mechanism::RsaPkcsPss(PkcsPssParams { hash_alg, mgf, s_len: (salt_bytes as u64).into() })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,97 @@
+//! Signs with keys in the HSM. A call waits for the device without holding a thread or a read view.
+
+use super::caller_limit::CallsMax;
+use super::{CallerLimit, RequestContext, Service};
+use claviger_core::algorithm::Algorithm;
+use claviger_core::crypto::hsm_key::{HsmKey, HsmSignRequest, VerifiedSignature};
+use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::name::KeyName;
+use claviger_env::entropy;
+use claviger_env::hsm::{HSM_SIGN_WAIT, HsmKeyFailed, HsmKeyFuture, HsmSigner};
+use claviger_env::runtime::{self, Instant};
+use data_encoding::HEXLOWER;
+use parking_lot::Mutex;
+use std::time::Duration;
+
+/// Signatures that wait for the HSM. One caller cannot fill the queue.
+const WAITING_CALLS: CallsMax = CallsMax { per_key: 48, per_id: 56, node: 64 };
+/// A broken HSM fails every call, and must not flood the log.
+const LOG_FAILURE_EVERY: Duration = Duration::from_secs(10);
+
+pub(crate) struct HsmSigning {
+    callers: CallerLimit,
+    /// The failure that was logged last.
+    logged: Mutex<Option<(HsmKeyFailed, Instant)>>,
+}
+
+impl HsmSigning {
+    pub(crate) fn new() -> Self {
+        HsmSigning { callers: CallerLimit::new(WAITING_CALLS), logged: Mutex::default() }
+    }
+
+    fn log_failure(&self, id: &[u8], why: &HsmKeyFailed) {
+        let mut logged = self.logged.lock();
+        if logged.as_ref().is_none_or(|(last, at)| last != why || runtime::now().since(*at) >= LOG_FAILURE_EVERY) {
+            tracing::warn!(id = HEXLOWER.encode(id), %why, "this node cannot sign with a key in the HSM");
+            *logged = Some((why.clone(), runtime::now()));
+        }
+    }
+}
+
+impl Service {
+    pub(super) fn hsm_signer(&self) -> Option<&dyn HsmSigner> {
+        self.config.hsm.as_ref()?.hsm.signer()
+    }
+
+    /// The caller's right and the key's state must be checked first. The last check of the answer then refuses it if the read view
+    /// has become too old, or the node was sealed.
+    pub(super) async fn sign_in_hsm(
+        &self,
+        ctx: &RequestContext,
+        name: &KeyName,
+        request: HsmSignRequest,
+    ) -> Result<Vec<u8>, Error> {
+        let _admission = self.hsm_signing.callers.try_admit(ctx.caller()?)?;
+        match self.request_hsm_signature(request).await {
+            Ok(signature) => Ok(signature.into_bytes()),
+            Err(why @ HsmKeyFailed::Unsupported(_)) => {
+                self.hsm_inventory.check_soon(name);
+                Err(InvalidRequest::FailedPrecondition(why.explanation()).into())
+            }
+            Err(HsmKeyFailed::Unavailable(_)) => Err(UnavailableReason::HsmCannotSign.into()),
+            Err(_) => {
+                self.hsm_inventory.check_soon(name);
+                Err(UnavailableReason::HsmCannotSign.into())
+            }
+        }
+    }
+
+    /// The signature never leaves this function.
+    pub(super) async fn sign_test_message(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
+        let nonce = entropy::draw_fresh(&*self.env.entropy).into_bytes();
+        let request = HsmSignRequest::for_test(key.clone(), algorithm, nonce);
+        let request = request.map_err(|error| HsmKeyFailed::Unsupported(error.to_string()))?;
+        self.request_hsm_signature(request).await.map(drop)
+    }
+
+    /// Logs a failure.
+    async fn request_hsm_signature(&self, request: HsmSignRequest) -> Result<VerifiedSignature, HsmKeyFailed> {
+        let id = request.key.id.clone();
+        let result = match self.hsm_signer() {
+            Some(signer) => await_hsm(HSM_SIGN_WAIT, signer.sign(request)).await,
+            None => Err(HsmKeyFailed::Unavailable("this node has no PKCS #11 module under [hsm]".into())),
+        };
+        result.inspect_err(|why| {
+            self.hsm_signing.log_failure(&id, why);
+            if !matches!(why, HsmKeyFailed::Unavailable(_)) {
+                self.hsm_inventory.suspect(&id);
+            }
+        })
+    }
+}
+
+/// The HSM may still work on a call that has timed out.
+pub(super) async fn await_hsm<T>(wait: Duration, call: HsmKeyFuture<T>) -> Result<T, HsmKeyFailed> {
+    let late = |_| Err(HsmKeyFailed::Unavailable("it does not respond in time".into()));
+    runtime::timeout(wait, call).await.unwrap_or_else(late)
+}

@@ -1,0 +1,290 @@
+//! Generates, attaches and promotes key versions in the HSM.
+//!
+//! Snapshots do not hold these keys. So this node and most voters must sign with an object before a version relies on it, and a node
+//! deletes only an object that it has just generated and that no transaction can commit.
+
+use super::hsm_signing::await_hsm;
+use super::{KeyWithRevision, OptionalIdempotencyKey, RequestContext, Service};
+use crate::task::spawn_detached;
+use claviger_core::algorithm::Algorithm;
+use claviger_core::codec::Canonical;
+use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, hsm_label};
+use claviger_core::decide::{self, AttachKeyRequest, Decision, NEEDS_HSM_KEY, TestedHsmKey, TxnContext, TxnMetadata};
+use claviger_core::drbg::Drbg;
+use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::keys::key::KeyRecord;
+use claviger_core::mutation;
+use claviger_core::name::{KeyName, MaterialId, NodeId};
+use claviger_core::policy::{Action, Permit};
+use claviger_env::hsm::{HSM_SIGN_WAIT, HsmKeyFailed, HsmSigner};
+use claviger_env::network::FrameKind;
+use claviger_env::{entropy, runtime};
+use claviger_proto::peer::v1::{self as peer, root_request, root_response};
+use data_encoding::HEXLOWER;
+use futures_util::future::join_all;
+use std::time::Duration;
+
+/// A small device needs more than a minute for an RSA key of 4096 bits.
+const GENERATION_WAIT: Duration = Duration::from_secs(300);
+/// How long the members get to sign with an object, because vendors replicate objects with a delay.
+const REPLICATION_WAIT: Duration = Duration::from_secs(5);
+const TEST_RETRY_DELAY: Duration = Duration::from_millis(250);
+const TEST_ANSWER_WAIT: Duration = Duration::from_secs(2);
+
+const NO_HSM: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "this node has no HSM that can hold keys: name a PKCS #11 module under [hsm] on every node, with one token for all nodes",
+);
+
+pub struct AttachKeyParams {
+    pub name: KeyName,
+    pub key: AttachKeyRequest,
+    /// The object's `CKA_ID`.
+    pub id: Vec<u8>,
+    /// None to read it from the token.
+    pub public_key: Option<Vec<u8>>,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+/// A change whose first decision has failed with [`NEEDS_HSM_KEY`].
+pub(super) struct PendingChange<'a, D> {
+    pub ctx: &'a RequestContext,
+    pub name: KeyName,
+    pub idempotency_key: OptionalIdempotencyKey,
+    pub decide: D,
+}
+
+/// Deletes a new object when it is dropped, unless a version may use it. That also covers a caller who hangs up.
+struct NewObject<'a> {
+    signer: &'a dyn HsmSigner,
+    id: MaterialId,
+    usage: ObjectUsage,
+}
+
+#[derive(Clone, Copy)]
+enum ObjectUsage {
+    Unused,
+    InDoubt,
+    Used,
+}
+
+impl Drop for NewObject<'_> {
+    fn drop(&mut self) {
+        let label = hsm_label(&self.id);
+        match self.usage {
+            ObjectUsage::Used => {}
+            ObjectUsage::InDoubt => {
+                tracing::warn!(
+                    label,
+                    "a key version may use this label, so its objects stay in the HSM; `claviger key get` shows the labels in use"
+                );
+            }
+            ObjectUsage::Unused => {
+                let discarded = self.signer.discard(self.id);
+                spawn_detached(async move {
+                    match discarded.await {
+                        Ok(()) => tracing::info!(
+                            label,
+                            "no key version uses this label, so the node has deleted its objects from the HSM"
+                        ),
+                        Err(why) => {
+                            tracing::warn!(label, %why, "no key version uses this label; delete its objects from the HSM, if there are any")
+                        }
+                    }
+                });
+            }
+        }
+    }
+}
+
+impl Service {
+    pub(super) async fn generate_hsm_key_and_commit<A: Action<On = KeyName>>(
+        &self,
+        change: PendingChange<'_, impl DecideKey<A>>,
+        algorithm: Algorithm,
+    ) -> Result<KeyWithRevision, Error> {
+        let (signer, id) = (self.hsm_signer().ok_or(NO_HSM)?, self.new_material_id());
+        let key_type = HsmKeyType::for_algorithm(algorithm)?;
+        // After a crash, only this line tells the operator about the object.
+        tracing::info!(label = hsm_label(&id), algorithm = algorithm.as_str(), "the node generates a key in the HSM");
+        let mut object = NewObject { signer, id, usage: ObjectUsage::Unused };
+        let generated = await_hsm(GENERATION_WAIT, signer.generate(key_type, id)).await;
+        if generated == Err(HsmKeyFailed::Doubled) {
+            // The token held objects with this ID before.
+            object.usage = ObjectUsage::InDoubt;
+        }
+        let tested = self.test_with_members(algorithm, id, generated.map_err(log_and_convert)?).await?;
+        object.usage = ObjectUsage::InDoubt;
+        let result = self.commit_with_tested_key(change, &tested).await;
+        object.usage = match &result {
+            Ok((key, _)) if key.versions.iter().any(|version| version.material == id) => ObjectUsage::Used,
+            // Another attempt of the same request has won.
+            Ok(_) => ObjectUsage::Unused,
+            // These end a change only before a proposal, or after one that was certainly refused.
+            Err(Error::InvalidRequest(_) | Error::Denied | Error::Unauthenticated(_)) => ObjectUsage::Unused,
+            Err(Error::Unavailable(UnavailableReason::Contended)) => ObjectUsage::Unused,
+            Err(_) if mutation!(HsmKeyDiscardedInDoubt) => ObjectUsage::Unused,
+            Err(Error::Unavailable(_) | Error::Internal(_)) => ObjectUsage::InDoubt,
+        };
+        result
+    }
+
+    /// For a rotation: the object may have been lost since the version was prepared.
+    pub(super) async fn test_next_hsm_version_and_commit<A: Action<On = KeyName>>(
+        &self,
+        change: PendingChange<'_, impl DecideKey<A>>,
+    ) -> Result<KeyWithRevision, Error> {
+        let (algorithm, material, key) = self.inspect_local_records(|txn_ctx| {
+            let (key, _) = decide::read_key(txn_ctx, &change.name)?.ok_or(InvalidRequest::NotFound)?;
+            // A concurrent rotation may have promoted the version. A retry then gets the right answer.
+            let next = decide::next_hsm_version(&key).map_err(|_| UnavailableReason::Contended)?;
+            Ok((key.algorithm, next.material, decide::read_hsm_key(txn_ctx, &key, next.number)?))
+        })?;
+        self.hsm_signer().ok_or(NO_HSM)?;
+        let tested = self.test_with_members(algorithm, material, key).await?;
+        self.commit_with_tested_key(change, &tested).await
+    }
+
+    pub async fn attach_key(&self, ctx: &RequestContext, req: AttachKeyParams) -> Result<KeyWithRevision, Error> {
+        let AttachKeyParams { name, key: wanted, id, public_key, idempotency_key } = req;
+        ctx.set_audited_key(&name);
+        let decide = |txn_ctx: &TxnContext<'_>, permit, metadata, drbg: &mut Drbg| {
+            decide::attach_key(txn_ctx, permit, &wanted, metadata, drbg)
+        };
+        match self.commit_change(ctx, name.clone(), idempotency_key.clone(), &decide).await {
+            Err(error) if error == NEEDS_HSM_KEY => {}
+            result => return result,
+        }
+        let key = self.find_object(wanted.algorithm, id, public_key).await?;
+        let tested = self.test_with_members(wanted.algorithm, self.new_material_id(), key).await?;
+        // Last, so that a concurrent call has little time to use the object too.
+        self.check_object_unused(&tested.key).await?;
+        self.commit_with_tested_key(PendingChange { ctx, name, idempotency_key, decide }, &tested).await
+    }
+
+    async fn find_object(
+        &self,
+        algorithm: Algorithm,
+        id: Vec<u8>,
+        public_key: Option<Vec<u8>>,
+    ) -> Result<HsmKey, Error> {
+        let (signer, key_type) = (self.hsm_signer().ok_or(NO_HSM)?, HsmKeyType::for_algorithm(algorithm)?);
+        let public_key = match public_key {
+            Some(given) => given,
+            None => {
+                await_hsm(HSM_SIGN_WAIT, signer.read_public_key(key_type, id.clone())).await.map_err(log_and_convert)?
+            }
+        };
+        let key = HsmKey { id, public_key };
+        // The members' test would take five seconds to fail.
+        self.sign_test_message(algorithm, &key).await.map_err(log_and_convert)?;
+        Ok(key)
+    }
+
+    /// If two keys shared an object, disabling one of them would not stop its signatures.
+    async fn check_object_unused(&self, key: &HsmKey) -> Result<(), Error> {
+        for name in self.list_hsm_keys(Duration::ZERO).await? {
+            if self.read_hsm_versions(&name)?.iter().any(|(.., used)| used.public_key == key.public_key) {
+                let why =
+                    "names an object that a key version already uses; `claviger key list` shows the keys in the HSM";
+                return Err(InvalidRequest::BadField("hsm_id", why).into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit_with_tested_key<A: Action<On = KeyName>>(
+        &self,
+        PendingChange { ctx, name, idempotency_key, decide }: PendingChange<'_, impl DecideKey<A>>,
+        tested: &TestedHsmKey,
+    ) -> Result<KeyWithRevision, Error> {
+        let commit = self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide(&TxnContext { hsm_key: Some(tested), ..*txn_ctx }, permit, metadata, drbg)
+        });
+        // The key has got another next version meanwhile.
+        commit.await.map_err(|error| if error == NEEDS_HSM_KEY { UnavailableReason::Contended.into() } else { error })
+    }
+
+    fn new_material_id(&self) -> MaterialId {
+        MaterialId(entropy::draw_fresh(&*self.env.entropy).into_bytes())
+    }
+
+    /// Refuses unless this node and most voters sign with the key.
+    async fn test_with_members(
+        &self,
+        algorithm: Algorithm,
+        material: MaterialId,
+        key: HsmKey,
+    ) -> Result<TestedHsmKey, Error> {
+        let members = self.ledger.member_list().ok_or(UnavailableReason::NotInitialized)?;
+        let (voters, end) = (members.voters(), runtime::now() + REPLICATION_WAIT);
+        let mut failing = members.voters_and_learners();
+        loop {
+            let answers = join_all(failing.iter().map(|node| self.ask_member_to_sign(*node, algorithm, &key))).await;
+            failing = failing.into_iter().zip(answers).filter(|(_, signs)| !signs).map(|(node, _)| node).collect();
+            if failing.is_empty() || end.remaining().is_zero() {
+                break;
+            }
+            runtime::sleep(TEST_RETRY_DELAY).await;
+        }
+        if failing.contains(&self.config.node) {
+            // This node can tell the caller the exact reason.
+            self.sign_test_message(algorithm, &key).await.map_err(log_and_convert)?;
+            failing.remove(&self.config.node);
+        }
+        if voters.difference(&failing).count() <= voters.len() / 2 {
+            return Err(InvalidRequest::HsmKeyNotShared(failing).into());
+        }
+        if !failing.is_empty() {
+            let nodes: Vec<u64> = failing.iter().map(|node| node.0).collect();
+            tracing::warn!(
+                id = HEXLOWER.encode(&key.id),
+                ?nodes,
+                "some members cannot sign with this key; copy it into their HSMs"
+            );
+        }
+        Ok(TestedHsmKey { material, key })
+    }
+
+    async fn ask_member_to_sign(&self, node: NodeId, algorithm: Algorithm, key: &HsmKey) -> bool {
+        let test = peer::TestHsmKey { algorithm: algorithm as i32, reference: key.to_bytes().into() };
+        if node == self.config.node {
+            return self.answer_hsm_key_test(&test).await.signs;
+        }
+        let request = peer::RootRequest { step: Some(root_request::Step::TestHsmKey(test)) };
+        let answer = self.call_peer::<_, peer::RootResponse>(node, FrameKind::Root, &request, TEST_ANSWER_WAIT).await;
+        answer.is_ok_and(
+            |(_, answer)| matches!(answer.step, Some(root_response::Step::HsmKeyTested(tested)) if tested.signs),
+        )
+    }
+
+    /// A sealed node answers too.
+    pub(crate) async fn answer_hsm_key_test(&self, test: &peer::TestHsmKey) -> peer::HsmKeyTested {
+        let signs = match (Algorithm::from_number(test.algorithm), HsmKey::from_bytes(&test.reference)) {
+            (Some(algorithm), Ok(key)) => self.sign_test_message(algorithm, &key).await.is_ok(),
+            _ => false,
+        };
+        if !signs {
+            self.hsm_inventory.scan_soon();
+        }
+        peer::HsmKeyTested { signs }
+    }
+}
+
+/// Decides a change of one key.
+pub(super) trait DecideKey<A: Action>:
+    Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<KeyRecord>, Error>
+{
+}
+
+impl<A: Action, D> DecideKey<A> for D where
+    D: Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<KeyRecord>, Error>
+{
+}
+
+fn log_and_convert(why: HsmKeyFailed) -> Error {
+    tracing::warn!(%why, "the HSM cannot provide a key version");
+    match why {
+        HsmKeyFailed::Unavailable(_) => UnavailableReason::HsmUnavailable.into(),
+        refused => InvalidRequest::FailedPrecondition(refused.explanation()).into(),
+    }
+}

@@ -1,0 +1,91 @@
+//! Measures `C_Sign` of a PKCS #11 module. Modules take their settings from the environment, once. So each measurement starts this
+//! program again as the module's host.
+
+use super::BenchCase;
+use super::meter::{BenchSample, ServerPids, summarize_into_sample};
+use claviger_harness::error::{ErrorContext, Result};
+use claviger_harness::tool::{Tool, binary};
+use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
+use cryptoki::mechanism::Mechanism;
+use cryptoki::object::{Attribute, KeyType, ObjectClass};
+use cryptoki::session::UserType;
+use cryptoki::types::AuthPin;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+pub const DIGEST: &[u8] = &[7; 32];
+/// These come before the measurement, and open the connection.
+const WARM_UP_SIGNATURES: usize = 20;
+
+/// The host signs with the first token's only private key of this type.
+#[derive(Serialize, Deserialize)]
+pub struct HostTask {
+    pub module: PathBuf,
+    pub pin: Option<String>,
+    /// PKCS #1 v1.5 instead of ECDSA.
+    pub is_rsa: bool,
+    pub threads: usize,
+    pub duration: Duration,
+    /// The processes whose CPU time is counted.
+    pub servers: Vec<u32>,
+}
+
+impl HostTask {
+    /// `environment` holds the module's variables.
+    pub fn into_case(self, name: &str, environment: &Tool) -> Result<BenchCase> {
+        let (host, task) = (environment.clone().with_program(binary("bench")?), serde_json::json!(self).to_string());
+        Ok(BenchCase::new(name, move || {
+            let printed = host.must(&["--pkcs11-host", &task]).and_then(|ran| ran.json());
+            std::future::ready(printed.and_then(|json| serde_json::from_value(json).context("the host's output")))
+        }))
+    }
+}
+
+/// `task` is a [`HostTask`] in JSON.
+pub fn run_host(task: &str) -> Result<BenchSample> {
+    let HostTask { module, pin, is_rsa, threads, duration, servers } =
+        serde_json::from_str(task).context("the task")?;
+    let module = Pkcs11::new(module).context("loading the module")?;
+    module.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)).context("C_Initialize")?;
+    let slot = *module.get_slots_with_initialized_token().context("C_GetSlotList")?.first().context("no token")?;
+    let session = module.open_ro_session(slot).context("C_OpenSession")?;
+    session.login(UserType::User, pin.map(|pin| AuthPin::new(pin.into())).as_ref()).context("C_Login")?;
+    let wanted = [
+        Attribute::Class(ObjectClass::PRIVATE_KEY),
+        Attribute::KeyType(if is_rsa { KeyType::RSA } else { KeyType::EC }),
+    ];
+    let key = *session.find_objects(&wanted).context("C_FindObjects")?.first().context("no key")?;
+    let (servers, mut signers) = (ServerPids(servers), Vec::new());
+    for _ in 0..threads {
+        let session = module.open_ro_session(slot).context("C_OpenSession")?;
+        let sign = move || {
+            session
+                .sign(if is_rsa { &Mechanism::RsaPkcs } else { &Mechanism::Ecdsa }, key, DIGEST)
+                .map(drop)
+                .context("C_Sign")
+        };
+        (0..WARM_UP_SIGNATURES.div_ceil(threads)).try_for_each(|_| sign())?;
+        signers.push(sign);
+    }
+    let (before, started, mut latencies) = (servers.cpu_times_us()?, Instant::now(), Vec::new());
+    std::thread::scope(|scope| {
+        let spawn = |sign| scope.spawn(move || repeat_until(started + duration, sign));
+        let workers: Vec<_> = signers.into_iter().map(spawn).collect();
+        for worker in workers {
+            latencies.extend(worker.join().ok().context("a thread panicked")??);
+        }
+        Ok(summarize_into_sample(latencies, started.elapsed(), &servers.cpu_times_since_us(&before)?))
+    })
+}
+
+/// Returns the latencies.
+fn repeat_until(end: Instant, operation: impl Fn() -> Result<()>) -> Result<Vec<Duration>> {
+    let mut latencies = Vec::new();
+    while Instant::now() < end {
+        let sent_at = Instant::now();
+        operation()?;
+        latencies.push(sent_at.elapsed());
+    }
+    Ok(latencies)
+}
