@@ -17,6 +17,7 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 typedef unsigned long num;
@@ -113,8 +114,10 @@ static num sign(num session, byte *data, num bytes, byte *out, num *out_bytes) {
     const char *path = is("hangs") ? getenv("CLAVIGER_TEST_HANG_FILE") : NULL;
     int file = path ? open(path, O_WRONLY | O_APPEND | O_CLOEXEC) : -1;
     if (file >= 0) {
-        if (write(file, ".", 1) != 1 || close(file)) abort();
-        while (access(path, F_OK) == 0) usleep(20000);
+        if (write(file, ".", 1) != 1) abort();
+        /* The call returns even if a new file has taken the place of the deleted one. */
+        for (struct stat status; fstat(file, &status) == 0 && status.st_nlink > 0;) usleep(20000);
+        close(file);
     }
     return next(session, data, bytes, out, out_bytes);
 }

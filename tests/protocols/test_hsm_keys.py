@@ -1,0 +1,280 @@
+"""Three nodes that share a SoftHSM token create, use, rotate and attach keys that never leave it."""
+
+import base64
+import contextlib
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import hvac
+import pytest
+from aws_caller import AwsCaller, isolated
+from conftest import APP
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat, load_pem_public_key
+from hsm_cluster import KEYS, HsmCluster, Member, get_object_id, new_key_name, refusal, wait_until
+from pkcs11.cryptoki import CKA, CKK, CKO, Module, Session, format_settings, mechanism
+from pkcs11.keys import DATA, P256, verify_ecdsa
+from softhsm import template
+
+PSS = "-pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:"
+# With the options of `openssl pkeyutl` that verify a signature.
+ALGORITHMS = {
+    P256: "-digest sha256",
+    "ec_sign_p384_sha384": "-digest sha384",
+    "ec_sign_p521_sha512": "-digest sha512",
+    "ec_sign_secp256k1_sha256": "-digest sha256",
+    "ec_sign_ed25519": "",
+    "rsa_sign_pss_2048_sha256": f"-digest sha256 {PSS}digest",
+    "rsa_sign_pkcs1_2048_sha256": "-digest sha256",
+    "rsa_sign_2048": f"-digest sha256 {PSS}digest",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HsmCluster]:
+    with HsmCluster(tmp_path_factory.mktemp("hsm")) as one:
+        one.start()
+        yield one
+
+
+@pytest.fixture(scope="module")
+def node(cluster: HsmCluster) -> Member:
+    return cluster.nodes[0]
+
+
+@pytest.fixture(scope="module")
+def keys(cluster: HsmCluster) -> dict[str, dict]:
+    """One key for each algorithm. The nodes take turns at creating them."""
+    return {algorithm: cluster.nodes[turn % 3].create_key(algorithm) for turn, algorithm in enumerate(ALGORITHMS)}
+
+
+def new_id() -> str:
+    return os.urandom(5).hex()
+
+
+def format_public_key(key: PrivateKeyTypes) -> str:
+    return key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+
+
+def attach(node: Member, name: str, id: str, *flags: object, algorithm: str = P256) -> dict:
+    return node.admin("key", "attach", name, "--hsm-id", id, "--algorithm", algorithm, *flags)
+
+
+@pytest.mark.parametrize("algorithm", ALGORITHMS)
+def test_every_node_signs_and_openssl_verifies(cluster: HsmCluster, keys: dict, algorithm: str):
+    key = keys[algorithm]
+    assert key["protection_level"] == "hsm"
+    assert key["hsm_objects"] == [dict(version=1, id=get_object_id(key), label=f"claviger-{get_object_id(key)}", attached=False)]
+    for node in cluster.nodes:
+        node.check_signature(key["name"], openssl=ALGORITHMS[algorithm])
+    node.app("verify", "--key", key["name"], "--signature", cluster.folder / "signature", cluster.data_file)
+
+
+@pytest.mark.parametrize("hash", ["sha256", "sha384", "sha512"])
+def test_the_caller_chooses_the_hash_and_the_padding(node: Member, keys: dict, hash: str):
+    node.check_signature(keys[P256]["name"], "--hash", hash, openssl=f"-digest {hash}")
+    # OpenSSL's `max` would accept any length.
+    longest_salt = 2048 // 8 - int(hash[3:]) // 8 - 2
+    for flag, options in ("--padding=pkcs1", ""), ("--padding=pss", f"{PSS}digest"), ("--salt-length=max", f"{PSS}{longest_salt}"):
+        node.check_signature(keys["rsa_sign_2048"]["name"], "--hash", hash, flag, openssl=f"-digest {hash} {options}")
+
+
+def test_the_commands_say_where_the_key_is_and_ask_for_a_backup(node: Member):
+    name = new_key_name()
+    for words in ("create", name, "--algorithm", P256, "--protection", "hsm"), ("prepare", name):
+        done = node.inspect("key", *words)
+        assert done.returncode == 0 and "back up the HSM now" in done.stderr, done
+    assert f"claviger-{get_object_id(node.manage_key('get', name), 2)}" in node.inspect("key", "get", name).stdout
+    assert "(HSM)" in next(line for line in node.inspect("key", "list").stdout.splitlines() if name.removeprefix(f"{KEYS}/") in line)
+
+
+def test_rights_states_and_audit_records_are_those_of_any_key(node: Member):
+    def use(protection: str) -> list:
+        name = f"tenants/{protection}/keys/release"
+        node.manage_key("create", name, "--algorithm", P256, "--protection", protection)
+        outcomes = [node.try_sign(name)]
+        for change in ("role", "grant", APP, f"{name}=sign"), ("key", "disable", name), ("key", "enable", name):
+            node.admin(*change)
+            outcomes.append(node.try_sign(name))
+        assert outcomes == ["PERMISSION_DENIED denied", "ok", "FAILED_PRECONDITION disabled", "ok"]
+        search = lambda: node.audit("--key", name, "--output", "json", "--addr", node.cluster.addresses()).splitlines()
+        wait_until("the records are written", lambda: sum('"Sign"' in line for line in search()) == 4)
+        fields = "caller", "outcome", "key_version", "count"
+        # A key in an HSM is created by another RPC.
+        return [(record["operation"].removesuffix("WithOptions"), *map(record.get, fields)) for record in map(json.loads, search())]
+
+    assert use("hsm") == use("software")
+
+
+def test_transit_signs(cluster: HsmCluster, node: Member, keys: dict):
+    vault = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca)
+    for algorithm, kind in (P256, "ecdsa-p256"), ("ec_sign_ed25519", "ed25519"), ("rsa_sign_2048", "rsa-2048"):
+        name, options = keys[algorithm]["name"], ALGORITHMS[algorithm].replace(f"{PSS}digest", f"{PSS}auto")
+        where = dict(name=name.removeprefix(f"{KEYS}/"), mount_point="default")
+        described = vault.secrets.transit.read_key(**where)["data"]
+        assert (described["type"], described["protection_level"]) == (kind, "hsm")
+        signature = vault.secrets.transit.sign_data(hash_input=base64.b64encode(DATA).decode(), **where)["data"]["signature"]
+        cluster.verify(node.app("key", "public", name)["pem"], base64.b64decode(signature.removeprefix("vault:v1:")), options)
+
+
+def test_the_aws_api_signs(cluster: HsmCluster, node: Member, keys: dict):
+    caller = AwsCaller(node, "default", f"{APP}-aws")
+    for algorithm, scheme in (P256, "ECDSA_SHA_256"), ("rsa_sign_2048", "RSASSA_PSS_SHA_256"):
+        name = keys[algorithm]["name"]
+        request = dict(KeyId=name.removeprefix(f"{KEYS}/"), Message=DATA, SigningAlgorithm=scheme)
+        signature = caller.kms.sign(**request)["Signature"]
+        cluster.verify(node.app("key", "public", name)["pem"], signature, ALGORITHMS[algorithm])
+        assert caller.kms.verify(Signature=signature, **request)["SignatureValid"]
+        assert caller.describe(request["KeyId"])["Origin"] == "AWS_KMS"
+
+
+def test_our_pkcs11_module_signs(cluster: HsmCluster, node: Member, keys: dict, tmp_path: Path):
+    with Module(tmp_path, format_settings(node, tenant="default")) as module:
+
+        def sign(algorithm: str, how: str) -> bytes:
+            session = module.open_session(slot=int(how == "EDDSA"))
+            return session.sign(session.find_key(keys[algorithm]["name"].removeprefix(f"{KEYS}/")), mechanism(how), DATA)
+
+        public_key = lambda algorithm: node.app("key", "public", keys[algorithm]["name"])["pem"]
+        verify_ecdsa(load_pem_public_key(public_key(P256).encode()), sign(P256, "ECDSA_SHA256"), hashes.SHA256())
+        cluster.verify(public_key("rsa_sign_2048"), sign("rsa_sign_2048", "SHA256_RSA_PKCS"))
+        cluster.verify(public_key("ec_sign_ed25519"), sign("ec_sign_ed25519", "EDDSA"), "")
+
+
+def try_to_read(session: Session, id: str, secret: str) -> list[str]:
+    """Returns the ways in which the token gives out a private key. `secret` names the attribute with its value."""
+    (key,) = session.find(CLASS=CKO.PRIVATE_KEY, ID=bytes.fromhex(id))
+    wrapping = template(CLASS=CKO.SECRET_KEY, KEY_TYPE=CKK.AES, VALUE=bytes(32), WRAP=True)
+    session.module.require(session.C_CreateObject(*wrapping, wrapper := [0]))
+    answers = {
+        "read": session.C_GetAttributeValue(key, [getattr(CKA, secret), bytearray(1024), 1024], 1),
+        "wrap": session.C_WrapKey(mechanism("AES_KEY_WRAP_PAD"), wrapper[0], key, bytearray(4096), [4096]),
+    }
+    for change in dict(SENSITIVE=False), dict(EXTRACTABLE=True):
+        answers[f"copy with {change}"] = session.C_CopyObject(key, *template(TOKEN=False, **change), [0])
+        answers[f"set {change}"] = session.C_SetAttributeValue(key, *template(**change))
+    return [way for way, answer in answers.items() if answer == "OK"]
+
+
+def test_the_pin_does_not_reveal_a_key(cluster: HsmCluster, keys: dict):
+    cluster.token.add_key(readable := new_id(), extractable=True)
+    with cluster.token.log_in() as session:
+        assert len(try_to_read(session, readable, "VALUE")) == 6
+        for algorithm, key in keys.items():
+            assert try_to_read(session, get_object_id(key), "PRIVATE_EXPONENT" if "rsa" in algorithm else "VALUE") == [], algorithm
+            (handle,) = session.find(CLASS=CKO.PRIVATE_KEY, ID=bytes.fromhex(get_object_id(key)))
+            flags = "LOCAL", "NEVER_EXTRACTABLE", "ALWAYS_SENSITIVE", "SIGN", "DECRYPT", "UNWRAP", "DERIVE"
+            assert [flag for flag in flags if session.read(handle, flag) == b"\x01"] == list(flags[:4]), algorithm
+
+
+def test_no_disk_or_snapshot_holds_the_private_key(cluster: HsmCluster, node: Member):
+    name, secret = new_key_name(), cluster.token.add_key(id := new_id()).private_numbers().private_value.to_bytes(32)
+    attach(node, name, id)
+    for member in cluster.nodes:
+        member.check_signature(name)
+    node.admin("operator", "snapshot", "save", "--out", node.folder / "saved.snapshot")
+
+    contents = {}
+    for file in cluster.folder.glob("node*/**/*"):
+        # A running node replaces files.
+        with contextlib.suppress(FileNotFoundError, IsADirectoryError):
+            contents[str(file.relative_to(cluster.folder))] = file.read_bytes()
+    search = lambda *needles: {file for file, content in contents.items() if any(needle in content for needle in needles)}
+    assert search(secret, secret[::-1], secret.hex().encode(), base64.b64encode(secret[:30])) == set()
+    # The search does find what the nodes store without encryption.
+    found = search(bytes.fromhex(node.read_status()["lineage"]))
+    assert "node1/saved.snapshot" in found and all(any(file.startswith(f"node{number}/data/") for file in found) for number in (1, 2, 3))
+
+
+def test_a_rotation_needs_a_prepared_version(cluster: HsmCluster, node: Member):
+    name = node.create_key()["name"]
+    assert "run `claviger key prepare`" in refusal(node.admin, "key", "rotate", name)
+    prepared = node.manage_key("prepare", name)
+    objects = cluster.token.list_ids()
+    assert objects.count(get_object_id(prepared, 2)) == 2
+    assert node.manage_key("prepare", name)["hsm_objects"] == prepared["hsm_objects"]
+    assert node.check_signature(name) == 1
+    node.manage_key("disable", name, "--version", 2)
+    assert "no enabled next version" in refusal(node.admin, "key", "rotate", name)
+    node.manage_key("enable", name, "--version", 2)
+    rotated = cluster.nodes[1].app("key", "rotate", name)["key"]
+    assert (rotated["primary_version"], len(rotated["versions"]), rotated["hsm_objects"]) == (2, 2, prepared["hsm_objects"])
+    assert [member.check_signature(name) for member in cluster.nodes] == [2, 2, 2]
+    assert node.check_signature(name, "--version", 1) == 1
+    assert "no enabled next version" in refusal(node.admin, "key", "rotate", name)
+    assert cluster.token.list_ids() == objects
+
+
+def test_a_destruction_leaves_the_object(cluster: HsmCluster, node: Member):
+    name, objects = node.create_key()["name"], cluster.token.list_ids()
+    assert "stays in the HSM until you delete it" in node.inspect("key", "destroy", name, "--all").stdout
+    assert node.try_sign(name).startswith("FAILED_PRECONDITION")
+    assert cluster.token.list_ids() == objects
+
+
+def test_requests_that_would_weaken_a_key_are_refused(cluster: HsmCluster, node: Member, keys: dict, tmp_path: Path):
+    name, objects = keys[P256]["name"], cluster.token.list_ids()
+    before = node.manage_key("get", name)
+    (tmp_path / "private.pem").write_bytes(ec.generate_private_key(ec.SECP256R1()).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    (tmp_path / "recipient.pem").write_text(format_public_key(rsa.generate_private_key(65537, 3072)))
+    node.manage_key("create", "wrapper", "--algorithm", "rsa_oaep_4096_sha256_aes_256")
+    create = "create", new_key_name(), "--protection", "hsm", "--algorithm"
+    for command, words, expected in [
+        *((node.admin, (*create, other), "EC_SIGN or RSA_SIGN") for other in ("aes_256_gcm", "hmac_sha256", "pq_sign_ml_dsa_44", "ecdh_p256")),
+        (node.admin, (*create, "rsa_decrypt_oaep_2048"), "EC_SIGN or RSA_SIGN"),
+        (node.admin, (*create, P256, "--exportable"), "cannot be set for a key in an HSM"),
+        (node.admin, (*create, P256, "--rotate-every", 90), "cannot be set for a key in an HSM"),
+        (node.admin, ("update", name, "--rotate-every", 90), "cannot be set for a key in an HSM"),
+        (node.admin, ("import", name, tmp_path / "private.pem", "--algorithm", P256, "--wrapping-key", "wrapper"), "accepts no import"),
+        (node.admin, ("export", name, "--version", 1, "--to", tmp_path / "recipient.pem", "--out", tmp_path / "out"), "cannot leave it"),
+        (node.app, (*create, P256), "only a cluster administrator"),
+        (node.app, ("prepare", name), "only a cluster administrator"),
+    ]:
+        error = refusal(command, "key", *words)
+        assert error.startswith("bad_request: ") and expected in error, words
+    assert node.manage_key("get", name)["versions"] == before["versions"]
+    assert cluster.token.list_ids() == objects
+
+
+def test_an_attached_object_signs_and_becomes_a_next_version(cluster: HsmCluster, node: Member, tmp_path: Path):
+    name, first, second = new_key_name(), new_id(), new_id()
+    public_key = format_public_key(cluster.token.add_key(first))
+    assert attach(node, name, first)["key"]["protection_level"] == "hsm"
+    assert node.app("key", "public", name)["pem"] == public_key
+    (tmp_path / "second.pem").write_text(format_public_key(cluster.token.add_key(second, has_public_object=False)))
+    assert "pass the public key" in refusal(attach, node, name, second)
+    assert attach(node, name, second, "--public-key", tmp_path / "second.pem")["next_version"] == 2
+    assert [member.check_signature(name) for member in cluster.nodes] == [1, 1, 1]
+    node.manage_key("rotate", name)
+    assert [member.check_signature(name) for member in cluster.nodes] == [2, 2, 2]
+    assert [(one["id"], one["attached"]) for one in node.manage_key("get", name)["hsm_objects"]] == [(first, True), (second, True)]
+
+
+def test_attach_refuses_a_wrong_object_and_deletes_none(cluster: HsmCluster, node: Member, keys: dict, tmp_path: Path):
+    name, good, extractable, doubled = new_key_name(), new_id(), new_id(), new_id()
+    cluster.token.add_key(good)
+    (tmp_path / "other.pem").write_text(format_public_key(cluster.token.add_key(extractable, extractable=True)))
+    cluster.token.add_key(doubled)
+    cluster.token.add_key(doubled)
+    software, objects = node.manage_key("create", new_key_name(), "--algorithm", P256)["name"], cluster.token.list_ids()
+    for call, expected in [
+        (lambda: attach(node, name, new_id()), "no private key with this ID"),
+        (lambda: attach(node, name, extractable), "could leave the HSM"),
+        (lambda: attach(node, name, doubled), "several private keys"),
+        *((lambda a=other: attach(node, name, good, algorithm=a), "check the algorithm") for other in ("ec_sign_p384_sha384", "rsa_sign_2048")),
+        (lambda: attach(node, name, good, algorithm="ec_sign_secp256k1_sha256"), "does not match the public key"),
+        (lambda: attach(node, name, good, algorithm="aes_256_gcm"), "EC_SIGN or RSA_SIGN"),
+        (lambda: attach(node, name, good, "--public-key", tmp_path / "other.pem"), "does not match the public key"),
+        (lambda: attach(node, name, get_object_id(keys[P256])), "a key version already uses"),
+        (lambda: attach(node, software, good), "not in an HSM"),
+        (lambda: attach(node, keys["ec_sign_p384_sha384"]["name"], good), "differs from the algorithm"),
+    ]:
+        error = refusal(call)
+        assert error.startswith("bad_request: ") and expected in error, expected
+    assert "administrator" in refusal(node.app, "key", "attach", name, "--hsm-id", good, "--algorithm", P256)
+    assert refusal(node.admin, "key", "get", name).startswith("not_found")
+    assert cluster.token.list_ids() == objects
