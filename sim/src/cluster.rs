@@ -9,11 +9,13 @@ use self::machine::SimMachine;
 use crate::clock::SkewedClock;
 use crate::disk::SimDisk;
 use crate::entropy::SeededEntropy;
+use crate::hsm_token::{SharedToken, SimHsm};
 use crate::invariants::audit::AuditChecker;
 use crate::invariants::{Invariant, Violations};
 use crate::network::{SimEndpoint, SimNetwork};
 use crate::plan::RunPlan;
 use crate::prng::{Prng, derive_u64};
+use crate::simulation::InvariantCheckers;
 use crate::trace::Trace;
 use bytes::Bytes;
 use claviger_core::cluster::ticket::JoinTicket;
@@ -87,6 +89,8 @@ pub struct SimCluster {
     pub audit: Arc<AuditChecker>,
     /// The simulated network.
     pub network: Arc<SimNetwork>,
+    /// The signing keys that the HSMs of all nodes share.
+    pub hsm_token: Arc<SharedToken>,
     founder: Identity,
     machines: Mutex<BTreeMap<NodeId, SimMachine>>,
     prng: Prng,
@@ -99,7 +103,7 @@ impl SimCluster {
     pub fn new(
         plan: &RunPlan,
         trace: Arc<Trace>,
-        audit: Arc<AuditChecker>,
+        invariants: &Arc<InvariantCheckers>,
         violations: Arc<Violations>,
         network: Arc<SimNetwork>,
         founder: Identity,
@@ -109,9 +113,10 @@ impl SimCluster {
         let prng = Prng::new(plan.seed, "house");
         Arc::new(SimCluster {
             plan: plan.clone(),
+            hsm_token: SharedToken::new(plan.seed, trace.clone(), invariants.clone()),
             trace,
             violations,
-            audit,
+            audit: invariants.audit.clone(),
             network,
             founder,
             machines: Mutex::new(machines),
@@ -480,9 +485,10 @@ impl SimCluster {
         &self,
         node: NodeId,
         identity: SigningKey,
-        (hsm, ticket): (Arc<SoftHsm>, Option<&str>),
+        (device, ticket): (Arc<SoftHsm>, Option<&str>),
         addresses: BTreeMap<NodeId, String>,
     ) -> NodeConfig {
+        let hsm = Arc::new(SimHsm { node, device, token: self.hsm_token.clone() });
         NodeConfig {
             node,
             cluster: "sim".parse().expect("a good name"),

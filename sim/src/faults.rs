@@ -1,12 +1,14 @@
 //! Injects the planned faults at their scheduled times.
 
 mod disks;
+mod hsm_keys;
 mod snapshots;
 
 use crate::api::ApiCall;
 use crate::ceremonies::request_seal_all;
 use crate::cluster::SimProcess;
 use crate::disk::{DiskCorruption, DiskFaultOptions, RollbackScope};
+use crate::hsm_token::HsmFault;
 use crate::invariants::Invariant;
 use crate::network::NetworkFaultOptions;
 use crate::plan::{FaultKind, ScheduledFault};
@@ -108,6 +110,11 @@ impl ActiveFault {
             FaultKind::SealOne => self.seal_one_node().await,
             FaultKind::SealAll => self.seal_all_nodes().await,
             FaultKind::TransferLeader => self.inject_leader_transfer().await,
+            FaultKind::HsmHangs => self.break_hsms_for_duration(HsmFault::Hangs).await,
+            FaultKind::HsmSignsWrongly => self.break_hsms_for_duration(HsmFault::SignsWrongly).await,
+            FaultKind::HsmLacksCopies => self.break_hsms_for_duration(HsmFault::LacksCopies).await,
+            FaultKind::HsmKeyDeleted => self.delete_hsm_object_for_duration().await,
+            FaultKind::HsmKeyInDoubt => self.hide_outcome_of_hsm_version().await,
         }
     }
 

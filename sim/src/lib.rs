@@ -17,6 +17,8 @@ pub mod entropy;
 pub mod faults;
 pub mod history;
 pub mod hsm;
+mod hsm_keys;
+pub mod hsm_token;
 pub mod invariants;
 pub mod key_lifecycle;
 pub mod ledger_only;

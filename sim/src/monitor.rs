@@ -137,6 +137,9 @@ pub fn check_invariants_on_all_nodes(sim: &Simulation) {
             sim.invariants.states.check_state_agrees_with_all_seen(process.id, state);
         }
         check_audit_heads(sim, &ledger.view());
+        if let Some(members) = ledger.member_list().filter(|_| sim.plan.hsm_keys) {
+            sim.invariants.hsm_keys.track_voters(members.voters());
+        }
         track_intents_of_retired_nodes(sim, &ledger.view());
         watch_new_key_material_for_leaks(sim, &ledger.view());
         check_durable_audit_records(sim, &process);

@@ -50,6 +50,7 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::DestroyedStillOpens => Invariant::Destroyed,
         Mutant::DestroyedByOneClock | Mutant::LeapIgnored => Invariant::DestroyDelay,
         Mutant::RecordInClear => Invariant::NoSecretLeak,
+        Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt => Invariant::HsmKeys,
     }
 }
 
@@ -70,6 +71,10 @@ pub fn needs_aliases(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::AliasNameNotWatched | Mutant::AliasReadWithoutBarrier)
 }
 
+pub fn needs_hsm_keys(mutant: Mutant) -> bool {
+    matches!(mutant, Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt)
+}
+
 /// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
 fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
@@ -86,6 +91,7 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         // A cluster that upgrades may never reach the feature level of teams.
         _ if needs_teams(mutant) => plan.teams && !plan.upgrade,
         _ if needs_aliases(mutant) => plan.aliases && !plan.upgrade,
+        _ if needs_hsm_keys(mutant) => plan.hsm_keys && !plan.upgrade,
         Mutant::CredentialNotWatched => plan.tokens && !plan.upgrade,
         _ => true,
     }

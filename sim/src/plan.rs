@@ -68,10 +68,20 @@ pub enum FaultKind {
     TransferLeader,
     /// All wall clocks jump forward, and later back.
     BadTimeSource,
+    /// Some HSMs answer no call on a signing key for a while.
+    HsmHangs,
+    /// Some HSMs sign with another key for a while.
+    HsmSignsWrongly,
+    /// Some HSMs get no copies of new signing keys for a while.
+    HsmLacksCopies,
+    /// An operator deletes a signing key from the HSMs, and later restores it.
+    HsmKeyDeleted,
+    /// A node proposes a version in the HSM, and does not learn whether it was committed.
+    HsmKeyInDoubt,
 }
 
 impl FaultKind {
-    /// All kinds. Plans are drawn in this order, so reordering changes the run of every seed.
+    /// All kinds that any run can have. Plans are drawn in this order, so reordering changes the run of every seed.
     pub const ALL: [FaultKind; 29] = [
         FaultKind::IsolateLeader,
         FaultKind::IsolateMinority,
@@ -102,6 +112,15 @@ impl FaultKind {
         FaultKind::SealAll,
         FaultKind::TransferLeader,
         FaultKind::BadTimeSource,
+    ];
+
+    /// The kinds that only runs with signing keys in the HSMs have.
+    pub const FOR_HSM_KEYS: [FaultKind; 5] = [
+        FaultKind::HsmHangs,
+        FaultKind::HsmSignsWrongly,
+        FaultKind::HsmLacksCopies,
+        FaultKind::HsmKeyDeleted,
+        FaultKind::HsmKeyInDoubt,
     ];
 
     /// True if the fault loses a node permanently. At most a minority may be lost.
@@ -156,6 +175,8 @@ pub struct RunPlan {
     pub nodes: u64,
     /// Whether every node has an HSM that can unseal it.
     pub hsms: bool,
+    /// Whether the HSMs also hold signing keys.
+    pub hsm_keys: bool,
     /// Whether unsealing may be set to require both custodians and an HSM.
     pub may_require_both: bool,
     /// Whether open nodes unseal their peers.
@@ -262,6 +283,7 @@ impl RunPlan {
             length: DEFAULT_LENGTH,
             faults: Vec::new(),
             hsms: Prng::new(seed, "HSMs").is_true_once_in(3),
+            hsm_keys: false,
             may_require_both: false,
             unseal_by_peers: Prng::new(seed, "opened by peers").is_true_once_in(3),
             newcomers: Prng::new(seed, "newcomers").in_range(0..4).saturating_sub(1),
@@ -303,7 +325,27 @@ impl RunPlan {
             let count = if prng.is_true_once_in(3) { prng.in_range(1..4) } else { 0 };
             plan.schedule_extra_faults_of_kind(kind, count, 40_000, &prng);
         }
+        plan.maybe_add_hsm_keys(&Prng::new(seed, "faults of HSM keys"));
         plan
+    }
+
+    /// Gives half of the clusters with HSMs signing keys in them, and the faults that hit these keys.
+    fn maybe_add_hsm_keys(&mut self, prng: &Prng) {
+        self.hsm_keys = self.hsms && prng.is_true_once_in(2);
+        if !self.hsm_keys {
+            return;
+        }
+        for kind in FaultKind::FOR_HSM_KEYS {
+            // `HsmKeyInDoubt` misses if the caller hangs up, or if the transaction is refused.
+            let count = if kind == FaultKind::HsmKeyInDoubt { 4..8 } else { 0..3 };
+            self.schedule_extra_faults_of_kind(kind, prng.in_range(count), 40_000, prng);
+        }
+    }
+
+    /// Leaves out the signing keys in the HSMs, and their faults.
+    pub fn remove_hsm_keys(&mut self) {
+        self.hsm_keys = false;
+        self.faults.retain(|fault| !FaultKind::FOR_HSM_KEYS.contains(&fault.kind));
     }
 
     /// Gives a third of all clusters slow disks, and a third low bandwidth. Unlike faults, these last for the whole
@@ -343,6 +385,7 @@ impl RunPlan {
         };
         RunPlan {
             hsms,
+            hsm_keys: false,
             may_require_both: false,
             unseal_by_peers: false,
             newcomers: 0,

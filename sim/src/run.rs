@@ -17,12 +17,13 @@ use crate::credentials::SimPrincipal;
 use crate::faults::{AFTEREFFECT_MAX, baseline_disk_options, baseline_network_options, inject_faults};
 use crate::history::{ClientOperation, ClientOutcome};
 use crate::hsm::run_hsm_workload;
+use crate::hsm_keys::run_hsm_key_workload;
 use crate::invariants::{Invariant, Violation, Violations};
 use crate::key_lifecycle::run_key_lifecycle_workload;
 use crate::membership::run_membership_workload;
 use crate::missed_recovery::maybe_recover_while_old_generation_goes_on;
 use crate::monitor::{MonitorTap, check_nodes_periodically};
-use crate::mutation_testing::{needs_aliases, needs_teams};
+use crate::mutation_testing::{needs_aliases, needs_hsm_keys, needs_teams};
 use crate::network::{NetworkFaultOptions, SimNetwork};
 use crate::objects::run_object_workload;
 use crate::plan::RunPlan;
@@ -193,6 +194,9 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     plan.teams &= options.mutant.or(options.control_for).is_none_or(needs_teams);
     plan.tokens &= options.mutant.or(options.control_for).is_none_or(|mutant| mutant == Mutant::CredentialNotWatched);
     plan.aliases &= options.mutant.or(options.control_for).is_none_or(needs_aliases);
+    if !options.mutant.or(options.control_for).is_none_or(needs_hsm_keys) {
+        plan.remove_hsm_keys();
+    }
     plan.length = options.length.unwrap_or(plan.length);
     let file = options.trace_file.as_ref().map(|path| std::fs::File::create(path).expect("a file can be made there"));
     let trace = Arc::new(Trace::new(options.seed, file));
@@ -245,14 +249,7 @@ impl SimRunner {
         let (invariants, captured) =
             (Arc::new(InvariantCheckers::new(plan, &violations)), Arc::new(CapturedProposals::default()));
         network.add_tap(MonitorTap::new(invariants.clone(), captured.clone()));
-        let cluster = SimCluster::new(
-            plan,
-            trace.clone(),
-            invariants.audit.clone(),
-            violations,
-            network,
-            root.identity().clone(),
-        );
+        let cluster = SimCluster::new(plan, trace.clone(), &invariants, violations, network, root.identity().clone());
         cluster
             .network
             .set_remote_region(cluster.remote_region_node_ids().into_iter().collect(), plan.remote_latency_us);
@@ -318,6 +315,9 @@ impl SimRunner {
         if sim.plan.tokens {
             workloads.push(tokio::spawn(run_token_workload(sim.clone())));
         }
+        if sim.plan.hsm_keys {
+            workloads.push(tokio::spawn(run_hsm_key_workload(sim.clone())));
+        }
         let membership = tokio::spawn(run_membership_workload(sim.clone()));
         let injector = tokio::spawn(inject_faults(sim.clone(), skipped_faults));
         tokio::time::sleep(sim.plan.length).await;
@@ -350,7 +350,7 @@ impl SimRunner {
         cluster.mark_permanently_lost(*spare, "it stays down after the faults end");
     }
 
-    /// Heals all links, disks and processes, and lets crashed nodes restart.
+    /// Heals all links, disks, HSMs and processes, and lets crashed nodes restart.
     async fn heal_all_faults(&self) {
         let (cluster, network) = (&self.sim.cluster, &self.sim.cluster.network);
         self.sim.trace.log_and_keep_for_report(0, "faults end");
@@ -360,6 +360,7 @@ impl SimRunner {
         network.unblock_raft(&cluster.node_ids());
         network.set_link_cuts_on_snapshot_chunks(0, 0);
         network.set_fault_options(NetworkFaultOptions::NO_FAULTS);
+        cluster.hsm_token.heal();
         for id in cluster.node_ids() {
             cluster.disk(id).clear_full();
             cluster.disk(id).set_hung(false);

@@ -10,6 +10,7 @@ use crate::invariants::bounded_time::TimeBoundChecker;
 use crate::invariants::ciphertexts::CiphertextChecker;
 use crate::invariants::durability::DurabilityChecker;
 use crate::invariants::forgery::ForgeryChecker;
+use crate::invariants::hsm_keys::HsmKeyChecker;
 use crate::invariants::key_lifecycle::KeyLifecycleChecker;
 use crate::invariants::key_versions::KeyVersionChecker;
 use crate::invariants::linearizable::LinearizabilityChecker;
@@ -47,6 +48,8 @@ pub struct InvariantCheckers {
     pub secret_leak: SecretLeakChecker,
     /// No forged transaction is applied.
     pub forgery: ForgeryChecker,
+    /// Keys in an HSM stay there, and keep their objects.
+    pub hsm_keys: HsmKeyChecker,
     pub lifecycle: KeyLifecycleChecker,
     /// Each key behaves as one linearizable register.
     pub linearizable: LinearizabilityChecker,
@@ -89,6 +92,7 @@ impl InvariantCheckers {
             secret_leak: SecretLeakChecker::new(violations.clone()),
             lifecycle: KeyLifecycleChecker::new(violations.clone()),
             forgery: ForgeryChecker::new(violations.clone()),
+            hsm_keys: HsmKeyChecker::new(violations.clone()),
             linearizable: LinearizabilityChecker::new(violations.clone()),
             nonces: NonceChecker::new(violations.clone()),
             at_most_once: AtMostOnceChecker::new(violations.clone()),

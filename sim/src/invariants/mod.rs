@@ -10,6 +10,7 @@ pub mod ciphertexts;
 pub mod durability;
 pub mod forgery;
 pub mod hand_over;
+pub mod hsm_keys;
 pub mod key_lifecycle;
 pub mod key_versions;
 pub mod linearizable;
@@ -87,6 +88,9 @@ pub enum Invariant {
     Destroyed,
     /// No version is destroyed before its waiting period has passed.
     DestroyDelay,
+    /// A key in an HSM has no version in software. Most voters have signed with each version's object, no node deletes that
+    /// object, and every signature is from it.
+    HsmKeys,
     /// The state does not grow without bound: leftovers of changes are removed.
     BoundedState,
     /// Cluster time and revisions never go back.
@@ -101,7 +105,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// All of them.
-    pub const ALL: [Invariant; 28] = [
+    pub const ALL: [Invariant; 29] = [
         Invariant::Durability,
         Invariant::Linearizable,
         Invariant::UniqueVersions,
@@ -125,6 +129,7 @@ impl Invariant {
         Invariant::RotatedOnce,
         Invariant::Destroyed,
         Invariant::DestroyDelay,
+        Invariant::HsmKeys,
         Invariant::BoundedState,
         Invariant::MonotonicTime,
         Invariant::BoundedTime,
@@ -159,6 +164,7 @@ impl fmt::Display for Invariant {
             Invariant::RotatedOnce => "rotated-once",
             Invariant::Destroyed => "destroyed",
             Invariant::DestroyDelay => "destroy-delay",
+            Invariant::HsmKeys => "hsm-keys",
             Invariant::BoundedState => "bounded-state",
             Invariant::MonotonicTime => "monotonic-time",
             Invariant::BoundedTime => "bounded-time",

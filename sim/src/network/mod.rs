@@ -10,8 +10,11 @@ pub use packet_simulator::NetworkFaultOptions;
 
 use crate::trace::Trace;
 use bytes::Bytes;
+use claviger_core::codec::Canonical;
 use claviger_core::crypto;
 use claviger_core::name::NodeId;
+use claviger_core::record::Table;
+use claviger_core::txn::SignedBatch;
 use claviger_env::disk::BoxFuture;
 use claviger_env::network::{
     FRAME_BYTES_MAX, Frame, FrameKind, Network, PeerCallFailed, PeerCertificate, PeerResponse, PortState,
@@ -19,8 +22,10 @@ use claviger_env::network::{
 };
 use claviger_env::runtime::{self, NodeContext};
 use claviger_env::watch;
+use claviger_proto::peer::v1::ProposeRequest;
 use packet_simulator::PacketSimulator;
 use parking_lot::Mutex;
+use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +50,7 @@ pub struct SimNetwork {
     taps: Mutex<Vec<Arc<dyn NetworkTap>>>,
     /// Changes when a listener is removed or a link is cut.
     breaks: watch::Sender<()>,
+    proposal_waiters: Mutex<Vec<(NodeId, oneshot::Sender<()>)>>,
 }
 
 #[derive(Clone)]
@@ -82,6 +88,7 @@ impl SimNetwork {
             listeners: Mutex::default(),
             taps: Mutex::default(),
             breaks: watch::channel(()).0,
+            proposal_waiters: Mutex::default(),
         })
     }
 
@@ -165,6 +172,13 @@ impl SimNetwork {
         self.packets.wait_for_snapshot_chunks(to, pieces)
     }
 
+    /// Completes when the next key version that node `from` proposes reaches another node.
+    pub fn wait_for_proposed_version(&self, from: NodeId) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.proposal_waiters.lock().push((from, sender));
+        receiver
+    }
+
     /// The number of frames and responses that were delivered, and the number that were lost.
     pub fn delivered_and_lost_counts(&self) -> (u64, u64) {
         self.packets.delivered_and_lost_counts()
@@ -230,10 +244,27 @@ impl SimNetwork {
         self.trace.add_line(at.0, &format!("receives from n{from} {:?} {} {digest:08x}", frame.kind, frame.body.len()));
     }
 
+    fn notify_proposal_waiters(&self, from: NodeId, proposal: &Bytes) {
+        let is_awaited = |node: NodeId| node == from && writes_key_material(proposal);
+        for (_, waiter) in self.proposal_waiters.lock().extract_if(.., |(node, _)| is_awaited(*node)) {
+            // The send fails if the waiter has timed out.
+            let _ = waiter.send(());
+        }
+    }
+
     fn notify_taps(&self, notify: impl Fn(&dyn NetworkTap)) {
         let taps = self.taps.lock().clone();
         taps.iter().for_each(|tap| notify(&**tap));
     }
+}
+
+fn writes_key_material(proposal: &Bytes) -> bool {
+    let signed = ProposeRequest::decode(proposal.clone()).ok().and_then(|one| SignedBatch::from_bytes(&one.batch).ok());
+    signed
+        .iter()
+        .flat_map(|signed| &signed.batch.txns)
+        .flat_map(|txn| &txn.puts)
+        .any(|put| put.key.table == Table::Material)
 }
 
 impl InFlightFrame {
@@ -248,6 +279,9 @@ impl InFlightFrame {
         }
         if !self.transmit_one_way(from, to, self.frame.body.len()).await {
             return None;
+        }
+        if self.frame.kind == FrameKind::Propose && !self.is_external {
+            self.network.notify_proposal_waiters(from, &self.frame.body);
         }
         if self.can_be_duplicated()
             && let Some(delay) = self.network.packets.draw_delay_if_duplicated(&self.frame)

@@ -1,6 +1,7 @@
 //! The last phase of a run: the checks that need the whole history or the final state.
 
 use super::{LIVENESS_POLL_INTERVAL, LIVENESS_TIMEOUT, SimRunner, try_propose_checkpoint};
+use crate::hsm_keys::check_final_hsm_keys;
 use crate::invariants::Invariant;
 use crate::invariants::audit::read_intact_records;
 use crate::monitor::{check_invariants_on_all_nodes, scan_disks_for_secrets};
@@ -17,6 +18,7 @@ impl SimRunner {
     pub(super) async fn run_final_checks(&self) {
         let sim = &self.sim;
         self.check_changes_of_retired_nodes_logged().await;
+        check_final_hsm_keys(sim).await;
         self.force_checkpoint_and_wait_applied().await;
         check_invariants_on_all_nodes(sim);
         scan_disks_for_secrets(sim);
