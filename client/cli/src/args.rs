@@ -238,6 +238,7 @@ mod tests {
             "TENANT=RIGHTS",
             "ALGORITHM",
             "FIELD",
+            "LEVEL",
             "NAMESPACE/RELEASE",
             "ID",
         ];

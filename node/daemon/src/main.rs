@@ -37,18 +37,16 @@ fn main() -> ExitCode {
         }
         DaemonVerb::Version => print_to_stdout(&format!("clavigerd {}\n", claviger_version::VERSION)),
     };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
+    let status = match result {
+        Ok(()) => 0,
         Err(e) => {
             // If standard error is closed, the message is lost.
             let _ = writeln!(std::io::stderr(), "clavigerd: {e}");
-            if clavigerd::needs_operator_before_restart(&*e) {
-                ExitCode::from(EXIT_NEEDS_OPERATOR)
-            } else {
-                ExitCode::FAILURE
-            }
+            if clavigerd::needs_operator_before_restart(&*e) { EXIT_NEEDS_OPERATOR } else { 1 }
         }
-    }
+    };
+    claviger_pkcs11::exit_now_if_module_is_in_use(status);
+    ExitCode::from(status)
 }
 
 fn print_to_stdout(text: &str) -> clavigerd::CommandResult {

@@ -105,13 +105,14 @@ fn scrape_metrics(address: &str) -> String {
 
 /// Compares names and types in docs/metrics.md with a scrape, in both directions.
 fn assert_metrics_match_docs(scrape: &str) {
-    // These appear only later: with the first request, a barrier, a follower, an HSM, or custodians.
+    // These appear only later: with the first request, a barrier, a follower, an HSM, the first check of its keys, or custodians.
     let later = [
         "claviger_requests_total",
         "claviger_barrier_age_seconds",
         "claviger_raft_peer_lag_entries",
         "claviger_raft_peer_lag_seconds",
         "claviger_hsm_up",
+        "claviger_hsm_keys_missing",
         "claviger_hsm_opens_node",
         "claviger_share_proven_time_seconds",
         "claviger_credential_expiry_timestamp_seconds",

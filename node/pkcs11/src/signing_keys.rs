@@ -124,6 +124,9 @@ pub fn find(login: &Login, id: &[u8]) -> Result<(), HsmKeyFailed> {
 fn find_private_key(login: &Login, session: &Session, id: &[u8]) -> Result<ObjectHandle, Failure> {
     let found = match find_objects(session, ObjectClass::PRIVATE_KEY, id)?[..] {
         [] => check_logged_in(session).map(|()| Err(HsmKeyFailed::Missing))?,
+        [key] if needs_pin_for_each_use(session, key)? => {
+            Err(HsmKeyFailed::Unsupported("the key needs the PIN for each use (CKA_ALWAYS_AUTHENTICATE)".into()))
+        }
         [key] if stays_in_token(session, key)? => Ok(key),
         [_] => Err(HsmKeyFailed::Extractable),
         [..] => Err(HsmKeyFailed::Doubled),
@@ -133,6 +136,10 @@ fn find_private_key(login: &Login, session: &Session, id: &[u8]) -> Result<Objec
         Err(_) => login.private_keys.lock().remove(id),
     };
     Ok(found?)
+}
+
+fn needs_pin_for_each_use(session: &Session, key: ObjectHandle) -> Result<bool, Error> {
+    Ok(session.get_attributes(key, &[AttributeType::AlwaysAuthenticate])? == [Attribute::AlwaysAuthenticate(true)])
 }
 
 fn find_objects(session: &Session, class: ObjectClass, id: &[u8]) -> Result<Vec<ObjectHandle>, Error> {

@@ -33,6 +33,11 @@ pub async fn create_or_return_existing_key(
         return Err(BadField("derived", "is only for keys of type aes256-gcm96").into());
     }
     fields.refuse_unsupported_if_set(&["convergent_encryption", "exportable", "allow_plaintext_backup"])?;
+    if fields.take_word("protection_level")?.is_some_and(|level| !level.eq_ignore_ascii_case("software")) {
+        return Err(
+            BadField("protection_level", "must be software here; use `claviger key create --protection hsm`").into()
+        );
+    }
     // Vault needs `key_size` for the type hmac, so its clients send it.
     if !matches!((fields.take_number("key_size")?, algorithm), (None | Some(0), _) | (Some(32), Algorithm::HmacSha256))
     {

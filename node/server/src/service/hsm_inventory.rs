@@ -3,16 +3,16 @@
 use super::Service;
 use super::hsm_signing::await_hsm;
 use claviger_core::algorithm::Algorithm;
-use claviger_core::crypto::hsm_key::HsmKey;
+use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType};
 use claviger_core::decide::{self, TxnContext};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::KeyName;
-use claviger_env::hsm::HsmKeyFailed;
+use claviger_env::hsm::{HsmKeyFailed, HsmKeyFuture};
 use claviger_env::runtime::{self, Instant};
 use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -27,7 +27,11 @@ const KEYS_PER_STEP: usize = 128;
 const STEP_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
-pub(crate) struct HsmInventory(Mutex<InventoryState>);
+pub(crate) struct HsmInventory {
+    state: Mutex<InventoryState>,
+    /// Locked until the HSM has answered a lookup.
+    lookup: Arc<tokio::sync::Mutex<()>>,
+}
 
 /// Cleared when the node is sealed, because it holds names.
 #[derive(Default)]
@@ -40,6 +44,7 @@ struct InventoryState {
     missing: BTreeMap<KeyName, BTreeSet<u32>>,
     /// The objects that have failed to sign. Finding such an object is not enough: it must sign again.
     suspect_ids: BTreeSet<Vec<u8>>,
+    has_hsm_keys: bool,
     /// The last result of the HSM's probe that this check has seen.
     was_hsm_up: Option<bool>,
     /// False if keys may have been added or lost unnoticed.
@@ -50,16 +55,25 @@ struct InventoryState {
 
 impl HsmInventory {
     pub(super) fn check_soon(&self, name: &KeyName) {
-        self.0.lock().unchecked.insert(name.clone());
+        self.state.lock().unchecked.insert(name.clone());
+    }
+
+    /// True if this node has seen a key in the HSM since it opened.
+    pub(super) fn has_hsm_keys(&self) -> bool {
+        self.state.lock().has_hsm_keys
+    }
+
+    pub(super) fn note_hsm_key(&self) {
+        self.state.lock().has_hsm_keys = true;
     }
 
     pub(super) fn suspect(&self, id: &[u8]) {
-        self.0.lock().suspect_ids.insert(id.to_vec());
+        self.state.lock().suspect_ids.insert(id.to_vec());
     }
 
     /// For a key that may get committed, and whose name this node does not know.
     pub(super) fn scan_soon(&self) {
-        self.0.lock().next_scan = Some(runtime::now() + COMMIT_WAIT);
+        self.state.lock().next_scan = Some(runtime::now() + COMMIT_WAIT);
     }
 }
 
@@ -69,10 +83,10 @@ pub(crate) async fn check_hsm_keys_loop(service: Weak<Service>) {
         runtime::sleep(TICK).await;
         let Some(service) = service.upgrade() else { return };
         if !service.seal.is_open() {
-            *service.hsm_inventory.0.lock() = InventoryState::default();
+            *service.hsm_inventory.state.lock() = InventoryState::default();
         } else if service.check_health().is_err() {
             // The node may miss the test of a new key.
-            service.hsm_inventory.0.lock().has_scanned = false;
+            service.hsm_inventory.state.lock().has_scanned = false;
         } else if let Err(why) = service.update_hsm_inventory().await {
             tracing::debug!(%why, "the check of the keys in the HSM waits");
         }
@@ -82,7 +96,7 @@ pub(crate) async fn check_hsm_keys_loop(service: Weak<Service>) {
 impl Service {
     /// None while the node is sealed, and until it has checked every key.
     pub(crate) fn count_missing_hsm_versions(&self) -> Option<u32> {
-        let state = self.hsm_inventory.0.lock();
+        let state = self.hsm_inventory.state.lock();
         let count = state.missing.values().map(|versions| versions.len() as u32).sum();
         Some(count).filter(|count| (state.is_complete || *count > 0) && self.seal.is_open())
     }
@@ -102,7 +116,7 @@ impl Service {
 
     async fn update_hsm_inventory(&self) -> Result<(), Error> {
         let (inventory, is_due) =
-            (&self.hsm_inventory.0, |at: Option<Instant>| at.is_none_or(|at| at.remaining().is_zero()));
+            (&self.hsm_inventory.state, |at: Option<Instant>| at.is_none_or(|at| at.remaining().is_zero()));
         let is_hsm_up = *self.hsm_findings.is_up.lock();
         let planned = {
             let mut state = inventory.lock();
@@ -115,6 +129,7 @@ impl Service {
         if is_due(planned) || !inventory.lock().has_scanned {
             let names = self.list_hsm_keys(STEP_PAUSE).await?;
             let mut state = inventory.lock();
+            state.has_hsm_keys |= !names.is_empty();
             state.unchecked.extend(names);
             (state.next_recheck, state.has_scanned) = (None, true);
             // `scan_soon` may have asked for another scan.
@@ -139,18 +154,35 @@ impl Service {
         result
     }
 
-    /// Uses the key only if it has failed before, because the HSM's own log would show signatures that our audit log lacks.
+    /// Uses the key only if it has failed before or looks wrong, because the HSM's own log would show signatures that our audit log lacks.
     async fn check_hsm_object(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
-        await_hsm(FIND_WAIT, self.hsm_signer().ok_or(HsmKeyFailed::Missing)?.find(key.id.clone())).await?;
-        if self.hsm_inventory.0.lock().suspect_ids.contains(&key.id) {
+        let signer = self.hsm_signer().ok_or(HsmKeyFailed::Missing)?;
+        let key_type =
+            HsmKeyType::for_algorithm(algorithm).map_err(|why| HsmKeyFailed::Unsupported(why.to_string()))?;
+        self.look_up(|| signer.find(key.id.clone())).await?;
+        let public_key = self.look_up(|| signer.read_public_key(key_type, key.id.clone())).await;
+        let is_other_key = public_key.is_ok_and(|found| found != key.public_key);
+        if is_other_key || self.hsm_inventory.state.lock().suspect_ids.contains(&key.id) {
             self.sign_test_message(algorithm, key).await?;
-            self.hsm_inventory.0.lock().suspect_ids.remove(&key.id);
+            self.hsm_inventory.state.lock().suspect_ids.remove(&key.id);
         }
         Ok(())
     }
 
+    /// Refuses while an earlier lookup still hangs. Otherwise the retries would take one signing thread after the other.
+    async fn look_up<T: Send + 'static>(&self, start: impl FnOnce() -> HsmKeyFuture<T>) -> Result<T, HsmKeyFailed> {
+        let hangs = || HsmKeyFailed::Unavailable("an earlier lookup still hangs".into());
+        let turn = self.hsm_inventory.lookup.clone().try_lock_owned().map_err(|_| hangs())?;
+        let lookup = start();
+        let task = runtime::spawn(async move {
+            let _turn = turn;
+            lookup.await
+        });
+        await_hsm(FIND_WAIT, Box::pin(async move { task.await.unwrap_or_else(|_| Err(hangs())) })).await
+    }
+
     async fn check_hsm_key(&self, name: KeyName) -> Result<(), Error> {
-        let known = self.hsm_inventory.0.lock().missing.get(&name).cloned().unwrap_or_default();
+        let known = self.hsm_inventory.state.lock().missing.get(&name).cloned().unwrap_or_default();
         let mut missing = BTreeSet::new();
         for (version, algorithm, key) in self.read_hsm_versions(&name)? {
             let found = self.check_hsm_object(algorithm, &key).await;
@@ -160,7 +192,13 @@ impl Service {
                     tracing::info!(id, version, "the HSM holds this key version again")
                 }
                 Ok(()) => {}
-                Err(HsmKeyFailed::Unavailable(_)) => return Err(UnavailableReason::HsmUnavailable.into()),
+                Err(why @ HsmKeyFailed::Unavailable(_)) => {
+                    // A failed probe has its own log line.
+                    if *self.hsm_findings.is_up.lock() == Some(true) {
+                        self.hsm_signing.log_failure(&key.id, &why);
+                    }
+                    return Err(UnavailableReason::HsmUnavailable.into());
+                }
                 Err(why) => {
                     if !known.contains(&version) {
                         tracing::error!(id, version, %why, "this node cannot sign with a key version in the HSM");
@@ -171,7 +209,7 @@ impl Service {
                 }
             }
         }
-        let mut state = self.hsm_inventory.0.lock();
+        let mut state = self.hsm_inventory.state.lock();
         state.unchecked.remove(&name);
         state.missing.remove(&name);
         state.missing.extend((!missing.is_empty()).then_some((name, missing)));

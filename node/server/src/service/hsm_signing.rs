@@ -29,7 +29,7 @@ impl HsmSigning {
         HsmSigning { callers: CallerLimit::new(WAITING_CALLS), logged: Mutex::default() }
     }
 
-    fn log_failure(&self, id: &[u8], why: &HsmKeyFailed) {
+    pub(super) fn log_failure(&self, id: &[u8], why: &HsmKeyFailed) {
         let mut logged = self.logged.lock();
         if logged.as_ref().is_none_or(|(last, at)| last != why || runtime::now().since(*at) >= LOG_FAILURE_EVERY) {
             tracing::warn!(id = HEXLOWER.encode(id), %why, "this node cannot sign with a key in the HSM");

@@ -108,6 +108,8 @@ impl Service {
             Some(true) if !unlocked.is_empty() => Some(AutoUnsealState::Ready),
             Some(true) if results.contains(&None) => None,
             Some(true) if has_own_slot => Some(AutoUnsealState::WrongKey),
+            // The cluster uses its HSM only for signing keys.
+            Some(true) if slots.is_empty() && self.hsm_inventory.has_hsm_keys() => None,
             Some(true) => Some(AutoUnsealState::NoSlot),
         };
         (state, unlocked)

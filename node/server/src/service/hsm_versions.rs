@@ -99,7 +99,7 @@ impl Drop for NewObject<'_> {
 impl Service {
     pub(super) async fn generate_hsm_key_and_commit<A: Action<On = KeyName>>(
         &self,
-        change: PendingChange<'_, impl DecideKey<A>>,
+        change: &PendingChange<'_, impl DecideKey<A>>,
         algorithm: Algorithm,
     ) -> Result<KeyWithRevision, Error> {
         let (signer, id) = (self.hsm_signer().ok_or(NO_HSM)?, self.new_material_id());
@@ -115,14 +115,21 @@ impl Service {
         let tested = self.test_with_members(algorithm, id, generated.map_err(log_and_convert)?).await?;
         object.usage = ObjectUsage::InDoubt;
         let result = self.commit_with_tested_key(change, &tested).await;
+        let uses_object = |key: &KeyRecord| key.versions.iter().any(|version| version.material == id);
+        let stored = self.inspect_local_records(|txn_ctx| Ok(decide::read_key(txn_ctx, &change.name)?));
         object.usage = match &result {
-            Ok((key, _)) if key.versions.iter().any(|version| version.material == id) => ObjectUsage::Used,
+            Ok((key, _)) if uses_object(key) => ObjectUsage::Used,
+            Err(Error::Unavailable(_)) if mutation!(HsmKeyDiscardedInDoubt) => ObjectUsage::Unused,
+            // The ledger refuses a repeated proposal as too old, also if it has applied the first one.
+            _ if stored.as_ref().is_ok_and(|found| found.as_ref().is_some_and(|(key, _)| uses_object(key))) => {
+                ObjectUsage::Used
+            }
+            _ if stored.is_err() => ObjectUsage::InDoubt,
             // Another attempt of the same request has won.
             Ok(_) => ObjectUsage::Unused,
             // These end a change only before a proposal, or after one that was certainly refused.
             Err(Error::InvalidRequest(_) | Error::Denied | Error::Unauthenticated(_)) => ObjectUsage::Unused,
             Err(Error::Unavailable(UnavailableReason::Contended)) => ObjectUsage::Unused,
-            Err(_) if mutation!(HsmKeyDiscardedInDoubt) => ObjectUsage::Unused,
             Err(Error::Unavailable(_) | Error::Internal(_)) => ObjectUsage::InDoubt,
         };
         result
@@ -131,7 +138,7 @@ impl Service {
     /// For a rotation: the object may have been lost since the version was prepared.
     pub(super) async fn test_next_hsm_version_and_commit<A: Action<On = KeyName>>(
         &self,
-        change: PendingChange<'_, impl DecideKey<A>>,
+        change: &PendingChange<'_, impl DecideKey<A>>,
     ) -> Result<KeyWithRevision, Error> {
         let (algorithm, material, key) = self.inspect_local_records(|txn_ctx| {
             let (key, _) = decide::read_key(txn_ctx, &change.name)?.ok_or(InvalidRequest::NotFound)?;
@@ -154,11 +161,31 @@ impl Service {
             Err(error) if error == NEEDS_HSM_KEY => {}
             result => return result,
         }
-        let key = self.find_object(wanted.algorithm, id, public_key).await?;
-        let tested = self.test_with_members(wanted.algorithm, self.new_material_id(), key).await?;
-        // Last, so that a concurrent call has little time to use the object too.
-        self.check_object_unused(&tested.key).await?;
-        self.commit_with_tested_key(PendingChange { ctx, name, idempotency_key, decide }, &tested).await
+        let change = PendingChange { ctx, name, idempotency_key, decide };
+        let attach = async {
+            let key = self.find_object(wanted.algorithm, id, public_key).await?;
+            let tested = self.test_with_members(wanted.algorithm, self.new_material_id(), key).await?;
+            // Last, so that a concurrent call has little time to use the object too.
+            self.check_object_unused(&tested.key).await?;
+            self.commit_with_tested_key(&change, &tested).await
+        };
+        self.prefer_earlier_result(&change, attach.await).await
+    }
+
+    /// Another node may have committed the same request meanwhile. The caller must then not be told that it was refused.
+    pub(super) async fn prefer_earlier_result<A: Action<On = KeyName>>(
+        &self,
+        change: &PendingChange<'_, impl DecideKey<A>>,
+        result: Result<KeyWithRevision, Error>,
+    ) -> Result<KeyWithRevision, Error> {
+        if change.idempotency_key.is_none() || !matches!(result, Err(Error::InvalidRequest(_))) {
+            return result;
+        }
+        let PendingChange { ctx, name, idempotency_key, decide } = change;
+        match self.commit_change(ctx, name.clone(), idempotency_key.clone(), decide).await {
+            Err(error) if error == NEEDS_HSM_KEY => result,
+            newer => newer,
+        }
     }
 
     async fn find_object(
@@ -176,8 +203,13 @@ impl Service {
         };
         let key = HsmKey { id, public_key };
         // The members' test would take five seconds to fail.
-        self.sign_test_message(algorithm, &key).await.map_err(log_and_convert)?;
-        Ok(key)
+        match self.sign_test_message(algorithm, &key).await {
+            Err(HsmKeyFailed::WrongSignature) => {
+                let why = "the object's signature does not match the public key: check the ID, the algorithm and the public key";
+                Err(InvalidRequest::FailedPrecondition(why).into())
+            }
+            result => result.map(|()| key).map_err(log_and_convert),
+        }
     }
 
     /// If two keys shared an object, disabling one of them would not stop its signatures.
@@ -194,12 +226,13 @@ impl Service {
 
     async fn commit_with_tested_key<A: Action<On = KeyName>>(
         &self,
-        PendingChange { ctx, name, idempotency_key, decide }: PendingChange<'_, impl DecideKey<A>>,
+        PendingChange { ctx, name, idempotency_key, decide }: &PendingChange<'_, impl DecideKey<A>>,
         tested: &TestedHsmKey,
     ) -> Result<KeyWithRevision, Error> {
-        let commit = self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            decide(&TxnContext { hsm_key: Some(tested), ..*txn_ctx }, permit, metadata, drbg)
-        });
+        let commit =
+            self.commit_change(ctx, name.clone(), idempotency_key.clone(), |txn_ctx, permit, metadata, drbg| {
+                decide(&TxnContext { hsm_key: Some(tested), ..*txn_ctx }, permit, metadata, drbg)
+            });
         // The key has got another next version meanwhile.
         commit.await.map_err(|error| if error == NEEDS_HSM_KEY { UnavailableReason::Contended.into() } else { error })
     }
@@ -263,8 +296,10 @@ impl Service {
             (Some(algorithm), Ok(key)) => self.sign_test_message(algorithm, &key).await.is_ok(),
             _ => false,
         };
-        if !signs {
-            self.hsm_inventory.scan_soon();
+        if signs {
+            self.hsm_inventory.note_hsm_key()
+        } else {
+            self.hsm_inventory.scan_soon()
         }
         peer::HsmKeyTested { signs }
     }

@@ -194,12 +194,16 @@ impl Service {
         let existing = self.inspect_local_records(|txn_ctx| Ok(decide::read_key(txn_ctx, &name)?))?;
         let algorithm = algorithm.or(existing.map(|(key, _)| key.algorithm)).ok_or(InvalidRequest::NotFound)?;
         if needs_hsm {
-            // Boxed, so that the futures of other changes stay small.
             let change = PendingChange { ctx, name, idempotency_key, decide };
-            return match A::OPERATION {
-                Operation::RotateKey => Box::pin(self.test_next_hsm_version_and_commit(change)).await,
-                _ => Box::pin(self.generate_hsm_key_and_commit(change, algorithm)).await,
+            let commit = async {
+                let result = match A::OPERATION {
+                    Operation::RotateKey => self.test_next_hsm_version_and_commit(&change).await,
+                    _ => self.generate_hsm_key_and_commit(&change, algorithm).await,
+                };
+                self.prefer_earlier_result(&change, result).await
             };
+            // Boxed, so that the futures of other changes stay small.
+            return Box::pin(commit).await;
         }
         let key = self.workers.generate_rsa(algorithm, ctx.time_left()).await?;
         self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {

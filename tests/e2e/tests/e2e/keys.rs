@@ -336,12 +336,13 @@ fn keys_in_an_hsm_still_open_and_sign() {
         refused 'cannot sign with it now' app sign -k attached message -o new
     "#;
     run_bash_script_expecting_success(&folder, script);
-    drop(node);
+    node.kill().unwrap();
     let script = r#"
         . node/env
         SOFTHSM2_CONF=softhsm2.conf CLAVIGERD_LISTEN_CLIENTS=$CLAVIGER_ADDR "${PROGRAM}d" run --config node/clavigerd.toml > log 2>&1 &
         trap "kill $!; wait" EXIT
-        admin key rotate attached --deadline 30s
+        for _ in {1..300}; do if admin key rotate attached; then break; else sleep 0.1; fi; done
+        admin key get attached --output json | grep '"primary_version": *2'
         for file in *.sig; do app sign -k "${file%.sig}" message -o "$file.new"; done
         cmp ec_sign_ed25519.sig{,.new}
     "#;

@@ -15,12 +15,13 @@ use std::path::{Path, PathBuf};
 
 pub const ATTACH_EXAMPLES: &str = "\
 Use this command for a key that you generated in the HSM yourself, or that is newer than a restored snapshot. The private \
-key must be sensitive and not extractable, and most voters must be able to sign with it. If KEY is already a key in the \
+key must be sensitive and not extractable, and must not need the PIN for each use. Most voters must be able to sign \
+with it. If KEY is already a key in the \
 HSM, the object becomes its next version, which signs after `claviger key rotate`.
 
 Examples:
   claviger key attach root-ca --hsm-id 0a1b2c --algorithm ec_sign_p384_sha384
-  claviger key attach root-ca --hsm-id 0a1b2c --algorithm ec_sign_p384_sha384 --public-key root-ca.crt";
+  claviger key attach root-ca --hsm-id 0a1b2c -a ec_sign_p384_sha384 --public-key ca.crt";
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProtectionLevel {
@@ -36,7 +37,7 @@ pub struct KeyAttachArgs {
     #[command(flatten)]
     key: KeyNameArgs,
     /// The CKA_ID of the private key, in hexadecimal.
-    #[arg(long, value_name = "HEX", value_parser = parse_object_id)]
+    #[arg(long, value_name = "ID", value_parser = parse_object_id)]
     hsm_id: ::std::vec::Vec<u8>,
     /// The key's algorithm: one of the ec_sign or rsa_sign algorithms.
     #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithm_parser())]
