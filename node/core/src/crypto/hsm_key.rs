@@ -102,7 +102,7 @@ impl HsmKeyType {
         }
     }
 
-    /// A SubjectPublicKeyInfo in DER. None if the attributes are not those of such a key.
+    /// A SubjectPublicKeyInfo in DER. None if the attributes do not fit this type.
     pub fn encode_public_key(self, attributes: &PublicKeyAttributes<'_>) -> Option<Vec<u8>> {
         let encode = |oid, parameters, key: &[u8]| {
             let algorithm = AlgorithmIdentifierRef { oid, parameters: Some(parameters) };
