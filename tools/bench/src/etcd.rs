@@ -19,6 +19,8 @@ use tonic_prost::ProstCodec;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+/// etcd's default.
+pub const ELECTION_TIMEOUT_NOTE: &str = "1000 to 2000 ms";
 const READY_WITHIN: Duration = Duration::from_secs(20);
 
 /// `etcdserverpb.PutRequest`, as far as it is used.
@@ -74,25 +76,16 @@ pub struct EtcdCluster {
 }
 
 impl EtcdCluster {
-    /// Whether `etcd` is on the path.
-    pub fn is_installed() -> bool {
-        Command::new("etcd").arg("--version").output().is_ok_and(|result| result.status.success())
-    }
-
     /// Starts three nodes with `threads` threads each (0 for etcd's default), and waits until they accept writes.
     pub async fn start(threads: usize) -> Result<EtcdCluster> {
         let folder = Folder::new("etcd")?;
-        let (ca, ca_pem) = create_authority()?;
-        let client = issue_certificate(&ca)?;
+        let ca = write_server_certificate(&folder)?;
+        let (ca_pem, client) = (ca.pem(), issue_certificate(&ca)?);
         let member = |n: usize| {
             Ok(EtcdMember { clients: ports::free()?, peers: ports::free()?, name: format!("etcd-{n}"), process: None })
         };
         let members = (1..=3).map(member).collect::<Result<Vec<_>>>()?;
         let mut etcd = EtcdCluster { folder, members, ca_pem, client, threads };
-        std::fs::write(etcd.file_path("ca.pem"), &etcd.ca_pem).context("ca.pem")?;
-        let server = issue_certificate(&ca)?;
-        std::fs::write(etcd.file_path("server.pem"), &server.0).context("server.pem")?;
-        std::fs::write(etcd.file_path("server.key"), &server.1).context("server.key")?;
         for n in 0..3 {
             etcd.start_member(n)?;
         }
@@ -190,13 +183,17 @@ pub async fn put(channel: &Channel, key: String, value: Bytes) -> Result<()> {
     Ok(())
 }
 
-fn create_authority() -> Result<(CertifiedIssuer<'static, KeyPair>, String)> {
+/// Creates a CA, and writes `ca.pem`, `server.pem` and `server.key` into `folder`.
+pub fn write_server_certificate(folder: &Folder) -> Result<CertifiedIssuer<'static, KeyPair>> {
     let mut params = CertificateParams::new(Vec::new()).context("authority")?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, "authority");
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().context("key")?).context("authority")?;
-    let pem = ca.pem();
-    Ok((ca, pem))
+    let (cert, key) = issue_certificate(&ca)?;
+    for (name, pem) in [("ca.pem", ca.pem()), ("server.pem", cert), ("server.key", key)] {
+        std::fs::write(folder.join(name), pem).context(name)?;
+    }
+    Ok(ca)
 }
 
 /// A certificate for 127.0.0.1, and its key: for servers and clients alike.

@@ -24,7 +24,7 @@ use tokio::task::{JoinHandle, JoinSet};
 pub const ELECTION_TIMEOUTS_NOTE: &str =
     "election time-outs, in ms: claviger 450 to 500, heartbeat 100; etcd 1000 to 2000, heartbeat 100";
 /// How long the next write may take.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Encryptions in flight at each surviving node.
 const IN_FLIGHT: usize = 4;
 /// Staleness that the stale reads allow, in milliseconds: the most that a node accepts.
@@ -38,12 +38,21 @@ struct FailoverTimes {
     gap_stale: Vec<f64>,
 }
 
-/// How a leader ends: the name of its rows, the signal, and its ratio's name, aim and floor. A stopped process keeps its connections open
-/// and answers nothing, as if its packets vanished.
-const FAULTS: [(&str, Signal, &str, f64, f64); 2] = [
-    ("failover", Signal::KILL, "failover_vs_etcd", 0.15, 0.3),
-    ("silent leader", Signal::STOP, "silent_leader_vs_etcd", 0.5, 1.0),
-];
+/// How a leader ends.
+#[derive(Clone, Copy)]
+pub(super) struct Fault {
+    /// The name of its rows.
+    pub name: &'static str,
+    pub signal: Signal,
+}
+
+pub(super) const KILLED: Fault = Fault { name: "failover", signal: Signal::KILL };
+/// A stopped process keeps its connections open and answers nothing, as if its packets vanished.
+pub(super) const SILENT: Fault = Fault { name: "silent leader", signal: Signal::STOP };
+
+/// Each fault, with its ratio's name, aim and floor.
+const FAULTS: [(Fault, &str, f64, f64); 2] =
+    [(KILLED, "failover_vs_etcd", 0.15, 0.3), (SILENT, "silent_leader_vs_etcd", 0.5, 1.0)];
 
 /// Ends our leader and etcd's alternately.
 pub async fn measure_failovers(
@@ -53,7 +62,7 @@ pub async fn measure_failovers(
     results: &mut BenchResults,
 ) -> Result<()> {
     print_line(format_args!("bench: {ELECTION_TIMEOUTS_NOTE}"));
-    for (round, (fault, signal, ratio, aim, floor)) in FAULTS.into_iter().enumerate() {
+    for (round, (Fault { name, signal }, ratio, aim, floor)) in FAULTS.into_iter().enumerate() {
         let (mut ours, mut theirs) = (FailoverTimes::default(), Vec::new());
         for number in round * kills..(round + 1) * kills {
             measure_claviger_failover(cluster, signal, number, &mut ours).await?;
@@ -68,12 +77,16 @@ pub async fn measure_failovers(
             (" of etcd, to the next write", &theirs),
         ];
         for (what, times) in rows.into_iter().filter(|(_, times)| !times.is_empty()) {
-            results.add_figure(format!("{fault}{what}, median"), median(times), "ms");
-            results.add_figure(format!("{fault}{what}, longest"), maximum(times), "ms");
+            add_median_and_longest(&format!("{name}{what}"), times, results);
         }
         results.add_ratio(ratio, Some(median(&ours.next_write)), Some(median(&theirs)), aim, floor);
     }
     Ok(())
+}
+
+pub(super) fn add_median_and_longest(name: &str, times_ms: &[f64], results: &mut BenchResults) {
+    results.add_figure(format!("{name}, median"), median(times_ms), "ms");
+    results.add_figure(format!("{name}, longest"), maximum(times_ms), "ms");
 }
 
 async fn measure_claviger_failover(
@@ -101,11 +114,15 @@ async fn measure_claviger_failover(
             Ok(())
         }
     };
-    times.next_write.push(time_to_first_write_ms(killed, write).await?);
+    times.next_write.push(time_to_first_success_ms(killed, write).await?);
     times.gap.push(GapProbe::stop_all_and_get_longest_gap(fresh, killed).await?);
     times.gap_stale.push(GapProbe::stop_all_and_get_longest_gap(stale, killed).await?);
-    cluster.node_mut(leader)?.kill()?;
-    cluster.start_stopped_node(leader).await?;
+    restart_and_open_node(cluster, leader).await
+}
+
+pub(super) async fn restart_and_open_node(cluster: &mut ProcessCluster, id: u64) -> Result<()> {
+    cluster.node_mut(id)?.kill()?;
+    cluster.start_stopped_node(id).await?;
     let back = |n: &claviger_proto::v1::NodeStatus| n.reachable && n.state() == SealState::Sealed;
     cluster.wait_for_node_statuses("back", |nodes| nodes.iter().any(back)).await?;
     cluster.open_with_shares().await
@@ -120,16 +137,16 @@ async fn measure_etcd_failover(etcd: &mut EtcdCluster, signal: Signal, number: u
         let (key, channel) = (format!("failover-{number}-{attempt}"), channel.clone());
         async move { etcd::put(&channel, key, Bytes::from_static(b"x")).await }
     };
-    let next_write = time_to_first_write_ms(killed, write).await?;
+    let next_write = time_to_first_success_ms(killed, write).await?;
     etcd.kill_member(leader)?;
     etcd.start_member(leader)?;
     etcd.wait_until_writable(leader).await?;
     Ok(next_write)
 }
 
-/// Starts a write every few milliseconds without waiting for earlier ones, because a write sent to the dead leader may
+/// Starts a call every few milliseconds without waiting for earlier ones, because a call sent to the dead leader may
 /// hang until its deadline. Returns the milliseconds from `since` to the first acknowledgement.
-async fn time_to_first_write_ms<Doing>(since: Instant, write: impl Fn(u64) -> Doing) -> Result<f64>
+pub(super) async fn time_to_first_success_ms<Doing>(since: Instant, call: impl Fn(u64) -> Doing) -> Result<f64>
 where
     Doing: Future<Output = Result<()>> + Send + 'static,
 {
@@ -138,17 +155,17 @@ where
     while since.elapsed() < WRITE_TIMEOUT {
         tokio::select! {
             biased;
-            Some(done) = under_way.join_next() => match done.context("a write")? {
+            Some(done) = under_way.join_next() => match done.context("a call")? {
                 Ok(()) => return Ok(since.elapsed().as_secs_f64() * 1e3),
                 Err(error) => last = error,
             },
             _ = begin.tick() => {
-                under_way.spawn(write(number));
+                under_way.spawn(call(number));
                 number += 1;
             }
         }
     }
-    Err(HarnessError::new(format!("no write after the leader's death: {last}")))
+    Err(HarnessError::new(format!("no call succeeded after the leader's death: {last}")))
 }
 
 /// Encrypts at one node in a loop, and records when the responses arrive.
@@ -245,7 +262,7 @@ mod tests {
                 _ => Ok(()),
             }
         };
-        let took_ms = time_to_first_write_ms(Instant::now(), write).await.unwrap();
+        let took_ms = time_to_first_success_ms(Instant::now(), write).await.unwrap();
         assert!(took_ms >= 3.0 * LOOK_EVERY.as_secs_f64() * 1e3, "{took_ms}");
     }
 

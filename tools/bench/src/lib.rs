@@ -1,4 +1,4 @@
-//! `make bench`: measures what operations cost, against a baseline or against etcd in the same run. The ratios are what
+//! `make bench`: measures what operations cost, against a baseline, etcd or OpenBao in the same run. The ratios are what
 //! counts. The speed of a shared machine changes within seconds, so the cases alternate in many short rounds, and each
 //! round gives its own ratio. Each rate comes with the servers' CPU time.
 
@@ -14,6 +14,7 @@ pub mod file;
 pub mod growth;
 pub mod hsm;
 pub mod meter;
+pub mod openbao;
 pub mod pkcs11;
 pub mod pkcs11_host;
 pub mod protocols;
@@ -22,6 +23,8 @@ pub mod restore;
 pub mod table;
 pub mod target;
 pub mod teams;
+pub mod transit;
+pub mod transit_port;
 pub mod writes;
 
 use clap::ValueEnum;
@@ -33,6 +36,7 @@ use meter::BenchSample;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
+use std::process::Command;
 use std::time::Duration;
 use table::BenchResults;
 use target::BenchTarget;
@@ -58,6 +62,8 @@ pub enum BenchPart {
     Writes,
     /// Leaders killed, against etcd's.
     Failover,
+    /// Calls through Transit and failovers, against OpenBao's.
+    Openbao,
     /// Many keys.
     Growth,
     /// A second region, and a restore.
@@ -92,7 +98,9 @@ pub struct BenchPlan {
     /// Threads of each server process, ours and etcd's, because three nodes and their callers share one machine. 0 uses
     /// their defaults.
     pub threads: usize,
-    /// The node that the parts `teams` and `builds` measure: a name beside this program, or an absolute path.
+    /// The same for the part `openbao`.
+    pub openbao_threads: usize,
+    /// The node that the parts `openbao`, `teams` and `builds` measure: a name beside this program, or an absolute path.
     pub clavigerd: String,
     /// The node that the part `builds` compares it with.
     pub other_clavigerd: Option<String>,
@@ -192,6 +200,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
         print_line(format_args!("bench: other protocols, against gRPC"));
         protocols::measure_protocols_against_grpc(plan, results).await?;
     }
+    if has(BenchPart::Openbao) {
+        print_line(format_args!("bench: Transit, against OpenBao"));
+        transit::measure_against_openbao(plan, results).await?;
+    }
     if has(BenchPart::Growth) {
         print_line(format_args!("bench: many keys"));
         growth::measure_cost_of_many_keys(plan, results).await?;
@@ -225,6 +237,20 @@ fn prepare_cluster(count: u64, program: &str, threads: usize) -> Result<ProcessC
     Ok(cluster)
 }
 
+/// The first line of another system's version. `None` if its program is not on the path, which is an error in CI.
+fn find_peer_version(program: &str, argument: &str) -> Result<Option<String>> {
+    let output = Command::new(program).arg(argument).output().ok().filter(|output| output.status.success());
+    let version = output.and_then(|output| String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned));
+    match &version {
+        Some(version) => print_line(format_args!("bench: {version}")),
+        None if std::env::var("CI").is_ok_and(|value| value == "true") => {
+            return Err(HarnessError::new(format!("CI=true, and there is no {program} on the path")));
+        }
+        None => print_line(format_args!("bench: there is no {program} on the path, so that comparison is left out")),
+    }
+    Ok(version)
+}
+
 async fn measure_against_etcd(
     plan: &BenchPlan,
     cluster: &mut ProcessCluster,
@@ -234,14 +260,10 @@ async fn measure_against_etcd(
     if !has(BenchPart::Writes) && !has(BenchPart::Failover) {
         return Ok(());
     }
-    let mut etcd = if EtcdCluster::is_installed() { Some(EtcdCluster::start(plan.threads).await?) } else { None };
-    if etcd.is_none() {
-        if std::env::var("CI").is_ok_and(|value| value == "true") {
-            return Err(HarnessError::new("CI=true, and there is no etcd on the path"));
-        }
-        print_line(format_args!(
-            "bench: there is no etcd on the path: writes and failovers are measured without a comparison"
-        ));
+    let mut etcd = None;
+    if let Some(version) = find_peer_version("etcd", "--version")? {
+        results.add_peer("etcd", &version, plan.threads, etcd::ELECTION_TIMEOUT_NOTE);
+        etcd = Some(EtcdCluster::start(plan.threads).await?);
     }
     if has(BenchPart::Writes) {
         print_line(format_args!("bench: durable writes, against etcd's"));

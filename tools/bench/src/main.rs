@@ -25,7 +25,7 @@ struct BenchArgs {
     /// How long one measurement of durable writes lasts.
     #[arg(long, value_name = "MS", default_value_t = 250)]
     writes_ms: u64,
-    /// Leaders that are killed on either side.
+    /// Leaders that are killed on either side; up to 3 for `openbao`.
     #[arg(long, default_value_t = 10)]
     kills: usize,
     /// Numbers of keys that are looked at, in rising order. `teams` takes the last one.
@@ -37,13 +37,13 @@ struct BenchArgs {
     /// Cases whose names hold this: to look at one with a profiler.
     #[arg(long = "case", value_name = "TEXT", default_value = "")]
     named: String,
-    /// Threads of every server process, ours and etcd's; 0 leaves it to them.
-    #[arg(long, default_value_t = 1)]
-    threads: usize,
+    /// Threads of every server process, ours and the other system's; 0 leaves it to them [default: 1, but 0 for `openbao`].
+    #[arg(long)]
+    threads: Option<usize>,
     /// Parts of it alone. Without this, all but `regions`, `teams`, `builds` and `audit`.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<BenchPart>,
-    /// The node that `teams` and `builds` measure [default: the one beside this program].
+    /// The node that `openbao`, `teams` and `builds` measure [default: the one beside this program].
     #[arg(long, value_name = "FILE", value_parser = resolve_program)]
     clavigerd: Option<String>,
     /// The other build of the node, for `builds`.
@@ -74,7 +74,8 @@ impl BenchArgs {
             audit_records: self.audit_records,
             parts,
             case_filter: self.named.clone(),
-            threads: self.threads,
+            threads: self.threads.unwrap_or(1),
+            openbao_threads: self.threads.unwrap_or(0),
             clavigerd: self.clavigerd.clone().unwrap_or_else(|| "clavigerd".into()),
             other_clavigerd: self.against.clone(),
         }

@@ -24,6 +24,8 @@ pub struct BenchResults {
     rounds: BTreeMap<String, Vec<BenchSample>>,
     figures: Vec<(String, f64, &'static str)>,
     ratios: Vec<Ratio>,
+    /// The other systems that were measured, by name.
+    peers: Map<String, Value>,
 }
 
 impl BenchResults {
@@ -47,6 +49,12 @@ impl BenchResults {
     /// Adds a single figure with its unit.
     pub fn add_figure(&mut self, name: impl Into<String>, value: f64, unit: &'static str) {
         self.figures.push((name.into(), value, unit));
+    }
+
+    /// Records how another system was run. Our nodes had the same number of threads; 0 stands for each system's default.
+    pub fn add_peer(&mut self, name: &str, version: &str, threads: usize, election_timeout: &str) {
+        let peer = json!({ "version": version, "threads": threads, "election_timeout": election_timeout });
+        self.peers.insert(name.to_owned(), peer);
     }
 
     /// The measurement of that name.
@@ -90,18 +98,19 @@ impl BenchResults {
             .iter()
             .map(|r| (r.name.to_owned(), json!({ "value": r.value, "aim": r.aim, "floor": r.floor })))
             .collect();
-        let all =
-            json!({ "setting": bench_conditions_json(), "samples": samples, "figures": figures, "ratios": ratios });
+        let setting = bench_conditions_json(&self.peers);
+        let all = json!({ "setting": setting, "samples": samples, "figures": figures, "ratios": ratios });
         std::fs::write(file, format!("{all:#}\n")).context(file.display())
     }
 }
 
 /// The conditions that the results depend on, other than the code.
-fn bench_conditions_json() -> Value {
+fn bench_conditions_json(peers: &Map<String, Value>) -> Value {
     json!({
         "processors": std::thread::available_parallelism().map_or(0, usize::from),
         "assertions": cfg!(debug_assertions),
         "elections": ELECTION_TIMEOUTS_NOTE,
+        "peers": peers,
     })
 }
 
