@@ -504,6 +504,7 @@ impl SimCluster {
             strict_audit: self.plan.strict_audit,
             audit_retention: None,
             audit_context: Vec::new(),
+            allow_stale_ms: self.plan.allow_stale_ms,
             reflection: false,
             version: "simulated",
             commit: "",

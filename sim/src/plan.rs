@@ -234,6 +234,8 @@ pub struct RunPlan {
     pub tokens: bool,
     /// Whether aliases are created, moved and used.
     pub aliases: bool,
+    /// The nodes' `[protocols] allow_stale_ms`. If it is above 0, half of the clients' uses of keys come through another protocol.
+    pub allow_stale_ms: u32,
     /// How operators, custodians and the attacker behave.
     pub actors: ActorOptions,
     /// How long load and faults last.
@@ -278,6 +280,9 @@ impl RunPlan {
             upgrade: Prng::new(seed, "upgrade").is_true_once_in(3),
             teams: Prng::new(seed, "tenants").is_true_once_in(3),
             aliases: Prng::new(seed, "aliases").is_true_once_in(4),
+            allow_stale_ms: *Prng::new(seed, "stale reads")
+                .pick(&[0, 0, 0, 0, 0, 0, 0, 0, 700, 2_000])
+                .expect("not empty"),
             tokens: Prng::new(seed, "tokens").is_true_once_in(3),
             actors: draw_actor_options(&prng),
             length: DEFAULT_LENGTH,
@@ -398,6 +403,7 @@ impl RunPlan {
             teams: false,
             tokens: false,
             aliases: false,
+            allow_stale_ms: 0,
             disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,
             actors,

@@ -80,6 +80,8 @@ class Member(Node):
         self.grpc, self.transit, self.token_aws = (int(address.split(":")[1]) for address in (self.address, transit, aws))
         self.url, self.aws_url = f"https://{transit}", f"https://{aws}"
         self.ca, self.cert, self.key = (str(cluster.folder / name) for name in ("callers/ca.crt", "app.crt", "app.key"))
+        # Environment variables that override the configuration.
+        self.overrides: dict[str, str] = {}
         self.log, self.hang_file = self.folder / "log", self.folder / "hang"
         self._running = cluster.cleanup.enter_context(contextlib.ExitStack())
 
@@ -103,6 +105,7 @@ class Member(Node):
         # A new token has only the file that describes it.
         if self.token and len(list(self.token.objects.glob("*/*.object"))) == 1:
             run("clavigerd", "hsm-key", "--config", path, env=variables)
+        variables |= self.overrides
         started = running(self.log, lambda: is_listening(self.address), "clavigerd", "run", "--config", path, *flags, env=variables)
         self.process: subprocess.Popen = self._running.enter_context(started)
         ca, cert, key = (Path(file).read_bytes() for file in (self.ca, self.cert, self.key))
@@ -224,6 +227,9 @@ class HsmCluster:
     def start(self, tokens: list[Token | None] | None = None, devices: tuple[str | None, ...] = (None, None, None)) -> list[Member]:
         """By default, three nodes share `token`."""
         self.nodes = [Member(self, number, *hsm) for number, hsm in enumerate(zip(tokens or [self.token] * 3, devices), 1)]
+        return self.start_and_initialize()
+
+    def start_and_initialize(self) -> list[Member]:
         for node in self.nodes:
             node.start()
         first, custodians = self.nodes[0], (f"--custodian={self.folder}/{name}.custodian.pub" for name in CUSTODIANS)

@@ -86,6 +86,7 @@ MISTAKES = {
     "no key": (dict(key_file=None), "`key_file`"),
     "certificate and token": (dict(token_file="token"), "only `token_file`"),
     "quoted number": (dict(deadline_ms="2000"), "line 5"),
+    "too stale": (dict(allow_stale_ms=2001), "`allow_stale_ms` must be between 0 and 2000"),
     "no time": (dict(deadline_ms=0), "`deadline_ms` must be between"),
     "keys without brackets": (dict(keys="web"), "line 6"),
     "no keys": (dict(keys=[]), "`keys` is empty"),

@@ -1,6 +1,6 @@
 //! The calls to the nodes. The threads of the program drive them, so nothing runs between two calls.
 
-use crate::config::Connection;
+use crate::config::{Connection, Settings};
 use crate::error::{Error, Result};
 use crate::fork_guard::without_fork;
 use crate::key::{KeyVersion, PublicKey};
@@ -28,6 +28,7 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 
 pub struct RemoteCluster {
     connection: Connection,
+    allow_stale_ms: u32,
     /// Built by the first call that can read the credentials. The time of its last use is from the wall clock, which also runs while
     /// the machine sleeps.
     client: Mutex<Option<(Arc<BlockingClient>, SystemTime)>>,
@@ -74,8 +75,9 @@ fn is_thread_exiting() -> bool {
 }
 
 impl RemoteCluster {
-    pub fn new(connection: Connection) -> Self {
-        RemoteCluster { connection, client: Mutex::new(None) }
+    pub fn new(settings: &Settings) -> Self {
+        let (connection, allow_stale_ms) = (settings.connection.clone(), settings.allow_stale_ms);
+        RemoteCluster { connection, allow_stale_ms, client: Mutex::new(None) }
     }
 
     fn client(&self) -> std::result::Result<Arc<BlockingClient>, ClientError> {
@@ -126,15 +128,19 @@ impl Cluster for RemoteCluster {
             .ok_or_else(|| Error::new(CKR_DEVICE_ERROR, format!("cannot {action}: it is malformed")))
     }
 
-    fn sign(&self, key: &KeyVersion, (request, scheme): SignRequest) -> Result<Vec<u8>> {
+    fn sign(&self, key: &KeyVersion, request: SignRequest) -> Result<Vec<u8>> {
+        let allow_stale_ms = self.allow_stale_ms;
         let answer = self.call(|client| async move {
-            match scheme {
-                None => client.sign_version(request).await,
-                scheme => {
-                    let request = message!(v1::SignWithOptionsRequest { request: Some(request), scheme });
-                    client.sign_with_options(request).await
+            if allow_stale_ms > 0 {
+                let mut stale = request.clone();
+                stale.0.read = Some(v1::ReadOptions { min_revision: 0, allow_stale_ms });
+                match request_signature(&client, stale).await {
+                    // The node may not know yet that the key was enabled, or that the right was granted.
+                    Err(ClientError::Refused { .. } | ClientError::Denied { .. }) => {}
+                    answer => return answer,
                 }
             }
+            request_signature(&client, request).await
         });
         Ok(answer.map_err(|error| explain(&format!("sign with {}", key.label), &key.name, error))?.signature.to_vec())
     }
@@ -142,6 +148,18 @@ impl Cluster for RemoteCluster {
     fn disconnect(&self) {
         if !is_thread_exiting() {
             *lock(&self.client) = None;
+        }
+    }
+}
+
+async fn request_signature(
+    client: &Client,
+    (request, scheme): SignRequest,
+) -> std::result::Result<v1::SignResponse, ClientError> {
+    match scheme {
+        None => client.sign_version(request).await,
+        scheme => {
+            client.sign_with_options(message!(v1::SignWithOptionsRequest { request: Some(request), scheme })).await
         }
     }
 }

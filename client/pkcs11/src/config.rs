@@ -12,6 +12,8 @@ use std::{env, fs};
 const SYSTEM_FILE: &str = "/etc/claviger-pkcs11/config.toml";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 const DEADLINE_MS_MAX: u64 = 600_000;
+/// Nodes would lower a larger value silently.
+const STALE_MS_MAX: u32 = 2_000;
 
 /// Whether the program trusts the user who has set its environment. A setuid or setgid program does not.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,6 +25,8 @@ pub enum Environment {
 #[derive(Clone)]
 pub struct Settings {
     pub connection: Connection,
+    /// How old a node's data may be when it signs, in milliseconds. 0 for linearizable.
+    pub allow_stale_ms: u32,
     pub tenant: String,
     /// The only keys to list, in this order. None lists all.
     pub keys: Option<Vec<String>>,
@@ -46,6 +50,8 @@ struct SettingsFile {
     token_file: Option<String>,
     domain: Option<String>,
     deadline_ms: Option<u64>,
+    #[serde(default)]
+    allow_stale_ms: u32,
     tenant: Option<String>,
     keys: Option<Vec<String>>,
     certificates: Option<String>,
@@ -102,6 +108,9 @@ pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> st
         Some(_) => return Err(format!("`deadline_ms` must be between 1 and {DEADLINE_MS_MAX}")),
         None => None,
     };
+    if file.allow_stale_ms > STALE_MS_MAX {
+        return Err(format!("`allow_stale_ms` must be between 0 and {STALE_MS_MAX}"));
+    }
     let connection = match (file.cert, file.key_file, file.token_file) {
         (Some(cert), Some(key), None) => {
             let files = Files { ca: resolve(file.ca)?, cert: resolve(cert)?, key: resolve(key)? };
@@ -122,6 +131,7 @@ pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> st
     }
     Ok(Settings {
         connection,
+        allow_stale_ms: file.allow_stale_ms,
         keys: file.keys.map(|names| parse_key_names(&names, tenant)).transpose()?,
         tenant: tenant.into(),
         certificates: file.certificates.map(resolve).transpose()?,

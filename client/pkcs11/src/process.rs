@@ -54,7 +54,7 @@ pub fn initialize(environment: Environment) -> Result<()> {
         return Err(CKR_CRYPTOKI_ALREADY_INITIALIZED.into());
     }
     if process.module.get().is_none() {
-        let connect = |settings: &Settings| Box::new(RemoteCluster::new(settings.connection.clone()));
+        let connect = |settings: &Settings| Box::new(RemoteCluster::new(settings));
         // A child does not read the file again: nginx clears the environment of its workers.
         let catalog = match lineage().filter_map(|ancestor| ancestor.module.get()).last() {
             Some(parent) => Some(parent.catalog.inherit(connect(&parent.catalog.settings))),

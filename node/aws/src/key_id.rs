@@ -6,9 +6,11 @@ use crate::reply::{ErrorCode, Refusal};
 use crate::sigv4::is_region;
 use claviger_core::keys::aws::account_of;
 use claviger_core::name::{AliasName, KeyName, Segment, ShortAliasName, ShortKeyName};
+use claviger_core::policy::Operation;
 use claviger_server::service::ReadOptions;
 use claviger_server::{Session, call};
 use std::fmt;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The tenant of a credential that names none.
@@ -110,6 +112,10 @@ impl fmt::Display for KeyArn {
 /// The caller of one request, and where its short names point.
 pub struct CallScope<'a> {
     has_resolved_alias: AtomicBool,
+    /// The call of the service that the request is meant to cause, if any.
+    operation: Option<Operation>,
+    /// An alias that was resolved without a read index, and its key.
+    stale_alias: OnceLock<(AliasName, KeyName)>,
     pub session: &'a Session,
     pub tenant: Segment,
     /// That of the signature.
@@ -117,10 +123,12 @@ pub struct CallScope<'a> {
 }
 
 impl<'a> CallScope<'a> {
-    pub fn new(session: &'a Session, region: &'a str) -> Result<Self, Refusal> {
+    pub fn new(session: &'a Session, region: &'a str, operation: Option<Operation>) -> Result<Self, Refusal> {
         let tenant = session.connection.credential().and_then(|credential| credential.tenant.clone());
         Ok(CallScope {
             has_resolved_alias: false.into(),
+            operation,
+            stale_alias: OnceLock::new(),
             session,
             tenant: tenant.map_or_else(|| DEFAULT_TENANT.parse(), Ok)?,
             region,
@@ -146,19 +154,31 @@ impl<'a> CallScope<'a> {
         };
         let (name, read) = match key {
             KeyOrAlias::Key(key) => (KeyName { tenant, key }, ReadOptions::default()),
-            KeyOrAlias::Alias(alias) => {
-                let name = AliasName { tenant, alias };
-                self.has_resolved_alias.store(true, Ordering::Relaxed);
-                self.session
-                    .resolve_alias(&name)
-                    .await
-                    .map_err(|error| explain_unresolved_alias(error.into(), &name))?
-            }
+            KeyOrAlias::Alias(alias) => self.resolve_alias(AliasName { tenant, alias }).await?,
         };
         Ok(match location {
             Some(location) => KeyArn { name, read, location },
             None => KeyArn { read, ..self.arn_of(name) },
         })
+    }
+
+    async fn resolve_alias(&self, name: AliasName) -> Result<(KeyName, ReadOptions), Refusal> {
+        self.has_resolved_alias.store(true, Ordering::Relaxed);
+        if let Some(key) =
+            self.operation.and_then(|operation| self.session.resolve_alias_from_stale_view(&name, operation))
+        {
+            self.stale_alias.get_or_init(|| (name, key.clone()));
+            return Ok((key, ReadOptions::default()));
+        }
+        self.session.resolve_alias(&name).await.map_err(|error| explain_unresolved_alias(error.into(), &name))
+    }
+
+    /// True if an alias was resolved without a read index, and no longer leads to that key. This node's records are then current.
+    pub async fn has_alias_moved(&self) -> Result<bool, Refusal> {
+        let Some((name, key)) = self.stale_alias.get() else { return Ok(false) };
+        let (current, _) =
+            self.session.resolve_alias(name).await.map_err(|error| explain_unresolved_alias(error.into(), name))?;
+        Ok(current != *key)
     }
 
     /// The hint does not depend on whether the alias exists, because a denied caller must not learn that.

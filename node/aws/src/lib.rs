@@ -132,9 +132,28 @@ async fn answer_kms_call(
     check_method_and_url(request)?;
     let signed = SignedRequest::parse(request, "kms", stranger.now())?;
     let session = authenticated.insert(authenticate_signature(stranger, request, &signed).await?);
-    let (scope, fields) = (&CallScope::new(session, signed.region)?, RequestFields::parse(request.body)?);
+    let scope = &CallScope::new(session, signed.region, intended_operation(call))?;
+    let answer = match dispatch_kms_call(scope, request, format, call).await {
+        // The alias's new key may serve the request. Only a use of a key can have a stale alias, so a repetition changes nothing.
+        Err(refusal) if !refusal.code.is_fault_of_node() => match Box::pin(scope.has_alias_moved()).await {
+            Ok(true) => Box::pin(dispatch_kms_call(scope, request, format, call)).await,
+            Ok(false) => Err(refusal),
+            Err(unresolved) => Err(unresolved),
+        },
+        answer => answer,
+    };
+    answer.map_err(|refusal| scope.add_alias_hint(refusal))
+}
+
+async fn dispatch_kms_call(
+    scope: &CallScope<'_>,
+    request: &AwsRequest<'_>,
+    format: &ReplyFormat,
+    call: &str,
+) -> Result<String, Refusal> {
+    let fields = RequestFields::parse(request.body)?;
     // All but the three calls of envelope encryption are boxed, for the same reason as above.
-    let answer = match call {
+    match call {
         "Encrypt" => crypto::encrypt(scope, fields).await,
         "Decrypt" => crypto::decrypt(scope, fields).await,
         "GenerateDataKey" | "GenerateDataKeyWithoutPlaintext" => {
@@ -151,11 +170,10 @@ async fn answer_kms_call(
         "DescribeKey" => Box::pin(keys::describe(scope, fields)).await,
         "ListKeys" => Box::pin(keys::list(scope, fields)).await,
         _ => {
-            let invocation = Invocation::new(request, format, &session.caller()?, scope.tenant.as_str());
+            let invocation = Invocation::new(request, format, &scope.session.caller()?, scope.tenant.as_str());
             Box::pin(answer_management_call(scope, call, fields, invocation)).await
         }
-    };
-    answer.map_err(|refusal| scope.add_alias_hint(refusal))
+    }
 }
 
 async fn answer_management_call(

@@ -115,7 +115,8 @@ async fn log_in(session: &Session, lifetime_ms: Option<u64>, format: &ReplyForma
 
 /// The account, an ARN with the last part of the identity, and the credential's id.
 fn describe_caller(session: &Session) -> Result<(String, String, String), Refusal> {
-    let (account, identity) = (account_of(&CallScope::new(session, "")?.tenant), session.caller()?.id().to_string());
+    let (account, identity) =
+        (account_of(&CallScope::new(session, "", None)?.tenant), session.caller()?.id().to_string());
     let arn = format!("arn:aws:iam::{account}:user/{}", identity.rsplit('/').next().unwrap_or_default());
     let id = session.connection.credential().map(|credential| credential.id.to_string());
     Ok((account, arn, id.unwrap_or_default()))

@@ -178,6 +178,7 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
         audit_retention: (config.audit_keep_days > 0)
             .then(|| Duration::from_secs(config.audit_keep_days * DAY_SECONDS)),
         audit_context: config.audit_context.clone(),
+        allow_stale_ms: config.protocols.allow_stale_ms,
         reflection: config.listen.reflection,
         process_id: std::process::id(),
         period_min: NodeConfig::PERIOD_MIN,

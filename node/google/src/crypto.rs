@@ -24,6 +24,7 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v
             context,
             read: ReadOptions::default(),
         };
+        service.await_primary_version(ctx, &key.name, version.unwrap_or(0)).await?;
         let (encrypted, _) = service.encrypt(ctx, service_request).await?;
         Ciphertext::parse(&encrypted.ciphertext).map_err(|_| NOT_SYMMETRIC)?;
         if version.is_some_and(|version| version != encrypted.version) {

@@ -9,7 +9,7 @@ use claviger_core::algorithm::HashAlgorithm;
 use claviger_core::crypto::TAG_BYTES;
 use claviger_core::crypto::raw::{self, CipherInput, CipherMode, MacInput};
 use claviger_core::error::InvalidRequest;
-use claviger_core::object::AES;
+use claviger_core::object::{AES, ObjectRecord};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::RANDOM_BYTES_MAX;
 use claviger_server::{ServiceError, call};
@@ -108,9 +108,17 @@ async fn given_or_stored_crypto_parameters(batch: &BatchContext<'_>, req: &TtlvI
     if let Some(given) = req.find_field(Tag::CryptographicParameters) {
         return given.as_structure().cloned();
     }
-    let object = batch.fetch_object(req).await?;
-    let stored = attributes::all_attributes(&object, batch.minor).into_iter().find(|one| one.name == PARAMETERS);
-    Ok(Tag::CryptographicParameters.structure(stored.iter().flat_map(|one| one.value.fields()).cloned()))
+    let id = batch.requested_id_or_placeholder(req)?;
+    let find_parameters = |object: &ObjectRecord| {
+        let attributes = attributes::all_attributes(object, batch.minor);
+        attributes.into_iter().find(|one| one.name == PARAMETERS).map(|one| one.value)
+    };
+    let (object, _) = call!(batch.session, GetObject, |service, ctx| {
+        let path = batch.object_path_in_callers_tenant(ctx, id).await?;
+        service.get_object_before_use(ctx, path, |object| find_parameters(object).is_some()).await
+    })?;
+    let stored = find_parameters(&object);
+    Ok(Tag::CryptographicParameters.structure(stored.iter().flat_map(|value| value.fields()).cloned()))
 }
 
 pub fn parse_cipher_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<CipherInput> {

@@ -132,7 +132,7 @@ impl BatchContext<'_> {
         ctx: &RequestContext,
         id: ObjectId,
     ) -> std::result::Result<ObjectPath, Error> {
-        Ok(ObjectPath { tenant: self.session.service.choose_object_tenant(ctx, self.user).await?, id })
+        self.session.service.choose_object_path(ctx, self.user, id).await
     }
 
     pub async fn fetch_object(&self, req: &TtlvItem) -> Result<ObjectRecord> {

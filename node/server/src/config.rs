@@ -62,6 +62,8 @@ pub struct NodeConfig {
     pub audit_retention: Option<Duration>,
     /// Names of the context pairs that audit records hold in clear.
     pub audit_context: Vec<String>,
+    /// How old the records may be when another protocol than our own gRPC uses a key, in milliseconds. 0 for linearizable.
+    pub allow_stale_ms: u32,
     /// True if gRPC reflection is served.
     pub reflection: bool,
     /// The release, for status answers.

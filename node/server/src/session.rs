@@ -4,7 +4,7 @@
 use crate::authenticator::{FailedAuthentication, PresentedCredential};
 use crate::call_origin::CallOrigin;
 use crate::connection::ClientConnection;
-use crate::service::{ReadOptions, RequestContext, Service};
+use crate::service::{ReadOptions, RequestContext, Service, may_read_stale};
 use crate::service_error::ServiceError;
 use claviger_core::audit::OutcomeCode;
 use claviger_core::credential::Credential;
@@ -79,7 +79,7 @@ impl Session {
 
     /// For [`call!`].
     pub fn begin_request(&self, operation: Operation) -> (&Service, RequestContext) {
-        (&self.service, self.service.begin_request(self.origin.clone(), operation))
+        (&self.service, self.service.begin_request(self.origin.clone(), operation).for_other_protocol())
     }
 
     /// For [`call!`].
@@ -107,6 +107,13 @@ impl Session {
         self.service
             .resolve_alias(self.origin.caller.as_ref().map_err(Clone::clone)?, name, |key| self.set_denied_key(key))
             .await
+    }
+
+    /// The key of an alias without a read index, if the node allows stale reads for `operation`. If the request is then refused, the
+    /// protocol must check with [`Session::resolve_alias`] that the alias has not moved.
+    pub fn resolve_alias_from_stale_view(&self, name: &AliasName, operation: Operation) -> Option<KeyName> {
+        let caller = self.origin.caller.as_ref().ok().filter(|_| may_read_stale(operation))?;
+        self.service.resolve_alias_from_stale_view(caller, name)
     }
 
     /// Names the key of a request that is denied before it reaches its own call, for [`Session::audit_refusal_unless_recorded`].

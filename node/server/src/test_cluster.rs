@@ -264,6 +264,7 @@ impl TestCluster {
             strict_audit: false,
             audit_retention: None,
             audit_context: Vec::new(),
+            allow_stale_ms: 0,
             reflection: false,
             version: "test",
             commit: "unknown",

@@ -18,14 +18,15 @@ use claviger_server::{DecryptOutput, EncryptOutput, ReEncryptOutput, Session, ca
 use data_encoding::BASE64;
 use serde_json::{Value, json};
 
-/// A route that takes one item, or `batch_input`. `$checks_derived`: whether a derived key refuses items without a `context`.
+/// A route that takes one item, or `batch_input`. If it `$encrypts`, a derived key refuses items without a `context`.
 macro_rules! route {
-    ($route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr, $checks_derived:expr) => {
+    ($route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr, $encrypts:expr) => {
         pub async fn $route(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
             let Some(mut items) = fields.take_batch_input()? else {
                 return Ok(TransitReply::with_data(call!(session, $one, |service, ctx| {
-                    if $checks_derived {
+                    if $encrypts {
                         require_context_if_derived(service, ctx, &name, fields).await?;
+                        service.await_primary_version(ctx, &name, expected_version(fields)).await?;
                     }
                     let req = $parse(&name, fields)?;
                     $show(service.$call_one(ctx, req).await?.0, fields)
@@ -37,7 +38,11 @@ macro_rules! route {
             let mut results = Vec::with_capacity(items.len());
             for some in items.chunks_mut(BATCH_ITEMS_MAX) {
                 let done = call!(session, $many, |service, ctx| {
-                    let needs_context = $checks_derived && service.is_derived(ctx, &name).await?;
+                    let needs_context = $encrypts && service.is_derived(ctx, &name).await?;
+                    if $encrypts {
+                        let newest = some.iter().map(expected_version).max().unwrap_or(0);
+                        service.await_primary_version(ctx, &name, newest).await?;
+                    }
                     let requests =
                         some.iter_mut().map(|item| match needs_context && item.is_absent_or_empty("context") {
                             true => Err(NEEDS_CONTEXT.into()),
@@ -73,6 +78,11 @@ async fn require_context_if_derived(
     Ok(())
 }
 
+/// 0 if `key_version` is absent or malformed. [`encrypted_to_json`] checks the field.
+fn expected_version(fields: &RequestFields) -> u32 {
+    fields.peek_number("key_version").unwrap_or(0)
+}
+
 pub async fn generate_data_key(
     session: &Session,
     name: KeyName,
@@ -85,6 +95,7 @@ pub async fn generate_data_key(
             _ => return Err(BadField("bits", "must be 128, 256 or 512").into()),
         };
         require_context_if_derived(service, ctx, &name, fields).await?;
+        service.await_primary_version(ctx, &name, expected_version(fields)).await?;
         let (context, read) = (parse_context(fields)?, ReadOptions::default());
         let req = DataKeyRequest { name, context, length_bytes, without_plaintext, read };
         let (key, _) = service.generate_data_key(ctx, req).await?;

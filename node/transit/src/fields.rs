@@ -45,6 +45,14 @@ impl RequestFields {
             .is_none_or(|value| value.is_null() || value.as_str().is_some_and(|text| text.trim_ascii().is_empty()))
     }
 
+    /// None if the field is absent or malformed. Does not remove it.
+    pub fn peek_number(&self, name: &str) -> Option<u32> {
+        match self.0.get(name)? {
+            Value::String(text) => text.parse().ok(),
+            value => value.as_u64()?.try_into().ok(),
+        }
+    }
+
     pub fn take_text(&mut self, name: &'static str) -> FieldResult<Option<String>> {
         match self.take(name) {
             None => Ok(None),

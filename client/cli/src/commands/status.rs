@@ -443,7 +443,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
             "version": n.version, "pid": n.pid, "feature_level": n.feature_level,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,
-            "serving": n.serving, "not_serving_reason": n.not_serving_reason,
+            "serving": n.serving, "not_serving_reason": n.not_serving_reason, "allow_stale_ms": n.allow_stale_ms,
         })
     };
     json!({

@@ -14,6 +14,7 @@ impl fmt::Display for DaemonConfig {
         writeln!(f, "metrics = \"{}\"\nreflection = {}", listen.metrics, listen.reflection)?;
         writeln!(f, "metrics_on_network = {}", !listen.metrics.ip().is_loopback())?;
         writeln!(f, "google = {}\n", self.protocols.google)?;
+        writeln!(f, "[protocols]\nallow_stale_ms = {}\n", self.protocols.allow_stale_ms)?;
         if let Some(address) = self.protocols.kmip {
             writeln!(f, "[kmip]\nlisten = \"{address}\"\ntls12 = {}\n", self.protocols.kmip_tls12)?;
         }

@@ -17,6 +17,7 @@ pub use hsm::{HsmSection, Pkcs11Section, ProgramSection};
 use claviger_core::audit::{AUDITED_NAMES_BYTES_MAX, AUDITED_NAMES_MAX};
 use claviger_core::name::{Identity, NodeId, Segment};
 use claviger_core::spiffe::check_trust_domain;
+use claviger_server::service::STALE_MS_MAX;
 use hsm::read_hsm_section;
 use reader::{ConfigReader, SECTION_OF_DOMAINS};
 use std::{
@@ -95,6 +96,8 @@ pub struct Protocols {
     /// Whether the gRPC listeners also serve Google Cloud KMS.
     pub google: bool,
     pub tokens: TokenPorts,
+    /// How old the node's records may be when these protocols use a key, in milliseconds: `[protocols] allow_stale_ms`.
+    pub allow_stale_ms: u32,
 }
 
 impl Protocols {
@@ -340,8 +343,17 @@ fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Optio
         Some(address)
     });
     let (kmip_tls12, google) = (r.read_bool("kmip", "tls12", false), r.read_bool("listen", "google", false));
+    let allow_stale_ms = r.read_number("protocols", "allow_stale_ms", Some(0), 0..=u64::from(STALE_MS_MAX))? as u32;
     let tokens = TokenPorts { transit: token_transit?, grpc: grpc?, aws: aws? };
-    Some(Protocols { kmip: kmip?, kmip_tls12: kmip_tls12?, transit: transit?, google: google?, tokens })
+    let (kmip, transit, google) = (kmip?, transit?, google?);
+    if allow_stale_ms > 0 && !google && kmip.or(transit).or(tokens.transit).or(tokens.aws).is_none() {
+        r.reject_value(
+            "protocols",
+            "allow_stale_ms",
+            "this applies only to Transit, AWS, Google and KMIP, which are all off; turn one on, or remove this",
+        );
+    }
+    Some(Protocols { kmip, kmip_tls12: kmip_tls12?, transit, google, tokens, allow_stale_ms })
 }
 
 /// The outer `None`: a setting is wrong. The inner one: the section is absent.

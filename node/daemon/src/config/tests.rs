@@ -318,6 +318,22 @@ fn a_program_with_a_relative_path_lies_beside_the_file() {
 }
 
 #[test]
+fn stale_reads_are_off_by_default_and_need_another_protocol() {
+    assert_eq!(parse_config(GOOD, &[]).unwrap().protocols.allow_stale_ms, 0);
+    let with_setting = |value: &str| format!("{GOOD}[protocols]\nallow_stale_ms = {value}\n");
+    let aws = [("CLAVIGERD_TOKENS_AWS", "127.0.0.1:8444")];
+    let config = parse_config(&with_setting("2000"), &aws).unwrap();
+    assert_eq!(config.protocols.allow_stale_ms, 2_000);
+    assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
+    for value in ["2001", "-1", "true", "\"2s\""] {
+        let error = parse_config(&with_setting(value), &aws).unwrap_err();
+        assert!(error.contains("allow_stale_ms") && error.contains("from 0 to 2000"), "{error}");
+    }
+    let error = parse_config(&with_setting("2000"), &[("CLAVIGERD_TOKENS_GRPC", "127.0.0.1:7004")]).unwrap_err();
+    assert!(error.contains("allow_stale_ms") && error.contains("all off"), "{error}");
+}
+
+#[test]
 fn the_example_names_every_setting_and_is_valid() {
     let example = include_str!("../../../../deploy/clavigerd.example.toml");
     // Optional settings are commented out there.

@@ -11,6 +11,7 @@ use claviger_core::mutation;
 use claviger_core::name::{AliasName, KeyName, Segment, ShortAliasName, ShortKeyName};
 use claviger_core::policy::{Caller, GetKey, ListAliases};
 use claviger_core::record::Version;
+use std::time::Duration;
 
 pub struct AliasRequest {
     pub name: AliasName,
@@ -81,6 +82,17 @@ impl Service {
         ctx.bind_answer_to_read_view(&read_view);
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         Ok((decide::list_aliases(&txn_ctx, &permit, query)?, read_view.revision()))
+    }
+
+    /// The key of an alias, by records as old as `[protocols] allow_stale_ms` allows. None in every case that needs
+    /// [`Service::resolve_alias`].
+    pub(crate) fn resolve_alias_from_stale_view(&self, caller: &Caller, name: &AliasName) -> Option<KeyName> {
+        self.confirmed_round_start_within(Duration::from_millis(self.config.allow_stale_ms.into()))?;
+        let (opened, view) = (self.seal.unsealed_keys().ok()?, self.ledger.view());
+        let key = decide::read_alias(&opened.txn_ctx(&view, self.env.clock.now()), name).ok()??.target();
+        let permit = self.authorizer.authorize::<GetKey>(caller, key.clone(), &view, Some(&*opened)).ok()?;
+        let is_destroyed = opened.key_cache.inspect_key(&opened, &view, permit, KeyRecord::is_destroyed).ok()?;
+        (!is_destroyed).then_some(key)
     }
 
     /// The key that `alias/NAME` means, and the options for the one call that then uses it. That call checks the caller's right,

@@ -4,6 +4,7 @@ use super::audit_items::AuditItems;
 use super::audit_versions::VersionedOutput;
 use super::caller_access::CallerAccess;
 use super::crypto::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
+use super::stale_reads::ReadAttempts;
 use super::workers::compute_items_on_workers;
 use super::{ReadOptions, ReadView, RequestContext, Service};
 use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
@@ -95,9 +96,15 @@ impl Service {
     {
         ctx.set_audited_batch_items(req.to_audit_items(self));
         let BatchRequest { mut items, read } = req;
+        let mut attempts = ReadAttempts::new(ctx, read);
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
+            let read = attempts.options();
             let (_admission, mut read_view) = self.admit_long_call_with_read_view(ctx, read).await?;
-            let _permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view)?;
+            let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view);
+            if attempts.must_repeat(permit.as_ref().err()) {
+                continue;
+            }
+            let _permit = permit?;
             let fast = CallerAccess::new(self, ctx.caller()?, &read_view)
                 .run_inline_unless_slow(|access| execute_items(access, &items));
             let answers = match fast {
@@ -123,6 +130,11 @@ impl Service {
                     answers?
                 }
             };
+            // Newer records do not help an item that could not be parsed.
+            let parsed_answers = answers.iter().zip(&items).filter(|(_, item)| item.is_ok());
+            if attempts.must_repeat(parsed_answers.filter_map(|(answer, _)| answer.as_ref().err())) {
+                continue;
+            }
             if self.is_still_fresh(read_view.age_limit()) {
                 ctx.bind_answer_to_read_view(&read_view);
                 ctx.set_item_outcomes(answers.iter().map(|answer| {

@@ -3,6 +3,7 @@
 use super::audit_items::{AuditedKeys, KeyNames};
 use super::audit_versions::VersionedOutput;
 use super::caller_access::CallerAccess;
+use super::stale_reads::ReadAttempts;
 use super::workers::ReservedWorker;
 use super::{ReadOptions, ReadView, RequestContext, Service};
 use crate::key_cache::{self, DecryptOutput, EncryptOutput, KeyAccess, ReEncryptOutput};
@@ -238,10 +239,15 @@ impl Service {
         read: ReadOptions,
         mut work: impl Fn(&CallerAccess<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, u64), Error> {
+        let mut attempts = ReadAttempts::new(ctx, read);
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
+            let read = attempts.options();
             let (output, read_view);
             ((output, work), read_view) =
                 self.run_inline_or_on_worker(ctx, ctx.await_read_view(read).await?, read, work).await?;
+            if attempts.must_repeat(output.as_ref().err()) {
+                continue;
+            }
             let output = output?;
             if self.is_still_fresh(read_view.age_limit()) {
                 ctx.bind_output_to_read_view(&read_view, output.used_versions());

@@ -42,6 +42,7 @@ mod roles;
 mod security_keys;
 mod signatures;
 mod snapshot;
+mod stale_reads;
 mod tenants;
 mod workers;
 
@@ -88,6 +89,7 @@ pub use request_context::{Audited, RequestContext};
 pub use roles::{DeleteRoleRequest, RolePage, RoleWithRevision, SetRoleRequest};
 pub use signatures::{DecapsulateRequest, KeyVersionRef, SignRequest, SignVersionRequest};
 pub use snapshot::SnapshotFile;
+pub(crate) use stale_reads::may_read_stale;
 pub use tenants::TenantWithRevision;
 pub(crate) use workers::WorkerPool;
 
@@ -215,8 +217,7 @@ impl Service {
     /// Waits until this node's records are as fresh as `read` asks. Returns how old an answer made from them may become.
     pub(crate) async fn await_freshness(&self, read: ReadOptions, timeouts: ReadTimeouts) -> Result<AgeLimit, Error> {
         let stale = Duration::from_millis(read.allow_stale_ms.min(STALE_MS_MAX).into());
-        let recent =
-            self.ledger.last_confirmed_round_start().filter(|at| !stale.is_zero() && self.elapsed_since(*at) <= stale);
+        let recent = self.confirmed_round_start_within(stale);
         let position = match recent.filter(|_| self.has_applied_revision(read.min_revision)) {
             Some(started_at) => AppliedPosition { started_at, ..self.ledger.applied_position() },
             None if mutation!(ReadWithoutBarrier) => {
@@ -233,6 +234,11 @@ impl Service {
             return Err(InvalidRequest::RevisionNeverReached(position.revision).into());
         }
         Ok(AgeLimit { confirmed_at: position.started_at, max_age: READ_VIEW_AGE_MAX.max(stale) })
+    }
+
+    /// When the last confirmed read index round began, unless that is longer ago than `stale`. A view taken afterwards is no older.
+    fn confirmed_round_start_within(&self, stale: Duration) -> Option<Duration> {
+        self.ledger.last_confirmed_round_start().filter(|at| !stale.is_zero() && self.elapsed_since(*at) <= stale)
     }
 
     /// `NoQuorum` only if the cluster has no majority: a short deadline alone gives `Deadline`.

@@ -143,6 +143,7 @@ impl Service {
             auto_unseal: auto_unseal.map_or("", |state| state.as_str()).into(),
             unlocked_slots,
             hsm_keys_missing: self.count_missing_hsm_versions(),
+            allow_stale_ms: self.config.allow_stale_ms,
             role: raft_role_label(status.role).into(),
             term: status.term,
             last_log_index: end.map_or(0, |end| end.index),

@@ -1,6 +1,7 @@
 //! Managed objects: raw keys and secrets, as KMIP clients store and fetch them. Each call also returns the revision of its answer.
 
 use super::change::ReplayableResult;
+use super::stale_reads::ReadAttempts;
 use super::{OptionalIdempotencyKey, ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
@@ -37,29 +38,58 @@ impl Service {
     /// must send one. This authorizes nothing, so this node's local records are good enough if they give an answer.
     pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
         self.check_seal_state_permits_operation(ctx.operation())?;
-        let choose = || {
-            let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys()?);
-            let own = self.authorizer.rights_of(ctx.caller()?, &view, Some(&*opened))?.tenants_with_object_rights();
-            let named = named.and_then(|named| named.parse::<Segment>().ok());
-            let exists = |tenant| decide::tenant_exists(&opened.txn_ctx(&view, self.env.clock.now()), tenant);
-            let unmet = |reason| Err(InvalidRequest::FailedPrecondition(reason).into());
-            match (&own[..], &named) {
-                ([], _) => Err(Error::Denied),
-                (_, Some(named)) if own.contains(named) => Ok(named.clone()),
-                (_, Some(named)) if exists(named) => {
-                    ctx.set_audit_subject(subject::for_tenant_objects(named));
-                    unmet(
-                        "the user name is that of a tenant in which you have no rights to objects: send the name of your own",
-                    )
-                }
-                ([only], _) => Ok(only.clone()),
-                _ => unmet("you have rights to objects in several tenants: send one of them as the user name"),
-            }
-        };
-        match choose() {
+        match self.choose_object_tenant_locally(ctx, named) {
             Ok(tenant) if named.is_none_or(|named| named == tenant.as_str()) => Ok(tenant),
-            _ => ctx.await_freshness(ReadOptions::default()).await.and_then(|_| choose()),
+            _ => {
+                ctx.await_freshness(ReadOptions::default()).await?;
+                self.choose_object_tenant_locally(ctx, named)
+            }
         }
+    }
+
+    /// The object `id` in the tenant that [`Service::choose_object_tenant`] chooses. If the request may read stale records and they
+    /// have the object there, a name that belongs to no tenant costs no read index.
+    pub async fn choose_object_path(
+        &self,
+        ctx: &RequestContext,
+        named: Option<&str>,
+        id: ObjectId,
+    ) -> Result<ObjectPath, Error> {
+        if ctx.allow_stale_ms > 0 {
+            let path = self.choose_object_tenant_locally(ctx, named).map(|tenant| ObjectPath { tenant, id });
+            if let Some(path) = path.ok().filter(|path| self.has_object_locally(path)) {
+                return Ok(path);
+            }
+            // The caller's rights may have moved to another tenant.
+            ctx.await_freshness(ReadOptions::default()).await?;
+            return Ok(ObjectPath { tenant: self.choose_object_tenant_locally(ctx, named)?, id });
+        }
+        Ok(ObjectPath { tenant: self.choose_object_tenant(ctx, named).await?, id })
+    }
+
+    fn choose_object_tenant_locally(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
+        let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys()?);
+        let own = self.authorizer.rights_of(ctx.caller()?, &view, Some(&*opened))?.tenants_with_object_rights();
+        let named = named.and_then(|named| named.parse::<Segment>().ok());
+        let exists = |tenant| decide::tenant_exists(&opened.txn_ctx(&view, self.env.clock.now()), tenant);
+        let unmet = |reason| Err(InvalidRequest::FailedPrecondition(reason).into());
+        match (&own[..], &named) {
+            ([], _) => Err(Error::Denied),
+            (_, Some(named)) if own.contains(named) => Ok(named.clone()),
+            (_, Some(named)) if exists(named) => {
+                ctx.set_audit_subject(subject::for_tenant_objects(named));
+                unmet(
+                    "the user name is that of a tenant in which you have no rights to objects: send the name of your own",
+                )
+            }
+            ([only], _) => Ok(only.clone()),
+            _ => unmet("you have rights to objects in several tenants: send one of them as the user name"),
+        }
+    }
+
+    fn has_object_locally(&self, path: &ObjectPath) -> bool {
+        let (Ok(opened), view) = (self.seal.unsealed_keys(), self.ledger.view()) else { return false };
+        matches!(decide::read_live_or_destroyed_object(&opened.txn_ctx(&view, self.env.clock.now()), path), Ok(Some(_)))
     }
 
     pub async fn create_object(&self, ctx: &RequestContext, req: NewObjectRequest) -> ResultWithRevision<ObjectRecord> {
@@ -164,7 +194,36 @@ impl Service {
 
     pub async fn get_object(&self, ctx: &RequestContext, path: ObjectPath) -> ResultWithRevision<ObjectRecord> {
         ctx.set_audit_subject(path.to_string());
-        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        self.read_object(ctx, path, ReadOptions::default()).await
+    }
+
+    /// As [`Service::get_object`], for attributes that a use of the object needs. Where the node allows stale reads, an older state is
+    /// good enough if `has_attributes` accepts it.
+    pub async fn get_object_before_use(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+        has_attributes: impl FnOnce(&ObjectRecord) -> bool,
+    ) -> ResultWithRevision<ObjectRecord> {
+        if ctx.allow_stale_ms > 0 {
+            ctx.set_audit_subject(path.to_string());
+            let read = ReadOptions { min_revision: 0, allow_stale_ms: ctx.allow_stale_ms };
+            match self.read_object(ctx, path.clone(), read).await {
+                Ok(found) if has_attributes(&found.0) => return Ok(found),
+                Err(error @ Error::Unavailable(_)) => return Err(error),
+                Ok(_) | Err(_) => ctx.exempt_answer_from_staleness_check(),
+            }
+        }
+        self.get_object(ctx, path).await
+    }
+
+    async fn read_object(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+        read: ReadOptions,
+    ) -> ResultWithRevision<ObjectRecord> {
+        let read_view = ctx.await_read_view(read).await?;
         self.authorize_and_read::<GetObject, _>(ctx, &read_view, path, |txn_ctx, permit| {
             Ok(decide::read_live_or_destroyed_object(txn_ctx, permit.scope())?.ok_or(InvalidRequest::NotFound)?)
         })
@@ -212,7 +271,7 @@ impl Service {
         ctx: &RequestContext,
         path: ObjectPath,
     ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
-        self.authorize_and_read_object_material::<ExportObject>(ctx, path)
+        self.use_object_material::<ExportObject, _>(ctx, path, |object, key| Ok((object, key)))
             .await
             .inspect(|_| _ = self.metrics.objects_exported.inc())
     }
@@ -222,8 +281,10 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
     ) -> ResultWithRevision<RawCiphertext> {
-        let ((object, key), revision) = self.authorize_and_read_object_material::<EncryptRaw>(ctx, path).await?;
-        Ok((raw::encrypt(&object, &key, &input, entropy::new_drbg(&*self.env.entropy).fresh())?, revision))
+        self.use_object_material::<EncryptRaw, _>(ctx, path, |object, key| {
+            Ok(raw::encrypt(&object, &key, &input, entropy::new_drbg(&*self.env.entropy).fresh())?)
+        })
+        .await
     }
 
     pub async fn decrypt_raw(
@@ -231,8 +292,8 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
     ) -> ResultWithRevision<SecretBytes> {
-        let ((object, key), revision) = self.authorize_and_read_object_material::<DecryptRaw>(ctx, path).await?;
-        Ok((raw::decrypt(&object, &key, &input)?, revision))
+        self.use_object_material::<DecryptRaw, _>(ctx, path, |object, key| Ok(raw::decrypt(&object, &key, &input)?))
+            .await
     }
 
     pub async fn mac_raw(
@@ -240,18 +301,31 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, MacInput),
     ) -> ResultWithRevision<Vec<u8>> {
-        let ((object, key), revision) = self.authorize_and_read_object_material::<MacRaw>(ctx, path).await?;
-        Ok((raw::compute_or_verify_mac(&object, &key, &input)?, revision))
+        self.use_object_material::<MacRaw, _>(ctx, path, |object, key| {
+            Ok(raw::compute_or_verify_mac(&object, &key, &input)?)
+        })
+        .await
     }
 
-    async fn authorize_and_read_object_material<A: Action<On = ObjectPath>>(
+    async fn use_object_material<A: Action<On = ObjectPath>, T>(
         &self,
         ctx: &RequestContext,
         path: ObjectPath,
-    ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
+        work: impl Fn(ObjectRecord, SecretBytes) -> Result<T, Error>,
+    ) -> ResultWithRevision<T> {
         ctx.set_audit_subject(path.to_string());
-        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
-        self.authorize_and_read(ctx, &read_view, path, decide::read_object_with_material::<A>)
+        let mut attempts = ReadAttempts::new(ctx, ReadOptions::default());
+        loop {
+            let read_view = ctx.await_read_view(attempts.options()).await?;
+            let answer = self.authorize_and_read::<A, _>(ctx, &read_view, path.clone(), |txn_ctx, permit| {
+                let (object, key) = decide::read_object_with_material::<A>(txn_ctx, permit)?;
+                work(object, key)
+            });
+            if !attempts.must_repeat(answer.as_ref().err()) {
+                return answer;
+            }
+            ctx.exempt_answer_from_staleness_check();
+        }
     }
 
     fn authorize_and_read<A: Action, T>(

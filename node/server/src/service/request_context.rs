@@ -4,7 +4,7 @@ mod records;
 
 use super::audit_items::{AuditItems, AuditedKeys, KeyNames};
 use super::audit_versions::UsedVersions;
-use super::{AgeLimit, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service};
+use super::{AgeLimit, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service, may_read_stale};
 use crate::audit::{AuditLogFailed, ResolvedIntent};
 use crate::call_origin::CallOrigin;
 use crate::connection::ClientConnection;
@@ -46,6 +46,8 @@ pub struct RequestContext {
     /// When it must be answered. None if the caller sent no deadline.
     deadline: Option<Instant>,
     confirmation: Option<Box<Confirmation>>,
+    /// The staleness that the node's setting allows for this request, in milliseconds.
+    pub(super) allow_stale_ms: u32,
     audited: bool,
 }
 
@@ -203,6 +205,7 @@ impl RequestContext {
             arrived_at,
             deadline: None,
             confirmation: None,
+            allow_stale_ms: 0,
             audited: false,
         }
     }
@@ -218,6 +221,14 @@ impl RequestContext {
     /// Sets the caller's deadline, if it sent one.
     pub(crate) fn with_timeout(mut self, limit: Option<Duration>) -> Self {
         self.deadline = limit.map(|limit| runtime::now() + limit.saturating_sub(DEADLINE_MARGIN.min(limit / 2)));
+        self
+    }
+
+    /// Marks a request that did not arrive through our own gRPC. If it uses a key, `[protocols] allow_stale_ms` applies to it.
+    pub fn for_other_protocol(mut self) -> Self {
+        if may_read_stale(self.operation) {
+            self.allow_stale_ms = self.service.config.allow_stale_ms;
+        }
         self
     }
 

@@ -78,6 +78,7 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
     }
     findings.extend(find_missing_hsm_keys(members));
     findings.extend(find_rehearsals(status));
+    findings.extend(find_stale_reads(members));
     if counts.voters < 3 {
         let next = next_node_number(status);
         let fix = match members.iter().find(|node| !node.votes) {
@@ -97,6 +98,19 @@ fn find_missing_hsm_keys(members: &[NodeStatus]) -> impl Iterator<Item = CheckFi
     members.iter().filter_map(move |node| {
         Some(severity.finding(describe_missing_hsm_keys(node)?, on_host("sudo journalctl -u clavigerd", node.node)))
     })
+}
+
+fn find_stale_reads(members: &[NodeStatus]) -> Option<CheckFinding> {
+    let stale = || members.iter().filter(|node| node.allow_stale_ms > 0);
+    let (longest, nodes) =
+        (stale().max_by_key(|node| node.allow_stale_ms)?, Vec::from_iter(stale().map(|node| node.node)));
+    let message = format!(
+        "[protocols] allow_stale_ms is set on {}. There, a disabled key or a revoked right works for up to {} ms more through \
+         Transit, AWS, Google and KMIP.",
+        format_nodes(nodes.iter()),
+        longest.allow_stale_ms
+    );
+    Some(Note.finding(message, on_host("sudoedit /etc/claviger/clavigerd.toml", longest.node)))
 }
 
 pub fn find_rehearsals(status: &GatheredStatus) -> impl Iterator<Item = CheckFinding> {

@@ -83,6 +83,7 @@ fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
         auto_unseal: report.auto_unseal,
         unlocked_slots: report.unlocked_slots,
         hsm_keys_missing: report.hsm_keys_missing,
+        allow_stale_ms: report.allow_stale_ms,
         role: report.role,
         term: report.term,
         last_log_index: report.last_log_index,
