@@ -151,6 +151,31 @@ impl SimClient {
         if self.prng.is_true_once_in(8) { self.prng.in_range(1..2_000) as u32 } else { 0 }
     }
 
+    /// Half of the uses of keys come through another protocol, if the nodes allow it stale reads.
+    fn random_protocol(&self) -> Protocol {
+        match self.sim.plan.allow_stale_ms > 0 && self.prng.is_true_once_in(2) {
+            true => Protocol::Other,
+            false => Protocol::Grpc { stale_ms: self.random_allowed_staleness_ms() },
+        }
+    }
+
+    fn caller_and_read_options(&self, protocol: Protocol) -> (SimPrincipal, ReadOptions) {
+        let caller = self.sim.clients[self.number as usize].with_other_protocol(protocol == Protocol::Other);
+        match protocol {
+            Protocol::Grpc { stale_ms } => (caller, self.random_read_options(stale_ms)),
+            Protocol::Other => (caller, ReadOptions::default()),
+        }
+    }
+
+    /// How old the answer may be. Through another protocol, a refusal must be linearizable.
+    fn allowed_staleness_of_answer_ms<T>(&self, protocol: Protocol, result: &CallResult<T>) -> u32 {
+        match protocol {
+            Protocol::Grpc { stale_ms } => stale_ms,
+            Protocol::Other if result.served => self.sim.plan.allow_stale_ms,
+            Protocol::Other => 0,
+        }
+    }
+
     /// Changes a key, with or without a request id. Without one, it does not retry after an unknown outcome.
     pub async fn change_key_with_retries(&mut self, key: u64, op: ClientOperation) -> ClientOutcome {
         let invoked = self.sim.trace.next_unique_timestamp();
@@ -301,13 +326,13 @@ impl SimClient {
     }
 
     async fn encrypt_random_plaintext(&mut self, key: u64) {
-        let (invoked, stale_ms) = (self.sim.trace.next_unique_timestamp(), self.random_allowed_staleness_ms());
-        let read = self.random_read_options(stale_ms);
+        let (invoked, protocol) = (self.sim.trace.next_unique_timestamp(), self.random_protocol());
+        let (caller, read) = self.caller_and_read_options(protocol);
         let plaintext = self.random_leak_watched_plaintext(&self.prng);
         let context_value = self.prng.is_true_once_in(2).then(|| format!("context {}", self.prng.in_range(0..1_000)));
         let name = self.sim.keys[key as usize].clone();
         let job = EncryptJob { sim: self.sim.clone(), key, name, plaintext, context_value, read };
-        let call = self.new_call(&self.sim.clients[self.number as usize], Operation::Encrypt);
+        let call = self.new_call(&caller, Operation::Encrypt);
         let result = call
             .run_key_use_on_node(
                 self.random_node(),
@@ -315,6 +340,7 @@ impl SimClient {
                 |issued| issued.version,
             )
             .await;
+        let stale_ms = self.allowed_staleness_of_answer_ms(protocol, &result);
         self.check_read_not_served_while_sealed(&result, stale_ms);
         let attempts = attempt_if_received(&result).into_iter().collect();
         let (outcome, revision) = match result.answer {
@@ -358,9 +384,9 @@ impl SimClient {
         let Some(stored) = self.sim.invariants.ciphertexts.pick_random_ciphertext_of_key(key, &self.prng) else {
             return;
         };
-        let (node, stale_ms) = (self.random_node(), self.random_allowed_staleness_ms());
+        let (node, protocol) = (self.random_node(), self.random_protocol());
         let wrong_context = self.prng.is_true_once_in(10);
-        self.decrypt_on_node_and_check(node, stored, stale_ms, wrong_context).await;
+        self.decrypt_on_node_and_check(node, stored, protocol, wrong_context).await;
     }
 
     /// Decrypts a stored ciphertext on `node`, with the right context or a wrong one.
@@ -368,11 +394,11 @@ impl SimClient {
         &mut self,
         node: NodeId,
         stored: IssuedCiphertext,
-        stale_ms: u32,
+        protocol: Protocol,
         wrong_context: bool,
     ) -> ClientOutcome {
-        let (key, invoked, read) =
-            (stored.key, self.sim.trace.next_unique_timestamp(), self.random_read_options(stale_ms));
+        let (key, invoked) = (stored.key, self.sim.trace.next_unique_timestamp());
+        let (caller, read) = self.caller_and_read_options(protocol);
         let name = self.sim.keys[key as usize].clone();
         let context_value = if wrong_context { Some("another context".to_owned()) } else { stored.context.clone() };
         let request = DecryptRequest {
@@ -382,7 +408,7 @@ impl SimClient {
             context: encryption_context(context_value.as_deref()),
             read,
         };
-        let call = self.new_call(&self.sim.clients[self.number as usize], Operation::Decrypt);
+        let call = self.new_call(&caller, Operation::Decrypt);
         let result = call.run_key_use_on_node(
             node,
             move |process, ctx| {
@@ -394,6 +420,7 @@ impl SimClient {
             |_| stored.version,
         );
         let result = result.await;
+        let stale_ms = self.allowed_staleness_of_answer_ms(protocol, &result);
         self.check_read_not_served_while_sealed(&result, stale_ms);
         let attempts = attempt_if_received(&result).into_iter().collect();
         let (answer, revision) = match result.answer {
@@ -419,6 +446,23 @@ impl SimClient {
         self.record_read_only_operation(key, op, invoked, outcome.clone(), (revision, read), attempts);
         outcome
     }
+}
+
+/// How a use of a key reaches the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// Our own gRPC.
+    Grpc {
+        /// The staleness that the request accepts, in milliseconds.
+        stale_ms: u32,
+    },
+    /// Transit, AWS, Google or KMIP, whose requests have no read options.
+    Other,
+}
+
+impl Protocol {
+    /// Our own gRPC, with its defaults.
+    pub const LINEARIZABLE: Protocol = Protocol::Grpc { stale_ms: 0 };
 }
 
 /// The part of an encrypt call that runs on the node.

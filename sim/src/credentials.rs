@@ -34,6 +34,8 @@ pub struct SimPrincipal {
     pub der: Arc<[u8]>,
     /// An access key or a login token, which it presents in place of the certificate.
     token: Option<Arc<[u8]>>,
+    /// True if it calls through Transit or a similar protocol, and not through our own gRPC.
+    uses_other_protocol: bool,
 }
 
 impl SimPrincipal {
@@ -45,7 +47,13 @@ impl SimPrincipal {
     /// A caller with any SPIFFE ID, such as a workload.
     pub fn from_uri(seed: u64, uri: &str) -> SimPrincipal {
         let der = self_signed_certificate(&derive_seed(seed, uri), uri);
-        SimPrincipal { id: uri.parse().expect("a SPIFFE ID"), address: None, der, token: None }
+        SimPrincipal {
+            id: uri.parse().expect("a SPIFFE ID"),
+            address: None,
+            der,
+            token: None,
+            uses_other_protocol: false,
+        }
     }
 
     /// Gives the caller an address of its own. It may then call only nodes that support teams, because others do not
@@ -60,12 +68,17 @@ impl SimPrincipal {
         SimPrincipal { token: Some(token.into()), ..self.clone().with_address() }
     }
 
+    /// The same caller. If `uses_other_protocol`, the node's `[protocols] allow_stale_ms` applies to its calls.
+    pub fn with_other_protocol(&self, uses_other_protocol: bool) -> SimPrincipal {
+        SimPrincipal { uses_other_protocol, ..self.clone() }
+    }
+
     /// Begins a request, as a listener does.
     ///
     /// # Errors
     /// If the node refuses the token, or cannot check it. The service writes no audit record then.
     pub async fn begin_request(&self, service: &Arc<Service>, operation: Operation) -> Result<RequestContext, Error> {
-        Ok(match (self.address, &self.token) {
+        let ctx = match (self.address, &self.token) {
             (None, _) => service.begin_request_for_certificate(Some(&self.der), operation),
             (Some(address), None) => service.begin_request_from_address(Some(&self.der), address, operation),
             (Some(address), Some(token)) => {
@@ -73,7 +86,8 @@ impl SimPrincipal {
                 let connection = service.authenticate(&stranger, PresentedCredential::Token(token)).await?;
                 service.begin_request_on_connection(&connection, operation)
             }
-        })
+        };
+        Ok(if self.uses_other_protocol { ctx.for_other_protocol() } else { ctx })
     }
 
     /// The identity of a caller that is not a workload.

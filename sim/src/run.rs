@@ -11,7 +11,7 @@ use crate::approvals::{check_add_grants_waits_like_set_role, run_approval_worklo
 use crate::attacker::{Attacker, CapturedProposals};
 use crate::audit_feed::run_audit_feed_workload;
 use crate::ceremonies::{initialize_cluster_and_create_oracle, run_unseal_operator};
-use crate::clients::{SimClient, run_revocation_workload};
+use crate::clients::{Protocol, SimClient, run_revocation_workload};
 use crate::cluster::{SimCluster, SimProcess};
 use crate::credentials::SimPrincipal;
 use crate::faults::{AFTEREFFECT_MAX, baseline_disk_options, baseline_network_options, inject_faults};
@@ -194,6 +194,9 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     plan.teams &= options.mutant.or(options.control_for).is_none_or(needs_teams);
     plan.tokens &= options.mutant.or(options.control_for).is_none_or(|mutant| mutant == Mutant::CredentialNotWatched);
     plan.aliases &= options.mutant.or(options.control_for).is_none_or(needs_aliases);
+    if options.mutant.or(options.control_for).is_some() {
+        plan.allow_stale_ms = 0;
+    }
     if !options.mutant.or(options.control_for).is_none_or(needs_hsm_keys) {
         plan.remove_hsm_keys();
     }
@@ -449,7 +452,9 @@ impl SimRunner {
                 let mut outcome = ClientOutcome::NotDone;
                 // Responses to clients can still be lost after faults end.
                 for _ in 0..LIVENESS_ATTEMPTS_MAX {
-                    outcome = client.decrypt_on_node_and_check(process.id, stored.clone(), 0, false).await;
+                    outcome = client
+                        .decrypt_on_node_and_check(process.id, stored.clone(), Protocol::LINEARIZABLE, false)
+                        .await;
                     if outcome == ClientOutcome::Decrypted {
                         break;
                     }

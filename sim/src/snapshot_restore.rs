@@ -3,7 +3,7 @@
 //! a tampered file, must not start a recovery while an old node runs, and must decrypt earlier ciphertexts.
 
 use crate::api::{ApiCall, POLL_INTERVAL};
-use crate::clients::SimClient;
+use crate::clients::{Protocol, SimClient};
 use crate::credentials::signing_key_from_seed;
 use crate::history::ClientOutcome;
 use crate::invariants::Invariant;
@@ -250,7 +250,9 @@ impl RestoreScenario<'_> {
             let mut client = SimClient::new(sim, owner, &format!("after all at {}", self.new_node));
             let mut outcome = ClientOutcome::NotDone;
             for _ in 0..ATTEMPTS_MAX {
-                outcome = client.decrypt_on_node_and_check(self.new_node, stored.clone(), 0, false).await;
+                outcome = client
+                    .decrypt_on_node_and_check(self.new_node, stored.clone(), Protocol::LINEARIZABLE, false)
+                    .await;
                 if !matches!(outcome, ClientOutcome::NotDone) {
                     break;
                 }

@@ -223,8 +223,15 @@ impl Round<'_> {
     async fn call_random_node(&self, operation: Operation) -> Option<()> {
         let (node, caller) = self.pick_node_and_caller()?;
         let (encrypt, label) = (self.program.random_encrypt_request(), self.program.sim.next_unused_label_value());
-        let stale_ms = if operation == Operation::Encrypt { encrypt.read.allow_stale_ms } else { 0 };
-        let call = self.program.new_call(caller, operation);
+        let allowed_by_node = self.program.sim.plan.allow_stale_ms;
+        let uses_other_protocol = allowed_by_node > 0 && encrypt.read.allow_stale_ms == 0;
+        let stale_ms = match operation {
+            Operation::Encrypt if uses_other_protocol => allowed_by_node,
+            Operation::Encrypt => encrypt.read.allow_stale_ms,
+            _ => 0,
+        };
+        let caller = caller.with_other_protocol(uses_other_protocol);
+        let call = self.program.new_call(&caller, operation);
         let result = call.run_on_node(node, move |process, ctx| {
             Box::pin(async move {
                 let service = process.node.service();

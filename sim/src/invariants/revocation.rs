@@ -1,7 +1,7 @@
 //! Checks that a key, right or credential stops working once its revocation is acknowledged. There are three cases:
 //! (a) A request that arrives afterwards is refused.
 //! (b) A request that arrived before is served only while its read index is fresh.
-//! (c) A request that allows stale reads may be served for that much longer.
+//! (c) A request that allows stale reads may arrive that much later. The limit of (b) still applies to its response.
 //!
 //! Also, no call with a credential reads or makes a revision later than that of the credential's deletion.
 
@@ -174,11 +174,10 @@ impl RevokedWindow {
         if self.until.is_some_and(|until| responded > until) {
             return None;
         }
-        if !stale.is_zero() {
-            let late = received.at > acknowledged.at + add_ten_percent_for_clock_drift(stale) + SLACK;
-            return late.then_some(RevocationCase::Stale);
+        if !stale.is_zero() && received.at > acknowledged.at + add_ten_percent_for_clock_drift(stale) + SLACK {
+            return Some(RevocationCase::Stale);
         }
-        if received > acknowledged {
+        if stale.is_zero() && received > acknowledged {
             return Some(RevocationCase::After);
         }
         (responded.at > acknowledged.at + add_ten_percent_for_clock_drift(FRESH_FOR) + SLACK)
@@ -337,6 +336,7 @@ mod tests {
         for (used, counts) in [
             (history_entry_of_encrypt(1_011, 1_012, 0, true), [1, 0, 0]),
             (history_entry_of_encrypt(1_005, 3_311, 0, true), [0, 1, 0]),
+            (history_entry_of_encrypt(3_000, 3_311, 2_000, true), [0, 1, 0]),
             (history_entry_of_encrypt(1_661, 1_662, 500, true), [0, 0, 1]),
         ] {
             assert_eq!(
