@@ -42,6 +42,9 @@ pub struct Call {
     pub request: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
     pub allow_stale_ms: u32,
+    /// The revocation of the key or of the caller's right, if it had begun when the call ended.
+    #[serde(skip_serializing_if = "is_default")]
+    pub revocation: Option<Revocation>,
     pub outcome: Outcome,
     /// A reason of `docs/errors.md`, or the error's text if the node gave none.
     #[serde(skip_serializing_if = "is_default")]
@@ -60,6 +63,12 @@ pub struct Call {
     pub ciphertext: String,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revocation {
+    pub began: Nanos,
+    pub acknowledged: Option<Nanos>,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientKind {
@@ -68,6 +77,7 @@ pub enum ClientKind {
     Probe,
     Register,
     Once,
+    Revocation,
     Durable,
     LibraryEncrypt,
     LibraryWrite,

@@ -114,6 +114,13 @@ pub struct LabNode {
     pub log: PathBuf,
 }
 
+impl LabNode {
+    /// Its `[protocols] allow_stale_ms`. Node 1 keeps the default, so that every run tests both.
+    pub fn allow_stale_ms(&self) -> u32 {
+        if self.id == 1 { 0 } else { 2_000 }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {

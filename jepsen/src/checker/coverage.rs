@@ -46,6 +46,7 @@ fn client_kinds_of(workload: Workload) -> &'static [ClientKind] {
         Workload::Register => &[Register],
         Workload::Durable => &[Durable],
         Workload::Once => &[Once],
+        Workload::Revocation => &[Revocation],
         Workload::Availability => &[LibraryEncrypt, LibraryWrite, Command, Grpcio, Transit, Kmip],
         Workload::Truth => &[Probe],
     }

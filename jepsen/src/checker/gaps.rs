@@ -79,7 +79,7 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
     use ClientKind::*;
     let mut verdict = CheckerVerdict::default();
     let mut worst: BTreeMap<(Situation, ClientKind), WorstGap> = BTreeMap::new();
-    let is_measured = |call: &&Call| !matches!(call.client, Probe | Register | Once | Durable);
+    let is_measured = |call: &&Call| !matches!(call.client, Probe | Register | Once | Revocation | Durable);
     let clients = group_by(history.calls.iter().filter(is_measured), |call| (call.client, call.host.as_str()));
     let mut measured = 0;
     for (&(client, host), calls) in &clients {

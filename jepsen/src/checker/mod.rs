@@ -11,6 +11,7 @@ mod generation;
 mod linearizable;
 mod logs;
 mod once;
+mod revocation;
 pub(crate) mod secrets;
 pub(crate) mod spans;
 mod truth;
@@ -93,6 +94,7 @@ pub fn check_folder(folder: &Path) -> Result<Verdict> {
         match workload {
             Workload::Register => checkers.extend([("linearizable", linearizable::check(&history))]),
             Workload::Once => checkers.extend([("once", once::check(&history))]),
+            Workload::Revocation => checkers.extend([("revocation", revocation::check(&history))]),
             Workload::Truth => {
                 checkers.extend([("truth", truth::check(&history)), ("alerts", alerts::check(&history))])
             }

@@ -100,11 +100,12 @@ pub fn write_files(run: &Run, home: &Path) -> Result<Vec<String>> {
     read_secrets(home)
 }
 
-/// Only names and addresses are set: all other settings have their defaults.
+/// Only names, addresses and stale reads are set: all other settings have their defaults.
 fn format_config(run: &Run, node: &LabNode) -> String {
     let Ports { grpc, peers, metrics, transit, kmip } = run.ports;
     let (id, name, data, founder) = (node.id, &node.host.name, &node.data, &run.administrator.uri);
     let location = if node.host.region == Region::North { "north" } else { "south" };
+    let allow_stale_ms = node.allow_stale_ms();
     let founds_with = |other: &LabNode| node.initial_role == NodeRole::Voter && other.initial_role == NodeRole::Voter;
     let known = run.nodes.iter().filter(|other| other.id == id || founds_with(other));
     let known: String = known.map(|other| format!("{} = \"{}:{peers}\"\n", other.id, other.host.ip)).collect();
@@ -123,6 +124,8 @@ metrics = "127.0.0.1:{metrics}"
 listen = "0.0.0.0:{kmip}"
 [transit]
 listen = "0.0.0.0:{transit}"
+[protocols]
+allow_stale_ms = {allow_stale_ms}
 [tls.clients]
 ca = "pki/callers/ca.crt"
 cert = "pki/{name}-server.crt"

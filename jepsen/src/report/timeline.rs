@@ -125,8 +125,9 @@ impl Timeline<'_> {
 
     /// Calls that are pinned to a node are left out when they fail: the strips show those.
     fn draw_latencies(&self) -> Markup {
-        let is_pinned =
-            |call: &Call| matches!(call.client, ClientKind::Probe | ClientKind::Register | ClientKind::Once);
+        let is_pinned = |call: &Call| {
+            matches!(call.client, ClientKind::Probe | ClientKind::Register | ClientKind::Once | ClientKind::Revocation)
+        };
         let series = |call: &Call| match call.outcome {
             Outcome::Ok | Outcome::Refused if call.operation.is_change() => Some(1),
             Outcome::Ok | Outcome::Refused => Some(0),

@@ -8,6 +8,7 @@ mod final_state;
 mod once;
 mod pinned;
 mod register;
+mod revocation;
 mod setup;
 mod truth;
 
@@ -38,6 +39,8 @@ pub enum Workload {
     Durable,
     /// Repeats rotations under one request id, at several nodes.
     Once,
+    /// Uses keys through Transit at each node, while they are created, disabled and forbidden.
+    Revocation,
     /// Calls steadily with the Rust library, the command line, grpcio, Transit and KMIP.
     Availability,
     /// Compares health, status, metrics and alerts with encryptions at each node.
@@ -142,6 +145,7 @@ async fn run_workloads(context: &WorkloadContext) -> Result<()> {
         match workload {
             Workload::Register if is_observer => tasks.push(Box::pin(register::run(context, &nodes))),
             Workload::Once if is_observer => tasks.push(Box::pin(once::run(context, &nodes))),
+            Workload::Revocation if is_observer => tasks.push(Box::pin(revocation::run(context))),
             Workload::Truth if is_observer => tasks.push(Box::pin(truth::run(context, &nodes))),
             Workload::Durable if is_first_client => tasks.push(Box::pin(durable::run(context))),
             Workload::Availability if !is_observer => tasks.push(Box::pin(availability::run(context))),
