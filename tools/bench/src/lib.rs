@@ -10,6 +10,7 @@ pub mod bulk;
 pub mod calls;
 pub mod etcd;
 pub mod failover;
+pub mod far_calls;
 pub mod file;
 pub mod growth;
 pub mod hsm;

@@ -177,18 +177,18 @@ impl RawTlsPort {
     }
 }
 
-fn is_http_success(answer: &[u8]) -> bool {
+pub(super) fn is_http_success(answer: &[u8]) -> bool {
     answer.starts_with(b"HTTP/1.1 200") && answer.ends_with(b"}")
 }
 
-fn is_kmip_success(answer: &[u8]) -> bool {
+pub(super) fn is_kmip_success(answer: &[u8]) -> bool {
     TtlvItem::decode(answer).is_ok_and(|message| {
         message.fields_with_tag(Tag::BatchItem).any(|item| item.find_field(Tag::ResponsePayload).is_some())
     })
 }
 
 /// Encrypt with AES-GCM, in KMIP 1.4.
-fn kmip_encrypt_request(id: &str) -> Vec<u8> {
+pub(super) fn kmip_encrypt_request(id: &str) -> Vec<u8> {
     let version =
         Tag::ProtocolVersion.structure([Tag::ProtocolVersionMajor.integer(1), Tag::ProtocolVersionMinor.integer(4)]);
     let payload = [

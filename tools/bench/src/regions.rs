@@ -1,6 +1,7 @@
 //! Measures a second region at several latencies: the lag of its nodes, how fast one catches up, how long a switch
 //! pauses writes, and what remote nodes cost the writes of the first region.
 
+use super::far_calls::measure_far_calls;
 use super::meter::{ServerPids, summarize_into_sample};
 use super::table::BenchResults;
 use super::writes::create_key_case;
@@ -42,6 +43,8 @@ const IN_FLIGHT: [usize; 2] = [1, 64];
 /// Runs all measurements with remote nodes.
 pub async fn measure_remote_nodes(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let environment = vec![("CLAVIGERD_LIMITS_THREADS".to_owned(), plan.threads.to_string())];
+    print_line(format_args!("bench: calls through other protocols on a remote node"));
+    measure_far_calls(plan, environment.clone(), results).await?;
     let (mut cluster, mut regions) =
         Regions::start_cluster_in_first_region("bench-regions", environment.clone()).await?;
     // Measure the lag with only one remote node. All nodes run on this machine, so more of them would wait for its
