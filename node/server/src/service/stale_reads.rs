@@ -28,7 +28,7 @@ pub(super) struct ReadAttempts {
 
 impl ReadAttempts {
     pub(super) fn new(ctx: &RequestContext, requested: ReadOptions) -> Self {
-        // A protocol asks for a stale read itself only after it has waited for a read index.
+        // The AWS API asks for a stale read after it has resolved an alias with a read index. That view needs no second attempt.
         ReadAttempts { requested, allow_stale_ms: if requested.allow_stale_ms == 0 { ctx.allow_stale_ms } else { 0 } }
     }
 
