@@ -1,11 +1,18 @@
 //! A node's audit log: `claviger.v1.Audit`.
 
+use crate::audit_matches::AuditMatches;
 use crate::call::Client;
 use crate::error::{AttemptFailure, Error};
 use crate::token_file::remove_deadline;
 use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1::{self, audit_client::AuditClient};
+use std::time::Duration;
 use tonic::{Response, Streaming, transport::Channel};
+
+/// Lets the node merge the records of each period of this many seconds.
+const MERGE_HEADER: &str = "claviger-merge-seconds";
+/// Lets the node shorten records that repeat an earlier one.
+const REPEATS_HEADER: &str = "claviger-repeats";
 
 /// A stream of audit records. Dropping it ends the call.
 pub struct AuditTail(Streaming<v1::TailAuditResponse>);
@@ -19,13 +26,6 @@ impl AuditFeed {
     pub async fn next(&mut self) -> Result<Option<v1::ReadAuditResponse>, Error> {
         self.0.message().await.map_err(|status| AttemptFailure::from_status(&status).into_error())
     }
-}
-
-/// The contents of one answer to a search.
-#[derive(Default)]
-struct AuditSearchResult {
-    records: Vec<v1::AuditPage>,
-    searched: Option<v1::AuditSearched>,
 }
 
 impl AuditTail {
@@ -62,18 +62,46 @@ impl Client {
         &self,
         search: v1::AuditSearch,
     ) -> Result<(Vec<v1::AuditPage>, Option<v1::AuditSearched>), Error> {
+        let (matches, searched) = self.search_audit_page(search, None, false).await?;
+        Ok((matches.collect(), searched))
+    }
+
+    /// As [`Client::search_audit`], but faster for many records. It returns about 10,000 at once.
+    ///
+    /// A program that only counts calls should pass a `period` of whole seconds, which is much faster again on a long log. Within each
+    /// period, counted from 1970, the node may then merge similar records into one. The merged record has the
+    /// sum of their counts, and the number and time of the last one. It has no revision, key versions, request id or context. Changes
+    /// of access are never merged.
+    pub async fn search_audit_in_bulk(
+        &self,
+        search: v1::AuditSearch,
+        period: Option<Duration>,
+    ) -> Result<(AuditMatches, Option<v1::AuditSearched>), Error> {
+        self.search_audit_page(search, period, true).await
+    }
+
+    async fn search_audit_page(
+        &self,
+        search: v1::AuditSearch,
+        period: Option<Duration>,
+        allows_repeats: bool,
+    ) -> Result<(AuditMatches, Option<v1::AuditSearched>), Error> {
         let request = v1::TailAuditRequest { search: Some(search), ..Default::default() };
-        let send = |channel: Channel, request: tonic::Request<v1::TailAuditRequest>| async move {
-            let mut answers = AuditClient::new(channel).tail_audit(request).await?.into_inner();
-            let mut result = AuditSearchResult::default();
-            while let Some(answer) = answers.message().await? {
-                result.records.extend(answer.page);
-                result.searched = answer.searched.or(result.searched);
+        let send = |channel: Channel, mut request: tonic::Request<v1::TailAuditRequest>| async move {
+            if allows_repeats {
+                request.metadata_mut().insert(REPEATS_HEADER, 1_u32.into());
             }
-            Ok(Response::new(result))
+            let mut answers = AuditClient::new(channel).tail_audit(allow_merging(request, period)).await?.into_inner();
+            let (mut full, mut repeats, mut searched) = (Vec::new(), Vec::new(), None);
+            while let Some(answer) = answers.message().await? {
+                full.extend(answer.page);
+                repeats.extend(answer.repeats);
+                searched = answer.searched.or(searched);
+            }
+            Ok(Response::new((full, repeats, searched)))
         };
-        let result = self.call_with_failover(rpc::TailAudit::RETRY, request, send).await?;
-        Ok((result.records, result.searched))
+        let (full, repeats, searched) = self.call_with_failover(rpc::TailAudit::RETRY, request, send).await?;
+        Ok((AuditMatches::with_repeats(full, repeats)?, searched))
     }
 
     /// The records from a cursor on, or those of one tenant. A cursor is valid only at the node that gave it. Needs
@@ -81,8 +109,20 @@ impl Client {
     ///
     /// The deadline applies only to opening the stream, which can then stay open for any time.
     pub async fn read_audit(&self, request: v1::ReadAuditRequest) -> Result<AuditFeed, Error> {
+        self.read_audit_merged(request, None).await
+    }
+
+    /// As [`Client::read_audit`], with the `period` of [`Client::search_audit_in_bulk`]. The request must not set `follow` or `last`.
+    pub async fn read_audit_merged(
+        &self,
+        request: v1::ReadAuditRequest,
+        period: Option<Duration>,
+    ) -> Result<AuditFeed, Error> {
         let send = |channel: Channel, request: tonic::Request<v1::ReadAuditRequest>| async move {
-            Ok(AuditClient::new(channel).read_audit(remove_deadline(request)).await?.map(AuditFeed))
+            Ok(AuditClient::new(channel)
+                .read_audit(allow_merging(remove_deadline(request), period))
+                .await?
+                .map(AuditFeed))
         };
         self.call_with_failover(rpc::ReadAudit::RETRY, request, send).await
     }
@@ -91,4 +131,11 @@ impl Client {
     pub async fn audit_head(&self) -> Result<v1::GetAuditHeadResponse, Error> {
         self.call(rpc::GetAuditHead, v1::GetAuditHeadRequest {}).await
     }
+}
+
+fn allow_merging<T>(mut request: tonic::Request<T>, period: Option<Duration>) -> tonic::Request<T> {
+    if let Some(period) = period {
+        request.metadata_mut().insert(MERGE_HEADER, period.as_secs().into());
+    }
+    request
 }

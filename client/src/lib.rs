@@ -31,6 +31,7 @@
 mod addresses;
 mod approvals;
 mod audit;
+mod audit_matches;
 mod batch;
 mod call;
 mod channel;
@@ -65,6 +66,7 @@ mod token_file;
 mod unary;
 
 pub use audit::{AuditFeed, AuditTail};
+pub use audit_matches::AuditMatches;
 pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, Each};
 pub use call::Client;
 pub use channel::ConnectFailed;

@@ -200,7 +200,10 @@ type TailAuditResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Page  *AuditPage             `protobuf:"bytes,1,opt,name=page,proto3" json:"page,omitempty"`
 	// Set only in the last message of a search. That message contains no record.
-	Searched      *AuditSearched `protobuf:"bytes,2,opt,name=searched,proto3" json:"searched,omitempty"`
+	Searched *AuditSearched `protobuf:"bytes,2,opt,name=searched,proto3" json:"searched,omitempty"`
+	// Set only if the search has the header `claviger-repeats: 1`, which makes long exports faster. The node then sends about 10,000
+	// records per call. After all `page` messages, it lists the other records here. Sort all records by number to restore their order.
+	Repeats       *AuditRepeats `protobuf:"bytes,3,opt,name=repeats,proto3" json:"repeats,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -249,6 +252,100 @@ func (x *TailAuditResponse) GetSearched() *AuditSearched {
 	return nil
 }
 
+func (x *TailAuditResponse) GetRepeats() *AuditRepeats {
+	if x != nil {
+		return x.Repeats
+	}
+	return nil
+}
+
+// Records that equal an earlier record of the same call, except for the fields below. Each list has one item per record.
+type AuditRepeats struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The position of the earlier record among the `page` messages of this call, from 0.
+	Like    []uint32 `protobuf:"varint,1,rep,packed,name=like,proto3" json:"like,omitempty"`
+	Numbers []uint64 `protobuf:"varint,2,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
+	// Milliseconds since 1970.
+	TimesMs       []uint64 `protobuf:"varint,3,rep,packed,name=times_ms,json=timesMs,proto3" json:"times_ms,omitempty"`
+	Counts        []uint64 `protobuf:"varint,4,rep,packed,name=counts,proto3" json:"counts,omitempty"`
+	Revisions     []uint64 `protobuf:"varint,5,rep,packed,name=revisions,proto3" json:"revisions,omitempty"`
+	RequestIds    []string `protobuf:"bytes,6,rep,name=request_ids,json=requestIds,proto3" json:"request_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditRepeats) Reset() {
+	*x = AuditRepeats{}
+	mi := &file_claviger_v1_audit_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditRepeats) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditRepeats) ProtoMessage() {}
+
+func (x *AuditRepeats) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_audit_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditRepeats.ProtoReflect.Descriptor instead.
+func (*AuditRepeats) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *AuditRepeats) GetLike() []uint32 {
+	if x != nil {
+		return x.Like
+	}
+	return nil
+}
+
+func (x *AuditRepeats) GetNumbers() []uint64 {
+	if x != nil {
+		return x.Numbers
+	}
+	return nil
+}
+
+func (x *AuditRepeats) GetTimesMs() []uint64 {
+	if x != nil {
+		return x.TimesMs
+	}
+	return nil
+}
+
+func (x *AuditRepeats) GetCounts() []uint64 {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
+func (x *AuditRepeats) GetRevisions() []uint64 {
+	if x != nil {
+		return x.Revisions
+	}
+	return nil
+}
+
+func (x *AuditRepeats) GetRequestIds() []string {
+	if x != nil {
+		return x.RequestIds
+	}
+	return nil
+}
+
 // The progress of a search. Each call scans only a part of the log.
 type AuditSearched struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -263,7 +360,7 @@ type AuditSearched struct {
 
 func (x *AuditSearched) Reset() {
 	*x = AuditSearched{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[3]
+	mi := &file_claviger_v1_audit_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -275,7 +372,7 @@ func (x *AuditSearched) String() string {
 func (*AuditSearched) ProtoMessage() {}
 
 func (x *AuditSearched) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[3]
+	mi := &file_claviger_v1_audit_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -288,7 +385,7 @@ func (x *AuditSearched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditSearched.ProtoReflect.Descriptor instead.
 func (*AuditSearched) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{3}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AuditSearched) GetNode() uint64 {
@@ -363,7 +460,7 @@ type AuditPage struct {
 
 func (x *AuditPage) Reset() {
 	*x = AuditPage{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[4]
+	mi := &file_claviger_v1_audit_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -375,7 +472,7 @@ func (x *AuditPage) String() string {
 func (*AuditPage) ProtoMessage() {}
 
 func (x *AuditPage) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[4]
+	mi := &file_claviger_v1_audit_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -388,7 +485,7 @@ func (x *AuditPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditPage.ProtoReflect.Descriptor instead.
 func (*AuditPage) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{4}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AuditPage) GetNumber() uint64 {
@@ -552,7 +649,7 @@ type ReadAuditRequest struct {
 
 func (x *ReadAuditRequest) Reset() {
 	*x = ReadAuditRequest{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[5]
+	mi := &file_claviger_v1_audit_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +661,7 @@ func (x *ReadAuditRequest) String() string {
 func (*ReadAuditRequest) ProtoMessage() {}
 
 func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[5]
+	mi := &file_claviger_v1_audit_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +674,7 @@ func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditRequest.ProtoReflect.Descriptor instead.
 func (*ReadAuditRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{5}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReadAuditRequest) GetFilter() *AuditSearch {
@@ -637,7 +734,7 @@ type ReadAuditResponse struct {
 
 func (x *ReadAuditResponse) Reset() {
 	*x = ReadAuditResponse{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[6]
+	mi := &file_claviger_v1_audit_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -649,7 +746,7 @@ func (x *ReadAuditResponse) String() string {
 func (*ReadAuditResponse) ProtoMessage() {}
 
 func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[6]
+	mi := &file_claviger_v1_audit_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -662,7 +759,7 @@ func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditResponse.ProtoReflect.Descriptor instead.
 func (*ReadAuditResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{6}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReadAuditResponse) GetNode() uint64 {
@@ -725,7 +822,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[7]
+	mi := &file_claviger_v1_audit_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -737,7 +834,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[7]
+	mi := &file_claviger_v1_audit_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -750,7 +847,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{7}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AuditGap) GetFirst() uint64 {
@@ -775,7 +872,7 @@ type GetAuditHeadRequest struct {
 
 func (x *GetAuditHeadRequest) Reset() {
 	*x = GetAuditHeadRequest{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[8]
+	mi := &file_claviger_v1_audit_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -787,7 +884,7 @@ func (x *GetAuditHeadRequest) String() string {
 func (*GetAuditHeadRequest) ProtoMessage() {}
 
 func (x *GetAuditHeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[8]
+	mi := &file_claviger_v1_audit_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -800,7 +897,7 @@ func (x *GetAuditHeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuditHeadRequest.ProtoReflect.Descriptor instead.
 func (*GetAuditHeadRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{8}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{9}
 }
 
 type GetAuditHeadResponse struct {
@@ -814,7 +911,7 @@ type GetAuditHeadResponse struct {
 
 func (x *GetAuditHeadResponse) Reset() {
 	*x = GetAuditHeadResponse{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[9]
+	mi := &file_claviger_v1_audit_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -826,7 +923,7 @@ func (x *GetAuditHeadResponse) String() string {
 func (*GetAuditHeadResponse) ProtoMessage() {}
 
 func (x *GetAuditHeadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[9]
+	mi := &file_claviger_v1_audit_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -839,7 +936,7 @@ func (x *GetAuditHeadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuditHeadResponse.ProtoReflect.Descriptor instead.
 func (*GetAuditHeadResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{9}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetAuditHeadResponse) GetNode() uint64 {
@@ -883,10 +980,19 @@ const file_claviger_v1_audit_proto_rawDesc = "" +
 	"operations\x12\x18\n" +
 	"\arefused\x18\a \x01(\bR\arefused\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\b \x01(\fR\tpageToken\"w\n" +
+	"page_token\x18\b \x01(\fR\tpageToken\"\xac\x01\n" +
 	"\x11TailAuditResponse\x12*\n" +
 	"\x04page\x18\x01 \x01(\v2\x16.claviger.v1.AuditPageR\x04page\x126\n" +
-	"\bsearched\x18\x02 \x01(\v2\x1a.claviger.v1.AuditSearchedR\bsearched\"a\n" +
+	"\bsearched\x18\x02 \x01(\v2\x1a.claviger.v1.AuditSearchedR\bsearched\x123\n" +
+	"\arepeats\x18\x03 \x01(\v2\x19.claviger.v1.AuditRepeatsR\arepeats\"\xae\x01\n" +
+	"\fAuditRepeats\x12\x12\n" +
+	"\x04like\x18\x01 \x03(\rR\x04like\x12\x18\n" +
+	"\anumbers\x18\x02 \x03(\x04R\anumbers\x12\x19\n" +
+	"\btimes_ms\x18\x03 \x03(\x04R\atimesMs\x12\x16\n" +
+	"\x06counts\x18\x04 \x03(\x04R\x06counts\x12\x1c\n" +
+	"\trevisions\x18\x05 \x03(\x04R\trevisions\x12\x1f\n" +
+	"\vrequest_ids\x18\x06 \x03(\tR\n" +
+	"requestIds\"a\n" +
 	"\rAuditSearched\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
 	"\x05pages\x18\x02 \x01(\x04R\x05pages\x12&\n" +
@@ -955,44 +1061,46 @@ func file_claviger_v1_audit_proto_rawDescGZIP() []byte {
 	return file_claviger_v1_audit_proto_rawDescData
 }
 
-var file_claviger_v1_audit_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_claviger_v1_audit_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_claviger_v1_audit_proto_goTypes = []any{
 	(*TailAuditRequest)(nil),      // 0: claviger.v1.TailAuditRequest
 	(*AuditSearch)(nil),           // 1: claviger.v1.AuditSearch
 	(*TailAuditResponse)(nil),     // 2: claviger.v1.TailAuditResponse
-	(*AuditSearched)(nil),         // 3: claviger.v1.AuditSearched
-	(*AuditPage)(nil),             // 4: claviger.v1.AuditPage
-	(*ReadAuditRequest)(nil),      // 5: claviger.v1.ReadAuditRequest
-	(*ReadAuditResponse)(nil),     // 6: claviger.v1.ReadAuditResponse
-	(*AuditGap)(nil),              // 7: claviger.v1.AuditGap
-	(*GetAuditHeadRequest)(nil),   // 8: claviger.v1.GetAuditHeadRequest
-	(*GetAuditHeadResponse)(nil),  // 9: claviger.v1.GetAuditHeadResponse
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(*ContextPair)(nil),           // 11: claviger.v1.ContextPair
+	(*AuditRepeats)(nil),          // 3: claviger.v1.AuditRepeats
+	(*AuditSearched)(nil),         // 4: claviger.v1.AuditSearched
+	(*AuditPage)(nil),             // 5: claviger.v1.AuditPage
+	(*ReadAuditRequest)(nil),      // 6: claviger.v1.ReadAuditRequest
+	(*ReadAuditResponse)(nil),     // 7: claviger.v1.ReadAuditResponse
+	(*AuditGap)(nil),              // 8: claviger.v1.AuditGap
+	(*GetAuditHeadRequest)(nil),   // 9: claviger.v1.GetAuditHeadRequest
+	(*GetAuditHeadResponse)(nil),  // 10: claviger.v1.GetAuditHeadResponse
+	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
+	(*ContextPair)(nil),           // 12: claviger.v1.ContextPair
 }
 var file_claviger_v1_audit_proto_depIdxs = []int32{
 	1,  // 0: claviger.v1.TailAuditRequest.search:type_name -> claviger.v1.AuditSearch
-	10, // 1: claviger.v1.AuditSearch.since:type_name -> google.protobuf.Timestamp
-	10, // 2: claviger.v1.AuditSearch.until:type_name -> google.protobuf.Timestamp
-	4,  // 3: claviger.v1.TailAuditResponse.page:type_name -> claviger.v1.AuditPage
-	3,  // 4: claviger.v1.TailAuditResponse.searched:type_name -> claviger.v1.AuditSearched
-	10, // 5: claviger.v1.AuditPage.time:type_name -> google.protobuf.Timestamp
-	10, // 6: claviger.v1.AuditPage.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	11, // 7: claviger.v1.AuditPage.context:type_name -> claviger.v1.ContextPair
-	1,  // 8: claviger.v1.ReadAuditRequest.filter:type_name -> claviger.v1.AuditSearch
-	7,  // 9: claviger.v1.ReadAuditResponse.gap:type_name -> claviger.v1.AuditGap
-	4,  // 10: claviger.v1.ReadAuditResponse.records:type_name -> claviger.v1.AuditPage
-	0,  // 11: claviger.v1.Audit.TailAudit:input_type -> claviger.v1.TailAuditRequest
-	5,  // 12: claviger.v1.Audit.ReadAudit:input_type -> claviger.v1.ReadAuditRequest
-	8,  // 13: claviger.v1.Audit.GetAuditHead:input_type -> claviger.v1.GetAuditHeadRequest
-	2,  // 14: claviger.v1.Audit.TailAudit:output_type -> claviger.v1.TailAuditResponse
-	6,  // 15: claviger.v1.Audit.ReadAudit:output_type -> claviger.v1.ReadAuditResponse
-	9,  // 16: claviger.v1.Audit.GetAuditHead:output_type -> claviger.v1.GetAuditHeadResponse
-	14, // [14:17] is the sub-list for method output_type
-	11, // [11:14] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	11, // 1: claviger.v1.AuditSearch.since:type_name -> google.protobuf.Timestamp
+	11, // 2: claviger.v1.AuditSearch.until:type_name -> google.protobuf.Timestamp
+	5,  // 3: claviger.v1.TailAuditResponse.page:type_name -> claviger.v1.AuditPage
+	4,  // 4: claviger.v1.TailAuditResponse.searched:type_name -> claviger.v1.AuditSearched
+	3,  // 5: claviger.v1.TailAuditResponse.repeats:type_name -> claviger.v1.AuditRepeats
+	11, // 6: claviger.v1.AuditPage.time:type_name -> google.protobuf.Timestamp
+	11, // 7: claviger.v1.AuditPage.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	12, // 8: claviger.v1.AuditPage.context:type_name -> claviger.v1.ContextPair
+	1,  // 9: claviger.v1.ReadAuditRequest.filter:type_name -> claviger.v1.AuditSearch
+	8,  // 10: claviger.v1.ReadAuditResponse.gap:type_name -> claviger.v1.AuditGap
+	5,  // 11: claviger.v1.ReadAuditResponse.records:type_name -> claviger.v1.AuditPage
+	0,  // 12: claviger.v1.Audit.TailAudit:input_type -> claviger.v1.TailAuditRequest
+	6,  // 13: claviger.v1.Audit.ReadAudit:input_type -> claviger.v1.ReadAuditRequest
+	9,  // 14: claviger.v1.Audit.GetAuditHead:input_type -> claviger.v1.GetAuditHeadRequest
+	2,  // 15: claviger.v1.Audit.TailAudit:output_type -> claviger.v1.TailAuditResponse
+	7,  // 16: claviger.v1.Audit.ReadAudit:output_type -> claviger.v1.ReadAuditResponse
+	10, // 17: claviger.v1.Audit.GetAuditHead:output_type -> claviger.v1.GetAuditHeadResponse
+	15, // [15:18] is the sub-list for method output_type
+	12, // [12:15] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_audit_proto_init() }
@@ -1001,14 +1109,14 @@ func file_claviger_v1_audit_proto_init() {
 		return
 	}
 	file_claviger_v1_common_proto_init()
-	file_claviger_v1_audit_proto_msgTypes[5].OneofWrappers = []any{}
+	file_claviger_v1_audit_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_audit_proto_rawDesc), len(file_claviger_v1_audit_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

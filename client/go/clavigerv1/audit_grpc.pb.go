@@ -31,10 +31,12 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type AuditClient interface {
 	// Streams the newest records of this node's audit log. If you set `follow`, the node then sends each new record as it is written.
-	// If you set `search`, the node sends the matching records from the whole log instead.
+	// If you set `search`, the node sends the matching records from the whole log instead. If you only count calls, add the header
+	// `claviger-merge-seconds` to the search, with a period such as 3600. The node may then merge similar records of each period into one.
 	TailAudit(ctx context.Context, in *TailAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TailAuditResponse], error)
 	// Streams the records of this node's audit log, starting at a saved position. You can filter the records, or read only the
-	// records of one tenant. The node sends only records that are synced to disk. Needs feature level 7.
+	// records of one tenant. The node sends only records that are synced to disk. Needs feature level 7. Without `follow` and
+	// `last`, you can add the header `claviger-merge-seconds`, as for `TailAudit`.
 	ReadAudit(ctx context.Context, in *ReadAuditRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadAuditResponse], error)
 	// Returns the number of records in this node's audit log, and the head of the log's hash chain.
 	GetAuditHead(ctx context.Context, in *GetAuditHeadRequest, opts ...grpc.CallOption) (*GetAuditHeadResponse, error)
@@ -101,10 +103,12 @@ func (c *auditClient) GetAuditHead(ctx context.Context, in *GetAuditHeadRequest,
 // for forward compatibility.
 type AuditServer interface {
 	// Streams the newest records of this node's audit log. If you set `follow`, the node then sends each new record as it is written.
-	// If you set `search`, the node sends the matching records from the whole log instead.
+	// If you set `search`, the node sends the matching records from the whole log instead. If you only count calls, add the header
+	// `claviger-merge-seconds` to the search, with a period such as 3600. The node may then merge similar records of each period into one.
 	TailAudit(*TailAuditRequest, grpc.ServerStreamingServer[TailAuditResponse]) error
 	// Streams the records of this node's audit log, starting at a saved position. You can filter the records, or read only the
-	// records of one tenant. The node sends only records that are synced to disk. Needs feature level 7.
+	// records of one tenant. The node sends only records that are synced to disk. Needs feature level 7. Without `follow` and
+	// `last`, you can add the header `claviger-merge-seconds`, as for `TailAudit`.
 	ReadAudit(*ReadAuditRequest, grpc.ServerStreamingServer[ReadAuditResponse]) error
 	// Returns the number of records in this node's audit log, and the head of the log's hash chain.
 	GetAuditHead(context.Context, *GetAuditHeadRequest) (*GetAuditHeadResponse, error)

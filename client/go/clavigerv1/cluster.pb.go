@@ -243,6 +243,8 @@ type NodeStatus struct {
 	// The number of key versions that the node's HSM should hold, but lacks. Unset if the node is sealed or has not checked yet, and if
 	// the caller has no role.
 	HsmKeysMissing *uint32 `protobuf:"varint,32,opt,name=hsm_keys_missing,json=hsmKeysMissing,proto3,oneof" json:"hsm_keys_missing,omitempty"`
+	// The node's setting `[protocols] allow_stale_ms`. 0 if the setting is off, or if the node is unreachable.
+	AllowStaleMs uint32 `protobuf:"varint,33,opt,name=allow_stale_ms,json=allowStaleMs,proto3" json:"allow_stale_ms,omitempty"`
 	// The node's Raft role: "leader", "follower", "candidate" or "learner". It is "unknown" if the node is unreachable.
 	Role         string `protobuf:"bytes,5,opt,name=role,proto3" json:"role,omitempty"`
 	Term         uint64 `protobuf:"varint,6,opt,name=term,proto3" json:"term,omitempty"`
@@ -362,6 +364,13 @@ func (x *NodeStatus) GetUnlockedSlots() []uint32 {
 func (x *NodeStatus) GetHsmKeysMissing() uint32 {
 	if x != nil && x.HsmKeysMissing != nil {
 		return *x.HsmKeysMissing
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetAllowStaleMs() uint32 {
+	if x != nil {
+		return x.AllowStaleMs
 	}
 	return 0
 }
@@ -1257,7 +1266,7 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x06 \x01(\x04R\brevision\x12!\n" +
 	"\froster_epoch\x18\a \x01(\x04R\vrosterEpoch\x12\x16\n" +
 	"\x06moving\x18\b \x01(\bR\x06moving\x12#\n" +
-	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\"\x87\a\n" +
+	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\"\xad\a\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
@@ -1267,7 +1276,8 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\vauto_unseal\x18\x1e \x01(\tR\n" +
 	"autoUnseal\x12%\n" +
 	"\x0eunlocked_slots\x18\x1f \x03(\rR\runlockedSlots\x12-\n" +
-	"\x10hsm_keys_missing\x18  \x01(\rH\x00R\x0ehsmKeysMissing\x88\x01\x01\x12\x12\n" +
+	"\x10hsm_keys_missing\x18  \x01(\rH\x00R\x0ehsmKeysMissing\x88\x01\x01\x12$\n" +
+	"\x0eallow_stale_ms\x18! \x01(\rR\fallowStaleMs\x12\x12\n" +
 	"\x04role\x18\x05 \x01(\tR\x04role\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\x12$\n" +
 	"\x0elast_log_index\x18\a \x01(\x04R\flastLogIndex\x12#\n" +

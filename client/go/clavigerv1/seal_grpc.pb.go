@@ -113,7 +113,7 @@ type SealClient interface {
 	// Seals this node. The node erases its keys from memory before it responds.
 	SealNode(ctx context.Context, in *SealNodeRequest, opts ...grpc.CallOption) (*SealNodeResponse, error)
 	// Seals every node in the region. After this call returns, no node serves new requests, with one exception. A node that has not
-	// yet learned of the seal can still serve callers that set `allow_stale_ms`, until that time has passed.
+	// yet learned of the seal can still serve stale reads, until the `allow_stale_ms` of the request or of the node has passed.
 	SealAll(ctx context.Context, in *SealAllRequest, opts ...grpc.CallOption) (*SealAllResponse, error)
 }
 
@@ -422,7 +422,7 @@ type SealServer interface {
 	// Seals this node. The node erases its keys from memory before it responds.
 	SealNode(context.Context, *SealNodeRequest) (*SealNodeResponse, error)
 	// Seals every node in the region. After this call returns, no node serves new requests, with one exception. A node that has not
-	// yet learned of the seal can still serve callers that set `allow_stale_ms`, until that time has passed.
+	// yet learned of the seal can still serve stale reads, until the `allow_stale_ms` of the request or of the node has passed.
 	SealAll(context.Context, *SealAllRequest) (*SealAllResponse, error)
 	mustEmbedUnimplementedSealServer()
 }

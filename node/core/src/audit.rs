@@ -177,7 +177,7 @@ impl Canonical for ResourceTag {
 }
 
 /// How a node received the root key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OpenedBy {
     /// Custodians unsealed the node, or a peer that then passed the key on.
     Custodians,
@@ -203,7 +203,7 @@ impl OpenedBy {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OutcomeCode {
     /// An intent: the outcome is not known yet.
     Pending,

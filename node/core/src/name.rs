@@ -214,8 +214,11 @@ impl FromStr for Identity {
     fn from_str(s: &str) -> Result<Self, BadName> {
         let bad = BadName("spiffe://{domain}/claviger/{kind}/{name}");
         let rest = s.strip_prefix("spiffe://").ok_or(bad)?;
-        let parts: Vec<&str> = rest.split('/').collect();
-        let [domain, "claviger", kind, name] = parts[..] else { return Err(bad) };
+        let mut parts = rest.split('/');
+        let [Some(domain), Some("claviger"), Some(kind), Some(name), None] = std::array::from_fn(|_| parts.next())
+        else {
+            return Err(bad);
+        };
         Ok(Identity { domain: domain.parse()?, kind: kind.parse()?, name: name.parse()? })
     }
 }
@@ -244,7 +247,9 @@ macro_rules! bytes_name {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&hex::encode(self.0))
+                let mut digits = [0; 2 * $n];
+                hex::encode_to_slice(self.0, &mut digits).map_err(|_| fmt::Error)?;
+                f.write_str(str::from_utf8(&digits).map_err(|_| fmt::Error)?)
             }
         }
 

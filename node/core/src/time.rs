@@ -34,7 +34,19 @@ impl fmt::Display for UnixMs {
         let (days, ms) = (self.0 / 86_400_000, self.0 % 86_400_000);
         let (year, month, day) = date_from_days_since_1970(days);
         let (h, m, s) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60);
-        write!(f, "{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{:03}Z", ms % 1_000)
+        // An export of the audit log prints two times per record, and padded numbers took a quarter of its formatting.
+        let mut text = *b"0000-00-00T00:00:00.000Z";
+        for (mut value, digits) in
+            [(year, 0..4), (month, 5..7), (day, 8..10), (h, 11..13), (m, 14..16), (s, 17..19), (ms, 20..23)]
+        {
+            for digit in text[digits].iter_mut().rev() {
+                (*digit, value) = (b'0' + (value % 10) as u8, value / 10);
+            }
+        }
+        if year >= 10_000 {
+            write!(f, "{}", year / 10_000)?;
+        }
+        f.write_str(str::from_utf8(&text).map_err(|_| fmt::Error)?)
     }
 }
 
@@ -57,6 +69,7 @@ mod tests {
 
     #[test]
     fn prints_dates_as_rfc_3339_does() {
+        assert_eq!(UnixMs(253_402_300_800_007).to_string(), "10000-01-01T00:00:00.007Z");
         assert_eq!(UnixMs(0).to_string(), "1970-01-01T00:00:00.000Z");
         assert_eq!(UnixMs(951_782_400_123).to_string(), "2000-02-29T00:00:00.123Z");
         assert_eq!(UnixMs(4_107_542_399_999).to_string(), "2100-02-28T23:59:59.999Z");

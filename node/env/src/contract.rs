@@ -190,12 +190,13 @@ async fn check_append_files_survive_reopening(open: &mut impl FnMut() -> Arc<dyn
     drop((file, disk));
     let disk = open();
     assert!(disk.list_files().expect("files can be listed").contains(&"contract.file-1".to_owned()));
-    let file = disk.open_file("contract.file-1").expect("a file can be opened");
+    let file = disk.open_existing_file("contract.file-1").expect("a file can be opened").expect("it exists");
     assert_eq!(file.len().expect("a file has a length"), 6);
     file.truncate(4).expect("a torn tail can be cut");
     file.append(b"!").expect("a file grows");
     assert_eq!(file.read_at(0, 99).expect("a file can be read"), b"onet!");
     drop(file);
     disk.remove_file("contract.file-1").expect("a file can be removed");
+    assert!(disk.open_existing_file("contract.file-1").expect("a missing file is no failure").is_none());
     assert!(!disk.list_files().expect("files can be listed").contains(&"contract.file-1".to_owned()));
 }

@@ -159,6 +159,11 @@ pub trait Disk: DiskReader + 'static {
     /// Opens an append-only file, and creates it if it does not exist. Names match `[a-z0-9._-]+`.
     fn open_file(&self, name: &str) -> Result<Arc<dyn AppendFile>, DiskFailed>;
 
+    /// Opens an append-only file. None if it does not exist.
+    fn open_existing_file(&self, name: &str) -> Result<Option<Arc<dyn AppendFile>>, DiskFailed> {
+        self.list_files()?.iter().any(|listed| listed == name).then(|| self.open_file(name)).transpose()
+    }
+
     /// Names of all append-only files, in order.
     fn list_files(&self) -> Result<Vec<String>, DiskFailed>;
 

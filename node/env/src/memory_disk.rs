@@ -139,7 +139,9 @@ impl AppendFile for MemoryFile {
         Ok(self.bytes.lock().len() as u64)
     }
     fn read_at(&self, offset: u64, count: usize) -> Result<Vec<u8>, DiskFailed> {
-        Ok(self.bytes.lock().iter().skip(offset as usize).take(count).copied().collect())
+        let bytes = self.bytes.lock();
+        let rest = bytes.get(offset as usize..).unwrap_or_default();
+        Ok(rest[..count.min(rest.len())].to_vec())
     }
     fn truncate(&self, length: u64) -> Result<(), DiskFailed> {
         self.bytes.lock().truncate(length as usize);

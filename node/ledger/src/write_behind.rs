@@ -161,6 +161,10 @@ impl Disk for WriteBehindDisk {
         self.disk.open_file(name)
     }
 
+    fn open_existing_file(&self, name: &str) -> Result<Option<Arc<dyn AppendFile>>, DiskFailed> {
+        self.disk.open_existing_file(name)
+    }
+
     fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
         self.disk.list_files()
     }

@@ -131,6 +131,10 @@ impl Disk for RocksDisk {
         Ok(self.files.open(name)?)
     }
 
+    fn open_existing_file(&self, name: &str) -> Result<Option<Arc<dyn AppendFile>>, DiskFailed> {
+        Ok(self.files.open_existing(name)?.map(|file| file as Arc<dyn AppendFile>))
+    }
+
     fn list_files(&self) -> Result<Vec<String>, DiskFailed> {
         self.files.list_file_names()
     }

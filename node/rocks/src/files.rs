@@ -42,6 +42,22 @@ impl AppendFileFolder {
         Ok(file)
     }
 
+    /// None if the file does not exist. Unlike [`AppendFileFolder::open`], this does not sync the folder.
+    pub(crate) fn open_existing(&self, name: &str) -> Result<Option<Arc<OpenAppendFile>>, DiskFailed> {
+        self.check_name(name, "opening a file")?;
+        let mut open = lock(&self.open);
+        if let Some(file) = open.get(name).and_then(Weak::upgrade) {
+            return Ok(Some(file));
+        }
+        let path = self.folder.join(name);
+        let file = match append_open_options().open(&path) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => Arc::new(OpenAppendFile::new(file.map_err(|e| to_disk_error("opening a file", &e))?, path)?),
+        };
+        open.insert(name.to_owned(), Arc::downgrade(&file));
+        Ok(Some(file))
+    }
+
     /// Names of all files, sorted.
     pub(crate) fn list_file_names(&self) -> Result<Vec<String>, DiskFailed> {
         let read = || -> io::Result<Vec<String>> {

@@ -1,48 +1,93 @@
-//! Measures `claviger audit search` and `claviger report` on a long audit log: their time, and their peak memory against
-//! that on a log of a tenth of the length.
+//! Measures the commands that read a long audit log, and what the log's summaries cost. The peak memory of the commands is compared
+//! with that on a log of a tenth of the length.
 
-use super::{BenchPlan, BenchResults, prepare_cluster};
+use super::meter::process_cpu_us;
+use super::target::BenchTarget;
+use super::{BenchPlan, BenchResults, measure_alternately, prepare_cluster};
+use claviger_harness::audit_log::{LogFiller, audit_log_files, summary_of, wait_for_summaries};
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::error::{ErrorContext, Result};
-use claviger_harness::fixture::ensure_key;
 use claviger_harness::tool::binary;
-use claviger_proto::v1::{BatchEncryptRequest, EncryptRequest, GetAuditHeadRequest};
+use claviger_proto::v1::{EncryptRequest, crypto_client::CryptoClient};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// Items of a batch. Each has a key of its own, because like items share a record.
-const KEYS: u64 = 100;
-const COMMANDS: [&str; 3] = ["audit search --output csv", "audit search --refused", "report"];
+const CSV: &str = "audit search --output csv";
+const REFUSED: &str = "audit search --refused";
+const REPORT: &str = "report";
+const COMMANDS: [&str; 7] =
+    [CSV, REFUSED, REPORT, "audit search --by key", "audit search --rights", "audit search --key rare", "doctor"];
+const ENCRYPTION: &str = "encrypt 32 B on a single node, 64 in flight";
+/// The goals in seconds are for a log of this length.
+const GOAL_RECORDS: f64 = 30e6;
 
 pub async fn measure_long_log(plan: &BenchPlan, results: &mut BenchResults) -> Result<()> {
     let mut cluster = prepare_cluster(1, &plan.clavigerd, plan.threads)?;
     cluster.start_open_and_grant_roles().await?;
-    cluster.wait_for_newest_feature_level().await?;
-    let mut batch = BatchEncryptRequest::default();
-    for number in 0..KEYS {
-        let name = format!("tenants/default/keys/k{number}");
-        ensure_key(&cluster, &name).await?;
-        batch.requests.push(EncryptRequest { name, ..Default::default() });
-    }
-    let (service, mut peaks) = (cluster.connect(1, &cluster.service).await?, Vec::new());
-    let auditor = cluster.connect(1, &cluster.auditor).await?;
-    for records in [plan.audit_records / 10, plan.audit_records] {
-        // One batch at a time: like items of batches that arrive together would share a record.
-        while auditor.audit().get_audit_head(GetAuditHeadRequest {}).await?.into_inner().pages < records {
-            for _ in 0..100 {
-                service.crypto().batch_encrypt(batch.clone()).await?;
-            }
-        }
+    let filler = LogFiller::create_keys(&cluster).await?;
+    let (data, mut peaks) = (cluster.node(1)?.settings.data.clone(), Vec::new());
+    for length in [plan.audit_records / 10, plan.audit_records] {
+        let records = filler.fill_to(length).await? as f64;
+        wait_for_summaries(&data).await?;
         let mut highest_mib = 0.0_f64;
         for command in COMMANDS {
             let (seconds, peak_mib) = run_and_measure(&cluster, command)?;
-            results.add_figure(format!("{records} records: {command}"), seconds, "s");
-            results.add_figure(format!("{records} records: {command}: peak memory"), peak_mib, "MiB");
+            results.add_figure(format!("{length} records: {command}"), seconds, "s");
+            results.add_figure(format!("{length} records: {command}: peak memory"), peak_mib, "MiB");
             highest_mib = highest_mib.max(peak_mib);
+            match command {
+                _ if length < plan.audit_records => {}
+                CSV => results.add_ratio("csv_vs_400000_per_second", Some(records / seconds), Some(4e5), 1.0, 0.5),
+                _ if records < GOAL_RECORDS => {}
+                REFUSED => results.add_ratio("refused_vs_2_seconds", Some(seconds), Some(2.0), 1.0, 2.0),
+                REPORT => results.add_ratio("report_vs_5_seconds", Some(seconds), Some(5.0), 1.0, 2.0),
+                _ => {}
+            }
         }
         peaks.push(highest_mib);
     }
     results.add_ratio("audit_memory_vs_a_tenth", Some(peaks[1]), Some(peaks[0]), 1.1, 1.5);
+    measure_cost_of_summaries(plan, &mut cluster, filler.fill_to(0).await?, results).await
+}
+
+async fn measure_cost_of_summaries(
+    plan: &BenchPlan,
+    cluster: &mut ProcessCluster,
+    records: u64,
+    results: &mut BenchResults,
+) -> Result<()> {
+    let data = cluster.node(1)?.settings.data.clone();
+    let bytes = |file: &Path| file.metadata().map_or(0.0, |file| file.len() as f64);
+    let files = audit_log_files(&data)?;
+    let log_bytes: f64 = files.iter().map(|file| bytes(file)).sum();
+    let summary_bytes: f64 = files.iter().map(|file| bytes(&summary_of(file))).sum();
+    results.add_figure("bytes of log per record", log_bytes / records as f64, "B");
+    results.add_ratio("summary_size_percent", Some(100.0 * summary_bytes), Some(log_bytes), 5.0, 5.5);
+
+    let target = BenchTarget::connect(cluster, 1, &cluster.service, plan.call_duration).await?;
+    let encrypt = target.case(ENCRYPTION, 64, async |channel, _| {
+        let request =
+            EncryptRequest { name: LogFiller::key_name(0), plaintext: vec![0; 32].into(), ..Default::default() };
+        CryptoClient::new(channel).encrypt(request).await?;
+        Ok(())
+    });
+    measure_alternately(plan, vec![encrypt], results).await?;
+
+    // A restarted node that is still sealed does nothing but build the missing summaries.
+    cluster.node_mut(1)?.kill()?;
+    let summarized = Vec::from_iter(files.iter().filter(|file| std::fs::remove_file(summary_of(file)).is_ok()));
+    cluster.start_stopped_node(1).await?;
+    let pid = cluster.node(1)?.pid().context("a running node")?;
+    let before_us = process_cpu_us(pid)?;
+    wait_for_summaries(&data).await?;
+    let summarized_records = records as f64 * summarized.iter().map(|file| bytes(file)).sum::<f64>() / log_bytes;
+    if summarized_records > 0.0 {
+        let record_us = (process_cpu_us(pid)? - before_us) as f64 / summarized_records;
+        results.add_figure("CPU to summarize a record", record_us, "µs");
+        let encryption_us = results.find_sample(ENCRYPTION).map(|sample| sample.cpu_us);
+        results.add_ratio("summary_cpu_percent", Some(100.0 * record_us), encryption_us, 3.0, 5.0);
+    }
     Ok(())
 }
 
@@ -52,6 +97,8 @@ fn run_and_measure(cluster: &ProcessCluster, arguments: &str) -> Result<(f64, f6
     command.args(["--format", "%M"]).arg(binary("claviger")?).args(arguments.split(' ')).stdout(Stdio::null());
     let ended = cluster.cli_as(&cluster.auditor).apply_env_to(&mut command).output().context("GNU time")?;
     let stderr = String::from_utf8_lossy(&ended.stderr);
-    let kib = stderr.lines().last().and_then(|line| line.parse::<f64>().ok()).filter(|_| ended.status.success());
+    // `doctor` exits with another status, because this cluster has one node and no backup.
+    let is_complete = ended.status.success() || (arguments == "doctor" && !stderr.contains("error"));
+    let kib = stderr.lines().last().and_then(|line| line.parse::<f64>().ok()).filter(|_| is_complete);
     Ok((began.elapsed().as_secs_f64(), kib.context(format!("claviger {arguments}: {stderr}"))? / 1024.0))
 }

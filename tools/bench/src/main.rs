@@ -32,7 +32,7 @@ struct BenchArgs {
     #[arg(long, value_delimiter = ',', default_value = "100,10000,100000")]
     keys: Vec<u64>,
     /// The length of the log for `audit`.
-    #[arg(long, default_value_t = 10_000_000)]
+    #[arg(long, default_value_t = 30_000_000)]
     audit_records: u64,
     /// Cases whose names hold this: to look at one with a profiler.
     #[arg(long = "case", value_name = "TEXT", default_value = "")]

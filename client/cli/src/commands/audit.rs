@@ -267,6 +267,7 @@ mod follow;
 pub mod logs;
 pub mod progress;
 pub mod record_format;
+mod record_printer;
 pub mod scan;
 pub mod scope;
 pub mod search;

@@ -4,6 +4,7 @@
 mod access;
 mod attention;
 mod audit;
+mod audit_records;
 mod ceremonies;
 mod chart;
 mod cluster;

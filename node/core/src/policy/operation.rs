@@ -99,6 +99,20 @@ impl AuditCategory {
         Operation::from_name(name).map_or(AuditCategory::Other, Operation::audit_category)
     }
 
+    /// True for the calls that change who may do what.
+    pub fn changes_access(self) -> bool {
+        match self {
+            AuditCategory::RoleChange
+            | AuditCategory::GrantChange
+            | AuditCategory::CredentialChange
+            | AuditCategory::SecurityKeyChange => true,
+            AuditCategory::Decryption
+            | AuditCategory::Encryption
+            | AuditCategory::KeyCreation
+            | AuditCategory::Other => false,
+        }
+    }
+
     pub fn operations(self) -> impl Iterator<Item = Operation> {
         Operation::ALL.iter().copied().filter(move |operation| operation.audit_category() == self)
     }

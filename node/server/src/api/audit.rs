@@ -21,12 +21,13 @@ implement_service! {
     type ReadAuditStream = AuditBatchStream;
 
     async fn tail_audit(&self, request: Request<v1::TailAuditRequest>) -> GrpcResult<AuditRecordStream> {
+        let headers = parse_audit_headers(request.metadata());
         let (ctx, req) = self.begin_request(request, Operation::TailAudit);
-        let answer = async { self.audit.tail_audit(ctx.authenticated()?, parse_tail_audit(req)?).await }.await;
+        let parse = || parse_tail_audit(req, headers?);
+        let answer = async { self.audit.tail_audit(ctx.authenticated()?, parse()?).await }.await;
         let audit = self.audit.clone();
         let to_stream = |mut tail: AuditTailState| -> AuditRecordStream {
-            let end =
-                iter(tail.search_progress.take().map(|progress| Ok(audit_search_progress_response(progress))));
+            let end = iter(tail.search_progress.take().into_iter().flat_map(audit_search_end_responses).map(Ok));
             let records = stream::stream_audit_tail_records(audit, tail)
                 .map(|record| record.map(audit_record_response).map_err(status::from_error));
             Box::pin(records.chain(end))
@@ -35,8 +36,10 @@ implement_service! {
     }
 
     async fn read_audit(&self, request: Request<v1::ReadAuditRequest>) -> GrpcResult<AuditBatchStream> {
+        let headers = parse_audit_headers(request.metadata());
         let (ctx, req) = self.begin_request(request, Operation::ReadAudit);
-        let answer = async { self.audit.read_audit(ctx.authenticated()?, parse_read_audit(req)?).await }.await;
+        let parse = || parse_read_audit(req, headers?);
+        let answer = async { self.audit.read_audit(ctx.authenticated()?, parse()?).await }.await;
         let to_stream = |feed: AuditFeed| -> AuditBatchStream {
             let batches = stream::audit_batches(feed);
             Box::pin(batches.map(|batch| batch.map(read_audit_response).map_err(status::from_error)))

@@ -65,13 +65,17 @@ pub(crate) fn fuzz_unary_requests(bytes: &[u8]) {
     if let Some((_, (limit, _))) = decode_and_convert::<v1::ListRolesRequest, _>(bytes, convert::parse_list_roles) {
         assert!((1..=256).contains(&limit));
     }
-    if let Some((given, req)) = decode_and_convert::<v1::TailAuditRequest, _>(bytes, convert::parse_tail_audit) {
+    if let Some((given, req)) =
+        decode_and_convert::<v1::TailAuditRequest, _>(bytes, |req| convert::parse_tail_audit(req, Default::default()))
+    {
         match req {
             TailRequest::Last { last, .. } => assert!(last <= 1_000 && given.search.is_none()),
             TailRequest::Search(_) => assert!(given.search.is_some()),
         }
     }
-    if let Some((given, req)) = decode_and_convert::<v1::ReadAuditRequest, _>(bytes, convert::parse_read_audit) {
+    if let Some((given, req)) =
+        decode_and_convert::<v1::ReadAuditRequest, _>(bytes, |req| convert::parse_read_audit(req, Default::default()))
+    {
         assert_eq!(matches!(req.start, crate::ReadStart::After(_)), !given.cursor.is_empty(), "a cursor was ignored");
     }
     fuzz_remaining_requests_for_panics(bytes);

@@ -5,13 +5,17 @@
 pub(crate) mod cursor;
 mod flood;
 mod group_commit;
+mod merge;
 mod outage;
+pub(crate) mod query;
 mod rate_limit;
 pub(crate) mod read;
 mod reopen;
 mod resolved_intents;
 mod retention;
-pub(crate) mod search;
+mod scan;
+mod search;
+mod summary;
 mod tags;
 #[cfg(test)]
 mod tests;
@@ -41,6 +45,7 @@ use read::LogEnd;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
+use summary::{SUMMARY_LIMITS, Summaries};
 
 /// Number of the newest audit records that stay in memory, for readers that tail the audit log.
 pub const RECENT_RECORDS_MAX: usize = 1_000;
@@ -81,8 +86,9 @@ pub struct AuditLog {
     newest: watch::Sender<u64>,
     /// How far the log is durable. None before the first sync: a process that was killed may have left unsynced records.
     pub(crate) synced: watch::Sender<Option<LogEnd>>,
-    /// Held while old files are removed, or opened: opening creates a file that does not exist.
+    /// Held while old files are removed, or opened: an open file cannot be removed.
     old_files_lock: Mutex<()>,
+    pub(crate) summaries: Summaries,
     /// Changes when the result of [`AuditLog::is_unwritable`] does.
     writability_changed: watch::Sender<()>,
     group_commit: GroupCommit,
@@ -126,6 +132,7 @@ impl AuditLog {
             None => WriterState::start_in_new_file(&*disk, AuditLogPosition::first(node, None), 1)?,
         };
         Ok(AuditLog {
+            summaries: Summaries::open(disk.clone(), state.file_number, SUMMARY_LIMITS),
             disk,
             newest: watch::channel(state.writer.position().next - 1).0,
             state: Mutex::new(state),
@@ -147,7 +154,13 @@ impl AuditLog {
         if position.lineage.is_some() {
             return Ok(());
         }
-        state.rotate_file(&*self.disk, AuditLogPosition { lineage: Some(lineage), ..position })?;
+        self.begin_next_file(&mut state, AuditLogPosition { lineage: Some(lineage), ..position })
+    }
+
+    fn begin_next_file(&self, state: &mut WriterState, position: AuditLogPosition) -> Result<(), AuditLogFailed> {
+        let (number, bytes) = (state.file_number, state.bytes);
+        state.rotate_file(&*self.disk, position)?;
+        self.summaries.note_finished_file(number, bytes);
         Ok(())
     }
 
@@ -165,7 +178,7 @@ impl AuditLog {
         let outage_began = was_writable && state.outage.is_some();
         if written.is_ok() && (state.bytes >= FILE_BYTES_MAX || buggify!("an audit file is turned over early")) {
             let position = *state.writer.position();
-            if let Err(why) = state.rotate_file(&*self.disk, position) {
+            if let Err(why) = self.begin_next_file(&mut state, position) {
                 tracing::debug!(%why, "the audit log goes on in the same file");
             }
         }
@@ -474,6 +487,12 @@ impl WriterState {
 
 fn file_name(file_number: u64) -> String {
     format!("{FILE_NAME_PREFIX}{file_number:010}")
+}
+
+/// The ten digits after the prefix. None if the name has another form.
+fn parse_file_number(prefix: &str, name: &str) -> Option<u64> {
+    let digits = name.strip_prefix(prefix).filter(|rest| rest.len() == 10)?;
+    digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
 /// Adds an audit record to a batch. Records that differ only in time are merged into one with a count.

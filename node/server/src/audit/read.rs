@@ -2,16 +2,15 @@
 //! their numbers are then used again.
 
 use super::cursor::{FileOffset, FrameEnd};
-use super::retention::BEGINNING_BYTES;
-use super::search::{BYTES_READ_MAX, PIECE_BYTES, RECORDS_FOUND_MAX, first_file_with_records_since};
+use super::query::{RecordQuery, ResultPage};
+use super::scan::{FilePart, read_start_frame};
 use super::{AuditLog, AuditLogFailed, reopen};
-use claviger_core::audit::{AuditLogPosition, AuditLogReader, AuditLogWriter, AuditRecord};
+use claviger_core::audit::{AuditLogPosition, AuditRecord};
 use claviger_core::crypto::SigningKey;
 use claviger_core::mutation;
 use claviger_core::name::Digest;
 use claviger_core::time::UnixMs;
-use claviger_env::disk::{AppendFile, DiskFailed};
-use claviger_env::runtime;
+use claviger_env::disk::AppendFile;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -37,13 +36,15 @@ impl<E: Into<AuditLogFailed>> From<E> for ReadFailed {
     }
 }
 
-/// The result of reading a bounded part of one file.
+/// The result of reading a bounded part of the log.
 #[derive(Debug)]
 pub(crate) struct LogPart {
     /// The numbers of the removed records before `records`.
     pub gap: Option<RangeInclusive<u64>>,
     pub records: Vec<AuditRecord>,
     pub after: FrameEnd,
+    /// True if no later record can match.
+    pub is_past_end: bool,
 }
 
 impl AuditLog {
@@ -69,13 +70,13 @@ impl AuditLog {
     }
 
     /// The beginning of the oldest file that may have records from `since` on.
-    pub(crate) fn find_start_by_time(
+    pub(crate) async fn find_start_by_time(
         &self,
         since: Option<UnixMs>,
         end: LogEnd,
         key: &SigningKey,
     ) -> Result<FrameEnd, ReadFailed> {
-        let first = first_file_with_records_since(&*self.disk, since, key)?;
+        let first = self.first_file_since(since, key).await?;
         self.find_first_file_from(first.min(end.offset.file), key)
     }
 
@@ -126,48 +127,43 @@ impl AuditLog {
         Err(ReadFailed::NotInLog)
     }
 
-    /// Reads on from `after`, up to `end` at most. Returns the records that `select` returns.
+    /// Reads on from `after`, up to `end` at most. Returns the records that match.
     pub(crate) async fn read_part(
         &self,
         after: FrameEnd,
         end: LogEnd,
         key: &SigningKey,
-        mut select: impl FnMut(AuditRecord) -> Option<AuditRecord>,
+        query: RecordQuery<'_>,
     ) -> Result<LogPart, ReadFailed> {
-        let (file, start) = self.locate(after, end, key)?;
+        let (mut file, mut start) = self.locate(after, end, key)?;
         let gap = (start.position.next > after.position.next).then(|| after.position.next..=start.position.next - 1);
-        let file_end = if start.offset.file == end.offset.file { end.offset.byte } else { file.len()? };
-        let limit = file_end.min(start.offset.byte + BYTES_READ_MAX as u64);
-        let mut reader = AuditLogReader::resume(key.public_key(), (start.position, start.offset.byte));
-        let (mut records, mut byte) = (Vec::new(), start.offset.byte);
-        while byte < limit && records.len() < RECORDS_FOUND_MAX {
-            let piece = file.read_at(byte, PIECE_BYTES.min((limit - byte) as usize))?;
-            if piece.is_empty() {
-                return Err(DiskFailed { operation: "reading a file", cause: "it ends too early".into() }.into());
+        let mut page = ResultPage::for_one_message(query);
+        loop {
+            let FileOffset { file: number, byte } = start.offset;
+            let end_byte = if number == end.offset.file { end.offset.byte } else { file.len()? };
+            let part = FilePart { number, file: &*file, from: (start.position, byte), end_byte };
+            let scanned = self.scan_file(&part, &mut page, key.public_key()).await?;
+            scanned.check_whole_frames(&part)?;
+            let (position, byte) = scanned.after;
+            let after = frame_end_in(&*file, FileOffset { file: number, byte }, position)?;
+            // Each part costs its reader a round trip to the leader, which takes longer than many summaries.
+            if scanned.has_skipped_to_end && after.offset != end.offset && page.wants_another_file() {
+                (file, start) = self.locate(after, end, key)?;
+                if start.position.next == position.next {
+                    continue;
+                }
             }
-            byte += piece.len() as u64;
-            reader.feed(&piece, &mut |record| records.extend(select(record))).map_err(AuditLogFailed::Broken)?;
-            runtime::yield_now().await;
+            return Ok(LogPart { gap, is_past_end: page.is_past_end, records: page.into_records(), after });
         }
-        let (position, whole_bytes) = reader.resume_point().ok_or(ReadFailed::NotInLog)?;
-        if byte == file_end {
-            // Fails if the file ends inside a frame.
-            reader.begin_next_file().map_err(AuditLogFailed::Broken)?;
-        }
-        let after = frame_end_in(&*file, FileOffset { byte: whole_bytes, ..start.offset }, position)?;
-        Ok(LogPart { gap, records, after })
     }
 
     /// The end of the start frame of the file with this number, or of the next one that exists.
-    fn find_first_file_from(&self, first: u64, key: &SigningKey) -> Result<FrameEnd, ReadFailed> {
-        for number in reopen::list_audit_file_numbers(&*self.disk)?.into_iter().filter(|number| *number >= first) {
-            let Some(file) = self.open_existing_file(number)? else { continue };
-            let mut reader = AuditLogReader::new(key.public_key(), None);
-            reader.feed(&file.read_at(0, BEGINNING_BYTES)?, &mut |_| {}).map_err(AuditLogFailed::Broken)?;
-            let Some(position) = reader.finish().start_position else { continue };
-            let mut start_frame = Vec::new();
-            AuditLogWriter::begin_file(position, &mut start_frame);
-            return frame_end_in(&*file, FileOffset { file: number, byte: start_frame.len() as u64 }, position);
+    fn find_first_file_from(&self, mut first: u64, key: &SigningKey) -> Result<FrameEnd, ReadFailed> {
+        while let Some((number, file)) = self.open_file_from(first)? {
+            if let Some((position, byte)) = read_start_frame(&*file, None, key.public_key())? {
+                return frame_end_in(&*file, FileOffset { file: number, byte }, position);
+            }
+            first = number + 1;
         }
         Err(ReadFailed::NotInLog)
     }
@@ -182,7 +178,7 @@ fn frame_end_in(file: &dyn AppendFile, offset: FileOffset, position: AuditLogPos
 mod tests {
     use super::super::tests::test_signing_key;
     use super::*;
-    use claviger_core::audit::OutcomeCode;
+    use claviger_core::audit::{OutcomeCode, RecordFilter};
     use claviger_core::name::NodeId;
     use claviger_env::disk::Disk;
     use claviger_env::memory_disk::MemoryDisk;
@@ -202,9 +198,10 @@ mod tests {
 
     /// The gaps and the records up to `end`, and where they end.
     async fn read_to(log: &AuditLog, mut after: FrameEnd, end: LogEnd) -> Result<(String, FrameEnd), ReadFailed> {
-        let mut found = Vec::new();
+        let (mut found, filter) = (Vec::new(), RecordFilter::default());
         loop {
-            let part = log.read_part(after, end, &test_signing_key(), Some).await?;
+            let query = RecordQuery { filter: &filter, tenant: None, merge_period_ms: None };
+            let part = log.read_part(after, end, &test_signing_key(), query).await?;
             found.extend(part.gap.map(|gap| format!("{gap:?}")));
             found.extend(part.records.iter().map(|record| record.number.to_string()));
             after = part.after;
@@ -216,7 +213,8 @@ mod tests {
 
     async fn read_all(log: &AuditLog, after: Option<FrameEnd>) -> Result<(String, FrameEnd), ReadFailed> {
         let end = log.sync_for_reading().await?;
-        read_to(log, after.map_or_else(|| log.find_start_by_time(None, end, &test_signing_key()), Ok)?, end).await
+        let oldest = log.find_start_by_time(None, end, &test_signing_key()).await?;
+        read_to(log, after.unwrap_or(oldest), end).await
     }
 
     #[tokio::test]

@@ -5,7 +5,7 @@
 //! signed head follows the truncation, the audit log is refused: there is a sync between two heads, so a crash cannot
 //! have caused it.
 
-use super::{AuditLogFailed, FILE_NAME_PREFIX, push_recent_dropping_oldest};
+use super::{AuditLogFailed, FILE_NAME_PREFIX, parse_file_number, push_recent_dropping_oldest};
 use claviger_core::audit::{
     AuditLogError, AuditLogErrorKind, AuditLogHead, AuditLogPosition, AuditLogReader, AuditLogSummary, AuditRecord,
     OutcomeCode,
@@ -77,14 +77,14 @@ pub fn recover_log_end(disk: &dyn Disk, key: &SigningKey) -> Result<Option<Audit
 /// Names of the audit log's files, oldest first.
 pub fn list_audit_file_names(disk: &dyn Disk) -> Result<Vec<String>, AuditLogFailed> {
     let mut names: Vec<String> =
-        disk.list_files()?.into_iter().filter(|name| parse_file_number(name).is_some()).collect();
+        disk.list_files()?.into_iter().filter(|name| parse_file_number(FILE_NAME_PREFIX, name).is_some()).collect();
     names.sort_unstable();
     Ok(names)
 }
 
 /// Numbers of the audit log's files, in ascending order.
 pub fn list_audit_file_numbers(disk: &dyn Disk) -> Result<Vec<u64>, AuditLogFailed> {
-    Ok(list_audit_file_names(disk)?.iter().filter_map(|name| parse_file_number(name)).collect())
+    Ok(list_audit_file_names(disk)?.iter().filter_map(|name| parse_file_number(FILE_NAME_PREFIX, name)).collect())
 }
 
 /// True if the files have the audit record that `head` covers, with the same hash, and all audit records after it.
@@ -104,12 +104,6 @@ pub fn files_contain_head(disk: &dyn Disk, key: &SigningKey, head: &AuditLogHead
         after = start_position;
     }
     Ok(false)
-}
-
-/// The ten digits in a file's name. None if the file does not belong to the audit log.
-fn parse_file_number(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix(FILE_NAME_PREFIX).filter(|rest| rest.len() == 10)?;
-    digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
 /// Number of files, from the oldest on, that follow each other without a cut.
@@ -160,7 +154,7 @@ fn truncate_torn_tail_and_build_log_end(
         );
         file.truncate(summary.whole_bytes)?;
     }
-    let file_number = parse_file_number(&name).expect("only such names were taken");
+    let file_number = parse_file_number(FILE_NAME_PREFIX, &name).expect("only such names were taken");
     Ok(Some(AuditLogEnd {
         file,
         earlier_files: files.into_iter().map(|earlier| earlier.file).collect(),

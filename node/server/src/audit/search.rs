@@ -1,30 +1,24 @@
 //! Searches the files of the audit log. Each call reads a bounded part of them, and returns a cursor for the next call.
 
-use super::retention::read_first_record;
-use super::{AuditLog, AuditLogFailed, file_name, reopen};
-use claviger_core::audit::{AuditLogPosition, AuditLogReader, AuditRecord, RecordFilter};
+use super::query::{CLOCK_SET_BACK_MS_MAX, RecordQuery, ResultPage};
+use super::scan::{FilePart, ResumePoint, damage_at, read_start_frame};
+use super::{AuditLog, AuditLogFailed};
+use claviger_core::audit::{AuditLogErrorKind, AuditLogPosition, AuditRecord};
 use claviger_core::codec::{Canonical, Malformed, Reader, Writer};
 use claviger_core::crypto::SigningKey;
 use claviger_core::name::NodeId;
 use claviger_core::time::UnixMs;
-use claviger_env::disk::Disk;
 use claviger_env::runtime;
 
-/// A page of results ends after this many records, or a few more: it includes all matches of the last piece read.
-pub(super) const RECORDS_FOUND_MAX: usize = 1_000;
-/// Most bytes read for one page of results.
-pub(super) const BYTES_READ_MAX: usize = 16 << 20;
-pub(super) const PIECE_BYTES: usize = 64 << 10;
-/// Records are ordered by when they were written, not by their timestamps: a node's clock may have been set back. A
-/// search tolerates a step back of this many milliseconds at most.
-const CLOCK_SET_BACK_MS_MAX: u64 = 86_400_000;
+/// Files whose first record is read before other tasks get a turn.
+const FILES_PER_TURN: u64 = 32;
 
 /// Where a search continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SearchCursor {
     file: u64,
-    /// The position after the last record read, and its offset in the file in bytes. None at the beginning of the file.
-    position_in_file: Option<(AuditLogPosition, u64)>,
+    /// The end of the last frame read. None at the beginning of the file.
+    position_in_file: Option<ResumePoint>,
 }
 
 impl SearchCursor {
@@ -53,103 +47,86 @@ impl Canonical for SearchCursor {
 #[derive(Debug, Default)]
 pub struct FoundRecords {
     pub records: Vec<AuditRecord>,
-    /// Number of records read, matching or not.
+    /// Number of records in the searched part of the log, matching or not.
     pub records_scanned: u64,
     /// Where to continue. None if the search is complete.
     pub next: Option<SearchCursor>,
 }
 
 impl AuditLog {
-    /// Finds the next records that match, from `cursor` on.
+    /// Finds the next records that match, from `cursor` on. With `is_bulk`, it finds more at once.
     ///
     /// # Errors
     /// If a file cannot be read or was changed.
-    pub async fn search(
+    pub(crate) async fn search(
         &self,
-        filter: &RecordFilter,
+        query: RecordQuery<'_>,
         cursor: Option<SearchCursor>,
+        is_bulk: bool,
         key: &SigningKey,
     ) -> Result<FoundRecords, AuditLogFailed> {
-        let disk = &*self.disk;
-        let files = reopen::list_audit_file_numbers(disk)?;
-        let newest = files.last().copied();
-        let mut cursor = match cursor {
+        let newest = self.state.lock().file_number;
+        let cursor = match cursor {
             Some(cursor) => cursor,
             None => {
-                SearchCursor { file: first_file_with_records_since(disk, filter.since, key)?, position_in_file: None }
+                SearchCursor { file: self.first_file_since(query.filter.since, key).await?, position_in_file: None }
             }
         };
-        let (mut found, mut bytes_left) = (FoundRecords::default(), BYTES_READ_MAX);
-        let mut previous_reader = None;
-        for number in files {
-            // If retention has removed the file of `cursor`, the search continues in the next one.
-            if number < cursor.file {
-                continue;
+        let (mut page, mut records_scanned, mut next) = (ResultPage::for_stream(query, is_bulk), 0, None);
+        let (public_key, mut wanted, mut previous) = (key.public_key(), cursor.file, None);
+        while let Some((number, file)) = self.open_file_from(wanted)? {
+            // Retention removes the oldest files first, and the search continues after them. Any other missing file is a gap.
+            if number > wanted && previous.is_some() && self.open_existing_file(wanted - 1)?.is_none() {
+                previous = None;
             }
-            let position_in_file = cursor.position_in_file.take().filter(|_| number == cursor.file);
-            let Some(file) = self.open_existing_file(number)? else {
-                previous_reader = None;
-                continue;
+            let is_newest = number >= newest;
+            let from = match cursor.position_in_file.filter(|_| number == cursor.file) {
+                Some(from) => Some(from),
+                None => read_start_frame(&*file, previous, public_key)?,
             };
-            let mut reader = match (position_in_file, previous_reader.take()) {
-                (Some(position_in_file), _) => AuditLogReader::resume(key.public_key(), position_in_file),
-                // Fails if this file does not follow the one before.
-                (None, Some(reader)) => reader,
-                (None, None) => AuditLogReader::new(key.public_key(), None),
-            };
-            let mut byte = position_in_file.map_or(0, |(_, byte)| byte);
-            loop {
-                if found.records.len() >= RECORDS_FOUND_MAX || bytes_left == 0 {
-                    found.next = Some(SearchCursor { file: number, position_in_file: reader.resume_point() });
-                    return Ok(found);
-                }
-                let piece = file.read_at(byte, PIECE_BYTES.min(bytes_left))?;
-                if piece.is_empty() {
+            let Some(from) = from else {
+                if is_newest {
                     break;
                 }
-                byte += piece.len() as u64;
-                bytes_left -= piece.len();
-                let (mut is_past_end, FoundRecords { records, records_scanned, .. }) = (false, &mut found);
-                let mut on_record = |record: AuditRecord| {
-                    *records_scanned += 1;
-                    is_past_end |= is_past_end_of_search(filter, &record);
-                    if filter.matches(&record) {
-                        records.push(record);
-                    }
-                };
-                reader.feed(&piece, &mut on_record).map_err(AuditLogFailed::Broken)?;
-                if is_past_end {
-                    return Ok(found);
-                }
+                let position = previous.map_or(AuditLogPosition::first(self.position().node, None), |(end, _)| end);
+                return Err(damage_at((position, 0), AuditLogErrorKind::TornInside));
+            };
+            let part = FilePart { number, file: &*file, from, end_byte: file.len()? };
+            let end = self.scan_file(&part, &mut page, public_key).await?;
+            records_scanned += end.after.0.next.saturating_sub(from.0.next);
+            // The newest file may end inside a record that is being written. All others must be complete.
+            if page.is_past_end || (is_newest && end.is_part_done) {
+                break;
+            }
+            end.check_whole_frames(&part)?;
+            if page.is_complete() {
+                next = Some(SearchCursor { file: number, position_in_file: Some(end.after) });
+                break;
+            }
+            (wanted, previous) = (number + 1, Some(end.after));
+        }
+        Ok(FoundRecords { records: page.into_records(), records_scanned, next })
+    }
+
+    /// The first file that may have records from `since` on.
+    pub(super) async fn first_file_since(
+        &self,
+        since: Option<UnixMs>,
+        key: &SigningKey,
+    ) -> Result<u64, AuditLogFailed> {
+        let Some(since) = since else { return Ok(0) };
+        let since = UnixMs(since.0.saturating_sub(CLOCK_SET_BACK_MS_MAX));
+        let newest = self.state.lock().file_number;
+        for number in (1..=newest).rev() {
+            match self.read_first_record(number, key)? {
+                Some(record) if record.time <= since => return Ok(number),
+                None if self.open_existing_file(number)?.is_none() => break,
+                Some(_) | None => {}
+            }
+            if (newest - number + 1).is_multiple_of(FILES_PER_TURN) {
                 runtime::yield_now().await;
             }
-            // The newest file may end inside a record that is being written. All others must be complete.
-            if Some(&number) != newest.as_ref() {
-                reader.begin_next_file().map_err(AuditLogFailed::Broken)?;
-                previous_reader = Some(reader);
-            }
         }
-        Ok(found)
+        Ok(0)
     }
-}
-
-/// True if no record after this one can match.
-pub(crate) fn is_past_end_of_search(filter: &RecordFilter, record: &AuditRecord) -> bool {
-    filter.until.is_some_and(|until| record.time >= until.plus_ms(CLOCK_SET_BACK_MS_MAX))
-}
-
-/// The first file that may have records from `since` on.
-pub(super) fn first_file_with_records_since(
-    disk: &dyn Disk,
-    since: Option<UnixMs>,
-    key: &SigningKey,
-) -> Result<u64, AuditLogFailed> {
-    let Some(since) = since else { return Ok(0) };
-    let since = UnixMs(since.0.saturating_sub(CLOCK_SET_BACK_MS_MAX));
-    for number in reopen::list_audit_file_numbers(disk)?.into_iter().rev() {
-        if read_first_record(disk, &file_name(number), key)?.is_some_and(|record| record.time <= since) {
-            return Ok(number);
-        }
-    }
-    Ok(0)
 }

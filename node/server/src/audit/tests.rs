@@ -1,5 +1,6 @@
 //! Reopens and searches audit logs whose files were cut or changed.
 
+use super::query::RecordQuery;
 use super::reopen::{files_contain_head, recover_log_end};
 use super::{AuditLog, AuditLogFailed, FILE_NAME_PREFIX, WriterState};
 use claviger_core::audit::{
@@ -202,13 +203,17 @@ fn records_refused_by_a_full_disk_are_written_once_it_has_space() {
     assert_eq!(audit_log.in_memory_records_from(1), written.into_iter().map(Arc::new).collect::<Vec<_>>());
 }
 
+fn query_for(filter: &RecordFilter) -> RecordQuery<'_> {
+    RecordQuery { filter, tenant: None, merge_period_ms: None }
+}
+
 #[tokio::test]
 async fn a_search_reads_all_files_and_fails_where_a_record_is_missing() {
     let disk = LogDisk::three_files_with_heads_after(&[6]);
     let search = async |disk: LogDisk, since: u64| {
         let audit_log = AuditLog::open_on_disk(Arc::new(disk.0), NodeId(1), &test_signing_key()).unwrap();
         let filter = RecordFilter { since: Some(UnixMs(since)), ..RecordFilter::default() };
-        let found = audit_log.search(&filter, None, &test_signing_key()).await?;
+        let found = audit_log.search(query_for(&filter), None, false, &test_signing_key()).await?;
         assert_eq!(found.next, None);
         Ok::<_, AuditLogFailed>((
             found.records.iter().map(|record| record.number).collect::<Vec<_>>(),
@@ -222,11 +227,11 @@ async fn a_search_reads_all_files_and_fails_where_a_record_is_missing() {
     let shared_disk = Arc::new(disk.with_changed_file(1, |_| {}).0);
     let audit_log = AuditLog::open_on_disk(shared_disk.clone(), NodeId(1), &test_signing_key()).unwrap();
     shared_disk.open_file("audit-0000000002").unwrap().truncate(disk.file_length(2) as u64 - 1).unwrap();
-    let broken = audit_log.search(&RecordFilter::default(), None, &test_signing_key()).await;
+    let broken = audit_log.search(query_for(&RecordFilter::default()), None, false, &test_signing_key()).await;
     assert!(matches!(broken, Err(AuditLogFailed::Broken(_))), "a record is missing");
     audit_log.sync().await.unwrap();
     shared_disk.remove_file("audit-0000000002").unwrap();
-    let broken = audit_log.search(&RecordFilter::default(), None, &test_signing_key()).await;
+    let broken = audit_log.search(query_for(&RecordFilter::default()), None, false, &test_signing_key()).await;
     assert!(matches!(broken, Err(AuditLogFailed::Broken(_))), "a file is missing");
 }
 

@@ -17,6 +17,8 @@ const HEAD_EVERY: Duration = Duration::from_secs(1);
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
 /// How often old audit records are removed.
 const REMOVE_EVERY: Duration = Duration::from_secs(3_600);
+/// Summaries leave this much of the disk to the log, besides the space that rewriting the database needs.
+const SUMMARY_RESERVE_BYTES: u64 = 1 << 30;
 
 impl AuditManager {
     /// Each task ends when the node is dropped.
@@ -43,8 +45,8 @@ async fn sync_audit_log_loop(service: Weak<Service>) {
     }
 }
 
-/// Once a second: writes the rate-limited records, retries the records that the disk refused, and restores the current
-/// file if it was removed.
+/// Once a second: writes the rate-limited records, retries the records that the disk refused, starts summarizing finished
+/// files, and restores the current file if it was removed.
 async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
     let mut last_logged = None;
     loop {
@@ -55,6 +57,9 @@ async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
         written.into_iter().for_each(|txn| service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn)));
         if service.audit_log.is_unwritable() {
             continue;
+        }
+        if service.audit_log.summaries.claim_backlog() {
+            spawn_detached(summarize_finished_files(Arc::downgrade(&service)));
         }
         let restored = service.audit_log.restore_current_file_if_removed();
         match &restored {
@@ -74,6 +79,25 @@ async fn flush_retry_and_restore_log_loop(service: Weak<Service>) {
             ),
         }
         last_logged = restored.err();
+    }
+}
+
+async fn summarize_finished_files(service: Weak<Service>) {
+    let mut has_warned = false;
+    while let Some(running) = service.upgrade() {
+        let usage = *running.disk_usage.lock();
+        let is_disk_short = usage.is_some_and(|usage| usage.free_bytes < usage.database_bytes + SUMMARY_RESERVE_BYTES);
+        if is_disk_short || running.audit_log.is_unwritable() {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    "audit files are not summarized until the disk has more free space, so searches are slower"
+                );
+            }
+            drop(running);
+            runtime::sleep(MAINTAIN_EVERY).await;
+        } else if !running.audit_log.summaries.build_next(&running.config.identity).await {
+            return;
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use super::AuditManager;
 use super::names::{KnownNames, NamedRecord};
 use crate::audit::RECENT_RECORDS_MAX;
 use crate::audit::cursor::{AuditCursor, FrameEnd};
+use crate::audit::query::RecordQuery;
 use crate::audit::read::{LogEnd, LogPart, ReadFailed};
-use crate::audit::search::is_past_end_of_search;
 use crate::service::{Admission, ReadOptions, RequestContext};
 use claviger_core::audit::{AuditRecord, RecordFilter};
 use claviger_core::cluster::member_list::MemberRole;
@@ -14,9 +14,9 @@ use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReas
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::policy::action::ReadAudit;
 use claviger_core::policy::{Caller, Operation};
-use claviger_core::record::TenantTag;
 use claviger_env::runtime::{self, Instant};
 use futures_util::future::select;
+use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,6 +41,8 @@ pub struct ReadAuditRequest {
     pub start: ReadStart,
     /// Whether to wait for new records at the end of the log.
     pub follow: bool,
+    /// Allows merging similar records of each period of this length.
+    pub merge_period_ms: Option<NonZeroU64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -106,7 +108,7 @@ impl AuditManager {
         };
         let end = service.audit_log.sync_for_reading().await.map_err(|_| UnavailableReason::AuditLogFull)?;
         Ok(AuditFeed {
-            after: self.find_start(&req, end)?,
+            after: self.find_start(&req, end).await?,
             audit: self.clone(),
             reader,
             req,
@@ -119,10 +121,10 @@ impl AuditManager {
         })
     }
 
-    fn find_start(&self, req: &ReadAuditRequest, end: LogEnd) -> Result<FrameEnd, Error> {
+    async fn find_start(&self, req: &ReadAuditRequest, end: LogEnd) -> Result<FrameEnd, Error> {
         let (log, key) = (&self.service.audit_log, &self.service.config.identity);
         Ok(match req.start {
-            ReadStart::Oldest => log.find_start_by_time(req.filter.since, end, key)?,
+            ReadStart::Oldest => log.find_start_by_time(req.filter.since, end, key).await?,
             ReadStart::Last(0) => log.find_start_by_count(0, end, key)?,
             ReadStart::Last(_) => log.find_start_by_count(LAST_RECORDS_SCANNED, end, key)?,
             ReadStart::After(cursor) => {
@@ -208,18 +210,11 @@ impl AuditFeed {
             self.req.filter.tags = Some(self.audit.tags_of_texts(&self.req.subjects)?);
             self.filter_audit_key = audit_key;
         }
-        let (filter, mut is_past_end) = (&self.req.filter, false);
-        let select = |record: AuditRecord| {
-            is_past_end |= is_past_end_of_search(filter, &record);
-            let visible = match tenant {
-                Some(tenant) => restrict_to_tenant(record, tenant)?,
-                None => record,
-            };
-            filter.matches(&visible).then_some(visible)
-        };
-        let part = service.audit_log.read_part(self.after, self.end, &service.config.identity, select).await?;
+        let query = RecordQuery { filter: &self.req.filter, tenant, merge_period_ms: self.req.merge_period_ms };
+        let part = service.audit_log.read_part(self.after, self.end, &service.config.identity, query).await?;
         self.after = part.after;
-        Ok((part, self.after.offset == self.end.offset || (is_past_end && !self.req.follow)))
+        let is_last = self.after.offset == self.end.offset || (part.is_past_end && !self.req.follow);
+        Ok((part, is_last))
     }
 
     async fn attach_names(&mut self, records: Vec<AuditRecord>) -> Result<Vec<NamedRecord>, Error> {
@@ -255,24 +250,6 @@ impl AuditFeed {
 
 fn names_other_tenant(text: &str, tenant: Option<&Segment>) -> bool {
     tenant.is_some_and(|tenant| subject::tenant_named_in(text).is_some_and(|named| named != *tenant))
-}
-
-/// The record as this tenant may see it; None if it is not the tenant's. Of a call between two tenants, each sees only
-/// its own key.
-fn restrict_to_tenant(mut record: AuditRecord, tenant: TenantTag) -> Option<AuditRecord> {
-    let details = &mut record.details;
-    if !details.tenants.contains(&Some(tenant)) {
-        return None;
-    }
-    let [source_is_foreign, destination_is_foreign] = details.tenants.map(|tag| tag.is_some_and(|tag| tag != tenant));
-    if source_is_foreign {
-        (record.resource, details.key_versions[0], details.context) = Default::default();
-    }
-    if destination_is_foreign {
-        (record.destination, details.key_versions[1]) = Default::default();
-    }
-    details.tenants = [Some(tenant), None];
-    Some(record)
 }
 
 impl From<ReadFailed> for Error {

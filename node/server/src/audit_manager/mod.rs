@@ -4,6 +4,7 @@ mod background;
 mod feed;
 mod heads;
 mod names;
+mod repeats;
 mod retention;
 mod retired_nodes;
 mod search;
@@ -11,6 +12,7 @@ mod tail;
 
 pub use feed::{AuditBatch, AuditFeed, ReadAuditRequest, ReadStart};
 pub use names::NamedRecord;
+pub use repeats::RepeatedRecord;
 pub use search::{SearchProgress, SearchRequest, TailRequest};
 pub use tail::AuditTailState;
 

@@ -1,6 +1,8 @@
 //! Searches this node's audit log for `TailAudit`, page by page.
 
+use super::repeats::{RepeatedRecord, split_off_repeats};
 use super::{AuditManager, AuditTailState};
+use crate::audit::query::RecordQuery;
 use crate::audit::{FoundRecords, SearchCursor};
 use crate::service::{Admission, ReadOptions, RequestContext};
 use claviger_core::audit::RecordFilter;
@@ -9,6 +11,7 @@ use claviger_core::name::NodeId;
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::TailAudit;
 use claviger_env::runtime;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 pub enum TailRequest {
@@ -31,6 +34,10 @@ pub struct SearchRequest {
     pub subjects: Vec<String>,
     /// Where the previous page of results ended.
     pub cursor: Option<SearchCursor>,
+    /// Allows merging similar records of each period of this length.
+    pub merge_period_ms: Option<NonZeroU64>,
+    /// Allows larger pages, with [`SearchProgress::repeats`].
+    pub allows_repeats: bool,
 }
 
 /// How far a search has come.
@@ -41,6 +48,8 @@ pub struct SearchProgress {
     pub records_scanned: u64,
     /// Where to continue, if there may be more.
     pub next: Option<SearchCursor>,
+    /// The matches that are not sent in full.
+    pub repeats: Vec<RepeatedRecord>,
 }
 
 impl AuditManager {
@@ -57,17 +66,23 @@ impl AuditManager {
             false => Some(self.tags_of_texts(&req.subjects)?),
         };
         let filter = RecordFilter { tags, ..req.filter };
-        let found =
-            self.service.audit_log.search(&filter, req.cursor, &self.service.config.identity).await.map_err(|why| {
+        let query = RecordQuery { filter: &filter, tenant: None, merge_period_ms: req.merge_period_ms };
+        let found = self
+            .service
+            .audit_log
+            .search(query, req.cursor, req.allows_repeats, &self.service.config.identity)
+            .await
+            .map_err(|why| {
                 tracing::error!(%why, "the audit log cannot be searched");
                 InternalError("the audit log cannot be read back")
             })?;
         let FoundRecords { records, records_scanned, next } = found;
+        let (records, repeats) = if req.allows_repeats { split_off_repeats(records) } else { (records, Vec::new()) };
         let named_records =
             self.resolve_tags_and_attach_names(records.into_iter().map(Arc::new).collect()).await?.into();
         // The search may have taken long. The caller gets the names only if it may still read the log.
         ctx.bind_answer_to_read_view(&self.service.await_view_and_authorize_cluster_call::<TailAudit>(ctx).await?);
-        let progress = Some(SearchProgress { node: self.service.config.node, records_scanned, next });
+        let progress = Some(SearchProgress { node: self.service.config.node, records_scanned, next, repeats });
         Ok(AuditTailState {
             records: named_records,
             next: 0,

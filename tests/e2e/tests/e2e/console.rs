@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddrV4;
 use std::process::Command;
 
-struct ConsoleProcess {
+pub struct ConsoleProcess {
     process: Process,
     address: SocketAddrV4,
 }
 
 impl ConsoleProcess {
-    fn start(folder: &Folder, tool: &Tool) -> ConsoleProcess {
+    pub fn start(folder: &Folder, tool: &Tool) -> ConsoleProcess {
         let (address, mut command) = (ports::free().unwrap(), Command::new(binary("claviger").unwrap()));
         tool.apply_env_to(command.args(["console", "--port", &address.port().to_string()]));
         let console = ConsoleProcess {
@@ -36,7 +36,7 @@ impl ConsoleProcess {
         printed.lines().rfind(|line| line.starts_with("http://")).map(str::to_owned)
     }
 
-    fn open_in_new_browser(&self, folder: &Folder, scripts: bool) -> Browser {
+    pub fn open_in_new_browser(&self, folder: &Folder, scripts: bool) -> Browser {
         let browser = Browser::start(folder, scripts).unwrap();
         browser.go_to_url(&self.url().unwrap()).unwrap();
         browser

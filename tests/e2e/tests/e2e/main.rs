@@ -4,6 +4,7 @@ mod audit;
 mod audit_feed;
 mod audit_origin;
 mod audit_search;
+mod audit_summaries;
 mod audit_unusual;
 mod certificates;
 mod console;

@@ -59,6 +59,10 @@ impl CallCounts {
         count.certificate_expire_time = expires.or(count.certificate_expire_time);
     }
 
+    pub fn total_calls(&self) -> u64 {
+        self.by_name.values().map(|count| count.calls).sum()
+    }
+
     /// One line for each name, most calls first.
     pub fn format(&self, format: OutputFormat) -> String {
         let columns: &[&str] = match self.by {

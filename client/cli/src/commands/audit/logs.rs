@@ -4,20 +4,45 @@ use super::progress::ReadProgress;
 use super::scope::read_audit_failure;
 use crate::display::join_short_names;
 use crate::failure::Failure;
-use claviger_client::{AuditFeed, Client, Endpoint, Error, v1};
+use claviger_client::{AuditFeed, AuditMatches, Client, Endpoint, Error, v1};
 use claviger_core::name::Segment;
 use futures_util::future::join_all;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// Longest wait for the other nodes after the first one has answered. A node waits a second for its silent peers.
 pub const OTHERS_WAIT: Duration = Duration::from_millis(1_500);
 
+/// Longer than any log, and a whole number of hours.
+pub const WHOLE_PERIOD: Duration = Duration::from_hours(1_000_000);
+
+/// What to ask each node for.
+#[derive(Clone, Default)]
+pub struct LogQuery {
+    pub search: v1::AuditSearch,
+    /// Searches only among this tenant's records.
+    pub tenant: Option<Segment>,
+    /// For readers that only count: see [`Client::search_audit_in_bulk`].
+    pub merge_period: Option<Duration>,
+}
+
+impl From<v1::AuditSearch> for LogQuery {
+    fn from(search: v1::AuditSearch) -> LogQuery {
+        LogQuery { search, ..LogQuery::default() }
+    }
+}
+
+impl LogQuery {
+    pub fn merged_within(self, period: Duration) -> LogQuery {
+        LogQuery { merge_period: Some(period), ..self }
+    }
+}
+
 /// One search, at every node in `--addr`.
 pub struct MergedLogs {
     client: Client,
-    search: v1::AuditSearch,
-    tenant: Option<Segment>,
+    query: LogQuery,
     logs: Vec<NodeLog>,
     /// The nodes that have answered.
     pub nodes: BTreeSet<u64>,
@@ -44,24 +69,16 @@ impl SearchGaps {
 }
 
 impl MergedLogs {
-    /// With a tenant, searches only among its records. Fails only if no node answers.
-    pub async fn open(
-        client: &Client,
-        search: v1::AuditSearch,
-        tenant: Option<Segment>,
-        progress: ReadProgress,
-    ) -> Result<MergedLogs, Failure> {
+    /// Fails only if no node answers.
+    pub async fn open(client: &Client, query: LogQuery, progress: ReadProgress) -> Result<MergedLogs, Failure> {
         let mut logs: Vec<NodeLog> =
             client.each().into_iter().map(|(endpoint, node)| NodeLog::new(endpoint, node, progress.clone())).collect();
         // A long search may take its whole deadline. Only nodes that accept no connection are given up early.
-        let first = client.ask_each(Duration::MAX, |node| {
-            let (search, tenant) = (search.clone(), tenant.clone());
-            async move { fetch_page(&node, search, tenant.as_ref(), None).await }
-        });
+        let first = client.ask_each(Duration::MAX, |node| fetch_page(node, query.clone(), None));
         for (log, (_, found)) in logs.iter_mut().zip(first.await) {
-            log.store_response(found);
+            log.store_response(found, &query);
         }
-        join_all(logs.iter_mut().map(|log| log.fill_buffer(&search, tenant.as_ref()))).await;
+        join_all(logs.iter_mut().map(|log| log.fill_buffer(&query))).await;
         if logs.iter().all(|log| log.failure.is_some()) {
             let failure = logs.into_iter().find_map(|log| log.failure);
             return Err(failure.unwrap_or_else(|| Failure::new("no node was asked")));
@@ -69,31 +86,41 @@ impl MergedLogs {
         // Two addresses may lead to one node.
         let mut nodes = BTreeSet::new();
         logs.retain(|log| log.failure.is_some() || nodes.insert(log.node));
-        Ok(MergedLogs { client: client.clone(), search, tenant, logs, nodes })
+        Ok(MergedLogs { client: client.clone(), query, logs, nodes })
+    }
+
+    /// Starts another search at the nodes that have not failed. [`MergedLogs::find_gaps`] then covers both searches.
+    pub fn start_next_search(&mut self, query: LogQuery) {
+        self.query = query;
+        for log in &mut self.logs {
+            (log.head, log.records, log.next_page) = Default::default();
+            if log.failure.is_none() {
+                log.next_page.spawn(fetch_page(log.client.clone(), self.query.clone(), None));
+            }
+        }
     }
 
     /// The oldest record that was not returned yet.
     pub async fn next_record(&mut self) -> Option<v1::AuditPage> {
         if self.must_ask_a_node() {
-            join_all(self.logs.iter_mut().map(|log| log.fill_buffer(&self.search, self.tenant.as_ref()))).await;
+            join_all(self.logs.iter_mut().map(|log| log.fill_buffer(&self.query))).await;
         }
-        let first_record_time = |log: &NodeLog| log.records.front()?.time.map(|time| (time.seconds, time.nanos));
-        let first =
-            self.logs.iter_mut().filter(|log| !log.records.is_empty()).min_by_key(|log| first_record_time(log))?;
-        first.records.pop_front()
+        let head_time = |log: &NodeLog| log.head.as_ref()?.time.map(|time| (time.seconds, time.nanos));
+        let first = self.logs.iter_mut().filter(|log| log.head.is_some()).min_by_key(|log| head_time(log))?;
+        std::mem::replace(&mut first.head, first.records.next())
     }
 
     /// True if [`MergedLogs::next_record`] would wait.
     pub fn must_ask_a_node(&self) -> bool {
-        self.logs.iter().any(|log| log.records.is_empty() && !log.ended)
+        self.logs.iter().any(|log| log.head.is_none() && !log.next_page.is_empty())
     }
 
     /// The first record that was found at each node. Call this before [`MergedLogs::next_record`].
     pub fn first_record_of_each_node(&self) -> Vec<v1::AuditPage> {
-        self.logs.iter().filter_map(|log| log.records.front().cloned()).collect()
+        self.logs.iter().filter_map(|log| log.head.clone()).collect()
     }
 
-    /// How many records the nodes have read so far, matching or not.
+    /// How many records the nodes have searched so far, matching or not.
     pub fn scanned_count(&self) -> u64 {
         self.logs.iter().map(|log| log.scanned_count).sum()
     }
@@ -105,7 +132,7 @@ impl MergedLogs {
         let is_complete = |node: &u64| self.nodes.contains(node) && failed.iter().all(|(log, _)| log.node != *node);
         let mut missing = Vec::new();
         // A tenant's administrator may not ask for the status.
-        let members = match self.tenant {
+        let members = match self.query.tenant {
             None => self.client.newest_cluster_status().await.map(|status| status.nodes),
             Some(_) => {
                 let nodes: BTreeSet<u64> = self.logs.iter().flat_map(|log| log.members.iter().copied()).collect();
@@ -150,20 +177,20 @@ struct NodeLog {
     endpoint: Endpoint,
     client: Client,
     node: u64,
-    /// Records that were found and not shown yet.
-    records: VecDeque<v1::AuditPage>,
+    /// The first record that was found and not shown yet, and the records after it.
+    head: Option<v1::AuditPage>,
+    records: AuditMatches,
+    /// The request for the next page, which runs while the records before it are shown. Empty at the end of the log.
+    next_page: JoinSet<Result<Page, Error>>,
     scanned_count: u64,
-    page_token: bytes::Bytes,
-    feed: Option<AuditFeed>,
     members: Vec<u64>,
-    ended: bool,
     failure: Option<Failure>,
     progress: ReadProgress,
 }
 
 /// One answer of a node.
 struct Page {
-    records: Vec<v1::AuditPage>,
+    records: AuditMatches,
     /// None if the node's release cannot search.
     searched: Option<v1::AuditSearched>,
     /// For a tenant: the stream with the next pages, and the members of the cluster.
@@ -172,14 +199,10 @@ struct Page {
 }
 
 /// Asks for the whole log with `TailAudit`, which every release knows, and for a tenant's records with `ReadAudit`.
-async fn fetch_page(
-    node: &Client,
-    mut search: v1::AuditSearch,
-    tenant: Option<&Segment>,
-    mut feed: Option<AuditFeed>,
-) -> Result<Page, Error> {
+async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) -> Result<Page, Error> {
+    let LogQuery { mut search, tenant, merge_period } = query;
     let Some(tenant) = tenant else {
-        let (records, searched) = node.search_audit(search).await?;
+        let (records, searched) = node.search_audit_in_bulk(search, merge_period).await?;
         return Ok(Page { records, searched, feed: None, members: Vec::new() });
     };
     // The node may have closed a stream that was not read while other nodes had older records.
@@ -190,61 +213,47 @@ async fn fetch_page(
     if batch.is_none() {
         let (cursor, tenant) = (std::mem::take(&mut search.page_token), tenant.to_string());
         let request = v1::ReadAuditRequest { filter: Some(search), tenant, cursor, ..Default::default() };
-        batch = feed.insert(node.read_audit(request).await?).next().await?;
+        batch = feed.insert(node.read_audit_merged(request, merge_period).await?).next().await?;
     }
     let batch = batch.ok_or_else(|| Error::Broken { message: "its answer has no end".into() })?;
     let next_page_token = if batch.at_end { bytes::Bytes::new() } else { batch.cursor };
     let searched = Some(v1::AuditSearched { node: batch.node, pages: batch.scanned, next_page_token });
-    Ok(Page { records: batch.records, searched, feed, members: batch.members })
+    Ok(Page { records: batch.records.into(), searched, feed, members: batch.members })
 }
 
 impl NodeLog {
     fn new(endpoint: Endpoint, client: Client, progress: ReadProgress) -> NodeLog {
-        let (records, page_token, feed, members, failure) = Default::default();
-        NodeLog {
-            endpoint,
-            client,
-            node: 0,
-            records,
-            scanned_count: 0,
-            page_token,
-            feed,
-            members,
-            ended: false,
-            failure,
-            progress,
+        let (head, records, next_page, members, failure) = Default::default();
+        NodeLog { endpoint, client, node: 0, head, records, next_page, scanned_count: 0, members, failure, progress }
+    }
+
+    /// Waits for records until there is one to show, or the log ends.
+    async fn fill_buffer(&mut self, query: &LogQuery) {
+        while self.head.is_none()
+            && let Some(found) = self.next_page.join_next().await
+        {
+            self.store_response(found.unwrap_or_else(|failed| std::panic::resume_unwind(failed.into_panic())), query);
         }
     }
 
-    /// Fetches records until there is one to show, or the log ends.
-    async fn fill_buffer(&mut self, search: &v1::AuditSearch, tenant: Option<&Segment>) {
-        while self.records.is_empty() && !self.ended {
-            let request = v1::AuditSearch { page_token: self.page_token.clone(), ..search.clone() };
-            let found = fetch_page(&self.client, request, tenant, self.feed.take()).await;
-            self.store_response(found);
-        }
-    }
-
-    fn store_response(&mut self, found: Result<Page, Error>) {
-        let found = found.map_err(read_audit_failure).and_then(|Page { records, searched, feed, members }| {
-            (self.feed, self.members) = (feed, members);
+    fn store_response(&mut self, found: Result<Page, Error>, query: &LogQuery) {
+        let stored = found.map_err(read_audit_failure).and_then(|Page { mut records, searched, feed, members }| {
+            self.members = members;
             let searched = searched.ok_or_else(search_unsupported_error)?;
-            if self.node == 0 || self.node == searched.node {
-                Ok((records, searched))
-            } else {
-                Err(node_changed_error())
+            if self.node != 0 && self.node != searched.node {
+                return Err(node_changed_error());
             }
+            (self.node, self.head, self.records) = (searched.node, records.next(), records);
+            self.progress.add(searched.pages, self.head.as_ref().and_then(|record| record.time.as_ref()));
+            self.scanned_count += searched.pages;
+            if !searched.next_page_token.is_empty() {
+                let mut query = query.clone();
+                query.search.page_token = searched.next_page_token;
+                self.next_page.spawn(fetch_page(self.client.clone(), query, feed));
+            }
+            Ok(())
         });
-        match found {
-            Ok((records, searched)) => {
-                self.progress.add(searched.pages, records.last().and_then(|record| record.time.as_ref()));
-                self.records = records.into();
-                (self.node, self.page_token) = (searched.node, searched.next_page_token);
-                self.scanned_count += searched.pages;
-                self.ended = self.page_token.is_empty();
-            }
-            Err(failure) => (self.failure, self.ended) = (Some(failure), true),
-        }
+        self.failure = stored.err();
     }
 }
 

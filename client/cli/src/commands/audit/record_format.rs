@@ -1,10 +1,11 @@
 //! Formats an audit record as text, JSON and CSV. Contexts and request ids are callers' text, and are escaped.
 
-use crate::display::{audit_record_subjects, format_timestamp};
+use crate::display::{audit_record_subjects, format_timestamp, to_unix_ms};
 use claviger_client::v1;
 use serde_json::{Map, Value, json};
+use std::fmt::{self, Display, Write};
 
-/// Column names of [`audit_record_csv`].
+/// Column names of [`write_audit_record_csv`].
 pub const CSV_HEADER: &str = "time,node,number,operation,outcome,caller,subject,detail,count,certificate,\
     address,certificate_expire_time,tenant,key_version,destination_key_version,request_id,context";
 
@@ -47,39 +48,49 @@ pub fn call_details(record: &v1::AuditPage) -> Vec<String> {
     details.iter().filter(|(_, value)| !value.is_empty()).map(|(label, value)| format!("{label} {value}")).collect()
 }
 
-pub fn audit_record_csv(record: &v1::AuditPage) -> String {
+/// Appends the row, without its line ending.
+pub fn write_audit_record_csv(record: &v1::AuditPage, out: &mut String) {
+    // Times and numbers need no escaping.
+    let time = |stamp: Option<_>| fmt::from_fn(move |f| stamp.map_or(Ok(()), |stamp| to_unix_ms(Some(&stamp)).fmt(f)));
+    let version = |version: u32| fmt::from_fn(move |f| if version == 0 { Ok(()) } else { version.fmt(f) });
     let [subject, detail] = audit_record_subjects(record);
-    csv_row(&[
-        format_timestamp(record.time.as_ref()),
-        record.node.to_string(),
-        record.number.to_string(),
-        record.operation.clone(),
-        record.outcome.clone(),
-        record.caller.clone(),
-        subject,
-        detail,
-        record.count.to_string(),
-        record.key_hash.clone(),
-        record.address.clone(),
-        format_timestamp(record.certificate_expire_time.as_ref()),
-        record.tenant.clone(),
-        format_version(record.key_version),
-        format_version(record.destination_key_version),
-        quote_unless_plain(&record.request_id),
-        format_context(record),
-    ])
+    _ = write!(out, "{},{},{},", time(record.time), record.node, record.number);
+    write_csv_cells(&[&record.operation, &record.outcome, &record.caller, &subject, &detail], out);
+    _ = write!(out, ",{},", record.count);
+    write_csv_cells(&[&record.key_hash, &record.address], out);
+    _ = write!(out, ",{},", time(record.certificate_expire_time));
+    write_csv_cells(&[&record.tenant], out);
+    _ = write!(out, ",{},{},", version(record.key_version), version(record.destination_key_version));
+    write_csv_cells(&[quote_unless_plain(&record.request_id), format_context(record)], out);
 }
 
 pub fn csv_row(cells: &[String]) -> String {
-    cells.iter().map(|text| csv_cell(text)).collect::<Vec<_>>().join(",")
+    let mut row = String::new();
+    write_csv_cells(cells, &mut row);
+    row
 }
 
-/// A CSV cell. Text that begins like a formula gets a `'` in front: else a spreadsheet computes it.
-fn csv_cell(text: &str) -> String {
-    let formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
-    let text = if formula { format!("'{text}") } else { text.to_owned() };
-    let quoted = text.contains([',', '"', '\n', '\r']);
-    if quoted { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+/// Text that begins like a formula gets a `'` in front: else a spreadsheet computes it.
+fn write_csv_cells(cells: &[impl AsRef<str>], out: &mut String) {
+    for (column, text) in cells.iter().map(AsRef::as_ref).enumerate() {
+        if column > 0 {
+            out.push(',');
+        }
+        // The first test is much faster, and rules out nearly every cell.
+        let needs_quotes = text.bytes().fold(u8::MAX, u8::min) <= b',' && text.contains([',', '"', '\n', '\r']);
+        if needs_quotes {
+            out.push('"');
+        }
+        if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
+            out.push('\'');
+        }
+        if needs_quotes {
+            out.push_str(&text.replace('"', "\"\""));
+            out.push('"');
+        } else {
+            out.push_str(text);
+        }
+    }
 }
 
 fn format_version(version: u32) -> String {
@@ -103,9 +114,15 @@ fn quote_unless_plain(text: &str) -> String {
 mod tests {
     use super::*;
 
+    fn audit_record_csv(record: &v1::AuditPage) -> String {
+        let mut row = String::new();
+        write_audit_record_csv(record, &mut row);
+        row
+    }
+
     #[test]
     fn csv_cells_escape_formulas_and_quotes() {
-        let cells = ["=1+1", "+a", "-a", "@a", "a=b", "a,\"b\"", "-a,b", ""].map(csv_cell);
+        let cells = ["=1+1", "+a", "-a", "@a", "a=b", "a,\"b\"", "-a,b", ""].map(|cell| csv_row(&[cell.to_owned()]));
         assert_eq!(cells, ["'=1+1", "'+a", "'-a", "'@a", "a=b", "\"a,\"\"b\"\"\"", "\"'-a,b\"", ""]);
         let record = v1::AuditPage { node: 2, number: 7, operation: "=cmd()".into(), count: 1, ..Default::default() };
         assert_eq!(audit_record_csv(&record), ",2,7,'=cmd(),,,,,1,,,,,,,,");

@@ -1,22 +1,21 @@
 //! Reads the audit logs for a page or a check, which must not wait for a log of any length.
 
-use crate::commands::audit::logs::{MergedLogs, OTHERS_WAIT, SearchGaps};
+use crate::commands::audit::logs::{LogQuery, MergedLogs, OTHERS_WAIT, SearchGaps};
 use crate::commands::audit::progress::ReadProgress;
 use crate::display::to_unix_ms;
 use crate::failure::Failure;
 use claviger_client::{Client, v1};
-use claviger_core::name::Segment;
 use std::time::Duration;
 
 /// Gives the matches to `each`, oldest first. Returns None if the time ran out before the end of the logs.
 pub async fn scan(
     client: &Client,
-    (search, tenant): (&v1::AuditSearch, Option<&Segment>),
+    query: LogQuery,
     limit: Duration,
     mut each: impl FnMut(v1::AuditPage),
 ) -> Result<Option<SearchGaps>, Failure> {
     let read = async {
-        let mut logs = MergedLogs::open(client, search.clone(), tenant.cloned(), ReadProgress::hidden()).await?;
+        let mut logs = MergedLogs::open(client, query, ReadProgress::hidden()).await?;
         while let Some(record) = logs.next_record().await {
             each(record);
         }
@@ -33,12 +32,11 @@ pub async fn scan(
 /// feature level 7.
 pub async fn fetch_newest(
     client: &Client,
-    (search, tenant): (&v1::AuditSearch, Option<&Segment>),
+    LogQuery { search, tenant, .. }: LogQuery,
     count: u32,
 ) -> Vec<v1::AuditPage> {
-    let tenant = tenant.map(ToString::to_string).unwrap_or_default();
-    let request =
-        v1::ReadAuditRequest { filter: Some(search.clone()), tenant, last: Some(count), ..Default::default() };
+    let tenant = tenant.as_ref().map(ToString::to_string).unwrap_or_default();
+    let request = v1::ReadAuditRequest { filter: Some(search), tenant, last: Some(count), ..Default::default() };
     let answers = client.ask_each(OTHERS_WAIT, |node| {
         let request = request.clone();
         async move {

@@ -1,9 +1,9 @@
 //! `claviger audit search`: searches the logs of all nodes, and shows the records in the order of time.
 
 use super::counts::{CallCounts, CountBy};
-use super::logs::{MergedLogs, format_nodes};
+use super::logs::{LogQuery, MergedLogs, WHOLE_PERIOD, format_nodes};
 use super::progress::ReadProgress;
-use super::record_format::{CSV_HEADER, audit_record_csv, audit_record_json, audit_record_line};
+use super::record_printer::RecordPrinter;
 use super::scope::tenant_to_read;
 use crate::clock;
 use crate::commands::credential;
@@ -12,7 +12,6 @@ use crate::commands::key::is_key_missing;
 use crate::display::{format_timestamp, pluralize};
 use crate::failure::Failure;
 use crate::output::{CommandReport, warn, write_stdout_unless_closed};
-use crate::output_format::OutputFormat;
 use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
@@ -43,6 +42,9 @@ Examples:
   claviger audit search --refused
   claviger audit search --operation decrypt --by caller
   claviger audit search --caller spiffe://example.org/claviger/service/app --output csv";
+
+/// Records that are printed at once. The request for the next page goes out between two batches.
+const BATCH_RECORDS_MAX: usize = 500;
 
 /// True for a `SetIssuerKeys` that changed nothing. A refresher makes one each minute.
 pub fn is_idle_refresh(record: &v1::AuditPage) -> bool {
@@ -97,34 +99,31 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     }
     let in_tenant = tenant.as_ref().map(|tenant| format!(", only the tenant {tenant}")).unwrap_or_default();
     let progress = ReadProgress::on_terminal();
-    let mut logs = MergedLogs::open(&client, search.clone(), tenant.clone(), progress.clone()).await?;
-    let (mut counts, mut found, mut lines) = (args.by.map(CallCounts::new), 0_u64, String::new());
-    if settings.output == OutputFormat::Csv && counts.is_none() {
-        lines = format!("{CSV_HEADER}\r\n");
-    }
-    while let Some(record) = logs.next_record().await {
-        if key_hash.as_ref().is_none_or(|hash| *hash == record.key_hash) && !(args.rights && is_idle_refresh(&record)) {
-            match (&mut counts, settings.output) {
-                (Some(counts), _) => counts.add_record(&record),
-                (None, OutputFormat::Csv) => lines += &(audit_record_csv(&record) + "\r\n"),
-                (None, OutputFormat::Json) => lines += &(audit_record_json(&record).to_string() + "\n"),
-                (None, OutputFormat::Table) => lines += &(audit_record_line(&record) + "\n"),
+    let query =
+        LogQuery { search: search.clone(), tenant: tenant.clone(), merge_period: args.by.map(|_| WHOLE_PERIOD) };
+    let mut logs = MergedLogs::open(&client, query, progress.clone()).await?;
+    let is_wanted = |record: &v1::AuditPage| {
+        key_hash.as_ref().is_none_or(|hash| *hash == record.key_hash) && !(args.rights && is_idle_refresh(record))
+    };
+    let (found, unit) = match args.by {
+        Some(by) => {
+            let mut counts = CallCounts::new(by);
+            while let Some(record) = logs.next_record().await {
+                if is_wanted(&record) {
+                    counts.add_record(&record);
+                }
             }
-            found += 1;
+            progress.clear();
+            write_stdout_unless_closed(counts.format(settings.output).as_bytes())?;
+            (counts.total_calls(), if counts.total_calls() == 1 { "call in" } else { "calls in" })
         }
-        if logs.must_ask_a_node() && !lines.is_empty() {
-            // After `| head` has ended, the rest of a long log is not read.
-            if !progress.suspend(|| write_stdout_unless_closed(lines.as_bytes()))? {
-                return Ok(CommandReport::silent());
-            }
-            lines.clear();
-        }
-    }
-    progress.clear();
-    lines.extend(counts.map(|counts| counts.format(settings.output)));
-    write_stdout_unless_closed(lines.as_bytes())?;
+        None => match print_records(&mut logs, RecordPrinter::new(settings.output, progress), is_wanted).await? {
+            Some(found) => (found, "of"),
+            None => return Ok(CommandReport::silent()),
+        },
+    };
     warn(&format!(
-        "found {found} of {}; searched {}{of_credential}{in_tenant}",
+        "found {found} {unit} {}; searched {}{of_credential}{in_tenant}",
         pluralize(logs.scanned_count(), "record"),
         describe_search(&search, &logs.nodes)
     ));
@@ -137,6 +136,29 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     let gaps = logs.find_gaps().await;
     gaps.retired.iter().for_each(|sentence| warn(sentence));
     gaps.check_complete().map(|()| CommandReport::silent())
+}
+
+/// Returns how many records it has printed. None if the output was closed: after `| head` has ended, the rest of a long log is not read.
+async fn print_records(
+    logs: &mut MergedLogs,
+    mut printer: RecordPrinter,
+    is_wanted: impl Fn(&v1::AuditPage) -> bool,
+) -> Result<Option<u64>, Failure> {
+    let (mut found, mut batch) = (0, Vec::with_capacity(BATCH_RECORDS_MAX));
+    while let Some(record) = logs.next_record().await {
+        if is_wanted(&record) {
+            batch.push(record);
+            found += 1;
+        }
+        let is_due = batch.len() >= BATCH_RECORDS_MAX || (logs.must_ask_a_node() && !batch.is_empty());
+        if is_due
+            && !printer.start_printing(std::mem::replace(&mut batch, Vec::with_capacity(BATCH_RECORDS_MAX))).await?
+        {
+            return Ok(None);
+        }
+    }
+    printer.finish(batch).await?;
+    Ok(Some(found))
 }
 
 /// Earlier releases refuse a search for calls that they do not know.

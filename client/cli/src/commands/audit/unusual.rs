@@ -128,7 +128,7 @@ async fn read_node_logs_into_history(
     state.remember_or_check_cluster(&client.seal_status().await?)?;
     let since = state.read_until().map_or(history_start(from), |until| UnixMs(until.0.saturating_sub(OVERLAP_MS)));
     let search = v1::AuditSearch { since: Some(to_timestamp(since)), ..Default::default() };
-    let mut logs = MergedLogs::open(&client, search, None, ReadProgress::on_terminal()).await?;
+    let mut logs = MergedLogs::open(&client, search.into(), ReadProgress::on_terminal()).await?;
     // A busy cluster may write faster than this reads.
     while let Some(record) =
         logs.next_record().await.filter(|record| to_unix_ms(record.time.as_ref()) <= now.plus_ms(OVERLAP_MS))

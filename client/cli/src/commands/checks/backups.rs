@@ -65,9 +65,9 @@ pub async fn check_backups(
     for period_ms in SEARCH_PERIODS_MS {
         (search.until, search.since) = (search.since, Some(to_timestamp(UnixMs(now.0.saturating_sub(period_ms)))));
         let left = time_limit.saturating_sub(started.elapsed());
-        let Some(gaps) = scan(client, (&search, None), left, |record| history.add_record(&record)).await? else {
+        let Some(gaps) = scan(client, search.clone().into(), left, |record| history.add_record(&record)).await? else {
             search.until = None;
-            fetch_newest(client, (&search, None), 10).await.iter().for_each(|record| history.add_record(record));
+            fetch_newest(client, search.into(), 10).await.iter().for_each(|record| history.add_record(record));
             gap = Some("there was time for only a part of the audit log".into());
             break;
         };

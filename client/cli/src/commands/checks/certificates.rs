@@ -3,6 +3,7 @@
 use super::finding::Severity::{Note, Warning};
 use super::finding::{CheckFinding, CheckResult, EXPIRES_SOON_MS, FindingSubject, Severity, describe_expiry};
 use super::nodes::describe_unasked_members;
+use crate::commands::audit::logs::{LogQuery, WHOLE_PERIOD};
 use crate::commands::audit::scan::{fetch_newest, scan};
 use crate::commands::status::GatheredStatus;
 use crate::display::{shell_quote, short_identity, to_timestamp, to_unix_ms};
@@ -77,8 +78,9 @@ async fn find_expiring_callers(client: &Client, now: UnixMs) -> Result<Vec<Check
         }
     };
     let mut findings = Vec::new();
-    if scan(client, (&search, None), CALLERS_TIME_MAX, &mut add_record).await?.is_none() {
-        fetch_newest(client, (&search, None), 1_000).await.into_iter().for_each(add_record);
+    let query = LogQuery::from(search).merged_within(WHOLE_PERIOD);
+    if scan(client, query.clone(), CALLERS_TIME_MAX, &mut add_record).await?.is_none() {
+        fetch_newest(client, query, 1_000).await.into_iter().for_each(add_record);
         let message = "The audit log is long, so only some callers' certificates were checked.";
         findings.push(Note.finding(message, "claviger audit search --by caller --since 24h"));
     }
@@ -101,7 +103,7 @@ async fn find_denied_people(client: &Client, rights: &OwnRights) -> Result<Vec<C
         roles.iter().filter(|role| role.has_role(v1::RoleKind::Custodian) || role.has_role(v1::RoleKind::Administrator))
     {
         let search = v1::AuditSearch { caller: role.grantee.clone(), ..Default::default() };
-        let records = fetch_newest(client, (&search, None), 100).await;
+        let records = fetch_newest(client, search.into(), 100).await;
         if !records.is_empty() && records.iter().all(|record| denied.contains(&record.key_hash)) {
             let name = short_identity(&role.grantee);
             let message = format!("The certificate of {name} is denied, and no new one has been used.");

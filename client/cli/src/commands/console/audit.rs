@@ -1,10 +1,11 @@
 //! Searches the audit logs of all nodes.
 
+use super::audit_records::PageRecords;
 use super::chart::CallChart;
 use super::layout::{Query, link, section_or_error, state_badge, table_or_empty_note, text_input};
 use crate::clock;
+use crate::commands::audit::logs::LogQuery;
 use crate::commands::audit::record_format::call_details;
-use crate::commands::audit::scan::{fetch_newest, scan};
 use crate::commands::audit::scope::tenant_to_read;
 use crate::commands::audit::search::{SearchArgs, build_search};
 use crate::display::{audit_record_subjects, format_timestamp, pluralize, shell_quote, short_identity, to_unix_ms};
@@ -16,11 +17,8 @@ use claviger_client::{Client, v1};
 use claviger_core::name::IdentityKind;
 use claviger_core::policy::Operation;
 use maud::{Markup, html};
-use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A page has this many records, and all others of the oldest one's millisecond.
-const PAGE_ROWS: usize = 200;
 /// How long a page reads the logs, unless its query has `all`.
 const READ_TIME_MAX: Duration = Duration::from_secs(8);
 const DEFAULT_SINCE: &str = "24h";
@@ -90,32 +88,13 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
     let tenant = tenant.or(own_tenant);
     let until = search.until.map_or(clock::now(), |until| to_unix_ms(Some(&until)));
     let mut chart = CallChart::new(to_unix_ms(search.since.as_ref()), until);
-    let (mut found, mut has_earlier) = (VecDeque::<v1::AuditPage>::new(), false);
     let limit = if query.non_empty_value("all").is_some() { Duration::MAX } else { READ_TIME_MAX };
-    let scope = (&search, tenant.as_ref());
     let hides_own_reads = ["reads", "caller", "operation"].iter().all(|name| query.non_empty_value(name).is_none());
     let is_hidden =
         |record: &v1::AuditPage| hides_own_reads && record.caller == client.identity() && is_console_read(record);
-    let mut hidden = 0_usize;
-    let gaps = scan(client, scope, limit, |record| {
-        if is_hidden(&record) {
-            hidden += 1;
-            return;
-        }
-        chart.add_record(&record);
-        found.push_back(record);
-        while found.len() > PAGE_ROWS && found[0].time != found[found.len() - PAGE_ROWS].time {
-            has_earlier = found.pop_front().is_some();
-        }
-    })
-    .await?;
-    if gaps.is_none() {
-        let mut newest = fetch_newest(client, scope, PAGE_ROWS as u32).await;
-        newest.retain(|record| !is_hidden(record));
-        if !newest.is_empty() {
-            (found, has_earlier) = (newest.into(), false);
-        }
-    }
+    let log_query = LogQuery { search: search.clone(), tenant: tenant.clone(), merge_period: None };
+    let PageRecords { found, has_earlier, hidden, gaps } =
+        PageRecords::read(client, log_query, &mut chart, limit, is_hidden).await?;
     let filters = [
         ("key", query.non_empty_value("key")),
         ("caller", caller.as_deref()),

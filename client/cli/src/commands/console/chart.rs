@@ -6,6 +6,7 @@ use claviger_core::audit::OutcomeCode;
 use claviger_core::time::{DAY_MS, UnixMs};
 use indicatif::HumanCount;
 use maud::{Markup, html};
+use std::time::Duration;
 
 const BARS_MAX: u64 = 60;
 const MINUTE_MS: u64 = 60_000;
@@ -53,6 +54,11 @@ impl CallChart {
         let start = UnixMs(since.0 - since.0 % step_ms);
         let bars = vec![CallCount::default(); until.ms_since(start).div_ceil(step_ms).max(1) as usize];
         CallChart { start, step_ms, step_name, bars, reached: 0 }
+    }
+
+    /// The width of a bar. Bars begin at multiples of it since 1970, as the periods of merged records do.
+    pub fn step(&self) -> Duration {
+        Duration::from_millis(self.step_ms)
     }
 
     pub fn add_record(&mut self, record: &v1::AuditPage) {

@@ -3,6 +3,7 @@
 use super::chart::{CallChart, CallCount};
 use super::layout::{link, table_or_empty_note, text_cells};
 use crate::clock;
+use crate::commands::audit::logs::LogQuery;
 use crate::commands::audit::scan::scan;
 use crate::display::{format_timestamp_seconds, to_timestamp};
 use crate::failure::Failure;
@@ -39,7 +40,7 @@ pub async fn key_use_section(client: &Client, name: &str) -> Result<Markup, Fail
     // Not in the search: nodes of earlier releases refuse names that they do not know.
     let uses = Operation::ALL.iter().filter(|call| call.rpc_path().contains(".Crypto/"));
     let (uses, mut chart) = (BTreeSet::from_iter(uses.map(|call| call.as_str())), CallChart::new(since, now));
-    let gaps = scan(client, (&search, tenant.as_ref()), READ_TIME_MAX, |record| {
+    let gaps = scan(client, LogQuery { search, tenant, merge_period: Some(chart.step()) }, READ_TIME_MAX, |record| {
         if uses.contains(&*record.operation) {
             chart.add_record(&record);
             let caller = callers.entry(record.caller.clone()).or_default();

@@ -41,17 +41,7 @@ impl AuditActivity {
         if !self.callers.contains(&record.caller) {
             self.callers.insert(record.caller.clone());
         }
-        let changes_rights = match AuditCategory::of_name(&record.operation) {
-            AuditCategory::RoleChange
-            | AuditCategory::GrantChange
-            | AuditCategory::CredentialChange
-            | AuditCategory::SecurityKeyChange => true,
-            AuditCategory::Decryption
-            | AuditCategory::Encryption
-            | AuditCategory::KeyCreation
-            | AuditCategory::Other => false,
-        };
-        if changes_rights && !is_idle_refresh(record) {
+        if AuditCategory::of_name(&record.operation).changes_access() && !is_idle_refresh(record) {
             self.changed_grantees.insert(record.resource_name.clone());
             self.rights.push(record.clone());
         }

@@ -4,7 +4,7 @@
 use super::activity::AuditActivity;
 use super::evidence_line::{EvidenceLine, EvidenceStatus};
 use crate::commands::approval::ApprovalRequestList;
-use crate::commands::audit::logs::{MergedLogs, SearchGaps};
+use crate::commands::audit::logs::{LogQuery, MergedLogs, SearchGaps};
 use crate::commands::audit::progress::ReadProgress;
 use crate::commands::audit::unusual::{UsageHistory, history_start};
 use crate::commands::custody::transcripts;
@@ -17,6 +17,7 @@ use crate::tenant_typo::list_all_tenants;
 use claviger_client::{Client, v1};
 use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::time::UnixMs;
+use std::time::Duration;
 
 pub struct ClusterFacts {
     /// The period.
@@ -74,23 +75,10 @@ impl ClusterFacts {
             keys.sort_by(|a, b| a.name.cmp(&b.name));
             tenants.push((tenant, keys));
         }
-        let whole = MergedLogs::open(client, v1::AuditSearch::default(), None, ReadProgress::hidden()).await?;
+        let whole = MergedLogs::open(client, LogQuery::default(), ReadProgress::hidden()).await?;
         let mut oldest = whole.first_record_of_each_node();
         oldest.sort_by_key(|record| record.node);
-        let search = v1::AuditSearch { since: Some(to_timestamp(history_start(since))), ..Default::default() };
-        let (mut logs, mut activity, mut history) = (
-            MergedLogs::open(client, search, None, progress).await?,
-            AuditActivity::default(),
-            UsageHistory::default(),
-        );
-        // Later records include those of this very search.
-        while let Some(record) = logs.next_record().await.filter(|record| to_unix_ms(record.time.as_ref()) <= now) {
-            history.add_record(&record);
-            if to_unix_ms(record.time.as_ref()) >= since {
-                activity.add_record(&record);
-            }
-        }
-        let gaps = logs.find_gaps().await;
+        let (activity, history, gaps) = read_audit_logs(client, since, now, progress).await?;
         Ok(ClusterFacts {
             since,
             now,
@@ -139,4 +127,28 @@ impl ClusterFacts {
     pub fn audit_search_command_text(&self, options: &str) -> String {
         format!("claviger audit search {options} --since {} --until {}", self.since, self.now)
     }
+}
+
+async fn read_audit_logs(
+    client: &Client,
+    since: UnixMs,
+    now: UnixMs,
+    progress: ReadProgress,
+) -> Result<(AuditActivity, UsageHistory, SearchGaps), Failure> {
+    let (mut activity, mut history) = (AuditActivity::default(), UsageHistory::default());
+    let query = |since, until| {
+        let [since, until] = [since, until].map(|time| Some(to_timestamp(time)));
+        LogQuery::from(v1::AuditSearch { since, until, ..Default::default() }).merged_within(Duration::from_hours(1))
+    };
+    // Two searches, so that no merged record spans the start of the period.
+    let mut logs = MergedLogs::open(client, query(history_start(since), since), progress).await?;
+    while let Some(record) = logs.next_record().await {
+        history.add_merged_record(&record);
+    }
+    logs.start_next_search(query(since, now.plus_ms(1)));
+    while let Some(record) = logs.next_record().await {
+        history.add_merged_record(&record);
+        activity.add_record(&record);
+    }
+    Ok((activity, history, logs.find_gaps().await))
 }

@@ -59,6 +59,22 @@ class AuditPage(_message.Message):
     time: _timestamp_pb2.Timestamp
     def __init__(self, number: _Optional[int] = ..., time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., caller: _Optional[str] = ..., operation: _Optional[str] = ..., outcome: _Optional[str] = ..., resource: _Optional[str] = ..., revision: _Optional[int] = ..., count: _Optional[int] = ..., destination: _Optional[str] = ..., node: _Optional[int] = ..., key_hash: _Optional[str] = ..., resource_name: _Optional[str] = ..., destination_name: _Optional[str] = ..., address: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., key_version: _Optional[int] = ..., destination_key_version: _Optional[int] = ..., request_id: _Optional[str] = ..., context: _Optional[_Iterable[_Union[_common_pb2.ContextPair, _Mapping]]] = ..., tenant: _Optional[str] = ...) -> None: ...
 
+class AuditRepeats(_message.Message):
+    __slots__ = ["counts", "like", "numbers", "request_ids", "revisions", "times_ms"]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
+    LIKE_FIELD_NUMBER: _ClassVar[int]
+    NUMBERS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_IDS_FIELD_NUMBER: _ClassVar[int]
+    REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    TIMES_MS_FIELD_NUMBER: _ClassVar[int]
+    counts: _containers.RepeatedScalarFieldContainer[int]
+    like: _containers.RepeatedScalarFieldContainer[int]
+    numbers: _containers.RepeatedScalarFieldContainer[int]
+    request_ids: _containers.RepeatedScalarFieldContainer[str]
+    revisions: _containers.RepeatedScalarFieldContainer[int]
+    times_ms: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, like: _Optional[_Iterable[int]] = ..., numbers: _Optional[_Iterable[int]] = ..., times_ms: _Optional[_Iterable[int]] = ..., counts: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., request_ids: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class AuditSearch(_message.Message):
     __slots__ = ["caller", "key", "operations", "page_token", "refused", "role", "since", "until"]
     CALLER_FIELD_NUMBER: _ClassVar[int]
@@ -146,9 +162,11 @@ class TailAuditRequest(_message.Message):
     def __init__(self, last: _Optional[int] = ..., follow: bool = ..., search: _Optional[_Union[AuditSearch, _Mapping]] = ...) -> None: ...
 
 class TailAuditResponse(_message.Message):
-    __slots__ = ["page", "searched"]
+    __slots__ = ["page", "repeats", "searched"]
     PAGE_FIELD_NUMBER: _ClassVar[int]
+    REPEATS_FIELD_NUMBER: _ClassVar[int]
     SEARCHED_FIELD_NUMBER: _ClassVar[int]
     page: AuditPage
+    repeats: AuditRepeats
     searched: AuditSearched
-    def __init__(self, page: _Optional[_Union[AuditPage, _Mapping]] = ..., searched: _Optional[_Union[AuditSearched, _Mapping]] = ...) -> None: ...
+    def __init__(self, page: _Optional[_Union[AuditPage, _Mapping]] = ..., searched: _Optional[_Union[AuditSearched, _Mapping]] = ..., repeats: _Optional[_Union[AuditRepeats, _Mapping]] = ...) -> None: ...

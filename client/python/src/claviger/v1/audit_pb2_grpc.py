@@ -36,7 +36,8 @@ class AuditServicer(object):
 
     def TailAudit(self, request, context):
         """Streams the newest records of this node's audit log. If you set `follow`, the node then sends each new record as it is written.
-        If you set `search`, the node sends the matching records from the whole log instead.
+        If you set `search`, the node sends the matching records from the whole log instead. If you only count calls, add the header
+        `claviger-merge-seconds` to the search, with a period such as 3600. The node may then merge similar records of each period into one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -44,7 +45,8 @@ class AuditServicer(object):
 
     def ReadAudit(self, request, context):
         """Streams the records of this node's audit log, starting at a saved position. You can filter the records, or read only the
-        records of one tenant. The node sends only records that are synced to disk. Needs feature level 7.
+        records of one tenant. The node sends only records that are synced to disk. Needs feature level 7. Without `follow` and
+        `last`, you can add the header `claviger-merge-seconds`, as for `TailAudit`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

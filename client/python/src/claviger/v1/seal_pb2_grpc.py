@@ -308,7 +308,7 @@ class SealServicer(object):
 
     def SealAll(self, request, context):
         """Seals every node in the region. After this call returns, no node serves new requests, with one exception. A node that has not
-        yet learned of the seal can still serve callers that set `allow_stale_ms`, until that time has passed.
+        yet learned of the seal can still serve stale reads, until the `allow_stale_ms` of the request or of the node has passed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

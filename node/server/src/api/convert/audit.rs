@@ -2,7 +2,7 @@
 
 use super::{ConvertResult, bad_request, parse_name, timestamp_to_proto};
 use crate::audit_manager::{
-    AuditBatch, NamedRecord, ReadAuditRequest, ReadStart, SearchProgress, SearchRequest, TailRequest,
+    AuditBatch, NamedRecord, ReadAuditRequest, ReadStart, RepeatedRecord, SearchProgress, SearchRequest, TailRequest,
 };
 use claviger_core::audit::{AuditLogPosition, RecordFilter, ResourceTag};
 use claviger_core::codec::Canonical;
@@ -14,6 +14,14 @@ use claviger_core::policy::Operation;
 use claviger_core::spiffe::Grantee;
 use claviger_core::time::UnixMs;
 use claviger_proto::v1;
+use std::num::NonZeroU64;
+use tonic::metadata::MetadataMap;
+
+// Headers, because the request messages cannot gain fields. Older nodes ignore them, and send each record in full.
+const MERGE_HEADER: &str = "claviger-merge-seconds";
+const REPEATS_HEADER: &str = "claviger-repeats";
+/// Keeps a message far below 4 MiB.
+const REPEATS_IN_MESSAGE_MAX: usize = 16_384;
 
 /// A search for the first operation also finds the second. The server adds it, because the command line must not send
 /// the second to a node of 0.2.0.
@@ -27,8 +35,37 @@ const ALSO_FOUND: [(Operation, Operation); 7] = [
     (Operation::SetRole, Operation::RemoveGrants),
 ];
 
-pub(in crate::api) fn parse_read_audit(req: v1::ReadAuditRequest) -> ConvertResult<ReadAuditRequest> {
-    let SearchRequest { filter, subjects, cursor: None } = parse_audit_search(req.filter.unwrap_or_default())? else {
+/// The shorter forms of records that a caller accepts.
+#[derive(Default, PartialEq, Eq)]
+pub(in crate::api) struct AuditHeaders {
+    merge_period_ms: Option<NonZeroU64>,
+    allows_repeats: bool,
+}
+
+pub(in crate::api) fn parse_audit_headers(headers: &MetadataMap) -> ConvertResult<AuditHeaders> {
+    let merge_period_ms = headers.get(MERGE_HEADER).map(|text| {
+        let ms = text.to_str().ok().and_then(|text| text.parse::<u64>().ok()?.checked_mul(1_000));
+        ms.and_then(NonZeroU64::new).ok_or(bad_request("a positive whole number in claviger-merge-seconds"))
+    });
+    let repeats = headers.get(REPEATS_HEADER);
+    if repeats.is_some_and(|text| text != "1") {
+        return Err(bad_request("1 in claviger-repeats"));
+    }
+    Ok(AuditHeaders { merge_period_ms: merge_period_ms.transpose()?, allows_repeats: repeats.is_some() })
+}
+
+pub(in crate::api) fn parse_read_audit(
+    req: v1::ReadAuditRequest,
+    headers: AuditHeaders,
+) -> ConvertResult<ReadAuditRequest> {
+    let AuditHeaders { merge_period_ms, allows_repeats: false } = headers else {
+        return Err(bad_request("claviger-repeats only with TailAudit"));
+    };
+    if merge_period_ms.is_some() && (req.follow || req.last.is_some()) {
+        return Err(bad_request("claviger-merge-seconds only without `follow` and `last`"));
+    }
+    let SearchRequest { filter, subjects, cursor: None, .. } = parse_audit_search(req.filter.unwrap_or_default())?
+    else {
         return Err(bad_request("a cursor instead of a page token"));
     };
     let start = match (&req.cursor[..], req.last) {
@@ -41,7 +78,7 @@ pub(in crate::api) fn parse_read_audit(req: v1::ReadAuditRequest) -> ConvertResu
         }
     };
     let tenant = (!req.tenant.is_empty()).then(|| parse_name("tenant", &req.tenant)).transpose()?;
-    Ok(ReadAuditRequest { filter, subjects, tenant, start, follow: req.follow })
+    Ok(ReadAuditRequest { filter, subjects, tenant, start, follow: req.follow, merge_period_ms })
 }
 
 pub(in crate::api) fn read_audit_response(batch: AuditBatch) -> v1::ReadAuditResponse {
@@ -56,10 +93,18 @@ pub(in crate::api) fn read_audit_response(batch: AuditBatch) -> v1::ReadAuditRes
     }
 }
 
-pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest) -> ConvertResult<TailRequest> {
+pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest, headers: AuditHeaders) -> ConvertResult<TailRequest> {
+    let AuditHeaders { merge_period_ms, allows_repeats } = headers;
     match (req.search, req.last) {
         (Some(_), _) if req.last > 0 || req.follow => Err(bad_request("either a search or the last records")),
-        (Some(search), _) => parse_audit_search(search).map(|req| TailRequest::Search(Box::new(req))),
+        (Some(search), _) => Ok(TailRequest::Search(Box::new(SearchRequest {
+            merge_period_ms,
+            allows_repeats,
+            ..parse_audit_search(search)?
+        }))),
+        (None, _) if headers != AuditHeaders::default() => {
+            Err(bad_request("claviger-merge-seconds and claviger-repeats only with a search"))
+        }
         (None, last @ 0..=1_000) => Ok(TailRequest::Last { last: last as usize, follow: req.follow }),
         (None, _) => Err(bad_request("at most the last 1,000 records")),
     }
@@ -95,7 +140,7 @@ fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
             Canonical::from_bytes(&req.page_token).map_err(|_| bad_request("the page token of the answer before"))?,
         ),
     };
-    Ok(SearchRequest { filter, subjects, cursor })
+    Ok(SearchRequest { filter, subjects, cursor, merge_period_ms: None, allows_repeats: false })
 }
 
 fn parse_timestamp(time: &prost_types::Timestamp) -> ConvertResult<UnixMs> {
@@ -105,7 +150,7 @@ fn parse_timestamp(time: &prost_types::Timestamp) -> ConvertResult<UnixMs> {
 }
 
 pub(in crate::api) fn audit_record_response(record: NamedRecord) -> v1::TailAuditResponse {
-    v1::TailAuditResponse { page: Some(record_to_proto(record)), searched: None }
+    v1::TailAuditResponse { page: Some(record_to_proto(record)), ..Default::default() }
 }
 
 fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedRecord) -> v1::AuditPage {
@@ -136,10 +181,27 @@ fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedR
     }
 }
 
-pub(in crate::api) fn audit_search_progress_response(progress: SearchProgress) -> v1::TailAuditResponse {
+/// The messages after the records that are sent in full.
+pub(in crate::api) fn audit_search_end_responses(progress: SearchProgress) -> Vec<v1::TailAuditResponse> {
     let next_page_token = progress.next.map(|cursor| cursor.to_bytes()).unwrap_or_default().into();
     let searched = v1::AuditSearched { node: progress.node.0, pages: progress.records_scanned, next_page_token };
-    v1::TailAuditResponse { page: None, searched: Some(searched) }
+    let repeats = progress.repeats.chunks(REPEATS_IN_MESSAGE_MAX).map(repeats_to_proto);
+    let repeats = repeats.map(|repeats| v1::TailAuditResponse { repeats: Some(repeats), ..Default::default() });
+    repeats.chain([v1::TailAuditResponse { searched: Some(searched), ..Default::default() }]).collect()
+}
+
+fn repeats_to_proto(repeats: &[RepeatedRecord]) -> v1::AuditRepeats {
+    v1::AuditRepeats {
+        like: repeats.iter().map(|record| record.like).collect(),
+        numbers: repeats.iter().map(|record| record.number).collect(),
+        times_ms: repeats.iter().map(|record| record.time.0).collect(),
+        counts: repeats.iter().map(|record| record.count).collect(),
+        revisions: repeats.iter().map(|record| record.revision).collect(),
+        request_ids: repeats
+            .iter()
+            .map(|record| record.request_id.as_ref().map_or("", |id| id.as_str()).into())
+            .collect(),
+    }
 }
 
 pub(in crate::api) fn get_audit_head_response(position: AuditLogPosition) -> v1::GetAuditHeadResponse {

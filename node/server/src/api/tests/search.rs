@@ -164,6 +164,29 @@ fn a_long_log_comes_in_several_answers_and_nothing_is_missing() {
 }
 
 #[test]
+fn a_search_merges_records_only_if_the_header_allows_it() {
+    run_with_paused_clock(async {
+        let test_node = TestNode::start_open_with_keys().await;
+        for _ in 0..3 {
+            test_node.encrypt("a", b"one").await;
+        }
+        let first_count = async |search, period: &str| {
+            let mut request = test_node.admin.request(v1::TailAuditRequest { search, ..Default::default() });
+            request.metadata_mut().insert("claviger-merge-seconds", period.parse().unwrap());
+            let mut answer = AuditClient::new(test_node.node.routes()).tail_audit(request).await?.into_inner();
+            Ok::<_, Status>(answer.message().await?.unwrap().page.unwrap().count)
+        };
+        let search = audit_search_request_for_key("a", &["Encrypt"]);
+        assert_eq!(first_count(Some(search.clone()), "3600000000").await.unwrap(), 3);
+        assert_eq!(test_node.search_audit_log(&test_node.admin, search.clone()).await.unwrap().0.len(), 3);
+        for (search, period) in [(Some(search.clone()), "0"), (Some(search), "1h"), (None, "60")] {
+            let refusal = format_status(&first_count(search, period).await.unwrap_err());
+            assert!(refusal.starts_with("InvalidArgument") && refusal.contains("claviger-merge-seconds"), "{refusal}");
+        }
+    });
+}
+
+#[test]
 fn refuses_searches_by_key_users_and_invalid_searches() {
     run_with_paused_clock(async {
         let test_node = TestNode::start_open_with_keys().await;

@@ -30,9 +30,13 @@ pub struct UsageHistory {
 
 impl UsageHistory {
     pub fn add_record(&mut self, record: &v1::AuditPage) {
-        if !self.mark_if_new(record.node, record.number) {
-            return;
+        if self.mark_if_new(record.node, record.number) {
+            self.add_merged_record(record);
         }
+    }
+
+    /// Counts a record that may stand for others of the same hour. Missing and repeated records cannot be noticed then.
+    pub fn add_merged_record(&mut self, record: &v1::AuditPage) {
         let (hour, caller, [subject, _]) =
             (to_hour(to_unix_ms(record.time.as_ref())), &record.caller, &audit_record_subjects(record));
         let gives_rights =

@@ -1,0 +1,91 @@
+//! Computes the summary of a finished audit file, and verifies the file while it reads it.
+
+use super::SummaryLimits;
+use super::file::{Block, FileIdentity, HEADER_BYTES_MAX, Header, Sections, TimeSpan};
+use super::index::{BLOCKS_MAX, IndexBuilder, TermTable};
+use crate::audit::AuditLogFailed;
+use crate::audit::merge::MergedRecords;
+use crate::audit::scan::{damage_at, read_start_frame};
+use claviger_core::audit::{AuditLogErrorKind, AuditLogReader, AuditRecord};
+use claviger_core::codec::Writer;
+use claviger_core::name::VerifyingKey;
+use claviger_env::disk::{AppendFile, DiskFailed};
+use std::num::NonZeroU64;
+
+/// The periods that merged records may have. Each divides the next. They are the steps of the console's charts, up to the hour that
+/// the search for unusual use needs.
+const PERIODS_MS: [NonZeroU64; 5] = [minutes(1), minutes(5), minutes(15), minutes(30), minutes(60)];
+/// A summary gets the shortest period that cuts its file into no more parts than this. A chart of 60 bars then covers at most
+/// eight files whose period is too long for it.
+const PERIODS_IN_FILE_MAX: u64 = 8;
+/// The least that a merged record takes in a summary.
+const MERGED_RECORD_BYTES_MIN: u64 = 34;
+
+const fn minutes(count: u64) -> NonZeroU64 {
+    NonZeroU64::new(count * 60_000).expect("a period is not empty")
+}
+
+pub(super) fn summarize_file(
+    number: u64,
+    file: &dyn AppendFile,
+    limits: SummaryLimits,
+    key: VerifyingKey,
+) -> Result<(Header, Sections), AuditLogFailed> {
+    let audit_file = FileIdentity::read(number, file)?;
+    let too_short = || DiskFailed { operation: "reading a file", cause: "it ends too early".into() };
+    let start = read_start_frame(file, None, key)?.ok_or_else(too_short)?;
+    let block_bytes = limits.block_bytes.max(audit_file.bytes.div_ceil(BLOCKS_MAX));
+    let bytes_max = audit_file.bytes * limits.percent_of_file_max / 100;
+    let (mut reader, mut end) = (AuditLogReader::resume(key, start), start);
+    let (mut index, mut blocks, mut file_times) = (IndexBuilder::default(), Vec::new(), TimeSpan::EMPTY);
+    let mut merged = Some(MergedRecords::new(PERIODS_MS[0]));
+    for byte in (start.1..audit_file.bytes).step_by(block_bytes as usize) {
+        let mut times = TimeSpan::EMPTY;
+        let mut add_record = |record: AuditRecord| {
+            times.include(record.time);
+            file_times.include(record.time);
+            index.add(&record, blocks.len() as u16);
+            if let Some(merged) = &mut merged {
+                merged.add(record);
+            }
+        };
+        reader.feed(&file.read_at(byte, block_bytes as usize)?, &mut add_record).map_err(AuditLogFailed::Broken)?;
+        end = reader.resume_point().unwrap_or(end);
+        blocks.push(Block { end_byte: end.1, end_of_chain: (end.0.next, end.0.hash), times });
+        merged = merged.and_then(|merged| {
+            let span_ms = file_times.latest.ms_since(file_times.earliest);
+            let merged = lengthen_period_while(merged, |merged| span_ms / merged.period_ms() >= PERIODS_IN_FILE_MAX);
+            shrink_to_fit(merged, |merged| merged.len() as u64 * MERGED_RECORD_BYTES_MIN <= bytes_max)
+        });
+    }
+    if end.1 != audit_file.bytes {
+        return Err(damage_at(end, AuditLogErrorKind::TornInside));
+    }
+    let mut block_table = Writer::default();
+    block_table.list(&blocks);
+    let mut sections =
+        [index.encode(TermTable::Calls), index.encode(TermTable::Tags), block_table.into_bytes(), Vec::new()];
+    let used_bytes = HEADER_BYTES_MAX + sections.iter().map(Vec::len).sum::<usize>();
+    let fits = |merged: &MergedRecords| (used_bytes + merged.encode().len()) as u64 <= bytes_max;
+    let mut period_ms = 0;
+    if let Some(merged) = merged.and_then(|merged| shrink_to_fit(merged, fits)) {
+        let [.., last_section] = &mut sections;
+        (*last_section, period_ms) = (merged.encode(), merged.period_ms().get());
+    }
+    let (first_record, end_position, block_count) = (start.0.next, end.0, blocks.len());
+    Ok((Header { audit_file, first_record, end_position, block_count, times: file_times, period_ms }, sections))
+}
+
+/// None if the records do not fit even with the longest period. Few of them are alike then, so a reader gains little from them.
+fn shrink_to_fit(merged: MergedRecords, fits: impl Fn(&MergedRecords) -> bool) -> Option<MergedRecords> {
+    Some(lengthen_period_while(merged, |merged| !fits(merged))).filter(fits)
+}
+
+fn lengthen_period_while(mut merged: MergedRecords, is_too_short: impl Fn(&MergedRecords) -> bool) -> MergedRecords {
+    for period_ms in PERIODS_MS {
+        if period_ms > merged.period_ms() && is_too_short(&merged) {
+            merged.lengthen_period(period_ms);
+        }
+    }
+    merged
+}

@@ -1,0 +1,50 @@
+//! Finds the records of a page that repeat an earlier one, so that the node need not send their names and hashes again.
+
+use claviger_core::audit::{AuditRecord, AuditedRequestId, CallDetails};
+use claviger_core::time::UnixMs;
+use std::collections::BTreeMap;
+
+/// A record that equals an earlier one, except for these fields.
+pub struct RepeatedRecord {
+    /// The position of the earlier record among those that are sent in full.
+    pub like: u32,
+    pub number: u64,
+    pub time: UnixMs,
+    pub count: u64,
+    pub revision: u64,
+    pub request_id: Option<AuditedRequestId>,
+}
+
+/// The records that must be sent in full, and the others. Both keep their order.
+pub(super) fn split_off_repeats(records: Vec<AuditRecord>) -> (Vec<AuditRecord>, Vec<RepeatedRecord>) {
+    let (mut full, mut repeats) = (Vec::<AuditRecord>::new(), Vec::with_capacity(records.len()));
+    let mut last_of_kind = BTreeMap::new();
+    for record in records {
+        let AuditRecord { resource, destination, key_hash, operation, outcome, .. } = record;
+        let kind = (resource, destination, key_hash, operation, outcome, record.details.address);
+        let like = last_of_kind.entry(kind).or_insert(full.len());
+        if full.get(*like).is_some_and(|earlier| has_same_details(earlier, &record)) {
+            let AuditRecord { number, time, count, revision, details, .. } = record;
+            repeats.push(RepeatedRecord {
+                like: *like as u32,
+                number,
+                time,
+                count,
+                revision,
+                request_id: details.request_id,
+            });
+        } else {
+            *like = full.len();
+            full.push(record);
+        }
+    }
+    (full, repeats)
+}
+
+/// Compares the fields that a reader gets, and that neither the kind nor [`RepeatedRecord`] covers.
+fn has_same_details(one: &AuditRecord, other: &AuditRecord) -> bool {
+    let CallDetails { address: _, request_id: _, certificate_end, key_versions, tenants, context } = &one.details;
+    let details = &other.details;
+    (one.node, &one.caller, certificate_end) == (other.node, &other.caller, &details.certificate_end)
+        && (key_versions, tenants, context) == (&details.key_versions, &details.tenants, &details.context)
+}
