@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Packs programs that are already built: the Debian packages claviger and claviger-pkcs11, and a tar file for other systems.
+# Packs programs that are already built: the Debian packages claviger and claviger-pkcs11, a tar file for other systems, an SBOM and checksums.
 #
 #   deploy/package/build.sh PROGRAMS OUT
 #
 #   PROGRAMS   the folder with clavigerd, claviger, claviger-backup, claviger-kms-plugin and libclaviger_pkcs11_module.so
-#   OUT        the folder for the three files
+#   OUT        the folder for these files
 #
-# Tests can set QUICK=1, which leaves out the tar file, the libraries' licences, and the source files that the manual links to. common.sh
-# describes the other variables.
+# Tests can set QUICK=1, which leaves out the tar file, the SBOM, the checksums, the libraries' licences, and the source files that the
+# manual links to. common.sh describes the other variables.
 # shellcheck source=deploy/package/common.sh
 . "$(dirname "$0")/common.sh"
 
@@ -22,6 +22,7 @@ set_version "$built"
 name=claviger-$version-linux-$(uname -m)
 tree=$work/$name
 doc=$root/usr/share/doc/claviger
+crates=(clavigerd claviger-cli claviger-backup claviger-kms-plugin claviger-pkcs11-module)
 
 # What the tar file and the package claviger both hold: the programs, their man pages, and the manual where it lies in the repository, so
 # that its links work.
@@ -35,7 +36,6 @@ make_tree() {
   deploy/package/files.py < "$work/linked" > "$work/packed"
   tar --create --null --files-from="$work/packed" | tar --extract --no-same-permissions -C "$tree"
   deploy/package/man.py "$programs" "$tree/man"
-  local crates=(clavigerd claviger-cli claviger-backup claviger-kms-plugin claviger-pkcs11-module)
   [ -n "${QUICK:-}" ] || deploy/package/licences.py "${crates[@]}" > "$tree/LICENSES-of-libraries.txt"
 }
 
@@ -69,13 +69,20 @@ make_tar() {
   echo "$out/$name.tar.gz"
 }
 
+make_sbom_and_checksums() {
+  mv "$work/sbom" "$out/$name.cdx.json"
+  (cd "$out" && sha256sum claviger[-_]* > SHA256SUMS)
+  printf '%s\n' "$out/$name.cdx.json" "$out/SHA256SUMS"
+}
+
 # OUT changes only after all checks have passed.
 deploy/package/pkcs11.sh "$programs" "$work/pkcs11" > /dev/null
 make_tree
 make_root
 depends=$(list_dependencies "$root"/usr/bin/*)
+[ -n "${QUICK:-}" ] || python3 -B deploy/package/sbom.py "$version" "$commit" "${crates[@]}" > "$work/sbom"
 
-rm -f "$out"/claviger[-_]*
+rm -f "$out"/claviger[-_]* "$out/SHA256SUMS"
 build_deb claviger <<END
 Depends: $depends, procps, systemd | systemd-standalone-sysusers, systemd | systemd-standalone-tmpfiles
 Suggests: jq, openssh-client
@@ -92,3 +99,4 @@ END
 mv "$work"/pkcs11/*.deb "$out"
 ls "$out"/claviger-pkcs11_*.deb
 [ -n "${QUICK:-}" ] || make_tar
+[ -n "${QUICK:-}" ] || make_sbom_and_checksums

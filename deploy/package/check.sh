@@ -12,6 +12,8 @@ root=$work/root
 main() {
   # Little compression: these files are not kept. Programs that were built for tests may link conda-forge's RocksDB.
   FOR_THIS_MACHINE=1 DPKG_DEB_COMPRESSOR_TYPE=gzip DPKG_DEB_COMPRESSOR_LEVEL=1 "$here/build.sh" "$1" "$work/out" > /dev/null
+  [ "$(cd "$work/out" && sha256sum --check SHA256SUMS | grep -c ': OK$')" = 4 ] || fail "SHA256SUMS does not cover the four files"
+  grep -q '"purl": "pkg:cargo/openraft@' "$work"/out/*.cdx.json || fail "the SBOM does not list the libraries"
   mkdir -p "$root/var/lib/dpkg"
   touch "$root/var/lib/dpkg/status"
   module_installs_alone
