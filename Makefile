@@ -64,7 +64,7 @@ release: setup-build ## The programs for real hosts: clavigerd, claviger, clavig
 	CLAVIGER_COMMIT=$(RELEASE_COMMIT) cargo $(MODULE) --release
 
 .PHONY: package
-package: $(if $(FROM),,release) ## The same as two Debian packages and a tar file, in target/package (FROM=folder: with programs that are already built)
+package: $(if $(FROM),,release) ## The same as two Debian packages and a tar file, with checksums and an SBOM, in target/package (FROM=folder: with programs that are already built)
 	@deploy/package/build.sh $(or $(FROM),$(TARGET)/release) $(TARGET)/package
 
 .PHONY: package-check
@@ -198,7 +198,8 @@ files: setup ## Many gigabytes through pipes and real nodes, in constant memory 
 	CLAVIGER_FILES_GIB=$(or $(GIB),16) $(CARGO) test $(WORKSPACE) $(PROFILE) --test e2e files::
 
 .PHONY: generate
-generate: setup ## Write docs/api.md, docs/commands.md and the Go and Python stubs, after a change of the .proto files, the policy or the help
+generate: setup ## Write docs/api.md, docs/commands.md, the Go and Python stubs and the copies of the version, after a change of their sources
+	tools/copy-version
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --test api_reference
 	CLAVIGER_GENERATE=1 $(CARGO) test $(WORKSPACE) $(PROFILE) --bin claviger command_reference
 	cd client/go && go generate ./...
@@ -222,6 +223,7 @@ deploy-check: setup ## Alert rules and their tests, dashboard, compose file, Hel
 	$(PROMTOOL) check rules deploy/prometheus/claviger.rules.yml
 	$(PROMTOOL) test rules deploy/prometheus/*.test.yml
 	/usr/bin/python3 deploy/check.py $(PROMTOOL)
+	tools/copy-version --check
 	$(HELM) lint --strict deploy/helm/claviger --values tests/deploy/all-values.yaml
 	shellcheck .ci/run .ci/setup tools/{cargo,rocksdb-version} deploy/*.sh deploy/package/{*.sh,postinst,prerm,postrm} docs/*.sh sim/fuzz/run tests/e2e/pages/run \
 		tests/{protocols,hosts}/{setup,isolate} tests/{libraries,deploy}/setup client/*/generate.sh $(wildcard tests/products/setup tests/products/*/setup)
@@ -257,13 +259,14 @@ sim-build: setup
 	$(CARGO) build $(SIM_BUILD) --bin sim $(SIM_PROFILE)
 
 .PHONY: jepsen
-jepsen: setup ## Real faults between real hosts, and checkers (root; WORKLOAD=a,b NEMESIS=a,b TIME=5m SEED=n NODES=3|5 REGIONS=1|2; FOLDER=x checks an old run)
+jepsen: setup ## Real faults between real hosts, and checkers (root; WORKLOAD=a,b NEMESIS=a,b TIME=5m SEED=n NODES=3|5 REGIONS=1|2; FROM=folder takes its clavigerd; FOLDER=x checks an old run)
 	$(PROGRAMS)
 ifdef FOLDER
 	$(TARGET)/ci/jepsen check "$(FOLDER)"
 else
 	$(TARGET)/ci/jepsen run --store $(TARGET)/jepsen $(if $(WORKLOAD),--workload "$(WORKLOAD)") $(if $(NEMESIS),--nemesis "$(NEMESIS)") \
-		$(if $(TIME),--time "$(TIME)") $(if $(SEED),--seed "$(SEED)") $(if $(NODES),--nodes "$(NODES)") $(if $(REGIONS),--regions "$(REGIONS)")
+		$(if $(TIME),--time "$(TIME)") $(if $(SEED),--seed "$(SEED)") $(if $(NODES),--nodes "$(NODES)") $(if $(REGIONS),--regions "$(REGIONS)") \
+		$(if $(FROM),--clavigerd "$(FROM)/clavigerd")
 endif
 
 # Four minutes with the set-up and the checkers. Always the same faults, so that a red run can be repeated.
@@ -357,6 +360,10 @@ ci: setup ## Everything that must be green: lints, docs, licences, deploy files,
 		$(MAKE) --no-print-directory $$step || exit; \
 		echo "ci: $$step is green, after $$SECONDS s in all"; \
 	done
+
+.PHONY: release-check
+release-check: ## Everything that a release must pass, with a table of results; continues where it was stopped (root; ONLY=step,step; SHOW=1 prints the table)
+	@tools/release-check $(if $(SHOW),--show) $(subst $(COMMA), ,$(ONLY))
 
 .PHONY: clean
 clean: ## Remove what was built
