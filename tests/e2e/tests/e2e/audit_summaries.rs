@@ -49,20 +49,20 @@ fn answers_do_not_depend_on_summaries_and_the_node_rebuilds_them() {
         ));
         assert_console_shows_newest_records_and_total(&cluster, rounds * 10_001, &newest);
 
+        let is_intact = || std::fs::read(&summary).is_ok_and(|now| now == intact);
         for (search, answer) in searches.iter().zip(&answers) {
             // The length stays, and each section is changed.
             let changed = Vec::from_iter(intact.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at > 400)));
             std::fs::write(&summary, changed).unwrap();
             assert!(json(search) == *answer, "{search}");
-            wait_until("the summary is rebuilt", || std::fs::read(&summary).unwrap() == intact).unwrap();
+            wait_until("the summary is rebuilt", is_intact).unwrap();
         }
         cluster.node(1).unwrap().wait_for_log("a summary of the audit log is damaged", searches.len()).await.unwrap();
         cluster.node_mut(1).unwrap().kill().unwrap();
         assert!(verify_audit_log_of_node(&cluster, 1).unwrap() > RECORDS);
         std::fs::remove_file(&summary).unwrap();
         cluster.start_stopped_node(1).await.unwrap();
-        wait_until("a sealed node builds the summary", || std::fs::read(&summary).is_ok_and(|new| new == intact))
-            .unwrap();
+        wait_until("a sealed node builds the summary", is_intact).unwrap();
     });
 }
 
