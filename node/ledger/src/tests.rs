@@ -11,7 +11,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::crypto::sign_batch;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{NodeId, TxnId};
-use claviger_core::record::RecordKey;
+use claviger_core::record::{RecordKey, Table};
 use claviger_core::time::UnixMs;
 use claviger_core::txn::{Effect, Precondition, Put, SignedBatch, Txn, TxnBatch, TxnOutcome};
 use claviger_env::clock::Clock;
@@ -33,6 +33,7 @@ mod missed_entries;
 mod network;
 mod old_keys;
 mod power_cut_disk;
+mod queued_disk;
 mod recovery_mode;
 mod snapshots;
 mod split_brain;
@@ -218,6 +219,27 @@ fn change_that_a_crash_takes_from_the_state_is_applied_again_from_the_log() {
         assert_eq!(ledger.applied_position().revision, 1);
         assert_eq!(ledger.wait_for_read_index(LIMIT).await.unwrap().revision, 2);
         assert_eq!(rig.fatal_errors(), []);
+    });
+}
+
+#[test]
+fn roles_audit_heads_and_checkpoints_are_stored_before_their_answer() {
+    run_with_paused_time(async {
+        let rig = LedgerRig::new();
+        let ledger = rig.start_initialized().await;
+        let stored_summary = || rig.disk.read(Space::Machine, claviger_core::cluster::state::STATE_KEY).unwrap();
+        for (id, table) in [(1, Some(Table::RoleBinding)), (2, Some(Table::AuditHead)), (3, None)] {
+            let before = stored_summary();
+            let outcome = match table.map(|table| RecordKey::from_number(table, 1)) {
+                Some(key) => {
+                    let (preconditions, puts) = (vec![Precondition::Exact(key, 0)], vec![Put { key, value: vec![id] }]);
+                    ledger.propose(Txn { preconditions, puts, ..empty_txn(&ledger, id) }, LIMIT).await
+                }
+                None => ledger.propose_checkpoint(LIMIT).await,
+            };
+            assert!(matches!(outcome, Ok(TxnOutcome::Accepted(_))), "{outcome:?}");
+            assert_ne!(stored_summary(), before, "{table:?}");
+        }
     });
 }
 

@@ -1,10 +1,12 @@
 //! A node records that old keys are gone from its disk only when they are. The clock is simulated.
 
-use super::{LIMIT, LedgerRig, empty_txn, run_with_paused_time};
+use super::queued_disk::QueuedDisk;
+use super::{LIMIT, LedgerRig, TestSigner, empty_txn, run_with_paused_time};
 use crate::{Ledger, LedgerTimings};
 use claviger_env::disk::{CompactionFailed, DiskFailed, DiskReader, Space};
 use claviger_env::runtime;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 fn rig_with_short_quiet_period() -> LedgerRig {
@@ -49,4 +51,29 @@ fn removal_waits_for_a_view_that_shows_the_old_log() {
         drop(view);
         assert_eq!(make_changes(&rig, &ledger, 30..60).await, (true, false));
     });
+}
+
+/// Entries that were queued before the purge are still applied while it runs, and each of them pins a view of the old log.
+#[test]
+fn compaction_waits_for_a_slow_purge() {
+    // The pause between two changes decides how many entries are queued before the purge.
+    for pause_ms in [7, 13, 31, 53] {
+        run_with_paused_time(async {
+            let rig = rig_with_short_quiet_period();
+            rig.start_initialized().await.shutdown().await;
+            let disk = QueuedDisk::new(rig.disk.clone());
+            let ledger = rig.start_on_disk(Arc::new(disk.clone())).await.unwrap();
+            ledger.set_txn_signer(Some(Arc::new(TestSigner)));
+            for id in 2..=255 {
+                let (ledger, txn) = (ledger.clone(), empty_txn(&ledger, id));
+                runtime::spawn(async move { ledger.propose(txn, LIMIT * 4).await });
+                runtime::sleep(Duration::from_millis(pause_ms)).await;
+            }
+            for _ in 0..20 {
+                runtime::sleep(Duration::from_secs(1)).await;
+                ledger.propose_checkpoint(LIMIT * 4).await.unwrap();
+            }
+            assert_eq!(disk.compactions_with_old_log(), [false], "with changes every {pause_ms} ms");
+        });
+    }
 }

@@ -3,6 +3,7 @@
 
 use super::*;
 use claviger_core::audit::{AuditLogReader, OutcomeCode};
+use claviger_core::policy::Operation;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -134,5 +135,23 @@ fn old_audit_records_are_removed_and_their_count_is_logged() {
             assert_eq!(after[0].number, removed + 1, "no more are gone than it says");
         }
         assert!(removed > 3, "the first day is gone");
+    });
+}
+
+#[test]
+fn late_search_for_leftover_intents_does_not_log_a_change_of_this_process_again() {
+    run_with_paused_clock(async {
+        let test_node = TestNode::start_open_with_keys().await;
+        let intents = &test_node.node.service().audit_log.resolved_intents;
+        let count_after_search = async || {
+            test_node.node.audit.resolve_leftover_intents().await.unwrap();
+            let (records, _) = read_audit_records_and_log_size(&test_node);
+            records.iter().filter(|record| record.operation == Some(Operation::DisableKey)).count()
+        };
+        intents.lock().are_leftovers_resolved = false;
+        test_node.disable_key("a").await;
+        assert_eq!(count_after_search().await, 1);
+        // The first search has forgotten the intents of this process. So this shows that the intent was there to be found.
+        assert_eq!(count_after_search().await, 2);
     });
 }
