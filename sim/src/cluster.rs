@@ -11,6 +11,7 @@ use crate::disk::SimDisk;
 use crate::entropy::SeededEntropy;
 use crate::hsm_token::{SharedToken, SimHsm};
 use crate::invariants::audit::AuditChecker;
+use crate::invariants::restart::{ClearRecords, RestartChecker};
 use crate::invariants::{Invariant, Violations};
 use crate::network::{SimEndpoint, SimNetwork};
 use crate::plan::RunPlan;
@@ -91,6 +92,7 @@ pub struct SimCluster {
     pub network: Arc<SimNetwork>,
     /// The signing keys that the HSMs of all nodes share.
     pub hsm_token: Arc<SharedToken>,
+    restart: Arc<RestartChecker>,
     founder: Identity,
     machines: Mutex<BTreeMap<NodeId, SimMachine>>,
     prng: Prng,
@@ -117,6 +119,7 @@ impl SimCluster {
             trace,
             violations,
             audit: invariants.audit.clone(),
+            restart: invariants.restart.clone(),
             network,
             founder,
             machines: Mutex::new(machines),
@@ -478,6 +481,7 @@ impl SimCluster {
         machine.process = Some(process.clone());
         drop(machines);
         self.audit.on_node_start(process.id, process.incarnation);
+        self.restart.check_start(process.id, &ClearRecords::read(&process.node.ledger().view()));
         self.spawn_exit_watcher(process);
     }
 
@@ -522,6 +526,9 @@ impl SimCluster {
         let context = {
             let mut machines = self.machines.lock();
             let Some(machine) = machines.get_mut(&id) else { return };
+            if let Some(process) = &machine.process {
+                self.restart.record_crash(id, ClearRecords::read(&process.node.ledger().view()));
+            }
             let process = machine.process.take().map(|process| process.context);
             let context = process.or(machine.starting.take());
             machine.is_crashing |= context.is_some();

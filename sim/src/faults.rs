@@ -361,6 +361,7 @@ impl ActiveFault {
         let kind = *self.prng.pick(&kinds).expect("six kinds");
         let description = self.sim.cluster.disk(node).corrupt(kind);
         self.sim.invariants.raft.forget_node(node);
+        self.sim.invariants.restart.forget_node(node);
         self.sim.cluster.set_kept_down(node, false);
         let Some(description) = description else { return };
         self.stop_checking_audit_log(node);
@@ -391,6 +392,7 @@ impl ActiveFault {
         self.sim.cluster.disk(node).wipe();
         self.sim.cluster.mark_wiped(node);
         self.sim.invariants.raft.forget_node(node);
+        self.sim.invariants.restart.forget_node(node);
         self.stop_checking_audit_log(node);
         self.sim.cluster.set_kept_down(node, false);
     }
@@ -419,6 +421,7 @@ impl ActiveFault {
         cluster.disk(node).restore_image(&image, scope);
         self.stop_checking_audit_log(node);
         self.sim.invariants.raft.on_disk_rollback(node);
+        self.sim.invariants.restart.forget_node(node);
         cluster.mark_rolled_back(node);
         let description = format!("disk rolled back: {scope:?}");
         self.sim.trace.log_and_keep_for_report(node.0, &description);

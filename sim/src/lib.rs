@@ -21,6 +21,7 @@ mod hsm_keys;
 pub mod hsm_token;
 pub mod invariants;
 pub mod key_lifecycle;
+mod leadership;
 pub mod ledger_only;
 pub mod membership;
 pub mod missed_recovery;

@@ -19,12 +19,16 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
     match mutant {
         Mutant::CheckpointNotCompared | Mutant::TruncationKeepsApplied => Invariant::StateAgreement,
         Mutant::GenerationsMatched => Invariant::StateAgreement,
-        Mutant::SnapshotNotSynced => Invariant::Durability,
+        Mutant::SnapshotNotSynced | Mutant::RolesNotSynced => Invariant::Durability,
         Mutant::CompactionFailureIgnored => Invariant::OldKeysRemoved,
-        Mutant::HungLeaderStays => Invariant::HandOver,
+        Mutant::HungLeaderStays | Mutant::CutLeaderStays => Invariant::HandOver,
+        Mutant::CampaignWithoutPreVote => Invariant::StableLeader,
         Mutant::VoteNotPersisted | Mutant::HandshakeSkipped => Invariant::RaftSafety,
         // A node exits if it finds less log than it acknowledged, or records that no key decrypts.
         Mutant::AckBeforeSync | Mutant::MarkNotRead | Mutant::TermForgottenEarly => Invariant::NoNodeFailure,
+        Mutant::HeldBatchDropped => Invariant::StateAgreement,
+        // Raft stops when a follower lacks entries that it has acknowledged.
+        Mutant::PrefixWithoutEntries => Invariant::NoNodeFailure,
         Mutant::OpenedUnproven => Invariant::SnapshotTrust,
         Mutant::ReadWithoutBarrier | Mutant::ReliesNotCompared => Invariant::Linearizable,
         Mutant::AliasNameNotWatched | Mutant::AliasReadWithoutBarrier => Invariant::Linearizable,
@@ -75,6 +79,10 @@ pub fn needs_hsm_keys(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt)
 }
 
+pub fn needs_leadership_checks(mutant: Mutant) -> bool {
+    matches!(mutant, Mutant::CampaignWithoutPreVote | Mutant::CutLeaderStays)
+}
+
 /// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
 fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
@@ -92,6 +100,7 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         _ if needs_teams(mutant) => plan.teams && !plan.upgrade,
         _ if needs_aliases(mutant) => plan.aliases && !plan.upgrade,
         _ if needs_hsm_keys(mutant) => plan.hsm_keys && !plan.upgrade,
+        _ if needs_leadership_checks(mutant) => plan.leadership_checks,
         Mutant::CredentialNotWatched => plan.tokens && !plan.upgrade,
         _ => true,
     }

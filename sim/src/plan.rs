@@ -234,6 +234,8 @@ pub struct RunPlan {
     pub tokens: bool,
     /// Whether aliases are created, moved and used.
     pub aliases: bool,
+    /// Whether single links are cut after the final checks, to see who leads then.
+    pub leadership_checks: bool,
     /// The nodes' `[protocols] allow_stale_ms`. If it is above 0, half of the clients' uses of keys come through another protocol.
     pub allow_stale_ms: u32,
     /// How operators, custodians and the attacker behave.
@@ -280,6 +282,7 @@ impl RunPlan {
             upgrade: Prng::new(seed, "upgrade").is_true_once_in(3),
             teams: Prng::new(seed, "tenants").is_true_once_in(3),
             aliases: Prng::new(seed, "aliases").is_true_once_in(4),
+            leadership_checks: Prng::new(seed, "leadership").is_true_once_in(2),
             allow_stale_ms: *Prng::new(seed, "stale reads")
                 .pick(&[0, 0, 0, 0, 0, 0, 0, 0, 700, 2_000])
                 .expect("not empty"),
@@ -403,6 +406,7 @@ impl RunPlan {
             teams: false,
             tokens: false,
             aliases: false,
+            leadership_checks: false,
             allow_stale_ms: 0,
             disk_extra_latency_us: 0,
             link_bytes_per_ms: 0,

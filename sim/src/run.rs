@@ -20,10 +20,11 @@ use crate::hsm::run_hsm_workload;
 use crate::hsm_keys::run_hsm_key_workload;
 use crate::invariants::{Invariant, Violation, Violations};
 use crate::key_lifecycle::run_key_lifecycle_workload;
+use crate::leadership::maybe_cut_links_and_check_leadership;
 use crate::membership::run_membership_workload;
 use crate::missed_recovery::maybe_recover_while_old_generation_goes_on;
 use crate::monitor::{MonitorTap, check_nodes_periodically};
-use crate::mutation_testing::{needs_aliases, needs_hsm_keys, needs_teams};
+use crate::mutation_testing::{needs_aliases, needs_hsm_keys, needs_leadership_checks, needs_teams};
 use crate::network::{NetworkFaultOptions, SimNetwork};
 use crate::objects::run_object_workload;
 use crate::plan::RunPlan;
@@ -194,6 +195,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     plan.teams &= options.mutant.or(options.control_for).is_none_or(needs_teams);
     plan.tokens &= options.mutant.or(options.control_for).is_none_or(|mutant| mutant == Mutant::CredentialNotWatched);
     plan.aliases &= options.mutant.or(options.control_for).is_none_or(needs_aliases);
+    plan.leadership_checks &= options.mutant.or(options.control_for).is_none_or(needs_leadership_checks);
     if options.mutant.or(options.control_for).is_some() {
         plan.allow_stale_ms = 0;
     }
@@ -213,6 +215,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
             runner.check_keys_change_and_voters_decrypt().await;
             check_add_grants_waits_like_set_role(&runner.sim).await;
             runner.run_final_checks().await;
+            maybe_cut_links_and_check_leadership(&runner.sim).await;
             if options.interrupt.is_none() {
                 runner.run_disaster_scenarios().await;
             }

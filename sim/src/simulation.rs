@@ -18,6 +18,7 @@ use crate::invariants::member_list::MemberListChecker;
 use crate::invariants::monotonic_time::TimeChecker;
 use crate::invariants::nonces::NonceChecker;
 use crate::invariants::raft::RaftChecker;
+use crate::invariants::restart::RestartChecker;
 use crate::invariants::retired_intents::RetiredIntentChecker;
 use crate::invariants::revocation::{RevocationChecker, RightsChange};
 use crate::invariants::sealed::SealChecker;
@@ -61,6 +62,8 @@ pub struct InvariantCheckers {
     pub snapshot_trust: SnapshotTrustChecker,
     /// Raft's safety properties of terms, votes and logs.
     pub raft: RaftChecker,
+    /// A restart takes back no change of members, roles or the keyring.
+    pub restart: Arc<RestartChecker>,
     /// Revoked rights and disabled keys stop working.
     pub revocation: RevocationChecker,
     /// Nodes accept messages only from members.
@@ -98,6 +101,7 @@ impl InvariantCheckers {
             at_most_once: AtMostOnceChecker::new(violations.clone()),
             snapshot_trust: SnapshotTrustChecker::new(violations.clone()),
             raft: RaftChecker::new(violations.clone()),
+            restart: Arc::new(RestartChecker::new(violations.clone())),
             revocation: RevocationChecker::new(violations.clone()),
             member_list: MemberListChecker::new(violations.clone()),
             sealed: SealChecker::new(violations.clone(), plan.hsms || plan.unseal_by_peers),

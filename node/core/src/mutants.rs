@@ -157,6 +157,16 @@ mutants! {
     HsmKeyRotatedInSoftware "hsm-key-rotated-in-software";
     /// A node deletes its new object from the HSM although the transaction may have been committed.
     HsmKeyDiscardedInDoubt "hsm-key-discarded-in-doubt";
+    /// Changes of members, roles and the keyring wait in memory for the next sync, as changes of keys do.
+    RolesNotSynced "roles-not-synced";
+    /// Of several batches that wait for the next sync, only the newest is written.
+    HeldBatchDropped "held-batch-dropped";
+    /// A voter that finds the leader's port closed starts an election without a pre-vote.
+    CampaignWithoutPreVote "campaign-without-pre-vote";
+    /// A leader keeps the lead as long as any member calls it.
+    CutLeaderStays "cut-leader-stays";
+    /// A new leader sends no entries after the common prefix, but counts them as replicated.
+    PrefixWithoutEntries "prefix-without-entries";
 }
 
 #[cfg(feature = "mutants")]

@@ -9,6 +9,7 @@
 use crate::membership_reconciler::CAUGHT_UP_WITHIN;
 use crate::peers::Peers;
 use crate::raft::Raft;
+use claviger_core::mutation;
 use claviger_core::name::NodeId;
 use claviger_env::network::PeerCallFailed;
 use claviger_env::runtime::{self, Instant};
@@ -172,7 +173,7 @@ impl Connectivity {
     async fn transfer_lead_if_poorly_connected(&self, mut reports: Reports, history: &mut LeadHistory) {
         let now = runtime::now();
         let is_called = self.connections.lock().values().any(|both| now - both.inbound.last <= UNCALLED_AFTER);
-        let own = self.connected_members(|streak| is_called && !streak.is_lost(now));
+        let own = self.connected_members(|streak| is_called && (!streak.is_lost(now) || mutation!(CutLeaderStays)));
         let lost: BTreeSet<NodeId> = self.peers.other_members().difference(&own).copied().collect();
         let is_repeat = is_called && !lost.is_disjoint(&history.lost);
         if history.transferred_at.is_some_and(|at| now - at < if is_repeat { REPEAT_PAUSE } else { TRANSFER_PAUSE }) {

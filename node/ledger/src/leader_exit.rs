@@ -11,6 +11,7 @@ use crate::raft::log::RaftLog;
 use crate::raft::wire::WireFormat;
 use crate::raft::{Raft, Types, Vote};
 use crate::rollback_check::RollbackCheck;
+use claviger_core::mutation;
 use claviger_core::name::NodeId;
 use claviger_env::network::PortState;
 use claviger_env::runtime;
@@ -106,7 +107,9 @@ impl LeaderExitWatch {
         let Some(turn) = voters.iter().rev().position(|voter| *voter == me) else { return };
         runtime::sleep(TURN * turn as u32).await;
         for _ in 0..ROUNDS {
-            if self.rollback_check.may_stand_for_election() && self.wins_pre_vote(vote, &voters, &sets).await {
+            if self.rollback_check.may_stand_for_election()
+                && (mutation!(CampaignWithoutPreVote) || self.wins_pre_vote(vote, &voters, &sets).await)
+            {
                 tracing::info!(leader, "the leader's host refuses connections: this node stands for election");
                 // Votes for a transfer ignore leases. Raft drops the request if this node has voted since, and fails only if it has stopped.
                 let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, me, None)).await;

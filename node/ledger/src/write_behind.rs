@@ -6,6 +6,7 @@
 
 use crate::{FatalError, HaltHandle};
 use bytes::Bytes;
+use claviger_core::mutation;
 use claviger_env::disk::{
     AppendFile, Batch, BoxFuture, CompactionFailed, Disk, DiskChange, DiskFailed, DiskReader, KeyValue, Space,
 };
@@ -120,7 +121,9 @@ impl Disk for WriteBehindDisk {
         if layers.unconfirmed.is_empty() {
             return self.disk.write(batch);
         }
-        let held = layers.unconfirmed[layers.first_held - layers.first..].iter().flat_map(|layer| layer.iter());
+        let held = &layers.unconfirmed[layers.first_held - layers.first..];
+        let dropped = if held.len() > 1 && mutation!(HeldBatchDropped) { held.len() - 1 } else { 0 };
+        let held = held[dropped..].iter().flat_map(|layer| layer.iter());
         let to_change = |((space, key), value): (&(Space, Bytes), &Option<Bytes>)| match value {
             Some(value) => DiskChange::Put(*space, key.clone(), value.clone()),
             None => DiskChange::Delete(*space, key.clone()),

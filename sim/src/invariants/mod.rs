@@ -19,6 +19,7 @@ pub mod monotonic_time;
 pub mod nonces;
 pub mod old_keys;
 pub mod raft;
+pub mod restart;
 pub mod retired_intents;
 pub mod revocation;
 pub mod sealed;
@@ -39,7 +40,7 @@ use std::time::Duration;
 /// A property that must hold in every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// Data that was acknowledged or observed is never lost.
+    /// Data that was acknowledged or observed is never lost. A node's members, roles and keyring do not go back in a restart.
     Durability,
     /// The history of each key's metadata is linearizable.
     Linearizable,
@@ -67,8 +68,10 @@ pub enum Invariant {
     /// Each leader id has one leader, logs match and are in order, committed entries never change, and vote and term
     /// never go back.
     RaftSafety,
-    /// A leader whose disk hangs is replaced, if a majority of voters is well without it.
+    /// A leader whose disk hangs, or that is cut off from a voter, is replaced if another voter can do better.
     HandOver,
+    /// A follower that is cut off from all other nodes starts no election, so it does not depose the leader when it returns.
+    StableLeader,
     /// When a node says that old keys were removed from its disk, its files no longer contain them.
     OldKeysRemoved,
     /// No forged transaction is applied.
@@ -105,7 +108,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// All of them.
-    pub const ALL: [Invariant; 29] = [
+    pub const ALL: [Invariant; 30] = [
         Invariant::Durability,
         Invariant::Linearizable,
         Invariant::UniqueVersions,
@@ -120,6 +123,7 @@ impl Invariant {
         Invariant::SnapshotTrust,
         Invariant::RaftSafety,
         Invariant::HandOver,
+        Invariant::StableLeader,
         Invariant::OldKeysRemoved,
         Invariant::NoForgery,
         Invariant::NoSecretLeak,
@@ -155,6 +159,7 @@ impl fmt::Display for Invariant {
             Invariant::StateAgreement => "state-agreement",
             Invariant::RaftSafety => "raft-safety",
             Invariant::HandOver => "hand-over",
+            Invariant::StableLeader => "stable-leader",
             Invariant::OldKeysRemoved => "old-keys-removed",
             Invariant::NoForgery => "no-forgery",
             Invariant::NoSecretLeak => "no-secret-leak",

@@ -161,7 +161,8 @@ impl RaftChecker {
 
     /// Checks that a node's term and applied index do not go back. The reported term may lag behind its vote, so across
     /// incarnations only the vote on its disk counts, which [`RaftChecker::check_log_and_vote_on_disk`] checks. After a
-    /// restart, entries that it had applied may be only in its log, which ends at `logged`.
+    /// restart, entries that it had applied may be only in its log, which ends at `logged`. `restart.rs` checks what those
+    /// entries may change.
     pub fn check_term_and_applied_never_go_back(
         &self,
         node: NodeId,

@@ -7,6 +7,7 @@
 
 use super::log::RaftLog;
 use super::{LogId, Types};
+use claviger_core::mutation;
 use openraft::raft::AppendEntriesRequest;
 
 /// Most entries in a request that openraft has not asked for: its own `max_payload_entries`.
@@ -39,6 +40,8 @@ impl CommonPrefix {
         let mut entries: Vec<_> = request.entries.iter().filter(|entry| entry.log_id.index >= next).cloned().collect();
         if entries.is_empty() {
             entries = self.log.read_entries_up_to_byte_limit(next, next + ENTRIES_MAX).ok()?;
+        } else if mutation!(PrefixWithoutEntries) {
+            entries.clear();
         }
         // A node stores its vote for another leader before it takes that leader's entries.
         let is_own_log = self.log.durable_vote().is_some_and(|vote| vote.leader_id == request.vote.leader_id);

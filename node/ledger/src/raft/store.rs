@@ -197,7 +197,8 @@ impl PendingApply {
     /// True if a node may act on these changes after a restart before it has a leader: members, slots, roles, audit heads and the like.
     /// No answer relies on a sealed record without a read index.
     fn is_needed_without_leader(&self) -> bool {
-        self.changes_standing || !self.applied.changed.iter().all(|key| key.table.is_sealed())
+        let changes_clear_table = self.applied.changed.iter().any(|key| !key.table.is_sealed());
+        self.changes_standing || (changes_clear_table && !mutation!(RolesNotSynced))
     }
 
     fn is_full(&self) -> bool {
