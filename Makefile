@@ -258,15 +258,17 @@ sim-bench: sim-build ## Simulated seconds per second of processor time
 sim-build: setup
 	$(CARGO) build $(SIM_BUILD) --bin sim $(SIM_PROFILE)
 
+UPGRADES = $(findstring upgrade,$(NEMESIS))
+
 .PHONY: jepsen
-jepsen: setup ## Real faults between real hosts, and checkers (root; WORKLOAD=a,b NEMESIS=a,b TIME=5m SEED=n NODES=3|5 REGIONS=1|2; FROM=folder takes its clavigerd; FOLDER=x checks an old run)
+jepsen: setup $(if $(UPGRADES),$(if $(OLD),,$(OLD_BUILD)/clavigerd)) ## Real faults between real hosts, and checkers (root; WORKLOAD=a,b NEMESIS=a,b TIME=5m SEED=n NODES=3|5 REGIONS=1|2; FROM=folder takes its programs; OLD as above; FOLDER=x checks an old run)
 	$(PROGRAMS)
 ifdef FOLDER
 	$(TARGET)/ci/jepsen check "$(FOLDER)"
 else
 	$(TARGET)/ci/jepsen run --store $(TARGET)/jepsen $(if $(WORKLOAD),--workload "$(WORKLOAD)") $(if $(NEMESIS),--nemesis "$(NEMESIS)") \
 		$(if $(TIME),--time "$(TIME)") $(if $(SEED),--seed "$(SEED)") $(if $(NODES),--nodes "$(NODES)") $(if $(REGIONS),--regions "$(REGIONS)") \
-		$(if $(FROM),--clavigerd "$(FROM)/clavigerd")
+		$(if $(FROM),--clavigerd "$(FROM)/clavigerd") $(if $(UPGRADES),--old-clavigerd "$(or $(OLD),$(OLD_BUILD))/clavigerd")
 endif
 
 # Four minutes with the set-up and the checkers. Always the same faults, so that a red run can be repeated.

@@ -1,5 +1,7 @@
 //! What the clients and observers of a run saw, and the files that hold it.
 
+use crate::lab::operator::ADMINISTRATOR;
+use crate::lab::setup::SERVICES;
 use crate::run_folder::{Fault, Nanos, NodeId, RecoveryResult, Region, Run};
 use claviger_harness::{ErrorContext, Result};
 use serde::de::DeserializeOwned;
@@ -18,6 +20,7 @@ pub const CALLS_FILE: &str = "calls.jsonl";
 pub const OBSERVATIONS_FILE: &str = "observations.jsonl";
 pub const CPU_PRESSURE_FILE: &str = "cpu-pressure.jsonl";
 pub const FINAL_STATE_FILE: &str = "final.json";
+pub const IRREVERSIBLE_FILE: &str = "irreversible.json";
 const ALERT_RULES_FILE: &str = "alert-rules.json";
 
 /// One call of a client, with its answer. `python/history.py` writes the same fields.
@@ -61,6 +64,17 @@ pub struct Call {
     /// Hexadecimal. Only where every node must decrypt it at the end.
     #[serde(skip_serializing_if = "is_default")]
     pub ciphertext: String,
+}
+
+impl Call {
+    /// The last part of the identity that made the call.
+    pub fn caller(&self) -> &'static str {
+        match (self.client, self.operation) {
+            (ClientKind::Revocation, Operation::Encrypt) | (_, Operation::ExportObject) => SERVICES[1],
+            (_, Operation::Encrypt) => SERVICES[0],
+            _ => ADMINISTRATOR,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -194,6 +208,8 @@ pub struct ObservedSeal {
 pub struct FinalState {
     /// Each member's state, or why it could not be read.
     pub nodes: BTreeMap<NodeId, Result<NodeState, String>>,
+    /// Of every node that has run, also if it is no member any more.
+    pub audit_logs: BTreeMap<NodeId, ObservedAuditLog>,
     /// How many of the nodes' files were searched for secrets.
     pub files_searched: usize,
     /// One sentence for each file that holds a secret.
@@ -208,16 +224,61 @@ pub struct NodeState {
     pub decrypted: usize,
     /// Each other ciphertext, with the node's answer.
     pub undecryptable: BTreeMap<String, String>,
-    pub audit: Vec<ObservedAuditRecord>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ObservedAuditLog {
+    pub records: Vec<ObservedAuditRecord>,
+    /// Each completes the sentence "The audit log of node 1 ...".
+    pub problems: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ObservedAuditRecord {
-    pub operation: String,
+    pub number: u64,
+    /// The last part of the identity.
+    pub caller: String,
+    /// The name of the caller's host, or else its address.
+    pub host: String,
+    pub operation: Operation,
     pub outcome: String,
+    /// The last part of the key's name, or the hash of a name that no call has used.
     pub key: String,
     pub revision: u64,
     pub count: u64,
+    /// Identifies the transaction. Empty if the call proposed none.
+    pub intent: String,
+    /// True for a copy of a retired node's record.
+    pub is_adopted: bool,
+}
+
+/// What the workload `irreversible` did and found.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct IrreversibleResult {
+    pub versions: Vec<VersionFate>,
+    pub root_rotations: usize,
+    pub backups: usize,
+    /// How many records of key material an earlier backup has, and the last one lacks.
+    pub deleted_materials: usize,
+    /// How many keyrings and slots of earlier backups were replaced.
+    pub replaced_root_records: usize,
+    pub searches: BTreeMap<NodeId, FileSearch>,
+}
+
+/// A key version, known by one of its ciphertexts.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct VersionFate {
+    pub key: String,
+    pub ciphertext: String,
+    pub is_destroyed: bool,
+}
+
+/// The result of searching one member's files.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct FileSearch {
+    /// What should be gone, and the file that has it.
+    pub leftovers: Vec<String>,
+    pub found_current_records: bool,
 }
 
 /// Everything that the checkers read.
@@ -230,6 +291,7 @@ pub struct History {
     /// The `for` of each critical alert, in seconds, as Prometheus has read it.
     pub alert_rules: BTreeMap<String, f64>,
     pub final_state: FinalState,
+    pub irreversible: IrreversibleResult,
     /// Pairs of a time and the total time that processes of this machine had waited for a processor until then.
     pub cpu_pressure: Vec<(Nanos, Nanos)>,
     pub node_regions: BTreeMap<NodeId, Region>,
@@ -247,6 +309,7 @@ impl History {
             faults: if run.folder.join("faults.jsonl").exists() { run.read_faults()? } else { Vec::new() },
             alert_rules: read_json_lines(&run.folder.join(ALERT_RULES_FILE))?.pop().unwrap_or_default(),
             final_state: read_json_lines(&run.folder.join(FINAL_STATE_FILE))?.pop().unwrap_or_default(),
+            irreversible: read_irreversible_result(run)?,
             cpu_pressure: read_json_lines(&run.folder.join(CPU_PRESSURE_FILE))?,
             node_regions: run.nodes.iter().map(|node| (node.id, node.host.region)).collect(),
             client_regions: run.clients.iter().map(|host| (host.name.clone(), host.region)).collect(),
@@ -295,6 +358,10 @@ impl History {
         self.final_state.nodes.iter().filter_map(|(node, state)| Some((*node, state.as_ref().ok()?)))
     }
 
+    pub fn audit_records(&self) -> impl Iterator<Item = (NodeId, &ObservedAuditRecord)> + Clone {
+        self.final_state.audit_logs.iter().flat_map(|(node, log)| log.records.iter().map(|record| (*node, record)))
+    }
+
     /// A run has at most one recovery.
     pub fn recovery(&self) -> Option<(&Fault, &RecoveryResult)> {
         self.faults.iter().find_map(|fault| Some((fault, fault.recovery.as_ref()?)))
@@ -312,6 +379,10 @@ pub fn read_calls(run: &Run) -> Result<Vec<Call>> {
     let mut calls: Vec<Call> = read_json_lines(&run.folder.join(CALLS_FILE))?;
     calls.sort_by_key(|call| call.began);
     Ok(calls)
+}
+
+pub fn read_irreversible_result(run: &Run) -> Result<IrreversibleResult> {
+    Ok(read_json_lines(&run.folder.join(IRREVERSIBLE_FILE))?.pop().unwrap_or_default())
 }
 
 fn read_json_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {

@@ -8,7 +8,7 @@ use crate::nemesis::Nemesis;
 use crate::nemesis::runner::run_schedule;
 use crate::nemesis::schedule::Schedule;
 use crate::run_folder::{Programs, Run};
-use crate::workload::{self, Workload};
+use crate::workload::{self, IrreversibleWorkload, Workload};
 use clap::ValueEnum;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use claviger_harness::folder::Folder;
@@ -16,13 +16,15 @@ use claviger_harness::narrator::print_line;
 use claviger_harness::tool::binary;
 use claviger_harness::{ErrorContext, HarnessError, Result};
 use rustix::fs::Access;
-use std::fs;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fs, thread};
 
 /// A run is ended after this time, whatever it is doing.
-const RUN_TIME_MAX: Duration = Duration::from_secs(30 * 60);
-/// Leaves five minutes for the set-up, the last fault and the checkers.
+const RUN_TIME_MAX: Duration = Duration::from_secs(35 * 60);
+/// Leaves ten minutes for the set-up, the last fault and the checkers.
 const SCHEDULE_SECONDS_MAX: u64 = 25 * 60;
 const SCHEDULE_SECONDS_MIN: u64 = 10;
 /// How long the workloads go on after the calm of the last fault.
@@ -48,9 +50,12 @@ pub struct RunArgs {
     /// With 2, three more nodes store everything in a far region [default: by the seed]
     #[arg(long, value_parser = PossibleValuesParser::new(["1", "2"]).try_map(|text| text.parse::<usize>()))]
     regions: Option<usize>,
-    /// The nodes' program [default: clavigerd beside this program]
+    /// The nodes' program. The run also takes claviger and claviger-backup from its folder, if they are there [default: beside this program]
     #[arg(long, value_name = "PATH")]
     clavigerd: Option<PathBuf>,
+    /// The last release's clavigerd, for the nemesis `upgrade`
+    #[arg(long, value_name = "PATH")]
+    old_clavigerd: Option<PathBuf>,
     /// Where the run's folder is created
     #[arg(long, value_name = "FOLDER", default_value = "target/jepsen")]
     store: PathBuf,
@@ -61,7 +66,10 @@ pub fn run(args: &RunArgs) -> Result<Verdict> {
     let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let schedule = Schedule::plan(seed, args.time, &args.nemesis, args.nodes, args.regions)?;
     let workloads = parse_workloads(&args.workload)?;
-    let programs = find_programs(args.clavigerd.as_deref())?;
+    let programs = find_programs(args)?;
+    if schedule.nemeses.contains(&Nemesis::Upgrade) != programs.old_clavigerd.is_some() {
+        return Err(HarnessError::new("the nemesis upgrade and --old-clavigerd need each other; pass both or neither"));
+    }
     let missing = requirements::list_missing(&workloads, &schedule.nemeses);
     if !missing.is_empty() {
         let list = missing.join("\n  ");
@@ -115,10 +123,21 @@ fn run_workloads_under_faults(
     let mut cluster = LabCluster::create(run, home, &schedule.nemeses).context("cannot start the cluster")?;
 
     let workloads = workload::start(run).context("cannot start the workloads")?;
-    let played = run_schedule(schedule, &mut cluster, &network).and_then(|()| interrupt::sleep(FINAL_CALM));
+    let mut irreversible = run.workloads.contains(&Workload::Irreversible).then(|| IrreversibleWorkload::new(&cluster));
+    let played = thread::scope(|scope| {
+        let (stop, stopped) = mpsc::channel();
+        let rounds = irreversible.as_mut().map(|workload| scope.spawn(|| workload.run_rounds(stopped)));
+        // A recovery may lose changes, so the fate of later keys would be unknown.
+        run_schedule(schedule, &mut cluster, &network, || {
+            drop(stop);
+            rounds.into_iter().for_each(|rounds| rounds.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        })
+    });
+    let played = played.and_then(|()| interrupt::sleep(FINAL_CALM));
     let stopped = workloads.stop();
     interrupt::check_not_interrupted()?;
     let healthy = played.and(stopped).and_then(|()| cluster.wait_until_healthy());
+    let healthy = healthy.and_then(|_| irreversible.map_or(Ok(()), |workload| workload.finish(&mut cluster)));
     // Read the state even if the cluster is not healthy: it may still show what it has lost.
     let read = workload::read_final_state(run).context("cannot read the final state");
     Ok(healthy.and(read).err())
@@ -132,14 +151,22 @@ fn create_folder(store: &Path, seed: u64) -> Result<PathBuf> {
     folder.canonicalize().context(folder.display())
 }
 
-fn find_programs(clavigerd: Option<&Path>) -> Result<Programs> {
-    let clavigerd = match clavigerd {
-        Some(path) => path.canonicalize().context(format!("--clavigerd {}", path.display()))?,
-        None => binary("clavigerd")?,
+fn find_programs(args: &RunArgs) -> Result<Programs> {
+    let check = |path: &PathBuf| {
+        let path = path.canonicalize().context(path.display())?;
+        let is_program = path.is_file() && rustix::fs::access(&path, Access::EXEC_OK).is_ok();
+        is_program.then(|| path.clone()).context(format!("{} is not a program", path.display()))
     };
-    let is_program = clavigerd.is_file() && rustix::fs::access(&clavigerd, Access::EXEC_OK).is_ok();
-    is_program.then_some(()).context(format!("{} is not a program", clavigerd.display()))?;
-    Ok(Programs { jepsen: std::env::current_exe()?, claviger: binary("claviger")?, clavigerd })
+    let clavigerd = args.clavigerd.as_ref().map_or_else(|| binary("clavigerd"), check)?;
+    let beside_node =
+        |name| Some(clavigerd.with_file_name(name)).filter(|path| path.is_file()).map_or_else(|| binary(name), Ok);
+    Ok(Programs {
+        jepsen: std::env::current_exe()?,
+        claviger: beside_node("claviger")?,
+        backup: beside_node("claviger-backup")?,
+        old_clavigerd: args.old_clavigerd.as_ref().map(check).transpose()?,
+        clavigerd,
+    })
 }
 
 fn parse_workloads(names: &[String]) -> Result<Vec<Workload>> {

@@ -49,6 +49,8 @@ pub struct Run {
     /// The authority of the nodes' and the callers' certificates.
     pub ca: PathBuf,
     pub administrator: CallerCredentials,
+    /// A second administrator, for the calls on keys that are not part of the history.
+    pub keeper: CallerCredentials,
     /// Two programs. They have no roles until the workloads give them some.
     pub services: [CallerCredentials; 2],
     /// Has the role of an auditor.
@@ -144,6 +146,9 @@ pub struct Programs {
     pub jepsen: PathBuf,
     pub claviger: PathBuf,
     pub clavigerd: PathBuf,
+    pub backup: PathBuf,
+    /// The last release. The first nodes run it until the nemesis `upgrade`.
+    pub old_clavigerd: Option<PathBuf>,
 }
 
 /// A caller's URI, with the PEM files of its certificate and private key.
@@ -191,8 +196,10 @@ pub struct Fault {
     pub took_effect: bool,
     /// The members afterwards.
     pub members: Members,
-    /// Nodes that lost their unsynced writes, or whose disk was full or damaged.
-    pub disks: Vec<NodeId>,
+    /// Nodes that lost their unsynced writes.
+    pub lost_power: Vec<NodeId>,
+    /// One sentence for each acknowledged change that the nemesis itself found undone.
+    pub lost_changes: Vec<String>,
     pub added: Vec<NodeId>,
     pub retired: Vec<NodeId>,
     pub recovery: Option<RecoveryResult>,
@@ -222,6 +229,12 @@ pub enum FaultClass {
     DegradedLinks,
     /// The wall clocks of `nodes` are wrong.
     WrongClock,
+    /// All clocks of all nodes move forward by a day, as if the hosts had been suspended.
+    DayPasses,
+    /// The syncs of one node do not return.
+    DiskHangs,
+    /// One node has too little free space to rewrite its database.
+    LittleSpace,
     /// No answers are expected until `recovered`.
     NoMajority,
 }

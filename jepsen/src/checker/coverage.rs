@@ -49,6 +49,7 @@ fn client_kinds_of(workload: Workload) -> &'static [ClientKind] {
         Workload::Revocation => &[Revocation],
         Workload::Availability => &[LibraryEncrypt, LibraryWrite, Command, Grpcio, Transit, Kmip],
         Workload::Truth => &[Probe],
+        Workload::Irreversible => &[],
     }
 }
 

@@ -42,6 +42,11 @@ pub fn check(history: &History) -> CheckerVerdict {
             ));
         }
     }
+    for fault in &history.faults {
+        for lost in &fault.lost_changes {
+            verdict.add_violation(format!("After the fault at {}, {lost}.", history.describe_time(fault.began)));
+        }
+    }
     let nodes = history.final_nodes().count();
     verdict.summary = format!("{} changes and {} ciphertexts at {nodes} nodes", changes.len(), encryptions.len());
     verdict
@@ -90,6 +95,14 @@ mod tests {
         assert_valid(&check(&history));
         history.faults = vec![recovery_fault(9, 1_000..2_000)];
         assert_violation(&check(&history), "revision 9");
+    }
+
+    #[test]
+    fn change_that_a_nemesis_found_undone_is_invalid() {
+        let mut history = history_with_final_key(Some(key_state(2, 9)), true);
+        history.faults = vec![recovery_fault(9, 1_000..2_000)];
+        history.faults[0].lost_changes.push("node 1 encrypts".into());
+        assert_violation(&check(&history), "node 1 encrypts");
     }
 
     #[test]

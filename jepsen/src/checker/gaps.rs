@@ -26,6 +26,8 @@ pub enum Situation {
     PlannedSwitch,
     PlannedChange,
     WrongClock,
+    DiskHangs,
+    LittleSpace,
     DegradedLinks,
     /// Every member is open again and has caught up.
     AfterRecovery,
@@ -43,8 +45,11 @@ impl Situation {
             | Situation::NearRegionSilent
             | Situation::PlannedChange
             | Situation::WrongClock
+            | Situation::LittleSpace
             | Situation::AfterRecovery => (2_000, 2_000, 6_000),
             Situation::SeveralNodesLost => (4_000, 4_000, 12_000),
+            // `docs/health.md` gives a leader five seconds to hand over. Then the bounds of a lost node apply.
+            Situation::DiskHangs => (7_000, 7_000, 11_000),
             // The library's deadline.
             Situation::DegradedLinks => (10_000, 10_000, 10_000),
             Situation::NoAnswerExpected => return None,
@@ -210,7 +215,9 @@ fn classify_fault(history: &History, fault: &Fault, host: &str, region: Option<R
         FaultClass::PlannedSwitch => Situation::PlannedSwitch,
         FaultClass::PlannedChange => Situation::PlannedChange,
         FaultClass::DegradedLinks => Situation::DegradedLinks,
-        FaultClass::WrongClock => Situation::WrongClock,
+        FaultClass::WrongClock | FaultClass::DayPasses => Situation::WrongClock,
+        FaultClass::DiskHangs => Situation::DiskHangs,
+        FaultClass::LittleSpace => Situation::LittleSpace,
         FaultClass::NoMajority => Situation::NoAnswerExpected,
     }
 }

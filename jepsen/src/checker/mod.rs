@@ -8,6 +8,7 @@ mod durable;
 mod fixtures;
 mod gaps;
 mod generation;
+mod irreversible;
 mod linearizable;
 mod logs;
 mod once;
@@ -95,6 +96,7 @@ pub fn check_folder(folder: &Path) -> Result<Verdict> {
             Workload::Register => checkers.extend([("linearizable", linearizable::check(&history))]),
             Workload::Once => checkers.extend([("once", once::check(&history))]),
             Workload::Revocation => checkers.extend([("revocation", revocation::check(&history))]),
+            Workload::Irreversible => checkers.extend([("irreversible", irreversible::check(&history))]),
             Workload::Truth => {
                 checkers.extend([("truth", truth::check(&history)), ("alerts", alerts::check(&history))])
             }

@@ -2,11 +2,14 @@
 
 use super::{CheckerVerdict, group_by};
 use crate::history::{Call, ClientKind, History, Outcome};
+use crate::run_folder::FaultClass;
 use std::collections::BTreeSet;
 
 pub fn check(history: &History) -> CheckerVerdict {
     let mut verdict = CheckerVerdict::default();
     let rotations = history.calls_of(ClientKind::Once).filter(|call| call.request.is_some());
+    let rotations = group_by(rotations, |call| &call.key).into_values().filter(|calls| !spans_a_day(history, calls));
+    let rotations = rotations.flatten().collect::<Vec<_>>().into_iter();
     let answers = rotations.clone().filter(|call| call.outcome == Outcome::Ok && !history.is_lost_by_recovery(call));
     let describe = |call: &Call| {
         let (node, version) = (call.node.unwrap_or(0), call.state.map_or(0, |state| state.primary));
@@ -36,6 +39,12 @@ pub fn check(history: &History) -> CheckerVerdict {
     }
     verdict.summary = format!("{} answers to {} request ids", answers.count(), by_request.len());
     verdict
+}
+
+/// The cluster remembers a request for one day.
+fn spans_a_day(history: &History, calls: &[&Call]) -> bool {
+    let mut days = history.faults.iter().filter(|fault| fault.class == FaultClass::DayPasses);
+    days.any(|day| calls.iter().any(|call| call.began < day.healed) && calls.iter().any(|call| call.ended > day.began))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::spans::{Span, cluster_spans, node_spans};
 use super::{CheckerVerdict, group_by};
 use crate::history::{History, Observation, SECOND, Signal, format_duration};
-use crate::run_folder::{Nanos, NodeId};
+use crate::run_folder::{FaultClass, Nanos, NodeId};
 
 /// How long a signal may take to follow a change.
 pub const SIGNAL_DELAY_MAX: Nanos = 5 * SECOND;
@@ -17,7 +17,8 @@ pub fn check(history: &History) -> CheckerVerdict {
     let nodes = node_spans(history);
     let cluster = cluster_spans(&nodes);
     let (mut compared, mut compared_in_failure, mut confirmed_signals) = (0, 0, Vec::new());
-    let observations = history.observations.iter().filter(|observation| observation.signal != Signal::Alerts);
+    let observations =
+        history.observations.iter().filter(|seen| seen.signal != Signal::Alerts && !follows_skipped_day(history, seen));
     for ((signal, node), observations) in group_by(observations.clone(), |seen| (seen.signal, seen.node)) {
         let spans = node.map_or(Some(&cluster), |node| nodes.get(&node));
         // A spare node that never ran would only inflate the numbers.
@@ -45,6 +46,12 @@ pub fn check(history: &History) -> CheckerVerdict {
     verdict.summary =
         format!("{compared} observations compared, {compared_in_failure} of them while encryptions failed");
     verdict
+}
+
+/// For the nodes, nothing has worked for a day at that moment, although no probe has failed.
+fn follows_skipped_day(history: &History, seen: &Observation) -> bool {
+    let mut days = history.faults.iter().filter(|fault| fault.class == FaultClass::DayPasses);
+    days.any(|day| day.began <= seen.ended && seen.began <= day.began + SIGNAL_DELAY_MAX)
 }
 
 fn describe_disagreement(

@@ -1,18 +1,22 @@
 //! The nodes' processes and disks, and the wait until the cluster is healthy.
 
 use super::interrupt::{self, retry};
-use super::operator::{CUSTODIANS, Operator, OperatorStatus, RETRY_TIME_MAX, THRESHOLD};
+use super::operator::{CUSTODIANS, KEEPER_APP, Operator, OperatorStatus, RETRY_TIME_MAX, THRESHOLD};
 use super::run_tool;
+use super::setup::format_config;
 use crate::nemesis::Nemesis;
 use crate::nemesis::clock::Clocks;
 use crate::power::volume::{VOLUME_MB, Volume};
-use crate::run_folder::{Members, NodeId, NodeRole, Run};
+use crate::run_folder::{LabNode, Members, NodeId, NodeRole, Run};
+use crate::workload::Workload;
+use claviger_harness::disk::compile_preload_library;
 use claviger_harness::folder::Folder;
+use claviger_harness::pki::identity_uri;
 use claviger_harness::process::Process;
 use claviger_harness::{ErrorContext, HarnessError, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -24,8 +28,12 @@ const CEREMONY_INTERVAL: Duration = Duration::from_secs(2);
 pub struct LabCluster<'a> {
     pub run: &'a Run,
     pub operator: Operator,
-    /// Only if a nemesis needs wrong clocks.
-    pub clocks: Option<Clocks>,
+    /// Only if a nemesis or a workload changes the clocks.
+    clocks: Option<Clocks>,
+    /// Only if a nemesis needs hanging syncs.
+    hanging_sync_library: Option<String>,
+    /// The nodes that start with the last release.
+    pub old_nodes: BTreeSet<NodeId>,
     home: &'a Folder,
     members: Members,
     processes: BTreeMap<NodeId, Process>,
@@ -39,17 +47,23 @@ impl<'a> LabCluster<'a> {
     /// Starts the voters, initializes and opens the cluster, and lets the far region join.
     pub fn create(run: &'a Run, home: &'a Folder, nemeses: &[Nemesis]) -> Result<LabCluster<'a>> {
         let with_role = |role| run.nodes.iter().filter(move |node| node.initial_role == role).map(|node| node.id);
-        let needs_clocks = nemeses.iter().any(|nemesis| nemesis.needs_clock());
+        let needs_clocks =
+            nemeses.iter().any(|nemesis| nemesis.needs_clock()) || run.workloads.contains(&Workload::Irreversible);
+        let compile_hanging_sync = || compile_preload_library(home, "hang", include_str!("../nemesis/hanging_sync.c"));
+        let is_old = |node: &&LabNode| node.initial_role != NodeRole::Spare && nemeses.contains(&Nemesis::Upgrade);
         let mut cluster = LabCluster {
             run,
             operator: Operator::new(run, home.path()),
             clocks: needs_clocks.then(|| Clocks::create(run, home)).transpose()?,
+            hanging_sync_library: nemeses.contains(&Nemesis::DiskHang).then(compile_hanging_sync).transpose()?,
+            old_nodes: run.nodes.iter().filter(is_old).map(|node| node.id).collect(),
             home,
             members: Members::default(),
             processes: BTreeMap::new(),
             volumes: BTreeMap::new(),
             may_be_sealed: BTreeSet::new(),
         };
+        cluster.clocks.iter().for_each(|clocks| cluster.operator.use_clocks(clocks));
         cluster.mount_disks(nemeses.iter().any(|nemesis| nemesis.needs_volumes()))?;
 
         let voters: Vec<NodeId> = with_role(NodeRole::Voter).collect();
@@ -69,9 +83,12 @@ impl<'a> LabCluster<'a> {
             let line = Operator::custodian_command_line(name, "rehearse");
             retry(RETRY_TIME_MAX, || cluster.operator.run_as_expecting_success(name, &voters, &line))?;
         }
-        cluster
-            .operator
-            .run_as_admin_with_approvals(&voters, &format!("role set {} --kind auditor", run.auditor.uri))?;
+        let keeper_app = identity_uri("service", KEEPER_APP);
+        for (uri, right) in
+            [(&run.auditor.uri, "auditor"), (&run.keeper.uri, "administrator"), (&keeper_app, "doomed-*=encrypt")]
+        {
+            cluster.operator.run_as_admin_with_approvals(&voters, &format!("role grant {uri} {right}"))?;
+        }
         for learner in with_role(NodeRole::Learner) {
             cluster.join_node(learner)?;
         }
@@ -119,6 +136,15 @@ impl<'a> LabCluster<'a> {
         self.volumes.get(&id).context(format!("node {id} has no volume"))
     }
 
+    pub fn clocks(&self) -> Result<&Clocks> {
+        self.clocks.as_ref().context("the nodes run without the library for wrong clocks")
+    }
+
+    /// The node's syncs hang while this file exists.
+    pub fn hang_file(&self, id: NodeId) -> PathBuf {
+        self.home.join(format!("n{id}.hang"))
+    }
+
     pub fn process(&mut self, id: NodeId) -> Result<&mut Process> {
         self.processes.get_mut(&id).context(format!("node {id} was never started"))
     }
@@ -130,15 +156,23 @@ impl<'a> LabCluster<'a> {
     }
 
     pub fn start_nodes(&mut self, ids: &[NodeId]) -> Result<()> {
-        ids.iter().try_for_each(|id| self.start_node(*id, None))
+        ids.iter().try_for_each(|id| self.start_node(*id, None, &[]))
     }
 
-    fn start_node(&mut self, id: NodeId, ticket: Option<&Path>) -> Result<()> {
-        let host = &self.run.node(id)?.host;
+    /// `other_peers` are added to the node's configuration.
+    pub fn start_node(&mut self, id: NodeId, ticket: Option<&Path>, other_peers: &[NodeId]) -> Result<()> {
+        let (node, programs) = (self.run.node(id)?, &self.run.programs);
+        let (host, config) = (&node.host, self.home.join(format!("{}.toml", node.host.name)));
+        let old_program = programs.old_clavigerd.as_ref().filter(|_| self.old_nodes.contains(&id));
+        fs::write(&config, format_config(self.run, node, old_program.is_some(), other_peers))
+            .context(config.display())?;
+        let libraries =
+            self.clocks.iter().map(|clocks| clocks.library.as_str()).chain(self.hanging_sync_library.as_deref());
         let mut command = host.command("env");
-        command.args(self.clocks.iter().flat_map(|clocks| clocks.env_variables(id)));
-        command.arg(&self.run.programs.clavigerd).args(["run", "--config"]);
-        command.arg(self.home.join(format!("{}.toml", host.name)));
+        command.arg(format!("LD_PRELOAD={}", libraries.collect::<Vec<_>>().join(":")));
+        command.envs(self.clocks.iter().map(|clocks| ("JEPSEN_CLOCK_FILE", clocks.clock_file(id))));
+        command.env("JEPSEN_HANG_FILE", self.hang_file(id));
+        command.arg(old_program.unwrap_or(&programs.clavigerd)).args(["run", "--config"]).arg(config);
         if let Some(ticket) = ticket {
             command.arg("--join").arg(ticket);
         }
@@ -161,7 +195,7 @@ impl<'a> LabCluster<'a> {
     pub fn join_node(&mut self, id: NodeId) -> Result<()> {
         let mut members = self.members.clone();
         let ticket = self.operator.write_ticket(&members.all(), id)?;
-        self.start_node(id, Some(&ticket))?;
+        self.start_node(id, Some(&ticket), &[])?;
         retry(RETRY_TIME_MAX, || {
             let cluster = self.operator.read_status(&members.all())?.cluster.context("no node knows the cluster")?;
             cluster.nodes.iter().any(|node| node.node == id).then_some(()).context(format!("node {id} has not joined"))

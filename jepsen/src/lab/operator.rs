@@ -1,18 +1,29 @@
 //! The administrator and the custodians, who use the real command line on the observer's host as the runbooks say.
 
 use super::interrupt::{self, retry};
+use crate::nemesis::clock::{Clocks, PEOPLE};
 use crate::run_folder::{NodeId, Run, now};
 use claviger_harness::pki::identity_uri;
+use claviger_harness::process::send_signal;
 use claviger_harness::tool::Ran;
 use claviger_harness::{ErrorContext, HarnessError, Result};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::Signal;
 use serde::Deserialize;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Child, Output, Stdio};
 use std::time::Duration;
 
 pub const ADMINISTRATOR: &str = "root";
+/// A second administrator, and a program that may encrypt with the keys `doomed-*`. Their calls are not part of the history.
+pub const KEEPER: &str = "keeper";
+pub const KEEPER_APP: &str = "keeper-app";
+/// Gets a role, and loses it again.
+pub const LEAVER: &str = "leaver";
+/// The standard input of every command.
+pub const PLAINTEXT_FILE: &str = "plaintext";
 pub const CUSTODIANS: [&str; 5] = ["ada", "ben", "cleo", "dan", "eve"];
 /// The first `THRESHOLD` custodians offer shares, approve and sign.
 pub const THRESHOLD: usize = 3;
@@ -26,6 +37,10 @@ const COMMAND_SECONDS_MAX: &str = "60";
 pub struct Operator {
     run: Run,
     home: PathBuf,
+    /// Processes that get SIGKILL as soon as a command prints something.
+    victims: Vec<u32>,
+    /// For every command, as `NAME=VALUE`.
+    variables: Vec<String>,
 }
 
 /// The part of `claviger operator status --output json` that the nemeses read.
@@ -39,6 +54,8 @@ pub struct OperatorStatus {
 pub struct ClusterStatus {
     /// 0 if there is none.
     pub leader: NodeId,
+    #[serde(default)]
+    pub feature_level: u32,
     pub nodes: Vec<MemberStatus>,
 }
 
@@ -72,33 +89,76 @@ impl OperatorStatus {
 
 impl Operator {
     pub fn new(run: &Run, home: &Path) -> Operator {
-        Operator { run: run.clone(), home: home.to_owned() }
+        Operator { run: run.clone(), home: home.to_owned(), victims: Vec::new(), variables: Vec::new() }
+    }
+
+    /// Lets the commands' wall clock follow the time that the nodes skip.
+    pub fn use_clocks(&mut self, clocks: &Clocks) {
+        let file = clocks.clock_file(PEOPLE);
+        self.variables =
+            vec![format!("LD_PRELOAD={}", clocks.library), format!("JEPSEN_CLOCK_FILE={}", file.display())];
+    }
+
+    /// An operator who kills these processes as soon as a command prints its result.
+    pub fn with_kill_at_first_output(&self, pids: Vec<u32>) -> Operator {
+        Operator { victims: pids, ..self.clone() }
     }
 
     /// Runs `claviger` with the words of `line`, as `person`, with `nodes` as its addresses.
     pub fn run_as(&self, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
+        self.run_program(&self.run.programs.claviger, person, nodes, line)
+    }
+
+    fn run_program(&self, program: &Path, person: &str, nodes: &[NodeId], line: &str) -> Result<Ran> {
         interrupt::check_not_interrupted()?;
         let address = |id: &NodeId| Ok(format!("{}:{}", self.run.node(*id)?.host.ip, self.run.ports.grpc));
         let addresses = nodes.iter().map(address).collect::<Result<Vec<_>>>()?.join(",");
         let mut command = self.run.observer.command("timeout");
-        command.args(["--signal=KILL", COMMAND_SECONDS_MAX]).arg(&self.run.programs.claviger).args(line.split(' '));
-        command.current_dir(&self.home).env("HOME", &self.home).env_remove("XDG_CONFIG_HOME").stdin(Stdio::null());
+        command
+            .args(["--signal=KILL", COMMAND_SECONDS_MAX, "env"])
+            .args(&self.variables)
+            .arg(program)
+            .args(line.split(' '));
+        command.current_dir(&self.home).env("HOME", &self.home).env_remove("XDG_CONFIG_HOME");
+        command.stdin(File::open(self.home.join(PLAINTEXT_FILE))?).stdout(Stdio::piped()).stderr(Stdio::piped());
         if !nodes.is_empty() {
             command.env("CLAVIGER_ADDR", &addresses).env("CLAVIGER_CA", &self.run.ca);
             command.env("CLAVIGER_CERT", format!("pki/{person}.crt"));
             command.env("CLAVIGER_KEY_FILE", format!("pki/{person}.key"));
         }
         let began = now();
-        let output = command.output().context("claviger")?;
+        let output = self.wait_for_output(command.spawn().context(program.display())?)?;
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         let ran = Ran { code: output.status.code().unwrap_or(-1), stdout: output.stdout, stderr };
 
         let path = self.run.folder.join("logs/operator.log");
         let mut log = OpenOptions::new().create(true).append(true).open(&path).context(path.display())?;
         let (took_ms, code) = ((now() - began) / 1_000_000, ran.code);
-        writeln!(log, "{began} {person} at {nodes:?}: claviger {line}: exit {code} after {took_ms} ms")?;
-        log.write_all(ran.stderr.as_bytes())?;
+        let (name, stderr) = (program.file_name().unwrap_or_default().display(), &ran.stderr);
+        // One write, because two threads share the file.
+        log.write_all(
+            format!("{began} {person} at {nodes:?}: {name} {line}: exit {code} after {took_ms} ms\n{stderr}")
+                .as_bytes(),
+        )?;
         Ok(ran)
+    }
+
+    fn wait_for_output(&self, child: Child) -> Result<Output> {
+        if let Some(stdout) = child.stdout.as_ref().filter(|_| !self.victims.is_empty()) {
+            let mut watched = [PollFd::new(stdout, PollFlags::IN)];
+            poll(&mut watched, None).context("poll")?;
+            if watched[0].revents().contains(PollFlags::IN) {
+                self.victims.iter().try_for_each(|pid| send_signal(*pid, Signal::KILL))?;
+            }
+        }
+        Ok(child.wait_with_output()?)
+    }
+
+    /// Makes a backup as `backups.md` says, and returns its file.
+    pub fn back_up(&self, nodes: &[NodeId]) -> Result<PathBuf> {
+        let ran = self.run_program(&self.run.programs.backup, KEEPER, nodes, "once --to backups")?;
+        let file = ran.text().split_once(": ").map(|(file, _)| self.home.join(file));
+        file.filter(|_| ran.code == 0).context(format!("no backup: {}", ran.stderr.trim()))
     }
 
     /// The same, but any exit status other than 0 is an error.

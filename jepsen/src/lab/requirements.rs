@@ -32,7 +32,8 @@ pub fn list_missing(workloads: &[Workload], nemeses: &[Nemesis]) -> Vec<String> 
     if workloads.contains(&Workload::Truth) && !prometheus_path().is_file() {
         programs.push(("prometheus", "prometheus"));
     }
-    if nemeses.iter().any(|nemesis| nemesis.needs_clock()) {
+    let preloads_library = |nemesis: &Nemesis| nemesis.needs_clock() || *nemesis == Nemesis::DiskHang;
+    if nemeses.iter().any(preloads_library) || workloads.contains(&Workload::Irreversible) {
         programs.push(("cc", "gcc"));
     }
     if nemeses.iter().any(|nemesis| nemesis.needs_volumes()) {

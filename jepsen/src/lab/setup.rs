@@ -2,21 +2,29 @@
 
 use super::delay::ROUND_TRIP_MS;
 use super::network::describe_host;
-use super::operator::{ADMINISTRATOR, CUSTODIANS, Operator};
+use super::operator::{ADMINISTRATOR, CUSTODIANS, KEEPER, KEEPER_APP, LEAVER, Operator, PLAINTEXT_FILE};
 use crate::nemesis::schedule::Schedule;
-use crate::run_folder::{CallerCredentials, LabNode, NodeRole, Ports, Programs, Region, Run};
-use crate::workload::Workload;
+use crate::run_folder::{CallerCredentials, LabNode, NodeId, NodeRole, Ports, Programs, Region, Run};
+use crate::workload::{PLAINTEXT, Workload};
+use claviger_harness::Result;
 use claviger_harness::pki::{DOMAIN, identity_uri};
-use claviger_harness::{ErrorContext, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Learners in the south, if there are two regions.
 const FAR_NODES: usize = 3;
 const PORTS: Ports = Ports { grpc: 7001, peers: 7002, metrics: 7003, transit: 8200, kmip: 5696 };
+pub const SERVICES: [&str; 2] = ["billing", "shipping"];
 /// Kinds and names of the callers beside the custodians.
-const CALLERS: [(&str, &str); 4] =
-    [("operator", ADMINISTRATOR), ("operator", "audit"), ("service", "billing"), ("service", "shipping")];
+const CALLERS: [(&str, &str); 7] = [
+    ("operator", ADMINISTRATOR),
+    ("operator", KEEPER),
+    ("operator", "audit"),
+    ("operator", LEAVER),
+    ("service", KEEPER_APP),
+    ("service", SERVICES[0]),
+    ("service", SERVICES[1]),
+];
 
 /// Describes a run without its secrets. `home` will hold the people's and the nodes' files.
 pub fn describe_run(
@@ -48,7 +56,7 @@ pub fn describe_run(
     if has_far_region {
         clients.push(describe_host(prefix, "client-south", 102, Region::South, home));
     }
-    let [administrator, auditor, billing, shipping] = CALLERS.map(|(kind, name)| CallerCredentials {
+    let [administrator, keeper, auditor, _, _, billing, shipping] = CALLERS.map(|(kind, name)| CallerCredentials {
         uri: identity_uri(kind, name),
         cert: home.join(format!("pki/{name}.crt")),
         key: home.join(format!("pki/{name}.key")),
@@ -67,6 +75,7 @@ pub fn describe_run(
         programs,
         ca: home.join("pki/callers/ca.crt"),
         administrator,
+        keeper,
         services: [billing, shipping],
         auditor,
         server_name: format!("claviger.{DOMAIN}"),
@@ -76,6 +85,8 @@ pub fn describe_run(
 
 /// Writes all files into `home`, and returns the secrets in them.
 pub fn write_files(run: &Run, home: &Path) -> Result<Vec<String>> {
+    fs::write(home.join(PLAINTEXT_FILE), PLAINTEXT)?;
+    fs::create_dir(home.join("backups"))?;
     let operator = Operator::new(run, home);
     let claviger = |line: &str| operator.run_as_expecting_success(ADMINISTRATOR, &[], line);
     // grpcio does not support Ed25519.
@@ -95,19 +106,21 @@ pub fn write_files(run: &Run, home: &Path) -> Result<Vec<String>> {
         let server = issue("callers", &format!("{name}-server"), "node", &id);
         claviger(&format!("{server} --ip {} --dns {}", node.host.ip, run.server_name))?;
         claviger(&issue("peers", &format!("{name}-peer"), "node", &id))?;
-        fs::write(home.join(format!("{name}.toml")), format_config(run, node)).context("a node's configuration")?;
     }
     read_secrets(home)
 }
 
-/// Only names, addresses and stale reads are set: all other settings have their defaults.
-fn format_config(run: &Run, node: &LabNode) -> String {
+/// Only names, addresses and stale reads are set: all other settings have their defaults. The node also knows the addresses of
+/// `other_peers`.
+pub fn format_config(run: &Run, node: &LabNode, is_old_release: bool, other_peers: &[NodeId]) -> String {
     let Ports { grpc, peers, metrics, transit, kmip } = run.ports;
     let (id, name, data, founder) = (node.id, &node.host.name, &node.data, &run.administrator.uri);
     let location = if node.host.region == Region::North { "north" } else { "south" };
-    let allow_stale_ms = node.allow_stale_ms();
+    let protocols = format!("[protocols]\nallow_stale_ms = {}", node.allow_stale_ms());
+    let protocols = if is_old_release { "" } else { &protocols };
     let founds_with = |other: &LabNode| node.initial_role == NodeRole::Voter && other.initial_role == NodeRole::Voter;
-    let known = run.nodes.iter().filter(|other| other.id == id || founds_with(other));
+    let known =
+        run.nodes.iter().filter(|other| other.id == id || founds_with(other) || other_peers.contains(&other.id));
     let known: String = known.map(|other| format!("{} = \"{}:{peers}\"\n", other.id, other.host.ip)).collect();
     format!(
         r#"[node]
@@ -124,8 +137,7 @@ metrics = "127.0.0.1:{metrics}"
 listen = "0.0.0.0:{kmip}"
 [transit]
 listen = "0.0.0.0:{transit}"
-[protocols]
-allow_stale_ms = {allow_stale_ms}
+{protocols}
 [tls.clients]
 ca = "pki/callers/ca.crt"
 cert = "pki/{name}-server.crt"

@@ -1,4 +1,4 @@
-/* Shifts the wall clock of one process (LD_PRELOAD, x86-64). The machine's clock and the monotonic clocks stay right.
+/* Shifts the wall clock of one process, or all of its clocks (LD_PRELOAD, x86-64). The machine's clocks stay right.
  *
  * clavigerd calls the vDSO without the C library, so replacing clock_gettime would not reach it. This library overwrites
  * the start of that function in the process's own copy of the vDSO with a jump. */
@@ -23,10 +23,13 @@
 static volatile struct {
     int64_t offset_seconds;
     uint64_t shifted_reads;
+    /* Added to every clock except those of CPU time. */
+    int64_t skipped_seconds;
 } *shared;
 
 static int read_shifted_clock(clockid_t id, struct timespec *time) {
     if (syscall(SYS_clock_gettime, id, time) != 0) return -errno;
+    if (id >= 0 && id != CLOCK_PROCESS_CPUTIME_ID && id != CLOCK_THREAD_CPUTIME_ID) time->tv_sec += shared->skipped_seconds;
     int64_t offset = shared->offset_seconds;
     if (offset != 0 && (id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE)) {
         time->tv_sec += offset;

@@ -1,24 +1,35 @@
-//! Jumps of the nodes' wall clocks, through the library `clock.c`.
+//! Jumps of the nodes' clocks, through the library `clock.c`.
 
 use super::Nemesis;
 use super::runner::{FaultRunner, format_nodes};
+use crate::lab::operator::ADMINISTRATOR;
 use crate::run_folder::{FaultClass, NodeId, Run};
 use claviger_harness::disk::compile_preload_library;
 use claviger_harness::folder::Folder;
 use claviger_harness::{ErrorContext, Result};
 use rand::seq::IndexedRandom;
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 /// All lie within the validity of the certificates, which begins five minutes before the run and lasts 90 days.
 const OFFSETS_SECONDS: [i64; 6] = [-240, -30, 30, 600, 2 * 3_600, 30 * 86_400];
 
-/// The wall clocks of the nodes. Each has a file with two 64-bit numbers: the clock's offset, and how often the node
-/// has read the clock while it had an offset.
+/// The number of the clock that the administrators and custodians share.
+pub const PEOPLE: NodeId = 0;
+/// Ends the shortest waiting period of a destruction, and a node's distrust after a leap of its clock.
+const DAY_AND_AN_HOUR: Duration = Duration::from_secs(25 * 3_600);
+
+/// The clocks of the nodes. Each node has a file with three 64-bit numbers: the offset of its wall clock, how often it has read that
+/// clock while it had an offset, and the seconds that all its clocks have skipped.
 pub struct Clocks {
-    library: String,
+    /// The path for `LD_PRELOAD`.
+    pub library: String,
     folder: PathBuf,
+    nodes: Vec<NodeId>,
+    skipped: Cell<Duration>,
 }
 
 impl Clocks {
@@ -26,17 +37,25 @@ impl Clocks {
         let clocks = Clocks {
             library: compile_preload_library(home, "clock", include_str!("clock.c"))?,
             folder: home.path().into(),
+            nodes: run.nodes.iter().map(|node| node.id).collect(),
+            skipped: Cell::default(),
         };
-        run.nodes.iter().try_for_each(|node| fs::write(clocks.clock_file(node.id), [0; 16]))?;
+        clocks.nodes.iter().chain([&PEOPLE]).try_for_each(|id| fs::write(clocks.clock_file(*id), [0; 24]))?;
         Ok(clocks)
     }
 
-    /// The variables that a node is started with, as `NAME=VALUE`.
-    pub fn env_variables(&self, node: NodeId) -> [String; 2] {
-        [format!("LD_PRELOAD={}", self.library), format!("JEPSEN_CLOCK_FILE={}", self.clock_file(node).display())]
+    /// Moves all clocks of all nodes forward, as if their hosts had been suspended for that long. A node sees no leap in that, and its
+    /// timers fire. Waiting periods of days can pass in no other way, because the nodes run their real programs.
+    pub fn skip_time(&self, time: Duration) -> Result<()> {
+        self.skipped.set(self.skipped.get() + time);
+        // A custodian signs no mandate from the future.
+        self.set_offset(PEOPLE, self.skipped.get().as_secs() as i64)?;
+        let open = |node: &NodeId| File::options().write(true).open(self.clock_file(*node));
+        let files = self.nodes.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        Ok(files.iter().try_for_each(|file| file.write_all_at(&self.skipped.get().as_secs().to_ne_bytes(), 16))?)
     }
 
-    fn clock_file(&self, node: NodeId) -> PathBuf {
+    pub fn clock_file(&self, node: NodeId) -> PathBuf {
         self.folder.join(format!("n{node}.clock"))
     }
 
@@ -53,17 +72,30 @@ impl Clocks {
 /// Shifts the clocks of one voter or of a majority, and later shifts them back.
 pub(super) fn jump_clocks(runner: &mut FaultRunner) -> Result<()> {
     let victims =
-        if runner.planned.nemesis == Nemesis::ClockOne { vec![runner.pick_voter()] } else { runner.pick_majority() };
+        if runner.planned.nemesis == Nemesis::ClockMost { runner.pick_majority() } else { vec![runner.pick_voter()] };
     let offset = *OFFSETS_SECONDS.choose(&mut runner.prng).context("no offset to choose from")?;
     runner.begin_fault(
         FaultClass::WrongClock,
         &victims,
         format!("the time jumps by {offset:+} s at {}", format_nodes(&victims)),
     );
-    let clocks = runner.cluster.clocks.as_ref().context("the nodes run without the library for wrong clocks")?;
+    let clocks = runner.cluster.clocks()?;
     let set_offsets = |seconds| victims.iter().map(|id| clocks.set_offset(*id, seconds)).collect::<Result<Vec<_>>>();
     let reads_before = set_offsets(offset)?;
     runner.hold_fault()?;
     let reads_after = set_offsets(0)?;
     runner.end_fault(reads_before.iter().zip(reads_after).all(|(before, after)| after > *before))
+}
+
+/// Lets the waiting periods of the workload `irreversible` end, so that the nodes destroy keys during the following faults.
+pub(super) fn skip_a_day(runner: &mut FaultRunner) -> Result<()> {
+    let members = runner.members();
+    runner.begin_fault(FaultClass::DayPasses, &members, "25 hours pass on all clocks of all nodes".into());
+    runner.cluster.clocks()?.skip_time(DAY_AND_AN_HOUR)?;
+    runner.hold_fault()?;
+    // The range of this search lies in the future of the real clock.
+    let tomorrow = humantime::format_rfc3339_seconds(SystemTime::now() + Duration::from_secs(86_400));
+    let line = format!("audit search --since {tomorrow} --until 2999-01-01 --by caller --output json");
+    let records = runner.cluster.operator.run_as(ADMINISTRATOR, &members, &line)?;
+    runner.end_fault(records.text().contains(ADMINISTRATOR))
 }

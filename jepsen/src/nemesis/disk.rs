@@ -1,8 +1,8 @@
-//! Faults of the nodes' disks: power cuts, damaged files, and full disks.
+//! Faults of the nodes' disks: power cuts, damaged files, hanging syncs, and too little space.
 
 use super::process::signal_nodes;
 use super::runner::{FaultRunner, format_nodes};
-use crate::lab::interrupt;
+use crate::lab::interrupt::{self, retry};
 use crate::power::damage::{DamageTarget, flip_bit_at, random_early_offset};
 use crate::power::prng::Prng;
 use crate::power::testbed::find_disk_fault_line;
@@ -12,12 +12,17 @@ use claviger_harness::{ErrorContext, Result};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rustix::process::Signal;
+use std::fs;
 use std::time::Duration;
 
 /// A node reads these files whole when it starts, so it must notice any damage.
 const DAMAGE_TARGETS: [DamageTarget; 3] = [DamageTarget::WriteAhead, DamageTarget::Manifest, DamageTarget::Watermark];
 /// How long a node may take to end after a write has failed.
 const EXIT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Enough for the writes of some minutes, but less than the 32 MiB that a node wants before it rewrites its database.
+const LITTLE_SPACE_BYTES: u64 = 24 << 20;
+/// A node begins a rewrite a minute after the last new root key, and the workload `irreversible` may make another one.
+const REWRITE_DELAY_MAX: Duration = Duration::from_secs(200);
 
 /// The victims lose every write that they have not synced.
 pub(super) fn cut_power(runner: &mut FaultRunner) -> Result<()> {
@@ -28,7 +33,8 @@ pub(super) fn cut_power(runner: &mut FaultRunner) -> Result<()> {
         _ => (FaultClass::NoMajority, runner.members()),
     };
     let affected = if class == FaultClass::NoMajority { runner.members() } else { victims.clone() };
-    runner.begin_fault(class, &affected, format!("power cut at {}", format_nodes(&victims))).disks = victims.clone();
+    runner.begin_fault(class, &affected, format!("power cut at {}", format_nodes(&victims))).lost_power =
+        victims.clone();
     // A sync can succeed while its file system shuts down. A node without power could not report that, so it stops first.
     signal_nodes(runner.cluster, &victims, Signal::STOP)?;
     volume::cut_power(&victims.iter().map(|id| runner.cluster.volume(*id)).collect::<Result<Vec<_>>>()?)?;
@@ -48,7 +54,7 @@ pub(super) fn damage_file(runner: &mut FaultRunner) -> Result<()> {
     let (victim, target) =
         (runner.pick_voter(), *DAMAGE_TARGETS.choose(&mut runner.prng).context("no file to damage")?);
     let description = format!("node {victim} is killed, and started with a flipped bit in its {target:?} file");
-    runner.begin_fault(FaultClass::MinorityKilled, &[victim], description).disks = vec![victim];
+    runner.begin_fault(FaultClass::MinorityKilled, &[victim], description);
     runner.cluster.kill_nodes(&[victim])?;
     let file = target.largest_file(&runner.cluster.run.node(victim)?.data)?;
     let offset = random_early_offset(&file, &mut Prng::new(runner.prng.random()))?;
@@ -70,7 +76,7 @@ pub(super) fn damage_file(runner: &mut FaultRunner) -> Result<()> {
 pub(super) fn fill_disk(runner: &mut FaultRunner) -> Result<()> {
     let victim = runner.pick_voter();
     let description = format!("the disk of node {victim} is full; the leader is {}", runner.leader);
-    runner.begin_fault(FaultClass::MinorityKilled, &[victim], description).disks = vec![victim];
+    runner.begin_fault(FaultClass::MinorityKilled, &[victim], description);
     let log_start = runner.cluster.read_log(victim)?.len();
     runner.cluster.volume(victim)?.fill()?;
     runner.hold_fault()?;
@@ -81,4 +87,35 @@ pub(super) fn fill_disk(runner: &mut FaultRunner) -> Result<()> {
         runner.cluster.start_nodes(&[victim])?;
     }
     runner.end_fault(has_noticed)
+}
+
+/// The syncs of one voter, usually the leader, do not return for a while.
+pub(super) fn hang_syncs(runner: &mut FaultRunner) -> Result<()> {
+    let victim = if runner.prng.random_ratio(2, 3) { runner.leader } else { runner.pick_follower() };
+    let description = format!("the syncs of node {victim} hang; the leader is {}", runner.leader);
+    runner.begin_fault(FaultClass::DiskHangs, &[victim], description);
+    let file = runner.cluster.hang_file(victim);
+    fs::write(&file, "")?;
+    runner.hold_fault()?;
+    let hung_syncs = fs::metadata(&file)?.len();
+    fs::remove_file(&file)?;
+    runner.end_fault(hung_syncs > 0)
+}
+
+/// A new root key makes the nodes rewrite their databases, but one of them has too little space for that. It must go on serving.
+pub(super) fn leave_little_space(runner: &mut FaultRunner) -> Result<()> {
+    // The nodes take turns in the order of their numbers, so this voter is the first.
+    let victim = runner.voters()[0];
+    let description = format!("node {victim} has little space for a rewrite; the leader is {}", runner.leader);
+    runner.begin_fault(FaultClass::LittleSpace, &[victim], description);
+    let cluster = &*runner.cluster;
+    let log_start = cluster.read_log(victim)?.len();
+    cluster.volume(victim)?.fill_except(LITTLE_SPACE_BYTES)?;
+    cluster.operator.run_as_admin_with_approvals(&runner.members(), "operator rotate-root")?;
+    let has_postponed = retry(REWRITE_DELAY_MAX, || {
+        cluster.read_log(victim)?[log_start..].find("old keys are still on this disk").context("no warning")
+    });
+    runner.hold_fault()?;
+    cluster.volume(victim)?.free()?;
+    runner.end_fault(has_postponed.is_ok())
 }

@@ -1,5 +1,6 @@
 //! The nemeses: their names, what each needs, and which function runs it.
 
+mod acknowledgement;
 pub mod clock;
 mod disk;
 mod network;
@@ -31,6 +32,7 @@ pub enum Nemesis {
     PortLeaderIn,
     PortLeaderOut,
     PortAll,
+    PortReject,
     PacketLong,
     PacketLoss,
     PacketReset,
@@ -38,20 +40,28 @@ pub enum Nemesis {
     KillLeader,
     KillMinority,
     KillAll,
+    KillAcknowledged,
     PauseLeader,
     PauseMinority,
     PauseAll,
     DiskPowerCut,
     DiskDamage,
     DiskFull,
+    DiskLow,
+    DiskHang,
     ClockOne,
     ClockMost,
+    ClockLong,
+    ClockDay,
     MemberReplace,
     MemberResize,
     Seal,
     RollingRestart,
+    Upgrade,
     RegionSwitch,
     Recovery,
+    RecoveryAcknowledged,
+    RecoveryBackup,
 }
 
 impl Nemesis {
@@ -67,17 +77,22 @@ impl Nemesis {
 
     /// True if the nodes' data must lie on loop devices.
     pub fn needs_volumes(self) -> bool {
-        matches!(self, Nemesis::DiskPowerCut | Nemesis::DiskFull)
+        matches!(self, Nemesis::DiskPowerCut | Nemesis::DiskFull | Nemesis::DiskLow)
     }
 
     pub fn needs_clock(self) -> bool {
-        matches!(self, Nemesis::ClockOne | Nemesis::ClockMost)
+        matches!(self, Nemesis::ClockOne | Nemesis::ClockMost | Nemesis::ClockLong | Nemesis::ClockDay)
+    }
+
+    /// True if the fault leaves too few nodes for other faults.
+    pub fn is_recovery(self) -> bool {
+        matches!(self, Nemesis::Recovery | Nemesis::RecoveryAcknowledged | Nemesis::RecoveryBackup)
     }
 
     /// How many new nodes one fault uses up.
     pub fn spare_nodes_needed(self) -> usize {
         match self {
-            Nemesis::MemberReplace => 1,
+            Nemesis::MemberReplace | Nemesis::RecoveryBackup => 1,
             Nemesis::MemberResize => 2,
             _ => 0,
         }
@@ -89,22 +104,29 @@ impl Nemesis {
         match self {
             PartitionHalves | PartitionRing | PartitionBridge | PartitionLeader | PartitionFollower
             | PartitionOneWay | PartitionRegions | PartitionLeaderFar | PartitionClient | PartitionNearRegion
-            | PortLeaderIn | PortLeaderOut | PortAll | PacketLong | PacketLoss | PacketReset => {
+            | PortLeaderIn | PortLeaderOut | PortAll | PortReject | PacketLong | PacketLoss | PacketReset => {
                 network::break_links(runner)
             }
             PacketDelay => network::delay_links(runner),
             KillLeader | KillMinority | KillAll => process::kill_and_restart(runner),
+            KillAcknowledged => acknowledgement::kill_all_and_run_one_alone(runner),
             PauseLeader | PauseMinority | PauseAll => process::pause_and_resume(runner),
             DiskPowerCut => disk::cut_power(runner),
             DiskDamage => disk::damage_file(runner),
             DiskFull => disk::fill_disk(runner),
-            ClockOne | ClockMost => clock::jump_clocks(runner),
+            DiskLow => disk::leave_little_space(runner),
+            DiskHang => disk::hang_syncs(runner),
+            ClockOne | ClockMost | ClockLong => clock::jump_clocks(runner),
+            ClockDay => clock::skip_a_day(runner),
             MemberReplace => operations::replace_member(runner),
             MemberResize => operations::resize_cluster(runner),
             Seal => operations::seal_cluster(runner),
             RollingRestart => operations::restart_each_node(runner),
+            Upgrade => operations::upgrade_each_node(runner),
             RegionSwitch => operations::switch_regions(runner),
             Recovery => recovery::recover_from_loss(runner),
+            RecoveryAcknowledged => acknowledgement::kill_all_and_recover_from_one(runner),
+            RecoveryBackup => recovery::restore_from_backup(runner),
         }
     }
 }

@@ -16,6 +16,8 @@ use std::time::Duration;
 const SHORT_PACKET_BYTES_MAX: u32 = 576;
 const LOSS_PERCENT: u32 = 5;
 const RESET_PERCENT: u32 = 1;
+/// How long after an operator's procedure the fault that disturbs it may begin.
+pub(super) const DISTURBANCE_DELAY_MAX: Duration = Duration::from_millis(500);
 const DROP: &str = "counter drop";
 
 /// A fault of the network, as nftables rules.
@@ -80,10 +82,11 @@ pub(super) fn run_with_disturbance<T>(
     let nemesis = *nemeses.choose(&mut runner.prng).context("no nemesis to choose from")?;
     let LinkFault { class, nodes, description, rules, .. } = plan_link_fault(nemesis, runner)?;
     let mut fault = runner.announce_fault(nemesis, class, &nodes, format!("meanwhile {description}"));
-    let (network, hold, head_start) = (runner.network, runner.planned.hold, runner.prng.random_range(0..500));
+    let (network, hold, head_start) =
+        (runner.network, runner.planned.hold, runner.prng.random_range(Duration::ZERO..DISTURBANCE_DELAY_MAX));
     let (result, disturbance) = thread::scope(|scope| {
         let disturbance = scope.spawn(|| {
-            interrupt::sleep(Duration::from_millis(head_start))?;
+            interrupt::sleep(head_start)?;
             fault.began = now();
             let table = network.add_rules(&rules)?;
             interrupt::sleep(hold)?;
@@ -195,6 +198,14 @@ fn plan_link_fault(nemesis: Nemesis, runner: &mut FaultRunner) -> Result<LinkFau
         Nemesis::PortLeaderOut => {
             let rules = vec![nft_rule(&hosts(&[leader]), &others(leader), &drop_peer_port)];
             LinkFault::new(CannotBeCalled, &[leader], format!("leader {leader} cannot call other nodes"), rules)
+        }
+        Nemesis::PortReject => {
+            let callers =
+                if runner.prng.random() { vec![runner.pick_follower()] } else { ids_except(&members, &[leader]) };
+            let action = format!("tcp dport {} counter reject with tcp reset", run.ports.peers);
+            let description = format!("a firewall rejects the calls of {} to leader {leader}", format_nodes(&callers));
+            let rules = vec![nft_rule(&hosts(&callers), &hosts(&[leader]), &action)];
+            LinkFault::new(CannotBeCalled, &[leader], description, rules)
         }
         Nemesis::PortAll => {
             let rules = vec![nft_rule(&hosts(&voters), &hosts(&voters), &drop_peer_port)];

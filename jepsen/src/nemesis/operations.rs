@@ -18,6 +18,8 @@ const DISTURBANCES: [Nemesis; 4] =
     [Nemesis::PartitionLeader, Nemesis::PartitionFollower, Nemesis::PacketLoss, Nemesis::PacketReset];
 /// What the systemd unit allows a node for stopping.
 const STOP_TIME_MAX: Duration = Duration::from_secs(45);
+/// How long the cluster serves after each step of an upgrade.
+const MIXED_RELEASES_TIME: Duration = Duration::from_secs(3);
 /// Makes a command give up before it would be killed. The command is then run again.
 const WAIT_OPTION: &str = "--wait 30";
 
@@ -111,10 +113,27 @@ pub(super) fn seal_cluster(runner: &mut FaultRunner) -> Result<()> {
     runner.end_fault(true)
 }
 
-/// The steps of `deploy/rolling-restart.sh`.
 pub(super) fn restart_each_node(runner: &mut FaultRunner) -> Result<()> {
+    restart_one_by_one(runner, "restart")?;
+    runner.end_fault(true)
+}
+
+/// `docs/members.md`: the nodes of the last release restart with the new program. Then the feature level must rise.
+pub(super) fn upgrade_each_node(runner: &mut FaultRunner) -> Result<()> {
+    let (operator, members) = (runner.cluster.operator.clone(), runner.members());
+    let read_level = || Ok(operator.read_status(&members)?.cluster.context("no node knows the cluster")?.feature_level);
+    let old_level: u32 = retry(RETRY_TIME_MAX, read_level)?;
+    restart_one_by_one(runner, "are upgraded")?;
+    runner.cluster.wait_until_healthy()?;
+    let has_risen =
+        retry(RETRY_TIME_MAX, || (read_level()? > old_level).then_some(()).context("the level is the same"));
+    runner.end_fault(has_risen.is_ok())
+}
+
+/// The steps of `deploy/rolling-restart.sh`. Each node starts with the new program.
+fn restart_one_by_one(runner: &mut FaultRunner, verb: &str) -> Result<()> {
     let members = runner.members();
-    runner.begin_fault(FaultClass::PlannedChange, &members, format!("{} restart one by one", format_nodes(&members)));
+    runner.begin_fault(FaultClass::PlannedChange, &members, format!("{} {verb} one by one", format_nodes(&members)));
     // A partition beside a stopped node would take the majority away.
     run_with_disturbance(runner, &[Nemesis::PacketLoss, Nemesis::PacketReset], |cluster| {
         for id in &members {
@@ -123,11 +142,15 @@ pub(super) fn restart_each_node(runner: &mut FaultRunner) -> Result<()> {
             }
             let exit = cluster.process(*id)?.stop(STOP_TIME_MAX)?;
             exit.success().then_some(()).context(format!("node {id} did not stop cleanly: {exit}"))?;
+            let was_old = cluster.old_nodes.remove(id);
             cluster.start_nodes(&[*id])?;
+            if was_old {
+                cluster.wait_until_healthy()?;
+                interrupt::sleep(MIXED_RELEASES_TIME)?;
+            }
         }
         Ok(())
-    })?;
-    runner.end_fault(true)
+    })
 }
 
 /// `switch-region.md`: the votes move to the far region, and back.

@@ -1,7 +1,7 @@
-//! The loss of most voters or of their region, and the recovery by `quorum-lost.md` or `region-lost.md`.
+//! The loss of most voters, of their region or of all nodes, and the recovery by `quorum-lost.md`, `region-lost.md` or `nothing-left.md`.
 
 use super::Nemesis;
-use super::network::{partition_rules, run_with_disturbance};
+use super::network::{DISTURBANCE_DELAY_MAX, partition_rules, run_with_disturbance};
 use super::runner::{FaultRunner, format_nodes};
 use super::straggler::Straggler;
 use crate::lab::cluster::LabCluster;
@@ -20,7 +20,7 @@ const OPENING_TIME: Duration = Duration::from_secs(3);
 
 /// The part of `claviger operator recover --output json` that is read.
 #[derive(Deserialize)]
-struct MandateSummary {
+pub(super) struct MandateSummary {
     digest: String,
     node: NodeId,
     generation: u64,
@@ -42,20 +42,14 @@ pub(super) fn recover_from_loss(runner: &mut FaultRunner) -> Result<()> {
     // With three nodes left, one can miss the recovery while another follows it.
     let has_straggler = left.len() > 2 || (left.len() == 2 && runner.prng.random());
     let network = runner.network;
-    let (MandateSummary { revision, generation, .. }, straggler_fault) =
-        run_with_disturbance(runner, &disturbances, |cluster| {
-            let mandate = sign_mandate(cluster, &left)?;
-            let straggler = ids_except(&left, &[mandate.node]).last().copied().filter(|_| has_straggler);
-            let straggler =
-                straggler.map(|node| Straggler::follow_lost_nodes(cluster, network, node, (&lost, &left), cut));
-            let straggler_fault = begin_generation(cluster, mandate.node, &left, straggler.transpose()?)?;
-            Ok((mandate, straggler_fault))
-        })?;
-    let result = RecoveryResult { revision, generation, open_generations: vec![generation], straggler_fault };
-    let retired = ids_except(&members, &runner.members());
-    let fault = runner.current_fault()?;
-    (fault.recovery, fault.retired) = (Some(result.clone()), retired);
-    runner.await_recovery(true)?;
+    let (mandate, straggler_fault) = run_with_disturbance(runner, &disturbances, |cluster| {
+        let mandate = sign_mandate(cluster, &left)?;
+        let straggler = ids_except(&left, &[mandate.node]).last().copied().filter(|_| has_straggler);
+        let straggler = straggler.map(|node| Straggler::follow_lost_nodes(cluster, network, node, (&lost, &left), cut));
+        let straggler_fault = begin_generation(cluster, mandate.node, &left, straggler.transpose()?)?;
+        Ok((mandate, straggler_fault))
+    })?;
+    let result = record_recovery(runner, &members, &mandate, straggler_fault)?;
 
     try_to_open_abandoned_nodes(runner.cluster, &lost)?;
     let status = runner.cluster.operator.read_status(&members)?;
@@ -66,8 +60,47 @@ pub(super) fn recover_from_loss(runner: &mut FaultRunner) -> Result<()> {
     runner.record_faults(None)
 }
 
+/// A backup is made during a partition or packet loss. Then all nodes are lost, and a new node restores the backup.
+pub(super) fn restore_from_backup(runner: &mut FaultRunner) -> Result<()> {
+    let (members, new) = (runner.members(), *runner.cluster.list_spares().first().context("no spare node is left")?);
+    let description = format!("all nodes are lost after a backup; node {new} restores it");
+    runner.begin_fault(FaultClass::NoMajority, &members, description).added = vec![new];
+    runner.planned.is_disturbed = true;
+    let backup = run_with_disturbance(runner, &[Nemesis::PartitionLeader, Nemesis::PacketLoss], |cluster| {
+        interrupt::sleep(DISTURBANCE_DELAY_MAX)?;
+        retry(RETRY_TIME_MAX, || cluster.operator.back_up(&members))
+    })?;
+    runner.current_fault()?.healed = 0;
+    let cluster = &mut *runner.cluster;
+    cluster.kill_nodes(&members)?;
+    cluster.start_node(new, None, &members)?;
+    let line = format!("operator snapshot restore {} --output json", backup.display());
+    let restored = cluster.operator.run_as_admin_with_approvals(&[new], &line)?.json()?;
+    // A mandate for a snapshot names the snapshot, and no revision.
+    let revision = restored["revision"].as_u64().context("the restore reported no revision")?;
+    let mandate = MandateSummary { revision, ..sign_mandate(cluster, &[new])? };
+    begin_generation(cluster, new, &[new], None)?;
+    record_recovery(runner, &members, &mandate, None)?;
+    runner.record_faults(None)
+}
+
+/// Completes the record of the fault, and waits until the new generation is healthy.
+pub(super) fn record_recovery(
+    runner: &mut FaultRunner,
+    old_members: &[NodeId],
+    &MandateSummary { revision, generation, .. }: &MandateSummary,
+    straggler_fault: Option<String>,
+) -> Result<RecoveryResult> {
+    let result = RecoveryResult { revision, generation, open_generations: vec![generation], straggler_fault };
+    let retired = ids_except(old_members, &runner.members());
+    let fault = runner.current_fault()?;
+    (fault.recovery, fault.retired) = (Some(result.clone()), retired);
+    runner.await_recovery(true)?;
+    Ok(result)
+}
+
 /// Has the custodians sign a mandate for the nodes that are left. The survivor is down afterwards.
-fn sign_mandate(cluster: &mut LabCluster, left: &[NodeId]) -> Result<MandateSummary> {
+pub(super) fn sign_mandate(cluster: &mut LabCluster, left: &[NodeId]) -> Result<MandateSummary> {
     let operator = cluster.operator.clone();
     // Only the node with the longest log agrees.
     let mut candidates = left.iter().cycle();
@@ -83,7 +116,7 @@ fn sign_mandate(cluster: &mut LabCluster, left: &[NodeId]) -> Result<MandateSumm
 }
 
 /// Begins the next generation, removes the straggler, and lets all other nodes vote. Returns what the straggler did wrong.
-fn begin_generation(
+pub(super) fn begin_generation(
     cluster: &mut LabCluster,
     survivor: NodeId,
     left: &[NodeId],

@@ -13,9 +13,15 @@ use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::time::{Duration, Instant};
 
-/// Runs the schedule until its time is over.
-pub fn run_schedule(schedule: &Schedule, cluster: &mut LabCluster, network: &LabNetwork) -> Result<()> {
+/// Runs the schedule until its time is over. Calls `before_recovery` when only the recovery is left, also if there is none.
+pub fn run_schedule(
+    schedule: &Schedule,
+    cluster: &mut LabCluster,
+    network: &LabNetwork,
+    before_recovery: impl FnOnce(),
+) -> Result<()> {
     let (run, started) = (cluster.run, Instant::now());
+    let reserved_spares = schedule.recovery.map_or(0, |planned| planned.nemesis.spare_nodes_needed());
     let reserved = schedule.recovery.as_ref().map_or(Duration::ZERO, PlannedFault::estimate_time);
     let time_left = || schedule.duration.saturating_sub(reserved + started.elapsed());
     interrupt::sleep(CALM_TIME)?;
@@ -23,13 +29,14 @@ pub fn run_schedule(schedule: &Schedule, cluster: &mut LabCluster, network: &Lab
         let is_missing = run.missing_nemeses(&run.read_faults()?).contains(&planned.nemesis.to_string());
         let has_time = match is_missing {
             true => schedule.may_overrun || !time_left().is_zero(),
-            false => planned.hold + CALM_TIME <= time_left(),
+            false => planned.estimate_time() <= time_left(),
         };
-        if has_time && cluster.list_spares().len() >= planned.nemesis.spare_nodes_needed() {
+        if has_time && cluster.list_spares().len() >= planned.nemesis.spare_nodes_needed() + reserved_spares {
             run_planned_fault(planned, cluster, network, started)?;
         }
     }
     interrupt::sleep(time_left())?;
+    before_recovery();
     schedule.recovery.iter().try_for_each(|planned| run_planned_fault(planned, cluster, network, started))
 }
 
@@ -79,7 +86,8 @@ impl FaultRunner<'_, '_> {
             recovered: None,
             took_effect: false,
             members: self.cluster.members().clone(),
-            disks: Vec::new(),
+            lost_power: Vec::new(),
+            lost_changes: Vec::new(),
             added: Vec::new(),
             retired: Vec::new(),
             recovery: None,

@@ -3,7 +3,7 @@
 use super::Nemesis;
 use clap::ValueEnum;
 use claviger_harness::{HarnessError, Result};
-use rand::seq::SliceRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -12,6 +12,8 @@ use std::time::Duration;
 pub const CALM_TIME: Duration = Duration::from_secs(6);
 /// Long enough for the critical alert, whose `for` is 30 s.
 const LONG_OUTAGE: Duration = Duration::from_secs(62);
+/// Covers two ticks of cluster time.
+const LONG_WRONG_CLOCK: Duration = Duration::from_secs(130);
 /// Each spare node has a namespace and a disk, and is in the clients' lists of addresses.
 const SPARES_MAX: usize = 6;
 
@@ -44,6 +46,7 @@ impl PlannedFault {
         let is_long =
             matches!(nemesis, Nemesis::PortAll | Nemesis::KillAll | Nemesis::PauseAll) && prng.random_ratio(1, 3);
         let hold = if is_long { LONG_OUTAGE } else { Duration::from_millis(prng.random_range(8_000..=15_000)) };
+        let hold = if nemesis == Nemesis::ClockLong { LONG_WRONG_CLOCK } else { hold };
         PlannedFault { nemesis, hold, is_disturbed: prng.random_ratio(1, 3), seed: prng.random() }
     }
 
@@ -52,7 +55,9 @@ impl PlannedFault {
         let seconds = match self.nemesis {
             Nemesis::MemberResize | Nemesis::RegionSwitch => 10,
             Nemesis::RollingRestart => 15,
-            Nemesis::Recovery => 45,
+            Nemesis::Upgrade => 25,
+            Nemesis::Recovery | Nemesis::RecoveryAcknowledged | Nemesis::RecoveryBackup => 45,
+            Nemesis::DiskLow => 70,
             _ => 4,
         };
         self.hold + Duration::from_secs(seconds) + CALM_TIME
@@ -77,6 +82,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// `names` are nemeses, groups, `all` or `none`. A group stands for those of its nemeses that the topology allows.
+    /// `all` does not include `upgrade`, which needs a second program.
     pub fn plan(
         seed: u64,
         duration: Duration,
@@ -93,6 +99,7 @@ impl Schedule {
         }
         nemeses.sort_unstable();
         nemeses.dedup();
+        keep_one_recovery(&mut nemeses, &named, &mut prng)?;
 
         let mut planned_faults = plan_shuffled_round(&nemeses, &mut prng);
         let may_overrun = names.iter().any(|name| name == "all");
@@ -109,12 +116,16 @@ impl Schedule {
         }
         let recovery = planned_faults
             .iter()
-            .position(|planned| planned.nemesis == Nemesis::Recovery)
+            .position(|planned| planned.nemesis.is_recovery())
             .map(|index| planned_faults.remove(index));
-        let repeatable: Vec<Nemesis> = planned_faults.iter().map(|planned| planned.nemesis).collect();
+        // The last release has known bugs, so other faults wait until it is gone.
+        planned_faults.sort_by_key(|planned| planned.nemesis != Nemesis::Upgrade);
+        let first_round = planned_faults.len();
+        let mut repeatable: Vec<Nemesis> = planned_faults.iter().map(|planned| planned.nemesis).collect();
+        repeatable.retain(|nemesis| *nemesis != Nemesis::Upgrade);
         // There is always a second round, for the nemeses whose first fault had no effect.
-        while !planned_faults.is_empty()
-            && (planned_faults.len() == repeatable.len() || CALM_TIME * (planned_faults.len() as u32) < duration)
+        while !repeatable.is_empty()
+            && (planned_faults.len() == first_round || CALM_TIME * (planned_faults.len() as u32) < duration)
         {
             planned_faults.extend(plan_shuffled_round(&repeatable, &mut prng));
         }
@@ -129,8 +140,21 @@ impl Schedule {
             time += planned.estimate_time();
             time <= self.duration
         });
-        in_time.map(|planned| planned.nemesis.spare_nodes_needed()).sum::<usize>().clamp(first_round, SPARES_MAX)
+        let needed = in_time.chain(&self.recovery).map(|planned| planned.nemesis.spare_nodes_needed());
+        needed.sum::<usize>().clamp(first_round, SPARES_MAX)
     }
+}
+
+/// A run can end with only one recovery: the named one, or else a random one.
+fn keep_one_recovery(nemeses: &mut Vec<Nemesis>, named: &[Nemesis], prng: &mut ChaCha8Rng) -> Result<()> {
+    let recoveries = |nemeses: &[Nemesis]| nemeses.iter().copied().filter(|one| one.is_recovery()).collect::<Vec<_>>();
+    let kept = match recoveries(named)[..] {
+        [] => recoveries(nemeses).choose(prng).copied(),
+        [named] => Some(named),
+        [one, other, ..] => return Err(HarnessError::new(format!("{one} and {other} each end a run; name only one"))),
+    };
+    nemeses.retain(|nemesis| !nemesis.is_recovery() || Some(*nemesis) == kept);
+    Ok(())
 }
 
 fn plan_shuffled_round(nemeses: &[Nemesis], prng: &mut ChaCha8Rng) -> Vec<PlannedFault> {
@@ -141,7 +165,8 @@ fn plan_shuffled_round(nemeses: &[Nemesis], prng: &mut ChaCha8Rng) -> Vec<Planne
 
 fn nemeses_for_name(name: &str) -> Result<Vec<Nemesis>> {
     let all = Nemesis::value_variants();
-    let is_meant = |full: String| name == "all" || full == name || full.split('-').next() == Some(name);
+    let is_meant =
+        |full: String| (name == "all" && full != "upgrade") || full == name || full.split('-').next() == Some(name);
     let meant: Vec<Nemesis> = all.iter().copied().filter(|nemesis| is_meant(nemesis.to_string())).collect();
     if meant.is_empty() {
         let known = all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -202,7 +227,7 @@ mod tests {
             assert!(schedule.nemeses.iter().all(|nemesis| schedule.topology.allows(*nemesis)));
             chosen.extend(schedule.nemeses);
         }
-        assert_eq!(chosen.len(), Nemesis::value_variants().len());
+        assert_eq!(chosen.len(), Nemesis::value_variants().len() - 1, "all except `upgrade`");
     }
 
     #[test]
@@ -216,10 +241,21 @@ mod tests {
     fn group_stands_for_its_nemeses() {
         assert_eq!(
             plan_schedule(1, 60, "kill").nemeses,
-            [Nemesis::KillLeader, Nemesis::KillMinority, Nemesis::KillAll]
+            [Nemesis::KillLeader, Nemesis::KillMinority, Nemesis::KillAll, Nemesis::KillAcknowledged]
         );
         assert!(plan_schedule(1, 60, "none").planned_faults.is_empty());
         assert!(nemeses_for_name("kil").is_err());
+    }
+
+    #[test]
+    fn upgrade_comes_first_and_once_and_one_recovery_comes_last() {
+        for schedule in (0..20).map(|seed| plan_schedule(seed, 1_500, "all,upgrade,recovery-backup")) {
+            let last_upgrade = schedule.planned_faults.iter().rposition(|planned| planned.nemesis == Nemesis::Upgrade);
+            assert_eq!(last_upgrade, Some(0));
+            assert!(!schedule.planned_faults.iter().any(|planned| planned.nemesis.is_recovery()));
+            assert_eq!(schedule.recovery.map(|planned| planned.nemesis), Some(Nemesis::RecoveryBackup));
+        }
+        assert!(Schedule::plan(1, CALM_TIME, &["recovery".into(), "recovery-backup".into()], None, None).is_err());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::lab::cluster::LabCluster;
 use crate::lab::ids_except;
 use crate::lab::interrupt::retry;
 use crate::lab::network::{LabNetwork, RuleTable};
-use crate::lab::operator::{ADMINISTRATOR, RETRY_TIME_MAX};
+use crate::lab::operator::{ADMINISTRATOR, KEEPER, RETRY_TIME_MAX};
 use crate::run_folder::NodeId;
 use claviger_harness::Result;
 use std::time::Duration;
@@ -47,11 +47,7 @@ impl<'a> Straggler<'a> {
         for _ in 0..LATE_CHANGES {
             retry(RETRY_TIME_MAX, || {
                 attempts += 1;
-                cluster.operator.run_as_expecting_success(
-                    ADMINISTRATOR,
-                    &[node],
-                    &format!("key create late-{attempts}"),
-                )
+                cluster.operator.run_as_expecting_success(KEEPER, &[node], &format!("key create late-{attempts}"))
             })?;
         }
         cluster.kill_nodes(lost)?;

@@ -86,6 +86,14 @@ impl Volume {
         Ok(())
     }
 
+    /// Fills the volume until only `free_bytes` are left.
+    pub fn fill_except(&self, free_bytes: u64) -> Result<()> {
+        let space = rustix::fs::statvfs(&self.point).context("statvfs")?;
+        let length = (space.f_bavail * space.f_frsize).saturating_sub(free_bytes);
+        let ballast = File::create(self.ballast_path()).context("ballast")?;
+        rustix::fs::fallocate(&ballast, FallocateFlags::empty(), 0, length).context("ballast")
+    }
+
     /// Removes the ballast file.
     pub fn free(&self) -> Result<()> {
         fs::remove_file(self.ballast_path()).context("ballast")

@@ -1,10 +1,10 @@
 //! Reads keys and audit logs from each member of the healed cluster, lets each decrypt, and searches the nodes' files.
 
-use super::PLAINTEXT;
 use super::context::{WorkloadContext, key_name, key_state, short_name};
+use super::{PLAINTEXT, audit_logs};
 use crate::checker::secrets::SecretFinder;
 use crate::history::{
-    Call, FINAL_STATE_FILE, FinalState, KeyState, NodeState, ObservedAuditRecord, ObservedSeal, read_calls,
+    Call, FINAL_STATE_FILE, FinalState, KeyState, NodeState, ObservedSeal, read_calls, read_irreversible_result,
 };
 use crate::run_folder::NodeId;
 use claviger_client::{BATCH_ITEMS_MAX, Client, Error, v1};
@@ -18,7 +18,11 @@ const ATTEMPTS_MAX: usize = 3;
 
 pub async fn collect_and_write(context: &WorkloadContext) -> Result<()> {
     let mut calls = read_calls(&context.run)?;
+    // A cluster that is down still has files to search. The checker `audit` reports that the logs are missing.
+    let audit_logs = audit_logs::read_all(context, &calls).await;
     calls.retain(|call| !call.ciphertext.is_empty());
+    let versions = read_irreversible_result(&context.run)?.versions.into_iter();
+    calls.extend(versions.map(|version| Call { key: version.key, ciphertext: version.ciphertext, ..Call::default() }));
     let read = async |node| {
         let mut result = read_node(context, node, &calls).await;
         for _ in 1..ATTEMPTS_MAX {
@@ -29,13 +33,18 @@ pub async fn collect_and_write(context: &WorkloadContext) -> Result<()> {
         (node, result.map_err(|error| error.to_string()))
     };
     let nodes = join_all(context.run.read_members()?.all().into_iter().map(read)).await;
-    let mut state = FinalState { nodes: nodes.into_iter().collect(), ..FinalState::default() };
+    let (audit_logs, result) = audit_logs.map_or_else(|error| (BTreeMap::new(), Err(error)), |logs| (logs, Ok(())));
+    let mut state = FinalState { nodes: nodes.into_iter().collect(), audit_logs, ..FinalState::default() };
 
     let finder = SecretFinder::new(&context.run.secrets);
     for node in context.run.nodes.iter().filter(|node| node.data.exists()) {
-        search_folder_for_secrets(&node.data, &finder, &mut state)?;
+        read_each_file(&node.data, &mut |path, content| {
+            state.files_searched += 1;
+            state.leaks.extend(finder.find(content).map(|secret| format!("{} contains {secret}.", path.display())));
+        })?;
     }
-    fs::write(context.run.folder.join(FINAL_STATE_FILE), serde_json::to_string(&state)?).context(FINAL_STATE_FILE)
+    fs::write(context.run.folder.join(FINAL_STATE_FILE), serde_json::to_string(&state)?).context(FINAL_STATE_FILE)?;
+    result
 }
 
 async fn read_node(context: &WorkloadContext, node: NodeId, encryptions: &[Call]) -> Result<NodeState> {
@@ -47,9 +56,6 @@ async fn read_node(context: &WorkloadContext, node: NodeId, encryptions: &[Call]
     let mut state = NodeState {
         seal: ObservedSeal { open, lineage: hex::encode(&status.lineage), generation: status.generation },
         keys: list_keys(&administrator).await.context("listing keys")?,
-        audit: read_audit_log(&context.library_client(&run.auditor, &address)?)
-            .await
-            .context("searching the audit log")?,
         ..NodeState::default()
     };
     decrypt_all(&context.library_client(&run.services[0], &address)?, encryptions, &mut state)
@@ -71,24 +77,6 @@ async fn list_keys(client: &Client) -> Result<BTreeMap<String, KeyState>> {
     }
 }
 
-async fn read_audit_log(client: &Client) -> Result<Vec<ObservedAuditRecord>> {
-    let (mut search, mut records) = (v1::AuditSearch::default(), Vec::new());
-    loop {
-        let (page, progress) = client.search_audit(search.clone()).await?;
-        records.extend(page.into_iter().map(|record| ObservedAuditRecord {
-            key: short_name(&record.resource_name),
-            operation: record.operation,
-            outcome: record.outcome,
-            revision: record.revision,
-            count: record.count,
-        }));
-        search.page_token = progress.context("the node cannot search its audit log")?.next_page_token;
-        if search.page_token.is_empty() {
-            return Ok(records);
-        }
-    }
-}
-
 async fn decrypt_all(client: &Client, encryptions: &[Call], state: &mut NodeState) -> Result<()> {
     let request = |call: &Call| {
         let ciphertext = hex::decode(&call.ciphertext).context("a ciphertext of the history")?.into();
@@ -104,6 +92,7 @@ async fn decrypt_all(client: &Client, encryptions: &[Call], state: &mut NodeStat
                 }
                 Ok(_) => "it decrypts to another plaintext".to_owned(),
                 Err(error @ Error::Unavailable { .. }) => return Err(error.into()),
+                Err(ref error @ Error::Refused { ref reason, .. }) => format!("{error} ({reason})"),
                 Err(error) => error.to_string(),
             };
             state.undecryptable.insert(call.ciphertext.clone(), problem);
@@ -112,19 +101,18 @@ async fn decrypt_all(client: &Client, encryptions: &[Call], state: &mut NodeStat
     Ok(())
 }
 
-fn search_folder_for_secrets(folder: &Path, finder: &SecretFinder, state: &mut FinalState) -> Result<()> {
+/// Passes the path and the content of every file below `folder` to `each`.
+pub fn read_each_file(folder: &Path, each: &mut dyn FnMut(&Path, &[u8])) -> Result<()> {
     for entry in fs::read_dir(folder).context(folder.display())? {
         let path = entry?.path();
         if path.is_dir() {
-            search_folder_for_secrets(&path, finder, state)?;
+            read_each_file(&path, each)?;
         } else if path.is_file() {
-            let content = match fs::read(&path) {
+            match fs::read(&path) {
                 // The node still runs, and its database deletes files.
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-                content => content.context(path.display())?,
-            };
-            state.files_searched += 1;
-            state.leaks.extend(finder.find(&content).map(|secret| format!("{} contains {secret}.", path.display())));
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                content => each(&path, &content.context(path.display())?),
+            }
         }
     }
     Ok(())

@@ -1,10 +1,12 @@
 //! Starts and stops the clients and observers of a run. Each runs as a process on its host until its standard input closes.
 
+mod audit_logs;
 mod availability;
 mod context;
 mod cpu_pressure;
 mod durable;
 mod final_state;
+mod irreversible;
 mod once;
 mod pinned;
 mod register;
@@ -16,6 +18,7 @@ use crate::run_folder::{Host, Run};
 use claviger_harness::{ErrorContext, HarnessError, Result};
 use context::WorkloadContext;
 use futures_util::future::{LocalBoxFuture, try_join_all};
+pub use irreversible::IrreversibleWorkload;
 use serde::{Deserialize, Serialize};
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -45,6 +48,8 @@ pub enum Workload {
     Availability,
     /// Compares health, status, metrics and alerts with encryptions at each node.
     Truth,
+    /// Destroys key versions, replaces the root key and makes backups, with the command line.
+    Irreversible,
 }
 
 /// The arguments of the hidden verb `jepsen client`.

@@ -43,7 +43,7 @@ fn is_to_disable(number: usize) -> bool {
 
 /// Repeats each step in the next period until it is acknowledged.
 async fn create_and_revoke_keys(context: &WorkloadContext, keys: &Revocations) -> Result<()> {
-    let administrator = context.library_client(&context.run.administrator, &context.all_addresses())?;
+    let administrator = context.library_client(&context.run.keeper, &context.all_addresses())?;
     let (grantee, mut ticker) = (&context.run.services[1].uri, context.scaled_ticker(NEW_KEY_PERIOD_MS));
     while ticker.tick().await {
         let next = keys.borrow().len();

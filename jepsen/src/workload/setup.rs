@@ -14,7 +14,7 @@ const ATTEMPTS_MAX: usize = 60;
 
 pub async fn create_keys_and_roles(context: &WorkloadContext) -> Result<()> {
     let run = &context.run;
-    let administrator = context.library_client(&run.administrator, &context.all_addresses())?;
+    let administrator = context.library_client(&run.keeper, &context.all_addresses())?;
     let writer_keys = run.clients.iter().map(|host| writer_key(&host.name));
     for key in ["probe", "library", "command", "grpcio", "transit"].map(String::from).into_iter().chain(writer_keys) {
         administrator.create_key(create_key_request(&key, 0)).await.context(format!("creating the key {key}"))?;

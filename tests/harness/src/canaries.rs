@@ -10,7 +10,7 @@ use claviger_core::cluster::state::split_version_and_value;
 use claviger_core::codec::{Canonical, Malformed, Reader};
 use claviger_core::crypto::kdf::{self, KdfContext, SU_BYTES, label};
 use claviger_core::custody::key_slot::{KeySlot, RootKey, SLOTS_MAX, SlotKek, SlotKind};
-use claviger_core::custody::share::{ShareContext, combine};
+use claviger_core::custody::share::{Share, ShareContext, combine};
 use claviger_core::keyring::{KEYS_MAX, Keyring, SlotPublic};
 use claviger_core::keys::key::KeyRecord;
 use claviger_core::keys::material::bucket_index;
@@ -41,7 +41,9 @@ pub struct MemoryCanaries {
 /// Derives the canaries for a node that has used `key`.
 pub fn derive_canaries(cluster: &ProcessCluster, snapshot: &Path, key: &str) -> Result<MemoryCanaries> {
     let records = read_snapshot_records(snapshot)?;
-    let (unsealing, root, lineage) = unlock_root_key(cluster, &records)?;
+    let present = cluster.custodians.iter().take(THRESHOLD);
+    let shares = present.map(|who| decrypt_share_file(who, &cluster.share_path(who))).collect::<Result<Vec<_>>>()?;
+    let (unsealing, root, lineage) = unlock_root_key(&shares, &records)?;
     let sealed = record_value(&records, &RecordKey::singleton(Table::Keyring))?;
     let keyring = Keyring::open(&root, &lineage, sealed).context("the keyring does not open")?;
     let KeyringSecrets { txn, term, epoch } = decrypt_keyring(&root, &lineage, sealed)?;
@@ -83,6 +85,14 @@ pub fn derive_canaries(cluster: &ProcessCluster, snapshot: &Path, key: &str) -> 
     Ok(MemoryCanaries { unsealing: canary("the unsealing secret U", *unsealing.expose()), held })
 }
 
+/// Opens the keyring in a snapshot.
+pub fn open_keyring(snapshot: &Path, shares: &[Share]) -> Result<Keyring> {
+    let records = read_snapshot_records(snapshot)?;
+    let (_, root, lineage) = unlock_root_key(shares, &records)?;
+    let sealed = record_value(&records, &RecordKey::singleton(Table::Keyring))?;
+    Keyring::open(&root, &lineage, sealed).context("the keyring does not open")
+}
+
 type SnapshotRecords = BTreeMap<RecordKey, Vec<u8>>;
 
 fn read_snapshot_records(snapshot: &Path) -> Result<SnapshotRecords> {
@@ -100,8 +110,8 @@ fn record_value<'a>(records: &'a SnapshotRecords, place: &RecordKey) -> Result<&
     records.get(place).map(Vec::as_slice).context(format!("no record at {place:?}"))
 }
 
-/// Combines three custodians' shares, and returns U, R and the lineage.
-fn unlock_root_key(cluster: &ProcessCluster, records: &SnapshotRecords) -> Result<(Secret32, RootKey, Lineage)> {
+/// Combines the shares, and returns U, R and the lineage.
+fn unlock_root_key(shares: &[Share], records: &SnapshotRecords) -> Result<(Secret32, RootKey, Lineage)> {
     let of = |table| records.iter().filter(move |(key, _)| key.table == table).map(|(_, value)| value);
     let newest = of(Table::ClusterConfig).next_back().context("no cluster config")?;
     let ClusterConfig { lineage, root_commitment, .. } =
@@ -109,9 +119,7 @@ fn unlock_root_key(cluster: &ProcessCluster, records: &SnapshotRecords) -> Resul
     let custodians = Custodians::from_bytes(record_value(records, &RecordKey::singleton(Table::Custodians))?)
         .context("custodians")?;
     let context = ShareContext::from_custodians(lineage, &custodians).context("the sharing")?;
-    let present = cluster.custodians.iter().take(THRESHOLD);
-    let shares = present.map(|who| decrypt_share_file(who, &cluster.share_path(who))).collect::<Result<Vec<_>>>()?;
-    let unsealing = combine(&shares, &context, &custodians.holders).context("the shares")?;
+    let unsealing = combine(shares, &context, &custodians.holders).context("the shares")?;
     let slots = of(Table::Slot).map(|value| KeySlot::from_bytes(value)).collect::<Result<Vec<_>, _>>();
     let slots = slots.context("the slots")?;
     let slot =

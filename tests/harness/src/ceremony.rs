@@ -78,9 +78,14 @@ impl CeremonyParticipant {
 
 /// Opens a custodian's share file with their private key.
 pub fn decrypt_share_file(custodian: &TestCustodian, file: &Path) -> Result<Share> {
+    decrypt_share_with_private_file(&custodian.private, file)
+}
+
+/// The same for a custodian that is known only by the private file.
+pub fn decrypt_share_with_private_file(private: &Path, file: &Path) -> Result<Share> {
     let file = ShareFile::from_str(&std::fs::read_to_string(file).context(file.display())?).context("share file")?;
     let decryptor = age::Decryptor::new(age::armor::ArmoredReader::new(file.armor.as_bytes())).context("share file")?;
-    let identity = read_age_identity(custodian)?;
+    let identity = read_age_identity(private)?;
     let mut payload = Vec::new();
     decryptor
         .decrypt(std::iter::once(&identity as &dyn age::Identity))
@@ -89,8 +94,8 @@ pub fn decrypt_share_file(custodian: &TestCustodian, file: &Path) -> Result<Shar
     file.parse_and_verify_share(&payload).context("share file")
 }
 
-fn read_age_identity(custodian: &TestCustodian) -> Result<x25519::Identity> {
-    let text = std::fs::read_to_string(&custodian.private).context(custodian.private.display())?;
+fn read_age_identity(private: &Path) -> Result<x25519::Identity> {
+    let text = std::fs::read_to_string(private).context(private.display())?;
     let word = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').find(|w| w.starts_with("AGE-SECRET-KEY-1"));
     x25519::Identity::from_str(word.context("no age identity in the private file")?).context("age identity")
 }
@@ -114,8 +119,9 @@ pub fn flip_last_bit(share: &Share) -> Result<Share> {
 pub fn forged_share_file_text(custodian: &TestCustodian, file: &Path) -> Result<String> {
     let share = flip_last_bit(&decrypt_share_file(custodian, file)?)?;
     let file = ShareFile::from_str(&std::fs::read_to_string(file).context(file.display())?).context("share file")?;
-    let armor = age::encrypt_and_armor(&read_age_identity(custodian)?.to_public(), share.to_payload().expose())
-        .context("age")?;
+    let armor =
+        age::encrypt_and_armor(&read_age_identity(&custodian.private)?.to_public(), share.to_payload().expose())
+            .context("age")?;
     Ok(ShareFile { checksum: share.digest(), armor, ..file }.to_string())
 }
 

@@ -1,0 +1,100 @@
+//! The checker `irreversible`: destroyed versions are gone from every member and from its files, and all other versions still decrypt.
+
+use super::CheckerVerdict;
+use crate::history::History;
+
+pub fn check(history: &History) -> CheckerVerdict {
+    let mut verdict = CheckerVerdict::default();
+    let result = &history.irreversible;
+    let destroyed = result.versions.iter().filter(|version| version.is_destroyed).count();
+    if destroyed == 0 || result.root_rotations == 0 {
+        verdict.add_unknown(
+            "The run destroyed no version, or did not replace the root key. See logs/operator.log.".into(),
+        );
+    }
+    if result.deleted_materials < destroyed {
+        let deleted = result.deleted_materials;
+        verdict.add_violation(format!(
+            "{destroyed} versions were destroyed, but the last backup lacks only {deleted} records."
+        ));
+    }
+    for (node, state) in history.final_nodes() {
+        for version in &result.versions {
+            let (key, refusal) = (&version.key, state.undecryptable.get(&version.ciphertext));
+            match (version.is_destroyed, refusal) {
+                (true, Some(refusal)) if refusal.contains("(destroyed)") => {}
+                (false, None) => {}
+                (true, _) => {
+                    let answer = refusal.map_or("it decrypts", String::as_str);
+                    verdict.add_violation(format!("Node {node} has not destroyed a version of {key}: {answer}"));
+                }
+                (false, Some(refusal)) => {
+                    verdict.add_violation(format!("Node {node} has lost a version of {key}: {refusal}"))
+                }
+            }
+        }
+    }
+    for (node, search) in &result.searches {
+        search.leftovers.iter().for_each(|what| verdict.add_violation(format!("Node {node} still has {what}.")));
+        if !search.found_current_records {
+            verdict.add_unknown(format!("The search does not even find current records in the files of node {node}."));
+        }
+    }
+    verdict.summary = format!(
+        "{destroyed} versions destroyed and {} kept, {} new root keys, {} backups; {} disks searched for {} old records",
+        result.versions.len() - destroyed,
+        result.root_rotations,
+        result.backups,
+        result.searches.len(),
+        result.deleted_materials + result.replaced_root_records,
+    );
+    verdict
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::{Validity, fixtures::*};
+    use crate::history::{FileSearch, IrreversibleResult, NodeState, VersionFate};
+
+    /// The version of the ciphertext `c1` was destroyed, and the version of `c2` was kept.
+    fn check_with(refusals: &[(&str, &str)], change: fn(&mut IrreversibleResult)) -> CheckerVerdict {
+        let undecryptable =
+            refusals.iter().map(|(ciphertext, why)| (ciphertext.to_string(), why.to_string())).collect();
+        let mut history = single_node_history([], NodeState { undecryptable, ..Default::default() });
+        let fate = |ciphertext: &str, is_destroyed| VersionFate {
+            key: "k".into(),
+            ciphertext: ciphertext.into(),
+            is_destroyed,
+        };
+        history.irreversible = IrreversibleResult {
+            versions: vec![fate("c1", true), fate("c2", false)],
+            root_rotations: 1,
+            deleted_materials: 1,
+            searches: [(1, FileSearch { leftovers: Vec::new(), found_current_records: true })].into(),
+            ..Default::default()
+        };
+        change(&mut history.irreversible);
+        check(&history)
+    }
+
+    const DESTROYED: (&str, &str) = ("c1", "refused (destroyed)");
+
+    #[test]
+    fn exactly_the_destroyed_versions_must_be_gone() {
+        assert_valid(&check_with(&[DESTROYED], |_| {}));
+        assert_violation(&check_with(&[], |_| {}), "it decrypts");
+        assert_violation(&check_with(&[("c1", "refused (destroy_scheduled)")], |_| {}), "has not destroyed");
+        assert_violation(&check_with(&[DESTROYED, ("c2", "refused (destroyed)")], |_| {}), "has lost a version");
+        assert_violation(&check_with(&[DESTROYED], |result| result.deleted_materials = 0), "lacks only 0");
+    }
+
+    #[test]
+    fn leftover_is_invalid_and_blind_search_is_unknown() {
+        let leave =
+            |result: &mut IrreversibleResult| result.searches.entry(1).or_default().leftovers.push("material".into());
+        assert_violation(&check_with(&[DESTROYED], leave), "Node 1 still has material");
+        let blind = check_with(&[DESTROYED], |result| drop(result.searches.insert(2, FileSearch::default())));
+        assert_eq!(blind.validity, Validity::Unknown);
+    }
+}
