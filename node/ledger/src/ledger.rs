@@ -426,6 +426,10 @@ use {
 
 #[cfg(test)]
 impl Ledger {
+    pub(crate) fn disk(&self) -> &dyn claviger_env::disk::Disk {
+        &*self.0.disk
+    }
+
     pub(crate) fn proposer(&self) -> &Proposer {
         &self.0.proposer
     }

@@ -1,8 +1,10 @@
 //! A node records that old keys are gone from its disk only when they are. The clock is simulated.
 
-use super::queued_disk::QueuedDisk;
+use super::queued_disk::{PURGE_TIME, QueuedDisk};
 use super::{LIMIT, LedgerRig, TestSigner, empty_txn, run_with_paused_time};
 use crate::{Ledger, LedgerTimings};
+use claviger_core::record::{RecordKey, Table};
+use claviger_core::txn::{Precondition, Put, Txn};
 use claviger_env::disk::{CompactionFailed, DiskFailed, DiskReader, Space};
 use claviger_env::runtime;
 use std::ops::Range;
@@ -53,26 +55,37 @@ fn removal_waits_for_a_view_that_shows_the_old_log() {
     });
 }
 
-/// Entries that were queued before the purge are still applied while it runs, and each of them pins a view of the old log.
+/// The state machine can finish a batch while the purge is only queued. A view that it pins then still shows the old log.
 #[test]
-fn compaction_waits_for_a_slow_purge() {
-    // The pause between two changes decides how many entries are queued before the purge.
-    for pause_ms in [7, 13, 31, 53] {
+fn removal_waits_for_a_view_that_was_pinned_during_a_slow_purge() {
+    // The pause between two changes decides whether a batch is being stored when the purge begins.
+    for pause_ms in (24..=60).step_by(3) {
         run_with_paused_time(async {
             let rig = rig_with_short_quiet_period();
             rig.start_initialized().await.shutdown().await;
             let disk = QueuedDisk::new(rig.disk.clone());
             let ledger = rig.start_on_disk(Arc::new(disk.clone())).await.unwrap();
             ledger.set_txn_signer(Some(Arc::new(TestSigner)));
-            for id in 2..=255 {
-                let (ledger, txn) = (ledger.clone(), empty_txn(&ledger, id));
-                runtime::spawn(async move { ledger.propose(txn, LIMIT * 4).await });
-                runtime::sleep(Duration::from_millis(pause_ms)).await;
-            }
-            for _ in 0..20 {
-                runtime::sleep(Duration::from_secs(1)).await;
-                ledger.propose_checkpoint(LIMIT * 4).await.unwrap();
-            }
+            let change_roles = async {
+                for id in 2..=150 {
+                    let key = RecordKey::from_number(Table::RoleBinding, id.into());
+                    let (preconditions, puts) = (vec![Precondition::Exact(key, 0)], vec![Put { key, value: vec![id] }]);
+                    let (ledger, txn) = (ledger.clone(), Txn { preconditions, puts, ..empty_txn(&ledger, id) });
+                    runtime::spawn(async move { ledger.propose(txn, LIMIT * 4).await });
+                    runtime::sleep(Duration::from_millis(pause_ms)).await;
+                }
+                for _ in 0..20 {
+                    runtime::sleep(Duration::from_secs(1)).await;
+                    ledger.propose_checkpoint(LIMIT * 4).await.unwrap();
+                }
+            };
+            let pin_view = async {
+                disk.wait_for_purge().await;
+                runtime::sleep(PURGE_TIME / 2).await;
+                let _view = ledger.disk().pin_view();
+                runtime::sleep(Duration::from_secs(10)).await;
+            };
+            futures_util::join!(change_roles, pin_view);
             assert_eq!(disk.compactions_with_old_log(), [false], "with changes every {pause_ms} ms");
         });
     }

@@ -10,9 +10,10 @@ use futures_util::future::Shared;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 const WRITE_TIME: Duration = Duration::from_millis(30);
-const PURGE_TIME: Duration = Duration::from_secs(1);
+pub const PURGE_TIME: Duration = Duration::from_secs(1);
 /// The log entry that stands for the old keys.
 const OLD_ENTRY: [u8; 8] = 1_u64.to_be_bytes();
 
@@ -24,12 +25,23 @@ struct QueuedState {
     last_write: Mutex<Shared<BoxFuture<'static, Result<(), DiskFailed>>>>,
     views: Mutex<Vec<Weak<dyn DiskReader>>>,
     compactions: Mutex<Vec<bool>>,
+    purge_began: Notify,
 }
 
 impl QueuedDisk {
     pub fn new(disk: Arc<MemoryDisk>) -> QueuedDisk {
         let last_write = Mutex::new(async { Ok(()) }.boxed().shared());
-        QueuedDisk(Arc::new(QueuedState { disk, last_write, views: Mutex::default(), compactions: Mutex::default() }))
+        QueuedDisk(Arc::new(QueuedState {
+            disk,
+            last_write,
+            views: Mutex::default(),
+            compactions: Mutex::default(),
+            purge_began: Notify::new(),
+        }))
+    }
+
+    pub async fn wait_for_purge(&self) {
+        self.0.purge_began.notified().await;
     }
 
     /// For each compaction so far, whether the disk or a pinned view still had the old log.
@@ -50,6 +62,9 @@ impl DiskReader for QueuedDisk {
 impl Disk for QueuedDisk {
     fn write(&self, batch: Batch) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let is_purge = batch.0.iter().any(|change| matches!(change, DiskChange::DeleteRange(Space::Log, ..)));
+        if is_purge {
+            self.0.purge_began.notify_one();
+        }
         let mut last_write = self.0.last_write.lock();
         let (earlier, disk) = (last_write.clone(), self.0.disk.clone());
         let write = async move {
