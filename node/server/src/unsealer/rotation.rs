@@ -17,7 +17,7 @@ impl Unsealer {
     /// Generates the next root key, and gives it to every open node except the `leaving` one.
     ///
     /// # Errors
-    /// `Sealed`; `NotTaken` if an open node does not accept it.
+    /// `Sealed`; `NotTaken` if an open node does not accept it; `NoQuorum` unless most voters answer.
     pub(crate) async fn generate_and_distribute_next_root(
         &self,
         leaving: Option<NodeId>,
@@ -31,20 +31,35 @@ impl Unsealer {
         let share_age = self.seal_history.lock().opening_share_age();
         let mut others = self.other_active_members();
         others.retain(|member| Some(member.node) != leaving);
-        let given = join_all(others.iter().map(|member| async {
-            let taken = self.send_root_with_retries(member, share_age, TransferReason::NextRoot(&next)).await;
-            let goes_on = taken.unwrap_or(false) || !self.is_peer_open(member.node).await;
-            (!goes_on).then_some(member.node)
-        }));
-        if let Some(refuses) = given.await.into_iter().flatten().next() {
-            return Err(UnavailableReason::RootKeyNotAccepted(refuses).into());
+        // `None` for a node that does not answer.
+        let remains_open_without_key = join_all(others.iter().map(|member| async {
+            match self.send_root_with_retries(member, share_age, TransferReason::NextRoot(&next)).await {
+                Ok(true) => (member.node, Some(false)),
+                Ok(false) | Err(_) => (member.node, self.query_whether_peer_is_open(member.node).await),
+            }
+        }))
+        .await;
+        if let Some((refuses, _)) = remains_open_without_key.iter().find(|(_, is_open)| *is_open == Some(true)) {
+            return Err(UnavailableReason::RootKeyNotAccepted(*refuses).into());
+        }
+        // A node that was cut off until now could still commit the change. Most voters would then seal themselves at once, and if this node
+        // failed before it had opened them again, the cluster would need its custodians.
+        let voters = self.service.ledger.member_list().map(|members| members.voters()).unwrap_or_default();
+        let silent =
+            remains_open_without_key.iter().filter(|(node, is_open)| is_open.is_none() && voters.contains(node));
+        if silent.count() * 2 >= voters.len().max(1) {
+            return Err(UnavailableReason::NoQuorum.into());
         }
         let holders = others.iter().map(|member| member.node).chain([self.service.config.node]).collect();
         Ok(NextRootKey { root: next, holders })
     }
 
     pub(super) async fn is_peer_open(&self, node: NodeId) -> bool {
-        self.service.query_node_status(node).await.report.is_some_and(|status| status.seal() == PeerSeal::Open)
+        self.query_whether_peer_is_open(node).await == Some(true)
+    }
+
+    async fn query_whether_peer_is_open(&self, node: NodeId) -> Option<bool> {
+        self.service.query_node_status(node).await.report.map(|status| status.seal() == PeerSeal::Open)
     }
 
     /// Gives the new root key to nodes that were away and have sealed themselves. They accept it only if the same shares had opened them

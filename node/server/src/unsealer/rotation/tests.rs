@@ -4,7 +4,7 @@ use super::{MISSED_ROOT_RETRY_WINDOW, TransferReason};
 use crate::test_cluster::{TEST_TIMEOUT, TestCluster, run_with_paused_clock, unseal_with_shares};
 use claviger_core::custody::key_slot::RootKey;
 use claviger_core::decide::{self, TxnContext};
-use claviger_core::error::Error;
+use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::policy::action::RotateRoot;
 use claviger_core::policy::{Cluster, Operation};
@@ -94,6 +94,20 @@ fn records_are_reencrypted_while_leader_is_sealed() {
             runtime::timeout(MISSED_ROOT_RETRY_WINDOW, position.changed()).await.unwrap().unwrap();
         }
         assert_eq!(cluster.node(open).ledger().status().leader, Some(NodeId(leader)), "it leads all the time");
+    });
+}
+
+#[test]
+fn node_that_is_cut_off_prepares_no_root_key_that_would_seal_the_others() {
+    run_with_paused_clock(async {
+        let cluster = TestCluster::start_initialized_and_sealed().await;
+        unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
+        cluster.set_cut_off_nodes(&[3]);
+        let prepared = cluster.node(3).unsealer().generate_and_distribute_next_root(None).await;
+        assert_eq!(prepared.err(), Some(UnavailableReason::NoQuorum.into()));
+        cluster.set_cut_off_nodes(&[]);
+        wait_for_catch_up(&cluster, &[3]).await;
+        assert_eq!(rotate_root(&cluster, 3).await, Ok(2));
     });
 }
 
