@@ -79,7 +79,7 @@ impl Service {
             (_, Some(named)) if exists(named) => {
                 ctx.set_audit_subject(subject::for_tenant_objects(named));
                 unmet(
-                    "the user name is that of a tenant in which you have no rights to objects: send the name of your own",
+                    "the user name names a tenant in which you have no rights to objects: send your own tenant's name",
                 )
             }
             ([only], _) => Ok(only.clone()),
