@@ -113,6 +113,8 @@ pub enum Operation {
     EnableKey,
     DisableKey,
     RotateKey,
+    /// Only in audit records.
+    DestroyKeyVersion,
 }
 
 impl Operation {
@@ -254,10 +256,13 @@ pub struct ObservedAuditRecord {
 
 /// What the workload `irreversible` did and found.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct IrreversibleResult {
     pub versions: Vec<VersionFate>,
     pub root_rotations: usize,
     pub backups: usize,
+    /// How many versions the nodes had destroyed before the faults ended.
+    pub destroyed_during_faults: usize,
     /// How many records of key material an earlier backup has, and the last one lacks.
     pub deleted_materials: usize,
     /// How many keyrings and slots of earlier backups were replaced.

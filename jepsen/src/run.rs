@@ -123,21 +123,23 @@ fn run_workloads_under_faults(
     let mut cluster = LabCluster::create(run, home, &schedule.nemeses).context("cannot start the cluster")?;
 
     let workloads = workload::start(run).context("cannot start the workloads")?;
-    let mut irreversible = run.workloads.contains(&Workload::Irreversible).then(|| IrreversibleWorkload::new(&cluster));
     let played = thread::scope(|scope| {
         let (stop, stopped) = mpsc::channel();
-        let rounds = irreversible.as_mut().map(|workload| scope.spawn(|| workload.run_rounds(stopped)));
-        // A recovery may lose changes, so the fate of later keys would be unknown.
-        run_schedule(schedule, &mut cluster, &network, || {
-            drop(stop);
-            rounds.into_iter().for_each(|rounds| rounds.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        })
+        let irreversible = run.workloads.contains(&Workload::Irreversible).then(|| IrreversibleWorkload::new(&cluster));
+        let rounds = irreversible.map(|workload| scope.spawn(|| workload.run_rounds(stopped)));
+        // This comes before the recovery, which leaves few of the disks that have met the faults.
+        let finish = rounds.map(|rounds| {
+            move |cluster: &mut LabCluster| {
+                drop(stop);
+                rounds.join().unwrap_or_else(|panic| resume_unwind(panic)).finish(cluster)
+            }
+        });
+        run_schedule(schedule, &mut cluster, &network, finish)
     });
     let played = played.and_then(|()| interrupt::sleep(FINAL_CALM));
     let stopped = workloads.stop();
     interrupt::check_not_interrupted()?;
     let healthy = played.and(stopped).and_then(|()| cluster.wait_until_healthy());
-    let healthy = healthy.and_then(|_| irreversible.map_or(Ok(()), |workload| workload.finish(&mut cluster)));
     // Read the state even if the cluster is not healthy: it may still show what it has lost.
     let read = workload::read_final_state(run).context("cannot read the final state");
     Ok(healthy.and(read).err())

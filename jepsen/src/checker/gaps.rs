@@ -89,7 +89,7 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
     let mut measured = 0;
     for (&(client, host), calls) in &clients {
         for Period { time, situation } in split_run_into_periods(history, client, host) {
-            let waits = find_waits(calls, time.start);
+            let waits = find_waits(calls, time.start, situation == Situation::AfterRecovery);
             let clipped = waits.iter().map(|wait| wait.start.max(time.start)..wait.end.min(time.end));
             let Some(longest) = clipped.filter(|wait| !wait.is_empty()).max_by_key(|wait| wait.end - wait.start) else {
                 continue;
@@ -126,9 +126,10 @@ pub fn check(history: &History) -> (CheckerVerdict, Vec<WorstGap>) {
 
 /// A wait lasts from the first call after a success to the end of the next success. So the client's own pace is no gap.
 /// Calls that ended before `since` do not count: the client's pause after a failure in an earlier period is no gap either.
-fn find_waits(calls: &[&Call], since: Nanos) -> Vec<Range<Nanos>> {
+/// `after_outage`: a call that began before `since` may fail, and the pause after it is no gap. Its own time still counts.
+fn find_waits(calls: &[&Call], since: Nanos, after_outage: bool) -> Vec<Range<Nanos>> {
     let calls = &calls[calls.iter().take_while(|call| call.ended < since).count()..];
-    let attempts = calls.split_inclusive(|call| call.outcome == Outcome::Ok);
+    let attempts = calls.split_inclusive(|call| call.outcome == Outcome::Ok || (after_outage && call.began < since));
     attempts.filter_map(|attempts| Some(attempts.first()?.began..attempts.last()?.ended)).collect()
 }
 
@@ -280,6 +281,7 @@ mod tests {
             check(&history).0
         };
         assert_valid(&check_with_failures_at(&[29_900]));
+        assert_valid(&check_with_failures_at(&[29_995]));
         assert_violation(&check_with_failures_at(&[29_900, 30_100]), "after-recovery");
     }
 

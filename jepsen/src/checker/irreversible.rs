@@ -1,7 +1,9 @@
 //! The checker `irreversible`: destroyed versions are gone from every member and from its files, and all other versions still decrypt.
 
 use super::CheckerVerdict;
-use crate::history::History;
+use crate::history::{History, Operation};
+use crate::lab::operator::KEEPER;
+use std::collections::BTreeSet;
 
 pub fn check(history: &History) -> CheckerVerdict {
     let mut verdict = CheckerVerdict::default();
@@ -17,6 +19,18 @@ pub fn check(history: &History) -> CheckerVerdict {
         verdict.add_violation(format!(
             "{destroyed} versions were destroyed, but the last backup lacks only {deleted} records."
         ));
+    }
+    for key in result.versions.iter().filter(|version| version.is_destroyed).map(|version| &version.key) {
+        let records = history.audit_records().map(|(_, record)| record).filter(|record| {
+            (record.operation, &record.key, record.outcome.as_str()) == (Operation::DestroyKeyVersion, key, "ok")
+        });
+        let callers: BTreeSet<&str> = records.map(|record| record.caller.as_str()).collect();
+        // The deletion after the waiting period has no caller.
+        if callers != ["", KEEPER].into() {
+            verdict.add_violation(format!(
+                "No audit log has the request to destroy {key}, or the deletion of its material."
+            ));
+        }
     }
     for (node, state) in history.final_nodes() {
         for version in &result.versions {
@@ -41,7 +55,8 @@ pub fn check(history: &History) -> CheckerVerdict {
         }
     }
     verdict.summary = format!(
-        "{destroyed} versions destroyed and {} kept, {} new root keys, {} backups; {} disks searched for {} old records",
+        "{destroyed} versions destroyed ({} during faults) and {} kept, {} new root keys, {} backups; {} disks searched for {} old records",
+        result.destroyed_during_faults,
         result.versions.len() - destroyed,
         result.root_rotations,
         result.backups,
@@ -55,7 +70,7 @@ pub fn check(history: &History) -> CheckerVerdict {
 mod tests {
     use super::*;
     use crate::checker::{Validity, fixtures::*};
-    use crate::history::{FileSearch, IrreversibleResult, NodeState, VersionFate};
+    use crate::history::{FileSearch, IrreversibleResult, NodeState, ObservedAuditRecord, VersionFate};
 
     /// The version of the ciphertext `c1` was destroyed, and the version of `c2` was kept.
     fn check_with(refusals: &[(&str, &str)], change: fn(&mut IrreversibleResult)) -> CheckerVerdict {
@@ -74,6 +89,14 @@ mod tests {
             searches: [(1, FileSearch { leftovers: Vec::new(), found_current_records: true })].into(),
             ..Default::default()
         };
+        let record = |caller: &str| ObservedAuditRecord {
+            caller: caller.into(),
+            operation: Operation::DestroyKeyVersion,
+            outcome: "ok".into(),
+            key: "k".into(),
+            ..Default::default()
+        };
+        history.final_state.audit_logs.entry(1).or_default().records = vec![record(KEEPER), record("")];
         change(&mut history.irreversible);
         check(&history)
     }
@@ -87,6 +110,7 @@ mod tests {
         assert_violation(&check_with(&[("c1", "refused (destroy_scheduled)")], |_| {}), "has not destroyed");
         assert_violation(&check_with(&[DESTROYED, ("c2", "refused (destroyed)")], |_| {}), "has lost a version");
         assert_violation(&check_with(&[DESTROYED], |result| result.deleted_materials = 0), "lacks only 0");
+        assert_violation(&check_with(&[DESTROYED], |result| result.versions[0].key = "other".into()), "No audit log");
     }
 
     #[test]

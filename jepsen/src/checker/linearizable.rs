@@ -90,7 +90,7 @@ fn to_key_op(call: &Call) -> Option<KeyOp> {
         Operation::EnableKey => Some(KeyChange::Enable),
         Operation::DisableKey => Some(KeyChange::Disable),
         Operation::RotateKey => Some(KeyChange::Rotate),
-        Operation::Encrypt | Operation::GetKey | Operation::ExportObject => None,
+        Operation::Encrypt | Operation::GetKey | Operation::ExportObject | Operation::DestroyKeyVersion => None,
     };
     let facts = call.state.map(|KeyState { enabled, primary, label, .. }| KeyModel { enabled, primary, label });
     Some(match (call.outcome, call.reason.as_str(), change) {

@@ -51,7 +51,7 @@ pub fn check(history: &History) -> CheckerVerdict {
 /// For the nodes, nothing has worked for a day at that moment, although no probe has failed.
 fn follows_skipped_day(history: &History, seen: &Observation) -> bool {
     let mut days = history.faults.iter().filter(|fault| fault.class == FaultClass::DayPasses);
-    days.any(|day| day.began <= seen.ended && seen.began <= day.began + SIGNAL_DELAY_MAX)
+    days.any(|day| day.began <= seen.ended && seen.began <= day.healed + SIGNAL_DELAY_MAX)
 }
 
 fn describe_disagreement(

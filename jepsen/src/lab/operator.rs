@@ -14,7 +14,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Output, Stdio};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 pub const ADMINISTRATOR: &str = "root";
 /// A second administrator, and a program that may encrypt with the keys `doomed-*`. Their calls are not part of the history.
@@ -41,6 +42,8 @@ pub struct Operator {
     victims: Vec<u32>,
     /// For every command, as `NAME=VALUE`.
     variables: Vec<String>,
+    /// Shared by all clones.
+    root_rotated_at: Arc<Mutex<Option<Instant>>>,
 }
 
 /// The part of `claviger operator status --output json` that the nemeses read.
@@ -89,7 +92,13 @@ impl OperatorStatus {
 
 impl Operator {
     pub fn new(run: &Run, home: &Path) -> Operator {
-        Operator { run: run.clone(), home: home.to_owned(), victims: Vec::new(), variables: Vec::new() }
+        Operator {
+            run: run.clone(),
+            home: home.to_owned(),
+            victims: Vec::new(),
+            variables: Vec::new(),
+            root_rotated_at: Arc::default(),
+        }
     }
 
     /// Lets the commands' wall clock follow the time that the nodes skip.
@@ -152,6 +161,17 @@ impl Operator {
             }
         }
         Ok(child.wait_with_output()?)
+    }
+
+    /// Replaces the root key, unless that was done within `pause`. Returns whether it has.
+    pub fn rotate_root_unless_recent(&self, nodes: &[NodeId], pause: Duration) -> Result<bool> {
+        let rotated_at = || self.root_rotated_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if rotated_at().is_some_and(|at| at.elapsed() < pause) {
+            return Ok(false);
+        }
+        self.run_as_expecting_success(KEEPER, nodes, "operator rotate-root")?;
+        *rotated_at() = Some(Instant::now());
+        Ok(true)
     }
 
     /// Makes a backup as `backups.md` says, and returns its file.

@@ -21,10 +21,10 @@ pub(super) fn kill_all_and_run_one_alone(runner: &mut FaultRunner) -> Result<()>
     let operator = runner.cluster.operator.clone();
     retry(RETRY_TIME_MAX, || operator.run_as_expecting_success(ADMINISTRATOR, &[node], LIST_SLOTS))?;
     operator.run_unseal_ceremony(&[node], &CUSTODIANS[..THRESHOLD])?;
-    check_revocations_hold(runner, node, &key)?;
+    check_revocations_hold(runner, node, &key, "sealed")?;
     runner.cluster.start_nodes(&ids_except(&runner.members(), &[node]))?;
     runner.await_recovery(true)?;
-    check_revocations_hold(runner, node, &key)?;
+    check_revocations_hold(runner, node, &key, "disabled")?;
     runner.record_faults(None)
 }
 
@@ -36,7 +36,7 @@ pub(super) fn kill_all_and_recover_from_one(runner: &mut FaultRunner) -> Result<
     let mandate = sign_mandate(runner.cluster, &[node])?;
     begin_generation(runner.cluster, node, &[node], None)?;
     record_recovery(runner, &members, &mandate, None)?;
-    check_revocations_hold(runner, node, &key)?;
+    check_revocations_hold(runner, node, &key, "disabled")?;
     runner.record_faults(None)
 }
 
@@ -67,14 +67,19 @@ fn revoke_and_kill_all(runner: &mut FaultRunner, ends_with_role: bool, sequel: &
     Ok((node, key))
 }
 
-fn check_revocations_hold(runner: &mut FaultRunner, node: NodeId, key: &str) -> Result<()> {
+/// The node must refuse both calls for the right reason. A node without a majority stays sealed, so it cannot say that a key is disabled.
+fn check_revocations_hold(runner: &mut FaultRunner, node: NodeId, key: &str, key_refusal: &str) -> Result<()> {
     let operator = runner.cluster.operator.clone();
-    let lost = &mut runner.current_fault()?.lost_changes;
-    if operator.run_as(LEAVER, &[node], LIST_SLOTS)?.code == 0 {
-        lost.push(format!("node {node} accepts a role whose revocation it had acknowledged"));
-    }
-    if operator.run_as(KEEPER_APP, &[node], &format!("encrypt --key {key} --deadline-ms 3000"))?.code == 0 {
-        lost.push(format!("node {node} encrypts with the key {key}, whose disabling it had acknowledged"));
+    let encrypt = format!("encrypt --key {key}");
+    for (caller, line, refusal) in [(LEAVER, LIST_SLOTS, "denied"), (KEEPER_APP, &encrypt, key_refusal)] {
+        let is_accepted = retry(RETRY_TIME_MAX, || {
+            let ran = operator.run_as(caller, &[node], &format!("{line} --output json"))?;
+            (ran.code == 0 || ran.stderr.contains(refusal)).then_some(ran.code == 0).context(&ran.stderr)
+        })?;
+        if is_accepted {
+            let lost = format!("node {node} accepts `{line}`, although it had acknowledged the revocation");
+            runner.current_fault()?.lost_changes.push(lost);
+        }
     }
     Ok(())
 }

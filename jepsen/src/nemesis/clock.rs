@@ -1,7 +1,9 @@
 //! Jumps of the nodes' clocks, through the library `clock.c`.
 
 use super::Nemesis;
+use super::network::{DISTURBANCE_DELAY_MAX, run_with_disturbance};
 use super::runner::{FaultRunner, format_nodes};
+use crate::lab::interrupt;
 use crate::lab::operator::ADMINISTRATOR;
 use crate::run_folder::{FaultClass, NodeId, Run};
 use claviger_harness::disk::compile_preload_library;
@@ -19,6 +21,9 @@ const OFFSETS_SECONDS: [i64; 6] = [-240, -30, 30, 600, 2 * 3_600, 30 * 86_400];
 
 /// The number of the clock that the administrators and custodians share.
 pub const PEOPLE: NodeId = 0;
+/// A node looks for due keys once an hour.
+pub const TIME_UNTIL_NEXT_SCAN: Duration = Duration::from_secs(3_700);
+const HOUR: Duration = Duration::from_secs(3_600);
 /// Ends the shortest waiting period of a destruction, and a node's distrust after a leap of its clock.
 const DAY_AND_AN_HOUR: Duration = Duration::from_secs(25 * 3_600);
 
@@ -87,15 +92,25 @@ pub(super) fn jump_clocks(runner: &mut FaultRunner) -> Result<()> {
     runner.end_fault(reads_before.iter().zip(reads_after).all(|(before, after)| after > *before))
 }
 
-/// Lets the waiting periods of the workload `irreversible` end, so that the nodes destroy keys during the following faults.
+/// Ends the waiting periods of the workload `irreversible` during a network fault, so that the nodes destroy keys then.
 pub(super) fn skip_a_day(runner: &mut FaultRunner) -> Result<()> {
     let members = runner.members();
-    runner.begin_fault(FaultClass::DayPasses, &members, "25 hours pass on all clocks of all nodes".into());
-    runner.cluster.clocks()?.skip_time(DAY_AND_AN_HOUR)?;
-    runner.hold_fault()?;
-    // The range of this search lies in the future of the real clock.
-    let tomorrow = humantime::format_rfc3339_seconds(SystemTime::now() + Duration::from_secs(86_400));
-    let line = format!("audit search --since {tomorrow} --until 2999-01-01 --by caller --output json");
+    runner.begin_fault(FaultClass::DayPasses, &members, "26 hours pass on all clocks of all nodes".into());
+    runner.planned.is_disturbed = true;
+    let disturbances = [Nemesis::PartitionLeader, Nemesis::PortLeaderIn, Nemesis::PacketLoss, Nemesis::PacketReset];
+    run_with_disturbance(runner, &disturbances, |cluster| {
+        // The first scan after a node has opened destroys nothing.
+        for time in [DAY_AND_AN_HOUR, TIME_UNTIL_NEXT_SCAN] {
+            interrupt::sleep(DISTURBANCE_DELAY_MAX)?;
+            cluster.clocks()?.skip_time(time)?;
+        }
+        Ok(())
+    })?;
+    runner.await_recovery(false)?;
+    let nodes_time = SystemTime::now() + runner.cluster.clocks()?.skipped.get();
+    let [since, until] = [nodes_time - HOUR, nodes_time + HOUR].map(humantime::format_rfc3339_seconds);
+    let line = format!("audit search --since {since} --until {until} --by caller --output json");
     let records = runner.cluster.operator.run_as(ADMINISTRATOR, &members, &line)?;
-    runner.end_fault(records.text().contains(ADMINISTRATOR))
+    runner.current_fault()?.took_effect = records.text().contains(ADMINISTRATOR);
+    runner.record_faults(None)
 }

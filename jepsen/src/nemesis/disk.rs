@@ -3,6 +3,7 @@
 use super::process::signal_nodes;
 use super::runner::{FaultRunner, format_nodes};
 use crate::lab::interrupt::{self, retry};
+use crate::lab::operator::RETRY_TIME_MAX;
 use crate::power::damage::{DamageTarget, flip_bit_at, random_early_offset};
 use crate::power::prng::Prng;
 use crate::power::testbed::find_disk_fault_line;
@@ -21,8 +22,8 @@ const DAMAGE_TARGETS: [DamageTarget; 3] = [DamageTarget::WriteAhead, DamageTarge
 const EXIT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Enough for the writes of some minutes, but less than the 32 MiB that a node wants before it rewrites its database.
 const LITTLE_SPACE_BYTES: u64 = 24 << 20;
-/// A node begins a rewrite a minute after the last new root key, and the workload `irreversible` may make another one.
-const REWRITE_DELAY_MAX: Duration = Duration::from_secs(200);
+/// A node begins a rewrite after a whole minute without a new keyring. A new root key brings two: the second drops the old barrier key.
+pub const REWRITE_DELAY_MAX: Duration = Duration::from_secs(200);
 
 /// The victims lose every write that they have not synced.
 pub(super) fn cut_power(runner: &mut FaultRunner) -> Result<()> {
@@ -104,14 +105,14 @@ pub(super) fn hang_syncs(runner: &mut FaultRunner) -> Result<()> {
 
 /// A new root key makes the nodes rewrite their databases, but one of them has too little space for that. It must go on serving.
 pub(super) fn leave_little_space(runner: &mut FaultRunner) -> Result<()> {
-    // The nodes take turns in the order of their numbers, so this voter is the first.
-    let victim = runner.voters()[0];
+    // The nodes take turns in the order of their numbers, so this member is the first.
+    let victim = runner.members().into_iter().min().context("no member")?;
     let description = format!("node {victim} has little space for a rewrite; the leader is {}", runner.leader);
     runner.begin_fault(FaultClass::LittleSpace, &[victim], description);
     let cluster = &*runner.cluster;
     let log_start = cluster.read_log(victim)?.len();
     cluster.volume(victim)?.fill_except(LITTLE_SPACE_BYTES)?;
-    cluster.operator.run_as_admin_with_approvals(&runner.members(), "operator rotate-root")?;
+    retry(RETRY_TIME_MAX, || cluster.operator.rotate_root_unless_recent(&runner.members(), Duration::ZERO))?;
     let has_postponed = retry(REWRITE_DELAY_MAX, || {
         cluster.read_log(victim)?[log_start..].find("old keys are still on this disk").context("no warning")
     });

@@ -2,7 +2,7 @@
 
 mod acknowledgement;
 pub mod clock;
-mod disk;
+pub mod disk;
 mod network;
 mod operations;
 mod process;

@@ -6,7 +6,7 @@ use super::runner::{FaultRunner, format_nodes};
 use super::straggler::Straggler;
 use crate::lab::cluster::LabCluster;
 use crate::lab::interrupt::{self, retry};
-use crate::lab::operator::{ADMINISTRATOR, CUSTODIANS, Operator, RETRY_TIME_MAX, THRESHOLD};
+use crate::lab::operator::{ADMINISTRATOR, CUSTODIANS, KEEPER, Operator, RETRY_TIME_MAX, THRESHOLD};
 use crate::lab::{ids_except, join_ids};
 use crate::run_folder::{FaultClass, Members, NodeId, RecoveryResult};
 use claviger_harness::{ErrorContext, HarnessError, Result};
@@ -60,26 +60,42 @@ pub(super) fn recover_from_loss(runner: &mut FaultRunner) -> Result<()> {
     runner.record_faults(None)
 }
 
-/// A backup is made during a partition or packet loss. Then all nodes are lost, and a new node restores the backup.
+/// A backup is made during a partition or packet loss. Then all nodes are lost, and a new node restores the backup. It may
+/// be killed after its first upload.
 pub(super) fn restore_from_backup(runner: &mut FaultRunner) -> Result<()> {
     let (members, new) = (runner.members(), *runner.cluster.list_spares().first().context("no spare node is left")?);
     let description = format!("all nodes are lost after a backup; node {new} restores it");
     runner.begin_fault(FaultClass::NoMajority, &members, description).added = vec![new];
     runner.planned.is_disturbed = true;
-    let backup = run_with_disturbance(runner, &[Nemesis::PartitionLeader, Nemesis::PacketLoss], |cluster| {
-        interrupt::sleep(DISTURBANCE_DELAY_MAX)?;
-        retry(RETRY_TIME_MAX, || cluster.operator.back_up(&members))
-    })?;
+    let (acknowledged, backup) =
+        run_with_disturbance(runner, &[Nemesis::PartitionLeader, Nemesis::PacketLoss], |cluster| {
+            interrupt::sleep(DISTURBANCE_DELAY_MAX)?;
+            // A leader that is cut off lacks this change.
+            let line = "key update probe --description backed-up --output json";
+            let changed =
+                retry(RETRY_TIME_MAX, || cluster.operator.run_as_expecting_success(KEEPER, &members, line)?.json())?;
+            let acknowledged = changed["revision"].as_u64().context("the change has no revision")?;
+            Ok((acknowledged, retry(RETRY_TIME_MAX, || cluster.operator.back_up(&members))?))
+        })?;
+    let is_interrupted = runner.prng.random();
     runner.current_fault()?.healed = 0;
     let cluster = &mut *runner.cluster;
     cluster.kill_nodes(&members)?;
     cluster.start_node(new, None, &members)?;
     let line = format!("operator snapshot restore {} --output json", backup.display());
+    if is_interrupted {
+        cluster.operator.run_as_admin_with_approvals(&[new], &line)?;
+        cluster.kill_nodes(&[new])?;
+        cluster.start_node(new, None, &members)?;
+    }
     let restored = cluster.operator.run_as_admin_with_approvals(&[new], &line)?.json()?;
     // A mandate for a snapshot names the snapshot, and no revision.
     let revision = restored["revision"].as_u64().context("the restore reported no revision")?;
     let mandate = MandateSummary { revision, ..sign_mandate(cluster, &[new])? };
     begin_generation(cluster, new, &[new], None)?;
+    let lost =
+        format!("the backup has revision {revision}, although revision {acknowledged} was acknowledged before it");
+    runner.current_fault()?.lost_changes.extend((revision < acknowledged).then_some(lost));
     record_recovery(runner, &members, &mandate, None)?;
     runner.record_faults(None)
 }

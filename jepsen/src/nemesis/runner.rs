@@ -13,12 +13,12 @@ use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::time::{Duration, Instant};
 
-/// Runs the schedule until its time is over. Calls `before_recovery` when only the recovery is left, also if there is none.
+/// Runs the schedule until its time is over. Runs `skip_waiting_periods`, if there is one, after all faults except the recovery.
 pub fn run_schedule(
     schedule: &Schedule,
     cluster: &mut LabCluster,
     network: &LabNetwork,
-    before_recovery: impl FnOnce(),
+    skip_waiting_periods: Option<impl FnOnce(&mut LabCluster) -> Result<()>>,
 ) -> Result<()> {
     let (run, started) = (cluster.run, Instant::now());
     let reserved_spares = schedule.recovery.map_or(0, |planned| planned.nemesis.spare_nodes_needed());
@@ -32,12 +32,23 @@ pub fn run_schedule(
             false => planned.estimate_time() <= time_left(),
         };
         if has_time && cluster.list_spares().len() >= planned.nemesis.spare_nodes_needed() + reserved_spares {
-            run_planned_fault(planned, cluster, network, started)?;
+            run_planned_fault(planned, cluster, network, started, |runner| planned.nemesis.run_fault(runner))?;
         }
     }
     interrupt::sleep(time_left())?;
-    before_recovery();
-    schedule.recovery.iter().try_for_each(|planned| run_planned_fault(planned, cluster, network, started))
+    if let Some(skip) = skip_waiting_periods {
+        let planned = PlannedFault { nemesis: Nemesis::ClockDay, hold: Duration::ZERO, is_disturbed: false, seed: 0 };
+        run_planned_fault(&planned, cluster, network, started, |runner| {
+            runner.begin_fault(FaultClass::DayPasses, &runner.members(), "all waiting periods pass".into());
+            skip(runner.cluster)?;
+            // This is no evidence for the nemesis of that name.
+            runner.current_fault()?.nemesis = "waiting-periods".into();
+            runner.end_fault(true)
+        })?;
+    }
+    schedule.recovery.iter().try_for_each(|planned| {
+        run_planned_fault(planned, cluster, network, started, |runner| planned.nemesis.run_fault(runner))
+    })
 }
 
 fn run_planned_fault(
@@ -45,11 +56,12 @@ fn run_planned_fault(
     cluster: &mut LabCluster,
     network: &LabNetwork,
     started: Instant,
+    cause: impl FnOnce(&mut FaultRunner) -> Result<()>,
 ) -> Result<()> {
     let leader = cluster.wait_until_healthy().context("the cluster is not healthy, though no fault is in force")?;
     let prng = ChaCha8Rng::seed_from_u64(planned.seed);
     let mut runner = FaultRunner { cluster, network, planned: *planned, prng, leader, started, faults: Vec::new() };
-    if let Err(error) = planned.nemesis.run_fault(&mut runner) {
+    if let Err(error) = cause(&mut runner) {
         // The run ends now. The checkers must still know which faults were in force.
         runner.record_faults(Some(now()))?;
         return Err(HarnessError::new(format!("{}: {error}", planned.nemesis)));

@@ -18,11 +18,11 @@ const ATTEMPTS_MAX: usize = 3;
 
 pub async fn collect_and_write(context: &WorkloadContext) -> Result<()> {
     let mut calls = read_calls(&context.run)?;
+    let versions = read_irreversible_result(&context.run)?.versions.into_iter();
+    calls.extend(versions.map(|version| Call { key: version.key, ciphertext: version.ciphertext, ..Call::default() }));
     // A cluster that is down still has files to search. The checker `audit` reports that the logs are missing.
     let audit_logs = audit_logs::read_all(context, &calls).await;
     calls.retain(|call| !call.ciphertext.is_empty());
-    let versions = read_irreversible_result(&context.run)?.versions.into_iter();
-    calls.extend(versions.map(|version| Call { key: version.key, ciphertext: version.ciphertext, ..Call::default() }));
     let read = async |node| {
         let mut result = read_node(context, node, &calls).await;
         for _ in 1..ATTEMPTS_MAX {

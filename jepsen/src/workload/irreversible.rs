@@ -7,19 +7,19 @@ use crate::history::{IRREVERSIBLE_FILE, IrreversibleResult, VersionFate};
 use crate::lab::cluster::LabCluster;
 use crate::lab::interrupt::{self, retry};
 use crate::lab::operator::{KEEPER, KEEPER_APP, Operator, RETRY_TIME_MAX};
+use crate::nemesis::clock::TIME_UNTIL_NEXT_SCAN;
+use crate::nemesis::disk::REWRITE_DELAY_MAX;
 use crate::run_folder::Run;
 use claviger_harness::{ErrorContext, Result};
+use serde_json::Value;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use traces::Traces;
 
+const FIRST_PAUSE: Duration = Duration::from_secs(4);
 const ROUND_PAUSE: Duration = Duration::from_secs(20);
-/// A node removes old keys only after a minute without a new root key, and then waits for its turn.
-const ROUNDS_PER_ROOT_KEY: u32 = 8;
 /// Longer than a waiting period, even if wrong clocks have moved cluster time 30 days ahead.
 const FIRST_SKIP: Duration = Duration::from_secs(32 * 86_400);
-/// A node scans its keys once an hour.
-const LATER_SKIP: Duration = Duration::from_secs(3_700);
 /// A cleanup needs a few changes between its pauses, and a node signs its audit log once per second.
 const TIME_BETWEEN_SKIPS: Duration = Duration::from_secs(3);
 /// Real time for the destruction, and again for the cleanup. A node that has just started makes its first scan after a minute.
@@ -39,16 +39,20 @@ impl IrreversibleWorkload {
     }
 
     /// Runs until the sender of `stop` is dropped. A fault can fail any step. The workload then leaves the rest of the round out.
-    pub fn run_rounds(&mut self, stop: Receiver<()>) {
+    pub fn run_rounds(mut self, stop: Receiver<()>) -> IrreversibleWorkload {
         for round in 0.. {
+            // The other workloads start first, which takes all CPUs for a moment.
+            if stop.recv_timeout(if round == 0 { FIRST_PAUSE } else { ROUND_PAUSE }) != Err(RecvTimeoutError::Timeout) {
+                break;
+            }
             self.destroy_and_restore_keys(round).ok();
-            if round % ROUNDS_PER_ROOT_KEY == 0 || self.result.root_rotations == 0 {
-                self.result.root_rotations += usize::from(self.claviger("operator rotate-root").is_ok());
-            }
-            if stop.recv_timeout(ROUND_PAUSE) != Err(RecvTimeoutError::Timeout) {
-                return;
-            }
+            // The pause lets the nodes remove the old keys.
+            let members = self.run.read_members().map(|members| members.all());
+            let rotated =
+                members.and_then(|members| self.operator.rotate_root_unless_recent(&members, REWRITE_DELAY_MAX));
+            self.result.root_rotations += usize::from(rotated.unwrap_or(false));
         }
+        self
     }
 
     /// Records the fate of a version only when the cluster has acknowledged it.
@@ -91,13 +95,18 @@ impl IrreversibleWorkload {
         Ok(self.operator.run_as_expecting_success(KEEPER, &self.run.read_members()?.all(), line)?.stdout)
     }
 
+    fn count_versions(&self, state: &str) -> Result<usize> {
+        let list: Value = serde_json::from_slice(&self.claviger("key list --output json")?)?;
+        let keys = list["keys"].as_array().context("no keys")?.iter();
+        let versions = keys.flat_map(|key| key["versions"].as_array().into_iter().flatten());
+        Ok(versions.filter(|version| version["state"] == state).count())
+    }
+
     /// Lets the nodes' time pass until they have destroyed what is due and cleaned their disks, and writes the result.
     pub fn finish(mut self, cluster: &mut LabCluster) -> Result<()> {
+        self.result.destroyed_during_faults = retry(RETRY_TIME_MAX, || self.count_versions("destroyed"))?;
         cluster.clocks()?.skip_time(FIRST_SKIP)?;
-        skip_time_until(cluster, || {
-            let keys = self.claviger("key list --output json");
-            Ok(keys.is_ok_and(|keys| !String::from_utf8_lossy(&keys).contains("\"destroy_scheduled\"")))
-        })?;
+        skip_time_until(cluster, || Ok(self.count_versions("destroy_scheduled").is_ok_and(|count| count == 0)))?;
         retry(RETRY_TIME_MAX, || self.back_up())?;
         let members = cluster.members().all();
         skip_time_until(cluster, || {
@@ -120,6 +129,6 @@ fn skip_time_until(cluster: &mut LabCluster, mut is_done: impl FnMut() -> Result
             return Ok(());
         }
         interrupt::sleep(TIME_BETWEEN_SKIPS)?;
-        cluster.clocks()?.skip_time(LATER_SKIP)?;
+        cluster.clocks()?.skip_time(TIME_UNTIL_NEXT_SCAN)?;
     }
 }

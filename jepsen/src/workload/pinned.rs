@@ -104,7 +104,9 @@ impl PinnedClient {
                 .await?
                 .into_inner()
                 .into(),
-            Operation::ExportObject => return Err(Status::unimplemented("only the KMIP client exports objects")),
+            Operation::ExportObject | Operation::DestroyKeyVersion => {
+                return Err(Status::unimplemented("other clients call this"));
+            }
         })
     }
 }

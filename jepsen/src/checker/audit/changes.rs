@@ -2,17 +2,17 @@
 //! that record twice.
 
 use crate::checker::{CheckerVerdict, group_by};
-use crate::history::{Call, History, Operation, Outcome};
+use crate::history::{Call, History, ObservedAuditRecord, Operation, Outcome};
 use std::collections::BTreeSet;
 
 /// Returns how many changes were checked.
 pub fn check(history: &History, verdict: &mut CheckerVerdict) -> usize {
     let records = history.audit_records().filter(|(_, record)| record.outcome == "ok" && !record.intent.is_empty());
     for ((node, _), same) in group_by(records.clone(), |(node, record)| (*node, &record.intent)) {
-        if let [(_, first), (_, second), ..] = same[..] {
-            let (one, other, operation, key) = (first.number, second.number, first.operation, &first.key);
+        if same.iter().map(|(_, record)| record.count).sum::<u64>() > 1 {
+            let ObservedAuditRecord { number, operation, key, .. } = same[0].1;
             verdict.add_violation(format!(
-                "Node {node} logged one {operation:?} of {key} twice, as records {one} and {other}."
+                "Node {node} logged one {operation:?} of {key} twice, first as record {number}."
             ));
         }
     }

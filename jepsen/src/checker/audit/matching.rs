@@ -6,19 +6,21 @@
 use crate::checker::{CheckerVerdict, group_by};
 use crate::history::{Call, ClientKind, History, MILLISECOND, ObservedAuditRecord, Operation, Outcome, SECOND};
 use crate::lab::operator::{KEEPER, KEEPER_APP};
-use crate::run_folder::{Nanos, NodeId};
+use crate::run_folder::{Fault, FaultClass, Nanos, NodeId};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 const UNSYNCED_MAX: Nanos = 100 * MILLISECOND;
-/// From the beginning of a power cut until its last victim has stopped.
-const POWER_CUT_TIME_MAX: Nanos = SECOND;
+/// From the beginning of a fault until it has hit its last victim.
+const ONSET_MAX: Nanos = SECOND;
 /// `allow_stale_ms`, and a margin.
 const STALE_MAX: Nanos = 3 * SECOND;
-/// How long after the end of a fault a node may still receive a call whose caller has given up. TCP retransmits it.
-const LATE_ARRIVAL_MAX: Nanos = 30 * SECOND;
-/// A library sends a call to a second node only after a failure, or after this time.
-const SINGLE_ATTEMPT_TIME: Nanos = 50 * MILLISECOND;
+/// How long after the end of a fault a node may still carry out a call whose caller has given up.
+const LATE_ARRIVAL_MAX: Nanos = 2 * SECOND;
+/// The same if the caller's packets were lost: TCP retransmits them after growing pauses.
+const RETRANSMISSION_MAX: Nanos = 30 * SECOND;
+/// A library sends a call to a second node only after a failure, or after more than this time.
+const SINGLE_ATTEMPT_TIME: Nanos = 200 * MILLISECOND;
 /// How many nodes may carry out one call of a library.
 const ATTEMPTS_MAX: usize = 8;
 /// The outcomes of the workloads' answers. Other records are of calls that failed.
@@ -57,7 +59,8 @@ pub fn check(history: &History, verdict: &mut CheckerVerdict) -> Counts {
     let calls =
         group_by(history.calls.iter(), |call| Subject::new(call.caller(), call.operation, &call.key, &call.host));
     let records = history.audit_records().filter(|(_, record)| {
-        ![KEEPER, KEEPER_APP].contains(&record.caller.as_str())
+        record.operation != Operation::DestroyKeyVersion
+            && ![KEEPER, KEEPER_APP].contains(&record.caller.as_str())
             && !record.is_adopted
             && OUTCOMES.contains(&record.outcome.as_str())
     });
@@ -163,7 +166,7 @@ fn answered_outcome(call: &Call) -> Option<&str> {
 fn must_have_record(history: &History, call: &Call) -> bool {
     let may_be_unsynced = history.faults.iter().any(|fault| {
         let hits_node = fault.lost_power.iter().any(|victim| call.node.is_none_or(|node| node == *victim));
-        hits_node && fault.began <= call.ended + UNSYNCED_MAX && call.began <= fault.began + POWER_CUT_TIME_MAX
+        hits_node && fault.began <= call.ended + UNSYNCED_MAX && call.began <= fault.began + ONSET_MAX
     });
     answered_outcome(call).is_some() && !may_be_unsynced
 }
@@ -189,20 +192,19 @@ impl<'a> RevisionTimeline<'a> {
         RevisionTimeline { history, reached, read: reads.map(|call| (call.began, call.revision)).collect() }
     }
 
-    /// The revisions of a successful record that a node wrote between the beginning of `call` and `until`.
-    fn range_until(&self, call: &Call, until: Nanos) -> Revisions {
-        let earlier = self.reached.partition_point(|(ended, _)| ended + STALE_MAX < call.began);
-        let follows_recovery = self.history.recovery().is_some_and(|(fault, _)| until >= fault.began);
-        // A repeated request gets the revision of its first answer.
-        let may_be_old = follows_recovery || call.request.is_some();
-        let lowest = earlier.checked_sub(1).filter(|_| !may_be_old).map_or(0, |at| self.reached[at].1);
+    /// The revisions of a successful record that a node wrote in this period.
+    fn range_during(&self, from: Nanos, until: Nanos) -> Revisions {
+        let earlier = self.reached.partition_point(|(ended, _)| ended + STALE_MAX < from);
+        let lowest = earlier.checked_sub(1).map_or(0, |at| self.reached[at].1);
+        let recovery = self.history.recovery().filter(|(fault, _)| until >= fault.began);
+        let lowest = recovery.map_or(lowest, |(_, recovery)| lowest.min(recovery.revision));
         let later = self.read.get(self.read.partition_point(|(began, _)| *began <= until));
         lowest..=later.map_or(u64::MAX, |(_, revision)| *revision)
     }
 
     fn range_of_answer(&self, call: &Call) -> Revisions {
         match (call.outcome, call.revision) {
-            (Outcome::Ok, 0) => self.range_until(call, call.ended),
+            (Outcome::Ok, 0) => self.range_during(call.began, call.ended),
             (Outcome::Ok, revision) => revision..=revision,
             _ => 0..=u64::MAX,
         }
@@ -211,18 +213,40 @@ impl<'a> RevisionTimeline<'a> {
     /// One range for each record with this outcome that the call may have caused.
     fn possible_records(&self, call: &Call, outcome: &str) -> Vec<Revisions> {
         let answered = answered_outcome(call);
-        let faults = self.history.faults.iter().filter(|fault| fault.began <= call.ended);
-        let calm_since = faults.map(|fault| fault.recovered.unwrap_or(Nanos::MAX)).max().unwrap_or(0);
-        let was_smooth = answered.is_some() && calm_since < call.began && call.ended - call.began < SINGLE_ATTEMPT_TIME;
-        let unanswered = match call.node {
-            Some(_) => usize::from(answered.is_none() && !call.reason.to_lowercase().contains("connection refused")),
-            None if was_smooth => 0,
-            None => ATTEMPTS_MAX,
-        };
-        let until = calm_since.max(call.ended).saturating_add(LATE_ARRIVAL_MAX);
-        let range = if outcome == "ok" { self.range_until(call, until) } else { 0..=u64::MAX };
-        let mut ranges = vec![range; unanswered];
-        ranges.extend((answered == Some(outcome)).then(|| self.range_of_answer(call)));
+        let mut ranges = Vec::from_iter((answered == Some(outcome)).then(|| self.range_of_answer(call)));
+        for (from, until) in self.periods_of_unanswered_attempts(call) {
+            ranges.push(match (outcome, call.request) {
+                // A repeated request gets the revision of its first answer.
+                ("ok", Some(_)) => self.range_during(0, until),
+                ("ok", None) => self.range_during(from, until),
+                _ => 0..=u64::MAX,
+            });
+        }
         ranges
+    }
+
+    /// When nodes may have carried out attempts whose answers the caller never got: during the call, or when a fault ended.
+    fn periods_of_unanswered_attempts(&self, call: &Call) -> Vec<(Nanos, Nanos)> {
+        let end = |fault: &Fault| fault.recovered.unwrap_or(Nanos::MAX);
+        let mut faults =
+            self.history.faults.iter().filter(|fault| fault.began <= call.ended && call.began <= end(fault));
+        let own = (call.began, call.ended + LATE_ARRIVAL_MAX);
+        let is_answered = answered_outcome(call).is_some();
+        if call.node.is_some() && (is_answered || call.reason.to_lowercase().contains("connection refused")) {
+            return Vec::new();
+        }
+        if call.ended - call.began < SINGLE_ATTEMPT_TIME {
+            // A connection can break at any step of an operator's work, or of a reset. Other faults break it only when they begin.
+            let may_break = |fault: &Fault| {
+                matches!(fault.class, FaultClass::DegradedLinks | FaultClass::PlannedChange | FaultClass::DayPasses)
+                    || call.began < fault.began + ONSET_MAX
+            };
+            return Vec::from_iter((!is_answered || faults.any(may_break)).then_some(own));
+        }
+        let late = faults.map(|fault| match !fault.clients.is_empty() || fault.class == FaultClass::DegradedLinks {
+            true => (call.began, end(fault).saturating_add(RETRANSMISSION_MAX)),
+            false => (fault.healed.saturating_sub(SECOND), end(fault).saturating_add(LATE_ARRIVAL_MAX)),
+        });
+        late.chain([own]).collect::<Vec<_>>().repeat(if call.node.is_some() { 1 } else { ATTEMPTS_MAX })
     }
 }

@@ -59,6 +59,14 @@ fn unanswered_call_explains_only_a_record_of_its_own_time() {
 }
 
 #[test]
+fn calls_around_a_recovery_explain_no_earlier_record() {
+    let mut history = history_with_records(|records| records[2].count = 2);
+    history.calls.push(Call { outcome: Outcome::Failed, revision: 0, ..history.calls[59].clone() });
+    history.faults.push(recovery_fault(58, 59_500..70_000));
+    assert_violation(&check(&history), "revision 3");
+}
+
+#[test]
 fn power_cut_may_lose_last_100_ms_of_records_but_other_faults_may_not() {
     let with_fault = |lost_power, began_ms| {
         let mut history = history_with_records(|records| drop(records.remove(0)));

@@ -18,7 +18,7 @@ type Trace = [u8; 32];
 type RecordKey = Vec<u8>;
 
 const TABLES: [Table; 3] = [Table::Material, Table::Keyring, Table::Slot];
-/// How many current records the search must also look for. If it cannot find those, it proves nothing.
+/// How many current records of material the search must also look for. If it cannot find those, it proves nothing.
 const CONTROLS: usize = 20;
 
 #[derive(Default)]
@@ -61,7 +61,8 @@ impl Traces {
                 let what = if is_material(key) { "destroyed key material" } else { "a replaced keyring or slot" };
                 leftovers.insert(format!("{what} in {}", path.strip_prefix(folder).unwrap_or(path).display()));
             }
-            found_current_records |= self.newest.values().take(CONTROLS).any(is_found);
+            found_current_records |=
+                self.newest.iter().filter(|(key, _)| is_material(key)).take(CONTROLS).any(|(_, trace)| is_found(trace));
         })?;
         Ok(FileSearch { leftovers: leftovers.into_iter().collect(), found_current_records })
     }
