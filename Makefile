@@ -192,6 +192,18 @@ test-upgrade: setup $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## A rolling upgrade fr
 	CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))" \
 		$(NEXTEST) $(WORKSPACE) --cargo-profile ci --test e2e --run-ignored only upgrade::
 
+UNPACKED = $(abspath $(TARGET))/unpacked
+KEPT_DATA_TESTS := test(/^stored::a_/) | package(claviger-e2e) & test(/stored_in_format_2|still_open/)
+
+.PHONY: test-kept-data
+test-kept-data: setup ## The programs in the Debian package of `make package` open the kept data of every release
+	rm -rf "$(UNPACKED)"
+	dpkg-deb --extract $(TARGET)/package/claviger_*.deb "$(UNPACKED)"
+	"$(UNPACKED)/usr/bin/clavigerd" --version
+	"$(UNPACKED)/usr/bin/claviger" --version
+	$(PROGRAMS) --tests
+	CLAVIGER_TEST_PROGRAMS="$(UNPACKED)/usr/bin" $(NEXTEST) $(WORKSPACE) --cargo-profile ci -E '$(KEPT_DATA_TESTS)'
+
 .PHONY: files
 files: setup ## Many gigabytes through pipes and real nodes, in constant memory (GIB=16)
 	$(PROGRAMS)
