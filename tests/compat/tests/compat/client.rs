@@ -1,15 +1,15 @@
-//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 to 0.3.0
+//! Programs that were written for a release must still compile. This file uses every name that 0.1.0 to 0.4.0
 //! exported, as programs do. Nothing here is run: the compiler is the test.
 
 #![allow(dead_code, reason = "it is compiled, not run")]
 
 use bytes::Bytes;
 use claviger_client::{
-    AuditFeed, AuditTail, BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CIPHERTEXT_EXTRA_BYTES, Client, Config, ConfigError,
-    ConnectFailed, Each, Endpoint, Endpoints, Error, Files, LoginToken, NewCredential, NodeIdentity,
+    AuditFeed, AuditMatches, AuditTail, BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CIPHERTEXT_EXTRA_BYTES, Client, Config,
+    ConfigError, ConnectFailed, Each, Endpoint, Endpoints, Error, Files, LoginToken, NewCredential, NodeIdentity,
     PLAINTEXT_BYTES_MAX, Pipeline, PipelineAnswer, PipelineAnswers, PipelineAsks, PipelineDone, Refusal,
     STREAM_HEADER_BYTES, SecretText, SnapshotPieces, StreamDone, StreamError, TokenConfig, Tried, Unconfirmed, Why,
-    jws_signature, v1,
+    jws_signature, message, v1,
 };
 use std::io;
 use std::path::PathBuf;
@@ -285,6 +285,27 @@ async fn use_calls_of_feature_level_7(client: &Client) -> Result<(), Error> {
     let _: v1::ListRestorableObjectsResponse =
         client.list_restorable_objects(v1::ListRestorableObjectsRequest::default()).await?;
     let _: v1::SetObjectQuotaResponse = client.set_object_quota(v1::SetObjectQuotaRequest::default()).await?;
+    Ok(())
+}
+
+async fn use_calls_of_feature_level_8(client: &Client) -> Result<(), Error> {
+    let _: v1::AttachKeyResponse = client.attach_key(v1::AttachKeyRequest::default()).await?;
+    let _: bool = client.confirm_snapshot(&[0; 32]).await?;
+    let _: v1::CreateAliasResponse = client.create_alias("a", "k").await?;
+    let _: v1::UpdateAliasResponse = client.update_alias("a", "k").await?;
+    let _: v1::DeleteAliasResponse = client.delete_alias("a").await?;
+    let _: v1::ListAliasesResponse =
+        client.list_aliases(message!(v1::ListAliasesRequest { parent: "p".into() })).await?;
+    let _: v1::CreateKeyResponse = client.create_key_with_options(v1::CreateKeyWithOptionsRequest::default()).await?;
+    let _: v1::UpdateKeyAnnotationsResponse =
+        client.update_key_annotations(v1::UpdateKeyAnnotationsRequest::default()).await?;
+    let _: v1::SignResponse = client.sign_with_options(v1::SignWithOptionsRequest::default()).await?;
+    let _: v1::VerifyResponse = client.verify_with_options(v1::VerifyWithOptionsRequest::default()).await?;
+    let period = Some(Duration::from_secs(3_600));
+    let _: AuditFeed = client.read_audit_merged(v1::ReadAuditRequest::default(), period).await?;
+    let (matches, _): (AuditMatches, Option<v1::AuditSearched>) =
+        client.search_audit_in_bulk(v1::AuditSearch::default(), period).await?;
+    let _: Vec<v1::AuditPage> = matches.collect();
     Ok(())
 }
 

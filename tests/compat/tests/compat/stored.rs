@@ -17,7 +17,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Formats whose archives are kept.
-const FORMATS: [&str; 2] = ["format-1", "format-3"];
+const FORMATS: [&str; 3] = ["format-1", "format-3", "format-4"];
 
 /// Unpacks an archive; answers where it lies.
 fn unpacked(folder: &Folder, format: &str, name: &str) -> PathBuf {
@@ -301,10 +301,14 @@ fn an_independent_reader_opens_the_snapshots_of_every_release() {
         assert!(read(&["before.snapshot", "--decrypt", "first.clav", "--context", "year=2026"]) == short);
         assert!(read(&["after.snapshot", "--decrypt", "archived.clav"]) == short, "of a disabled key");
         assert!(read(&["after.snapshot", "--decrypt", "second.clav"]) == fs::read(folder.join("long.txt")).unwrap());
-        let files = ["node2/data/files/audit-0000000001", "node2/data/files/audit-0000000002"];
-        let log = String::from_utf8(read(&["after.snapshot", "--audit", files[0], files[1]])).unwrap();
-        // Newer records go on with their details.
-        let has_call = |end| log.contains(&format!("service/app call 8 tenants/default/keys/invoices outcome 2{end}"));
-        assert!(has_call("\n") || has_call(" from 127.0.0.1 "), "{log}");
+        let read_log = |node: u8| {
+            let files = [1, 2].map(|file| format!("node{node}/data/files/audit-{file:010}"));
+            String::from_utf8(read(&["after.snapshot", "--audit", &files[0], &files[1]])).unwrap()
+        };
+        // Newer records go on with their details. The command line of 0.4.0 may have called any node.
+        let has_call =
+            |log: &str, end| log.contains(&format!("service/app call 8 tenants/default/keys/invoices outcome 2{end}"));
+        let mut logs = [2, 1, 3].into_iter().map(read_log);
+        assert!(logs.any(|log| has_call(&log, "\n") || has_call(&log, " from 127.0.0.1 ")), "{format}");
     }
 }
