@@ -1,4 +1,4 @@
-//! A disk whose writes take effect one after another, as those of RocksDB do. It notes whether a compaction could remove the old log.
+//! A disk that applies its writes one after another, like RocksDB. It records whether each compaction could remove the old log.
 
 use super::MemoryDisk;
 use claviger_env::disk::{

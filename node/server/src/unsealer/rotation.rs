@@ -42,8 +42,8 @@ impl Unsealer {
         if let Some((refuses, _)) = remains_open_without_key.iter().find(|(_, is_open)| *is_open == Some(true)) {
             return Err(UnavailableReason::RootKeyNotAccepted(*refuses).into());
         }
-        // A node that was cut off until now could still commit the change. Most voters would then seal themselves at once, and if this node
-        // failed before it had opened them again, the cluster would need its custodians.
+        // If this node is cut off, it could still commit the change when the partition heals. Most voters would then lack the key, and
+        // seal themselves. If this node failed at that moment, only custodians could open the cluster.
         let voters = self.service.ledger.member_list().map(|members| members.voters()).unwrap_or_default();
         let silent =
             remains_open_without_key.iter().filter(|(node, is_open)| is_open.is_none() && voters.contains(node));
