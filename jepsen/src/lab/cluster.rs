@@ -23,6 +23,8 @@ use std::time::{Duration, Instant};
 const STATUS_INTERVAL: Duration = Duration::from_millis(400);
 /// A ceremony skips a node that lags, so another may be needed.
 const CEREMONY_INTERVAL: Duration = Duration::from_secs(2);
+/// A node that missed a new root key seals itself. Its peers must open it within this time, without custodians.
+const REOPENING_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The cluster of a run.
 pub struct LabCluster<'a> {
@@ -39,7 +41,7 @@ pub struct LabCluster<'a> {
     processes: BTreeMap<NodeId, Process>,
     /// Only if a nemesis needs them. Otherwise the data folders are plain folders in memory.
     volumes: BTreeMap<NodeId, Volume>,
-    /// Custodians open only these nodes. Any other node that is sealed has a fault.
+    /// Custodians open only these nodes. Any other node that stays sealed has a fault.
     may_be_sealed: BTreeSet<NodeId>,
 }
 
@@ -209,6 +211,7 @@ impl<'a> LabCluster<'a> {
     pub fn wait_until_healthy(&mut self) -> Result<NodeId> {
         let (started, members) = (Instant::now(), self.members.all());
         let (mut target_index, mut last_ceremony) = (None, None::<Instant>);
+        let mut first_unplanned_seal = None;
         loop {
             self.check_running()?;
             let progress = self.operator.read_status(&members).and_then(|status| {
@@ -229,9 +232,12 @@ impl<'a> LabCluster<'a> {
                 }
                 Ok((_, sealed)) => {
                     if let Some(id) = sealed.iter().find(|id| !self.may_be_sealed.contains(id)) {
-                        return Err(HarnessError::new(format!("node {id} is sealed, but was not restarted or sealed")));
-                    }
-                    if last_ceremony.is_none_or(|time| time.elapsed() > CEREMONY_INTERVAL) {
+                        if first_unplanned_seal.get_or_insert_with(Instant::now).elapsed() > REOPENING_TIME_MAX {
+                            return Err(HarnessError::new(format!(
+                                "node {id} stays sealed, but was not restarted or sealed"
+                            )));
+                        }
+                    } else if last_ceremony.is_none_or(|time| time.elapsed() > CEREMONY_INTERVAL) {
                         self.operator.run_unseal_ceremony(&members, &CUSTODIANS[..THRESHOLD])?;
                         last_ceremony = Some(Instant::now());
                         continue;
