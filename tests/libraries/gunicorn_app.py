@@ -1,9 +1,16 @@
 """A WSGI application that makes its client, and a first call, while it is imported."""
 
+import importlib
 import os
+import sys
 from collections.abc import Callable
 
 import claviger
+
+# gevent imports these modules at their first use. By then the worker may run as a user that cannot read root's copy of gevent.
+if "gevent" in sys.modules:
+    importlib.import_module("gevent.resolver.thread")
+    importlib.import_module("gevent.threadpool")
 
 KEY = os.environ["KEY"]
 client = claviger.Client()
