@@ -112,7 +112,8 @@ impl IrreversibleWorkload {
         skip_time_until(cluster, || {
             let search = |id: &u64| Ok((*id, self.traces.search(&self.run.node(*id)?.data)?));
             self.result.searches = members.iter().map(search).collect::<Result<_>>()?;
-            Ok(self.result.searches.values().all(|search| search.leftovers.is_empty()))
+            // A node that rewrites its files during the search deletes the listed files, so the search finds nothing at all.
+            Ok(self.result.searches.values().all(|search| search.leftovers.is_empty() && search.found_current_records))
         })?;
         (self.result.deleted_materials, self.result.replaced_root_records) = self.traces.count_deleted_and_replaced();
         let text = serde_json::to_string(&self.result)?;
