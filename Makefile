@@ -175,16 +175,16 @@ test-root: setup ## Keys are in a node's memory while it is open, and gone when 
 	$(PROGRAMS)
 	$(CARGO) test $(WORKSPACE) $(PROFILE) --test e2e memory:: -- --nocapture
 
-# The last release, 0.3.0. Its programs are built in our target folder, to share the dependencies, and copied before ours replace them.
-OLD_COMMIT := 7fc7f659
+# The last release, 0.4.0. Its programs are built in our target folder, to share the dependencies, and copied before ours replace them.
+OLD_COMMIT := a5b4375f
 OLD_BUILD := $(abspath $(TARGET))/release-$(OLD_COMMIT)
 
 $(OLD_BUILD)/clavigerd: | setup
 	mkdir -p $(@D)/source
 	set -o pipefail; git archive $(OLD_COMMIT) | tar -x -C $(@D)/source
 	cd $(@D)/source && CARGO_TARGET_DIR=$(abspath $(TARGET)) $(abspath $(CARGO)) build --locked --workspace \
-		--bin claviger --bin clavigerd --example encrypt $(PROFILE)
-	cp $(TARGET)/ci/{claviger,clavigerd} $(@D)
+		--bin claviger --bin clavigerd --bin claviger-backup --example encrypt $(PROFILE)
+	cp $(TARGET)/ci/{claviger-backup,claviger,clavigerd} $(@D)
 
 .PHONY: test-upgrade
 test-upgrade: setup $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## A rolling upgrade from the last release under load; builds it from git (OLD=folder takes its built programs)
