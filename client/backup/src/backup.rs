@@ -66,7 +66,7 @@ async fn copy_and_verify_snapshot(
     mut pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
     mut copy: impl Write,
 ) -> Result<Result<VerifiedSnapshotFile, SnapshotFileError>, BackupFailure> {
-    let mut reader = SnapshotFileReader::default();
+    let mut reader = SnapshotFileReader::accepting_unknown_tables();
     while let Some(piece) = pieces.next().await {
         let piece = piece?;
         copy.write_all(&piece)

@@ -9,6 +9,8 @@ pub const RECORD_BYTES_MAX: usize = 1 << 20;
 
 /// A kind of record. Tables below 128 are *open*: authentic, but not secret. Tables from 128 on are *sealed*: their tags are
 /// HMACs, and their values are ciphertext.
+///
+/// The backup programs of 0.4.0 refuse a snapshot with a table that they do not know, so feature level 9 adds no table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Table {
@@ -111,6 +113,8 @@ impl Table {
     }
 
     /// True if the table belongs to one region. All others, the lineage records, are the same in every region.
+    ///
+    /// A new table must not be regional: older backup programs count unknown tables in the shared state hash.
     pub fn is_regional(self) -> bool {
         let shares =
             matches!(self, Table::Slot | Table::Custodians | Table::Resharing | Table::Proven | Table::Transcript);
@@ -273,6 +277,12 @@ pub trait RecordView {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_table_after_0_4_0_is_regional() {
+        let regional = Table::ALL.into_iter().filter(|table| table.is_regional()).map(|table| table as u8);
+        assert_eq!(Vec::from_iter(regional), [2, 3, 4, 7, 10, 11, 12, 13, 14, 15, 134, 135]);
+    }
 
     #[test]
     fn record_key_round_trips() {

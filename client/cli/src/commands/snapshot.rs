@@ -109,7 +109,7 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     let client = settings.new_client()?;
     let mut pieces = client.save_snapshot().await?;
     let (mut file, temp_file) = TempFile::create(&args.out, ReadableBy::Owner)?;
-    let mut reader = SnapshotFileReader::default();
+    let mut reader = SnapshotFileReader::accepting_unknown_tables();
     while let Some(piece) = pieces.next().await? {
         reader.feed(&piece).map_err(|broken| files::file_error(&args.out, broken))?;
         file.write_all(&piece).map_err(|e| files::file_error(&args.out, e))?;
@@ -220,7 +220,7 @@ pub fn read_and_verify_with_chunk_callback(
     mut take: impl FnMut(SnapshotChunk),
 ) -> Result<VerifiedSnapshotFile, Failure> {
     let mut file = std::fs::File::open(path).map_err(|e| files::file_error(path, e))?;
-    let (mut reader, mut piece) = (SnapshotFileReader::default(), vec![0; PIECE_BYTES]);
+    let (mut reader, mut piece) = (SnapshotFileReader::accepting_unknown_tables(), vec![0; PIECE_BYTES]);
     loop {
         let count = file.read(&mut piece).map_err(|e| files::file_error(path, e))?;
         if count == 0 {
@@ -256,7 +256,12 @@ fn snapshot_report(path: &Path, inspected: &VerifiedSnapshotFile) -> CommandRepo
     let members: Vec<u64> = present.filter(|m| m.role != MemberRole::Retired).map(|m| m.node.0).collect();
     let highest =
         chain.member_list().and_then(|member_list| member_list.members.iter().map(|member| member.node.0).max());
-    let counted: u64 = records.values().sum();
+    let counted = records.values().sum::<u64>() + inspected.unknown_records;
+    if inspected.unknown_records > 0 {
+        crate::output::warn(
+            "this snapshot is intact, but has tables of a newer release; restore it on a node of that release",
+        );
+    }
     let shares = custodians.as_ref().map(|set| (set.epoch, set.threshold, set.holders.len()));
     let json: Value = json!({
         "file": path, "image": header.snapshot_id().to_string(), "lineage": header.lineage.to_string(), "cluster": cluster, "region": region,

@@ -201,6 +201,23 @@ impl StateHashes {
         self.shared_or_local_hash_for(&element).add(&element.to_bytes());
     }
 
+    /// Adds a record of a table that a later release has introduced. Such tables are never regional.
+    pub fn add_unknown_record(&mut self, key: &[u8], version: Version, digest: &Digest) {
+        self.shared.add(&[&[1], key, &version.to_be_bytes(), &digest.0].concat());
+    }
+
+    /// Adds a tombstone, a collection's version or an outcome without decoding it, because it may name such a table.
+    pub fn add_unknown_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
+        let element_kind = match key.first() {
+            Some(&TOMBSTONE) => 2,
+            Some(&COLLECTION) => 3,
+            Some(&OUTCOME) => 4,
+            Some(_) | None => return Err(Malformed::Unknown),
+        };
+        self.local.add(&[&[element_kind], &key[1..], value].concat());
+        Ok(())
+    }
+
     pub fn remove(&mut self, element: HashElement<'_>) {
         self.shared_or_local_hash_for(&element).remove(&element.to_bytes());
     }

@@ -145,6 +145,8 @@ pub struct VerifiedSnapshotFile {
     pub audit_heads: Vec<SignedHead>,
     /// Number of records of each table.
     pub records: BTreeMap<Table, u64>,
+    /// Number of records in tables of later releases.
+    pub unknown_records: u64,
     /// Number of chunks, pairs and bytes.
     pub progress: SnapshotProgress,
     /// The node that saved the snapshot.
@@ -170,6 +172,13 @@ enum ReadStage {
 }
 
 impl SnapshotFileReader {
+    /// For programs that store or inspect snapshots. The tables of later releases are verified like all others. The default
+    /// reader refuses them, because a node cannot restore them.
+    pub fn accepting_unknown_tables() -> SnapshotFileReader {
+        let contents = SnapshotContents { accepts_unknown_tables: true, ..Default::default() };
+        SnapshotFileReader { contents, ..Default::default() }
+    }
+
     /// Adds the next bytes, and returns the chunks that they complete.
     ///
     /// # Errors
@@ -249,6 +258,8 @@ impl SnapshotFileReader {
             slots,
             audit_heads,
             records,
+            unknown_records,
+            accepts_unknown_tables: _,
         } = self.contents;
         let sum = sum.filter(|sum| hashes.summarize(sum.applied) == *sum).ok_or(SnapshotFileError::OtherState)?;
         let claimed = (header.revision, header.txn_count, header.time, header.shared, header.local);
@@ -278,7 +289,18 @@ impl SnapshotFileReader {
         if !key.is_some_and(signed) {
             return Err(SnapshotFileError::Forged);
         }
-        Ok(VerifiedSnapshotFile { header, chain, configs, custodians, slots, audit_heads, records, progress, node })
+        Ok(VerifiedSnapshotFile {
+            header,
+            chain,
+            configs,
+            custodians,
+            slots,
+            audit_heads,
+            records,
+            unknown_records,
+            progress,
+            node,
+        })
     }
 }
 
@@ -308,6 +330,8 @@ struct SnapshotContents {
     slots: Vec<KeySlot>,
     audit_heads: Vec<SignedHead>,
     records: BTreeMap<Table, u64>,
+    unknown_records: u64,
+    accepts_unknown_tables: bool,
 }
 
 impl SnapshotContents {
@@ -318,7 +342,12 @@ impl SnapshotContents {
             SnapshotTable::Machine if pair.key.starts_with(LOG_POSITION_PREFIX) => Ok(()),
             SnapshotTable::Machine if !is_state_entry_key(&pair.key) => Err(SnapshotFileError::Unreadable),
             SnapshotTable::Machine => {
-                let remembered = MachineEntry::parse_pair(&pair.key, &pair.value)?;
+                let remembered = match MachineEntry::parse_pair(&pair.key, &pair.value) {
+                    Err(Malformed::Unknown) if self.accepts_unknown_tables => {
+                        return Ok(self.hashes.add_unknown_entry(&pair.key, &pair.value)?);
+                    }
+                    parsed => parsed?,
+                };
                 if let Some(element) = remembered.hash_element() {
                     self.hashes.add(element);
                 }
@@ -331,8 +360,17 @@ impl SnapshotContents {
     }
 
     fn add_record(&mut self, key: &[u8], stored: &[u8]) -> Result<(), SnapshotFileError> {
-        let (key, (version, value)) = (RecordKey::from_bytes(key)?, split_version_and_value(stored)?);
+        let (version, value) = split_version_and_value(stored)?;
         let digest = crypto::sha256(&[value]);
+        let key = match RecordKey::from_bytes(key) {
+            Err(Malformed::Unknown) if self.accepts_unknown_tables => {
+                self.hashes.add_unknown_record(key, version, &digest);
+                self.unknown_records += 1;
+                return Ok(());
+            }
+            parsed => parsed?,
+        };
+
         self.hashes.add(HashElement::Record { key: &key, version, digest: &digest });
         *self.records.entry(key.table).or_default() += 1;
         match key.table {

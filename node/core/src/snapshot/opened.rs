@@ -23,7 +23,7 @@ use std::fmt;
 pub struct EncryptedKeys(BTreeMap<RecordKey, Record>);
 
 impl EncryptedKeys {
-    /// Keeps the records of a chunk that are needed. Skips those that cannot be read: the check of the file refuses them.
+    /// Keeps the records of a chunk that are needed. Skips unknown tables, and leaves damaged records to the check of the file.
     pub fn keep_key_records_of_chunk(&mut self, chunk: SnapshotChunk) {
         for pair in chunk.pairs.into_iter().filter(|pair| pair.table == SnapshotTable::Records) {
             let (Ok(key), Ok((version, value))) =

@@ -11,7 +11,16 @@ fn build_file_pieces(
     signer: &SigningKey,
     spoil: impl FnOnce(&mut Vec<SnapshotPair>),
 ) -> Vec<Vec<u8>> {
-    let mut hashes = StateHashes::default();
+    build_pieces_from_hashes(cluster, signer, StateHashes::default(), spoil)
+}
+
+/// `hashes` covers the pairs that `spoil` adds.
+fn build_pieces_from_hashes(
+    cluster: &TestCluster,
+    signer: &SigningKey,
+    mut hashes: StateHashes,
+    spoil: impl FnOnce(&mut Vec<SnapshotPair>),
+) -> Vec<Vec<u8>> {
     let mut pairs = Vec::new();
     for (key, version, value) in cluster.records.live_records() {
         let digest = crypto::sha256(&[&value]);
@@ -161,4 +170,58 @@ fn refuses_newer_format_with_specific_error() {
     assert_eq!(read_in_steps(&file, 4_096).err(), Some(SnapshotFileError::Newer));
     file[4] ^= 1;
     assert_eq!(read_in_steps(&file, 4_096).err(), Some(SnapshotFileError::NotASnapshot));
+}
+
+/// Every trace that a table can leave: its version, a conflict, a tombstone and a record.
+fn pairs_of_table(table: u8) -> Vec<SnapshotPair> {
+    let key = [&[table][..], &[7; 48]].concat();
+    let version = 5_u64.to_be_bytes();
+    let pair = |table, key: &[&[u8]], value: &[&[u8]]| SnapshotPair { table, key: key.concat(), value: value.concat() };
+    vec![
+        pair(SnapshotTable::Machine, &[b"c", &key[..17]], &[&version]),
+        pair(SnapshotTable::Machine, &[b"o", &[3; 24]], &[&[2, 1], &key, &version]),
+        pair(SnapshotTable::Machine, &[b"t", &key], &[&version, &9_u64.to_be_bytes()]),
+        pair(SnapshotTable::Records, &[&key], &[&version, b"value"]),
+    ]
+}
+
+/// The state hashes always cover the unchanged pairs of `table`.
+fn build_file_with_table(table: u8, stored: Vec<SnapshotPair>) -> Vec<u8> {
+    let mut hashes = StateHashes::default();
+    for pair in pairs_of_table(table) {
+        match pair.table {
+            SnapshotTable::Records => hashes.add_unknown_record(&pair.key, 5, &crypto::sha256(&[b"value"])),
+            SnapshotTable::Machine => hashes.add_unknown_entry(&pair.key, &pair.value).unwrap(),
+        }
+    }
+
+    let add_pairs = |pairs: &mut Vec<SnapshotPair>| {
+        pairs.extend(stored);
+        pairs.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+    };
+    build_pieces_from_hashes(&TestCluster::new(), &signing_key_from_seed(1), hashes, add_pairs).concat()
+}
+
+#[test]
+fn unknown_table_is_hashed_as_the_release_that_knows_it_does() {
+    let file = build_file_with_table(Table::Alias as u8, pairs_of_table(Table::Alias as u8));
+    assert_eq!(read_in_steps(&file, 4_096).unwrap().records[&Table::Alias], 1);
+}
+
+#[test]
+fn backup_programs_verify_an_unknown_table_and_nodes_refuse_it() {
+    let count_unknown_records = |file: &[u8]| {
+        let mut reader = SnapshotFileReader::accepting_unknown_tables();
+        reader.feed(file)?;
+        reader.finish_and_verify().map(|verified| verified.unknown_records)
+    };
+    let file = build_file_with_table(200, pairs_of_table(200));
+    assert_eq!(count_unknown_records(&file), Ok(1));
+    assert_eq!(read_in_steps(&file, 4_096).err(), Some(SnapshotFileError::Unreadable));
+
+    for damaged in 0..4 {
+        let mut pairs = pairs_of_table(200);
+        *pairs[damaged].value.last_mut().unwrap() ^= 1;
+        assert_eq!(count_unknown_records(&build_file_with_table(200, pairs)), Err(SnapshotFileError::OtherState));
+    }
 }
