@@ -81,9 +81,11 @@ pub async fn check_add_grants_waits_like_set_role(sim: &Arc<Simulation>) -> Opti
     let (tenant, administrator) = (TENANTS[0], tenant_administrator(sim, TENANTS[0]));
     is_policy_set.then_some(())?;
     for (principal, must_wait) in [(&sim.root, true), (&administrator, false)].repeat(3) {
+        // A grant that the tenant's administrator has already given would change nothing, and need no approval.
+        let grantee = if must_wait { "spiffe://sim/ns/held/*" } else { "spiffe://sim/ns/late/*" };
         let request = ChangeGrantsRequest {
             tenant: parse_tenant(tenant),
-            change: GrantedRight::new(&"spiffe://sim/ns/late/*", tenant, "*", GrantUse::Decrypt).to_change(),
+            change: GrantedRight::new(&grantee, tenant, "*", GrantUse::Decrypt).to_change(),
             idempotency_key: Some(IdempotencyKey::new(RequestId(prng.bytes()), b"a late grant")),
         };
         let call = ApiCall { principal, ..ApiCall::as_root(sim, Operation::AddGrants, &prng) };

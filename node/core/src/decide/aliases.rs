@@ -181,6 +181,7 @@ pub fn update_alias(
 ) -> Result<Decision<AliasRecord>, Error> {
     let (old, old_key) = read_existing_alias(txn_ctx, &AliasName { tenant: permit.scope().clone(), alias })?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.changes_nothing = old.key == key;
     if old.key != key {
         remove_from_target(txn_ctx, &mut draft, &old, drbg)?;
     }

@@ -110,7 +110,8 @@ pub fn enforce_approvals_and_confirmation<T>(
         Some(policy) => policy_covers_call(txn_ctx, policy, call)? || loosens_policy(policy, &decision.txn),
         None => false,
     };
-    if !(wants || always_requires_approval(txn_ctx, request.operation)?) || mutation!(ApprovalsNotCounted) {
+    let is_covered = wants || always_requires_approval(txn_ctx, request.operation)?;
+    if !is_covered || decision.changes_nothing || mutation!(ApprovalsNotCounted) {
         check_security_key_confirmation(txn_ctx, request)?;
         return Ok(ApprovalVerdict::Proceed(decision));
     }
@@ -301,7 +302,7 @@ fn create_pending_approval(
     if idempotency_key.body.len() > APPROVAL_BYTES_MAX {
         return Err(InvalidRequest::TooLong("a call that waits for approvals").into());
     }
-    let evicted = pick_approval_to_evict(txn_ctx, holders, request.requester)?;
+    check_room_for_request(txn_ctx, holders, request.requester)?;
     let pending = PendingApproval {
         lineage: txn_ctx.lineage,
         generation: current_generation(txn_ctx)?,
@@ -327,30 +328,32 @@ fn create_pending_approval(
         record_unchanged_precondition(txn_ctx, POLICY_KEY()),
         approvals_unchanged_precondition(txn_ctx),
     ];
-    Ok((build_background_txn(txn_ctx, preconditions, vec![put], evicted.into_iter().collect(), drbg), number))
+    Ok((build_background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg), number))
 }
 
-/// Picks the pending approval to delete to make room for a new one: the requester's oldest that has no approval.
-/// Otherwise a stolen certificate could fill the limit and block the real requester.
-fn pick_approval_to_evict(
-    txn_ctx: &TxnContext<'_>,
-    holders: &Custodians,
-    requester: &SpiffeId,
-) -> Result<Option<RecordKey>, Error> {
-    let (mut waiting, mut theirs) = (0, Vec::new());
-    for (record_key, entry) in read_all_approvals(txn_ctx)? {
+/// No request is dropped to make room, because its requester has already passed its number to the custodians.
+fn check_room_for_request(txn_ctx: &TxnContext<'_>, holders: &Custodians, requester: &SpiffeId) -> Result<(), Error> {
+    let mut waiting = 0;
+    let mut of_requester = 0;
+    for (_, entry) in read_all_approvals(txn_ctx)? {
         if is_still_pending(txn_ctx, holders, &entry)? {
             waiting += 1;
-            theirs.extend((entry.pending.requester == *requester).then_some((record_key, entry)));
+            of_requester += usize::from(entry.pending.requester == *requester);
         }
     }
-    let reserved = if is_cluster_administrator(txn_ctx, requester)? { 0 } else { WAITING_RESERVED };
-    if theirs.len() < WAITING_OF_ONE_MAX && waiting + reserved < WAITING_MAX {
-        return Ok(None);
+
+    if of_requester >= WAITING_OF_ONE_MAX {
+        let limit = "requests of yours that wait for approval (16), so this one was not stored; finish some of them, \
+                     or remove some with `claviger approval withdraw`";
+        return Err(InvalidRequest::TooMany(limit).into());
     }
-    let unseen = theirs.iter().filter(|(_, entry)| entry.approvals.is_empty());
-    let oldest = unseen.min_by_key(|(_, entry)| entry.pending.expires).map(|(record_key, _)| *record_key);
-    oldest.map(Some).ok_or(InvalidRequest::TooMany("calls that wait for approvals").into())
+    let reserved = if is_cluster_administrator(txn_ctx, requester)? { 0 } else { WAITING_RESERVED };
+    if waiting + reserved >= WAITING_MAX {
+        let limit = "requests that wait for approval in this cluster, so this one was not stored; an administrator \
+                     can remove some with `claviger approval withdraw`";
+        return Err(InvalidRequest::TooMany(limit).into());
+    }
+    Ok(())
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

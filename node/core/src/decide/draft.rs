@@ -45,6 +45,8 @@ pub(crate) struct TxnDraft<'d, 'a> {
     preconditions: Vec<Precondition>,
     puts: Vec<Put>,
     deletes: Vec<RecordKey>,
+    /// See [`Decision::changes_nothing`]. Each record that was compared needs a precondition.
+    pub changes_nothing: bool,
 }
 
 impl<'d, 'a> TxnDraft<'d, 'a> {
@@ -56,7 +58,15 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
 
     /// For a change that a schedule asks for.
     pub fn for_scheduled_change(txn_ctx: &'d TxnContext<'a>, operation: Operation) -> Self {
-        TxnDraft { txn_ctx, caller: None, operation, preconditions: Vec::new(), puts: Vec::new(), deletes: Vec::new() }
+        TxnDraft {
+            txn_ctx,
+            caller: None,
+            operation,
+            preconditions: Vec::new(),
+            puts: Vec::new(),
+            deletes: Vec::new(),
+            changes_nothing: false,
+        }
     }
 
     /// Adds the precondition that this record, or its absence, is unchanged.
@@ -118,7 +128,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
         if let Some(audit_record) = &metadata.audit_record {
             self.put_sealed(self.txn_ctx.keyring.record_key_of_audit_record(&txn.0), audit_record, drbg);
         }
-        Decision { txn: self.into_txn(txn), outcome }
+        Decision { changes_nothing: self.changes_nothing, txn: self.into_txn(txn), outcome }
     }
 
     /// As [`TxnDraft::finish_into_decision`], for an outcome that is only a number.

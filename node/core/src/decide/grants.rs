@@ -122,6 +122,7 @@ fn write_and_finish<A: Action<On = Segment>>(
         return Err(InvalidRequest::RolesExclude.into());
     }
     if after.grants == before {
+        draft.changes_nothing = true;
         draft.require_unchanged(&txn_ctx.keyring.grant_record_key(grantee));
     } else {
         write_roles_and_grants(txn_ctx, &mut draft, permit, before, &after, drbg)?;

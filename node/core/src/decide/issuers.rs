@@ -49,8 +49,16 @@ pub fn set_issuer(
             }
             issuer.keys.clone_from(&stored.keys);
         }
+        draft.changes_nothing = sort_lists(stored.clone()) == sort_lists(issuer.clone());
     }
     store_issuer(txn_ctx, draft, (issuers, issuer), metadata, drbg)
+}
+
+/// The order of audiences and keys has no meaning, and some issuers shuffle their key sets.
+fn sort_lists(mut issuer: Issuer) -> Issuer {
+    issuer.audiences.sort();
+    issuer.keys.sort_by(|a, b| a.id.cmp(&b.id));
+    issuer
 }
 
 fn require_no_subjects(

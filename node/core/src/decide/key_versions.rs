@@ -75,10 +75,14 @@ pub fn change_version_states<A: Action<On = KeyName>>(
         draft.require_unchanged(&txn_ctx.keyring.tenant_policy_record_key(&key.name.tenant));
         wait_ms = wait_ms.max(read_tenant_policy(txn_ctx, &key.name.tenant)?.destroy_wait_ms);
     }
+
+    let before = key.versions.clone();
     let mut changed = Err(InvalidRequest::BadVersion);
     for version in key.versions.iter_mut().filter(|version| number.is_none_or(|number| version.number == number)) {
         changed = changed.or(change.next_version_state(version.state, wait_ms).map(|state| version.state = state));
     }
     changed?;
+
+    draft.changes_nothing = key.versions == before;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }

@@ -282,6 +282,7 @@ pub fn update_key(
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, version) = read_existing_key(txn_ctx, &permit)?;
+    let before = key.clone();
     if req.expected.is_some_and(|expected| expected != version) {
         return Err(InvalidRequest::Stale.into());
     }
@@ -323,7 +324,10 @@ pub fn update_key(
         }
         key.min_decrypt = lowest;
     }
-    write_key_and_finish(TxnDraft::from_permit(txn_ctx, &permit), txn_ctx, key, metadata, drbg)
+
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.changes_nothing = key == before;
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// The key with the version of its record.
@@ -381,8 +385,11 @@ fn set_key_state<A: Action<On = KeyName>>(
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = read_existing_key(txn_ctx, permit)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
+    draft.changes_nothing = key.state == state;
+
     key.state = state;
-    write_key_and_finish(TxnDraft::from_permit(txn_ctx, permit), txn_ctx, key, metadata, drbg)
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 pub(super) fn read_existing_key<A: Action<On = KeyName>>(

@@ -244,6 +244,14 @@ pub struct Decision<T> {
     /// Its version, once accepted, is the version of every record that it wrote.
     pub txn: Txn,
     pub outcome: T,
+    /// True if the call asks for the state that the cluster already has. Such a call needs no approval.
+    pub changes_nothing: bool,
+}
+
+impl<T> Decision<T> {
+    pub fn without_outcome(self) -> Decision<()> {
+        Decision { txn: self.txn, outcome: (), changes_nothing: self.changes_nothing }
+    }
 }
 
 #[cfg(test)]

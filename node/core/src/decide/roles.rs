@@ -113,6 +113,10 @@ pub fn set_role(
     let after =
         CallerRoles::new(role.grantee.clone(), role.roles_except_key_user(), grants::add_up(&role.grants, &kept));
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let has_same_grants = before.len() == after.grants.len() && after.grants.iter().all(|grant| before.contains(grant));
+    let (roles_before, _) = read_cluster_roles(txn_ctx.view, &role.grantee)?;
+    draft.changes_nothing = has_same_grants && roles_before == after.roles_except_key_user();
+
     write_roles_and_grants(txn_ctx, &mut draft, &permit, &before, &after, drbg)?;
     Ok(draft.finish_into_decision(metadata, &[], after, drbg))
 }

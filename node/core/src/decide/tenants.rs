@@ -158,6 +158,7 @@ pub fn update_tenant_policy(
     }
     let (mut draft, mut policy) =
         (TxnDraft::from_permit(txn_ctx, &permit), read_tenant_policy(txn_ctx, permit.scope())?);
+    let before = policy;
     policy.rotation_period_ms = req.rotation_period_ms.unwrap_or(policy.rotation_period_ms);
     policy.destroy_wait_ms = req.destroy_wait_ms.unwrap_or(policy.destroy_wait_ms);
     match req.keys_max {
@@ -176,6 +177,8 @@ pub fn update_tenant_policy(
     if policy.keys > policy.keys_max {
         return Err(InvalidRequest::BadField("keys_max", "is below the number of keys that the tenant has").into());
     }
+
+    draft.changes_nothing = policy == before;
     let bytes = policy.to_bytes();
     draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(permit.scope()), &bytes, drbg);
     Ok(draft.finish_into_decision(metadata, &bytes, policy, drbg))

@@ -2,7 +2,7 @@
 
 use super::change::OptionalIdempotencyKey;
 use super::{ReadOptions, RequestContext, Service};
-use claviger_core::decide::{self, CallerRoles, Decision, RoleCursor, RoleDeletion, subject};
+use claviger_core::decide::{self, CallerRoles, RoleCursor, RoleDeletion, subject};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::KeyHash;
 use claviger_core::policy::action::{
@@ -64,10 +64,12 @@ impl Service {
                 // A refused change is recorded as it was asked for.
                 let known = before.as_ref().and_then(CallerRoles::without_rights_unknown_to_roles);
                 ctx.set_audit_details(subject::changed_right_texts(known.as_ref(), Some(&role)));
-                let Decision { txn, outcome } = decide::set_role(txn_ctx, permit, role.clone(), metadata, drbg)?;
-                ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&outcome)));
-                ctx.set_effect_for_approval(expected.map(|_| decide::digest_rights_change(before.as_ref(), &outcome)));
-                Ok(Decision { txn, outcome: () })
+                let decision = decide::set_role(txn_ctx, permit, role.clone(), metadata, drbg)?;
+                ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&decision.outcome)));
+                ctx.set_effect_for_approval(
+                    expected.map(|_| decide::digest_rights_change(before.as_ref(), &decision.outcome)),
+                );
+                Ok(decision.without_outcome())
             })
             .await?;
         Ok((role, version))
@@ -84,11 +86,12 @@ impl Service {
                 check_role_has_expected_revision(expected, before.as_ref())?;
                 let before = before.map(|(role, _)| role);
                 ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), None));
-                let Decision { txn, outcome } =
-                    decide::delete_role(txn_ctx, permit, (&grantee, deletion), metadata, drbg)?;
-                ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&outcome)));
-                ctx.set_effect_for_approval(expected.map(|_| decide::digest_rights_change(before.as_ref(), &outcome)));
-                Ok(Decision { txn, outcome: () })
+                let decision = decide::delete_role(txn_ctx, permit, (&grantee, deletion), metadata, drbg)?;
+                ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&decision.outcome)));
+                ctx.set_effect_for_approval(
+                    expected.map(|_| decide::digest_rights_change(before.as_ref(), &decision.outcome)),
+                );
+                Ok(decision.without_outcome())
             })
             .await?;
         Ok(version)

@@ -178,6 +178,13 @@ fn call_waits_for_enough_approvals_and_consumes_them() {
         "another call"
     );
     assert_eq!(try_grant_operator_role(&mut cluster, ADMIN, "new"), Ok(()));
+
+    // The same call needs approval again only if it changes something.
+    let mut drbg = cluster.fork_drbg();
+    let auditor = make_role("spiffe://example.org/claviger/operator/new", &[RoleKind::Auditor]);
+    let replaced =
+        set_role(&cluster.txn_ctx(), cluster.admin_permit(Cluster), auditor, TxnMetadata::default(), &mut drbg);
+    cluster.apply(&replaced.unwrap().txn).unwrap();
     assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2, "once");
     assert_ne!(newest_pending_call_with_body(&cluster, "new").approval_id(), new.approval_id());
     let all = list_approvals(&cluster.txn_ctx(), None, 99).unwrap().entries;
@@ -325,16 +332,10 @@ fn pending_approvals_are_bounded_and_expire() {
         filed.push(newest_pending_call_with_body(&cluster, name));
     }
     sign_and_approve(&mut cluster, "alice", &filed[0]).unwrap();
-    assert_eq!(
-        missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, &calls[WAITING_OF_ONE_MAX])),
-        2
-    );
-    assert_eq!(
-        cluster.count_live_records(Table::PendingApproval),
-        WAITING_OF_ONE_MAX,
-        "the oldest that nobody has approved went"
-    );
-    assert_eq!(sign_and_approve(&mut cluster, "bob", &filed[1]).map(drop), Err(InvalidRequest::NotFound.into()));
+    let refused = try_grant_operator_role(&mut cluster, ADMIN, &calls[WAITING_OF_ONE_MAX]);
+    assert!(matches!(refused, Err(Error::InvalidRequest(InvalidRequest::TooMany(_)))), "{refused:?}");
+    assert_eq!(cluster.count_live_records(Table::PendingApproval), WAITING_OF_ONE_MAX);
+    sign_and_approve(&mut cluster, "bob", &filed[1]).expect("the oldest request without an approval still waits");
     let expires = |cluster: &mut TestCluster| {
         let mut drbg = cluster.fork_drbg();
         let txn = delete_expired_and_old_approvals(&cluster.txn_ctx(), &mut drbg).unwrap();

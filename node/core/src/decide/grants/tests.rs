@@ -101,7 +101,7 @@ impl TestCluster {
             confirmation: None,
             effect: None,
         };
-        let decision = txn.map_or(empty, |txn| Decision { txn, outcome: () });
+        let decision = txn.map_or(empty, |txn| Decision { txn, outcome: (), changes_nothing: false });
         enforce_approvals_and_confirmation(&self.txn_ctx(), &request, decision, &mut drbg)
     }
 
