@@ -5,16 +5,17 @@ use super::keys::{
     add_version_with_material, new_empty_key_and_charge_quota, next_version_number, read_existing_key,
     write_key_and_finish,
 };
-use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key};
+use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key, read_key_version_material};
 use crate::algorithm::{Algorithm, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
-use crate::crypto::sha256;
+use crate::crypto::{constant_time_eq, sha256};
 use crate::drbg::Drbg;
 use crate::error::{Error, InvalidRequest};
 use crate::keys::key::{KeyRecord, KeyVersion, Labels};
 use crate::keys::material::Origin;
-use crate::name::{KeyId, MaterialId};
+use crate::name::{KeyId, KeyName, MaterialId};
 use crate::policy::{ExportKeyVersion, ImportKey, Permit};
+use crate::record::Version;
 use crate::secret::SecretBytes;
 
 /// Identifies a key version as its ciphertexts do. A version that is imported under the same id decrypts them.
@@ -28,6 +29,19 @@ pub struct VersionId {
 }
 
 impl VersionId {
+    /// An id that only sets the version's number. It depends on nothing else, so a repeated import is the same call, and
+    /// keeps its approvals.
+    pub fn from_number(name: &KeyName, number: u32) -> VersionId {
+        let key = sha256(&[b"claviger/v1/imported-key\0", name.to_string().as_bytes()]).0;
+        let material = sha256(&[&key, &number.to_be_bytes()]).0;
+        VersionId {
+            key: KeyId(*key.first_chunk().expect("a digest is longer than an id")),
+            number,
+            material: MaterialId(*material.first_chunk().expect("a digest is longer than an id")),
+            check: None,
+        }
+    }
+
     /// Sets the check value for this secret, given in its stored form.
     pub fn with_check_value(self, algorithm: Algorithm, secret: &SecretBytes) -> VersionId {
         let id = VersionId { check: None, ..self }.to_bytes();
@@ -54,15 +68,28 @@ pub struct ImportKeyRequest {
     pub version_id: Option<VersionId>,
 }
 
+pub struct ImportOutcome {
+    pub key: KeyRecord,
+    /// Set if the key already held the secret, so that nothing was added.
+    pub existing: Option<ExistingVersion>,
+}
+
+#[derive(Clone, Copy)]
+pub struct ExistingVersion {
+    pub number: u32,
+    /// The revision at which the key was last changed.
+    pub key_revision: Version,
+}
+
 /// Creates a key with `secret`, or adds a version to a key that was imported. Generated keys accept no import, because
-/// their users trust that no person has ever seen their material.
+/// their users trust that no person has ever seen their material. Repeating an import changes nothing.
 pub fn import_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ImportKey>,
     (req, secret): (&ImportKeyRequest, &SecretBytes),
     metadata: TxnMetadata,
     drbg: &mut Drbg,
-) -> Result<Decision<KeyRecord>, Error> {
+) -> Result<Decision<ImportOutcome>, Error> {
     if req.algorithm.check_purpose(Purpose::Unwrap).is_ok() {
         return Err(InvalidRequest::BadField("algorithm", "is that of wrapping keys, which cannot be imported").into());
     }
@@ -73,7 +100,19 @@ pub fn import_key(
     }
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let mut key = match read_key(txn_ctx, permit.key_name())? {
-        Some((key, _)) => check_can_import_version(&key, req).map(|()| key)?,
+        Some((key, key_revision)) => {
+            check_can_import_version(&key, req)?;
+            if let Some(number) = find_imported_secret(txn_ctx, &key, req.version_id, secret)? {
+                draft.require_unchanged(&txn_ctx.keyring.key_record_key(&key.name));
+                draft.changes_nothing = true;
+                // A retry finds the version again, so no answer is stored.
+                let metadata = TxnMetadata { request: None, ..metadata };
+                let outcome = ImportOutcome { key, existing: Some(ExistingVersion { number, key_revision }) };
+                return Ok(draft.finish_into_decision(metadata, &[], outcome, drbg));
+            }
+            key.require_enabled()?;
+            key
+        }
         None => {
             let options = KeyOptions { rotation_period_ms: Some(0), ..KeyOptions::default() };
             let new = CreateKeyRequest { algorithm: req.algorithm, labels: req.labels.clone(), options };
@@ -81,18 +120,52 @@ pub fn import_key(
             KeyRecord { id: req.version_id.map_or(key.id, |id| id.key), ..key }
         }
     };
+
     let (number, material) = match req.version_id {
         Some(id) => (id.number, id.material),
         None => (next_version_number(&key)?, MaterialId(drbg.fresh().into_bytes())),
     };
+    if let Some(taken) = key.find_version(number) {
+        let problem = match taken.state.is_destroyed() {
+            true => "names a version that was destroyed, and its number cannot be used again; import into a new key",
+            false => "names a version that already holds other key material; check the file and the version number",
+        };
+        return Err(InvalidRequest::BadField("version_id", problem).into());
+    }
     // The id alone says where material is stored, so this import would overwrite that of another key.
     let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &material)).is_some();
-    if is_taken || key.find_version(number).is_some() {
+    if is_taken {
         return Err(InvalidRequest::BadField("version_id", "names a version that this cluster has already").into());
     }
+
     let version = KeyVersion { origin: Origin::Imported, ..KeyVersion::new(number, material, txn_ctx.display_time()) };
     add_version_with_material(txn_ctx, &mut draft, &mut key, version, secret, drbg)?;
-    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
+    let written = write_key_and_finish(draft, txn_ctx, key, metadata, drbg)?;
+    Ok(written.map_outcome(|key| ImportOutcome { key, existing: None }))
+}
+
+/// The number of the imported version that holds `secret`. With an id, only the version that it names counts.
+fn find_imported_secret(
+    txn_ctx: &TxnContext<'_>,
+    key: &KeyRecord,
+    id: Option<VersionId>,
+    secret: &SecretBytes,
+) -> Result<Option<u32>, Error> {
+    let wanted = txn_ctx.keyring.keyed_fingerprint_of_secret(secret);
+    for version in &key.versions {
+        // The ciphertexts of an exported version name its material id.
+        let is_named =
+            id.is_none_or(|id| id.number == version.number && (id.check.is_none() || id.material == version.material));
+        if !is_named || version.origin != Origin::Imported || version.state.is_destroyed() {
+            continue;
+        }
+
+        let material = read_key_version_material(txn_ctx, key, version.number)?;
+        if constant_time_eq(&txn_ctx.keyring.keyed_fingerprint_of_secret(material.secret()?), &wanted) {
+            return Ok(Some(version.number));
+        }
+    }
+    Ok(None)
 }
 
 fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(), InvalidRequest> {
@@ -114,7 +187,7 @@ fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(
     if req.version_id.is_some_and(|id| id.key != key.id) {
         return Err(InvalidRequest::BadField("version_id", "belongs to another key than the versions imported before"));
     }
-    key.require_enabled().map(drop)
+    Ok(())
 }
 
 /// Records an export, and uses up its approvals. The wrapped key is made afterwards: stored as the answer, it would outlive the

@@ -78,7 +78,9 @@ pub use key_schedule::{
     VoterClocks, destroy_version_if_due, reschedule_rotation_if_too_far_ahead, rotate_key_if_due,
     scan_keys_of_all_tenants,
 };
-pub use key_transfer::{ImportKeyRequest, VersionId, check_and_record_key_export, import_key};
+pub use key_transfer::{
+    ExistingVersion, ImportKeyRequest, ImportOutcome, VersionId, check_and_record_key_export, import_key,
+};
 pub use key_versions::{VersionChange, change_version_states};
 pub(crate) use keys::fetch_and_decrypt_material;
 pub use keys::{
@@ -249,8 +251,8 @@ pub struct Decision<T> {
 }
 
 impl<T> Decision<T> {
-    pub fn without_outcome(self) -> Decision<()> {
-        Decision { txn: self.txn, outcome: (), changes_nothing: self.changes_nothing }
+    pub fn map_outcome<U>(self, map: impl FnOnce(T) -> U) -> Decision<U> {
+        Decision { txn: self.txn, outcome: map(self.outcome), changes_nothing: self.changes_nothing }
     }
 }
 

@@ -1,12 +1,15 @@
 //! Imports and exports keys.
 
 use super::audit_items::KeyNames;
-use super::{KeyWithRevision, OptionalIdempotencyKey, ReadOptions, RequestContext, Service};
+use super::change::ReplayableResult;
+use super::{OptionalIdempotencyKey, ReadOptions, RequestContext, Service};
 use crate::key_cache::{self, ExportedKeyVersion};
 use claviger_core::crypto::key_wrap::WrapRecipient;
-use claviger_core::decide::{self, ImportKeyRequest, subject};
+use claviger_core::decide::{self, ImportKeyRequest, ImportOutcome, subject};
 use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::keys::key::KeyRecord;
 use claviger_core::name::KeyName;
+use claviger_core::record::Version;
 
 pub struct ImportRequest {
     pub name: KeyName,
@@ -25,8 +28,18 @@ pub struct ExportRequest {
     pub idempotency_key: OptionalIdempotencyKey,
 }
 
+impl ReplayableResult for ImportOutcome {
+    fn from_stored_bytes(stored: &[u8]) -> Option<ImportOutcome> {
+        Some(ImportOutcome { key: KeyRecord::from_stored_bytes(stored)?, existing: None })
+    }
+}
+
 impl Service {
-    pub async fn import_key(&self, ctx: &RequestContext, req: ImportRequest) -> Result<KeyWithRevision, Error> {
+    pub async fn import_key(
+        &self,
+        ctx: &RequestContext,
+        req: ImportRequest,
+    ) -> Result<(ImportOutcome, Version), Error> {
         ctx.set_audited_keys(KeyNames::pair(&req.name, &req.wrapping_key));
         if req.wrapping_key.tenant != req.name.tenant {
             return Err(

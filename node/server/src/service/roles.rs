@@ -69,7 +69,7 @@ impl Service {
                 ctx.set_effect_for_approval(
                     expected.map(|_| decide::digest_rights_change(before.as_ref(), &decision.outcome)),
                 );
-                Ok(decision.without_outcome())
+                Ok(decision.map_outcome(drop))
             })
             .await?;
         Ok((role, version))
@@ -91,7 +91,7 @@ impl Service {
                 ctx.set_effect_for_approval(
                     expected.map(|_| decide::digest_rights_change(before.as_ref(), &decision.outcome)),
                 );
-                Ok(decision.without_outcome())
+                Ok(decision.map_outcome(drop))
             })
             .await?;
         Ok(version)

@@ -12,6 +12,7 @@ use crate::text_encoding::{self, WipedBytes};
 use claviger_core::algorithm::{Algorithm, Family, Purpose};
 use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::key_wrap::WrapRecipient;
+use claviger_core::crypto::private::PrivateKey;
 use claviger_core::secret::SecretBytes;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -62,6 +63,12 @@ fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) ->
         KeyFileContent::Bytes(bytes) if bytes.starts_with(openssh::MAGIC) => openssh::to_pkcs8(&bytes)?,
         KeyFileContent::Bytes(bytes) => bytes,
     };
+    if algorithm == Algorithm::EcSignEd25519
+        && let Some(key) = parse_ed25519_pair(&bytes)
+    {
+        return Ok(key);
+    }
+
     let key = SecretBytes::from_vec(der::unwrap_rsa_pss_key(&bytes, algorithm)?.to_vec());
     let Err(reason) = key_encoding::decode(algorithm, &key) else { return Ok(key) };
     Err(match der::detect_structure(&bytes) {
@@ -73,6 +80,9 @@ fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) ->
             "give it as <(openssl pkcs12 -in FILE -nocerts -nodes), which writes no file; old files need -legacy too",
         ),
         DerStructure::JavaKeyStore => java_key_store_error(),
+        DerStructure::Unknown if algorithm == Algorithm::EcSignEd25519 && bytes.len() == 64 => {
+            Failure::new("holds 64 bytes, but they are not an Ed25519 seed followed by its public key")
+        }
         DerStructure::Unknown => {
             let bare = key_encoding::encode(algorithm, &key).filter(|der| key_encoding::decode(algorithm, der).is_ok());
             let found = format!("holds {} bytes that are not a whole private key in PEM, DER or JWK", bytes.len());
@@ -86,6 +96,13 @@ fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) ->
             }
         }
     })
+}
+
+/// The seed and then the public key, as Go and OpenBao store them. The halves must match, so no --format is needed.
+fn parse_ed25519_pair(bytes: &[u8]) -> Option<SecretBytes> {
+    let (seed, public) = bytes.split_first_chunk::<32>()?;
+    let key = PrivateKey::parse(Algorithm::EcSignEd25519, &SecretBytes::from_vec(seed.to_vec()))?;
+    (public.len() == 32 && key.public_key().ends_with(public)).then(|| key_encoding::ed25519_seed_to_pkcs8(seed))
 }
 
 /// Builds the error for a private key that `algorithm` refuses because of `cause`.

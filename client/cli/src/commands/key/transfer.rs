@@ -10,10 +10,13 @@ use crate::pairs::parse_name_value_pair;
 use crate::settings::CliSettings;
 use crate::{display, random};
 use clap::Args;
-use claviger_client::{Client, v1};
+use claviger_client::{Client, Error, v1};
 use claviger_core::algorithm::{Algorithm, Purpose};
+use claviger_core::codec::Canonical;
 use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
+use claviger_core::decide::VersionId;
+use claviger_core::name::{KeyId, KeyName};
 use claviger_core::secret::SecretBytes;
 use serde_json::json;
 use std::path::PathBuf;
@@ -21,11 +24,13 @@ use std::path::PathBuf;
 pub const IMPORT_EXAMPLES: &str = "\
 FILE can contain a private key in PEM, DER or JWK format. It can also contain an AES or HMAC key as raw bytes, as a \
 JWK, or in the encoding set by --format. The command wraps the key on this machine, so that only a node can read it. \
-If you import to the name of a previously imported key, the command adds a version to that key.
+If you import to the name of a previously imported key, the command adds a version to that key. It changes nothing if \
+the key already holds this secret.
 
 Examples:
   claviger key create wrapper --algorithm rsa_oaep_4096_sha256_aes_256
   claviger key import releases private.pem --algorithm ec_sign_p256_sha256 --wrapping-key wrapper
+  claviger key import releases v7.pem --version 7 -a ec_sign_p256_sha256 --wrapping-key wrapper
   claviger key import hooks key.hex --format hex -a hmac_sha256 --wrapping-key wrapper";
 pub const EXPORT_EXAMPLES: &str = "\
 Custodians must approve each export. To move a key to another cluster, create a wrapping key in that cluster, and pass \
@@ -36,6 +41,7 @@ Examples:
 
 /// What to import.
 #[derive(Args)]
+#[command(disable_version_flag = true)]
 pub struct KeyImportArgs {
     #[command(flatten)]
     key: KeyNameArgs,
@@ -54,6 +60,9 @@ pub struct KeyImportArgs {
     /// FILE is already wrapped, by `key export` or by an HSM.
     #[arg(long)]
     wrapped: bool,
+    /// The number that the version had in the old system [default: the next number].
+    #[arg(long, value_name = "N", conflicts_with = "version_id", value_parser = clap::value_parser!(u32).range(1..))]
+    version: Option<u32>,
     /// The version ID that `key export` printed. An AES key needs this ID to decrypt its existing ciphertexts.
     #[arg(long, value_name = "VERSION_ID")]
     version_id: Option<String>,
@@ -96,8 +105,14 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
     if args.wrapped && version_id.is_empty() && args.algorithm == Algorithm::Aes256Gcm {
         warn("without --version-id this key decrypts nothing that another cluster has encrypted with it");
     }
+
+    let name = settings.to_full_key_name(&args.key.name)?;
+    let version_id = match args.version {
+        Some(number) => choose_version_id(&client, &name, number).await?.to_bytes(),
+        None => version_id,
+    };
     let request = v1::ImportKeyRequest {
-        name: full_key_name(&args.key, settings)?,
+        name: name.to_string(),
         algorithm: args.algorithm as i32,
         labels: collect_unique_labels(args.labels)?,
         wrapping_key,
@@ -105,8 +120,38 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
         version_id: version_id.into(),
         ..Default::default()
     };
-    let answer = client.import_key(request).await?;
-    key_report(answer.key, answer.revision)
+    let answer = client.import_key(request).await.map_err(Failure::from).map_err(|failure| match args.version {
+        Some(number) => {
+            Failure { message: failure.message.replace("version_id", &format!("--version {number}")), ..failure }
+        }
+        None => failure,
+    })?;
+    import_report(answer)
+}
+
+async fn choose_version_id(client: &Client, name: &KeyName, number: u32) -> Result<VersionId, Failure> {
+    let mut id = VersionId::from_number(name, number);
+    match client.get_key(&name.to_string()).await {
+        // A key that was first imported without a number has a random id.
+        Ok(found) => id.key = KeyId::from_bytes(&found.key.unwrap_or_default().id).unwrap_or(id.key),
+        Err(Error::Refused { reason, .. }) if reason == "not_found" => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(id)
+}
+
+fn import_report(answer: v1::ImportKeyResponse) -> Result<CommandReport, Failure> {
+    let mut versions = answer.key.iter().flat_map(|key| &key.versions);
+    let existing = versions.find(|version| version.number == answer.existing_version).copied();
+
+    let mut report = key_report(answer.key, answer.revision)?;
+    report.json["existing_version"] = json!(existing.map(|version| version.number));
+    if let Some(version) = existing {
+        let state = display::version_state_label(&version);
+        report.text +=
+            &format!("\n\nVersion {} ({state}) already holds this secret. Nothing was changed.", version.number);
+    }
+    Ok(report)
 }
 
 /// Wraps only for a wrapping key: with another RSA key, its users could unwrap the result.

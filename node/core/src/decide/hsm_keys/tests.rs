@@ -106,6 +106,7 @@ fn a_key_in_an_hsm_gets_no_schedule_and_no_import() {
     );
     let imported = change(&mut cluster, None, |ctx, permit, metadata, drbg| {
         decide::import_key(ctx, permit, import, metadata, drbg)
+            .map(|decision| decision.map_outcome(|outcome| outcome.key))
     });
     assert!(refusal(imported).contains("accepts no import"));
     key.versions[1].origin = Origin::Generated;

@@ -10,7 +10,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::crypto::hsm_key::{HSM_ID_BYTES_MAX, HsmKeyType};
 use claviger_core::crypto::key_wrap::WrapRecipient;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
-use claviger_core::decide::{AttachKeyRequest, ImportKeyRequest, VersionId};
+use claviger_core::decide::{AttachKeyRequest, ImportKeyRequest, ImportOutcome, VersionId};
 use claviger_proto::v1;
 
 fn require_nonzero_version(version: u32) -> ConvertResult<u32> {
@@ -107,8 +107,13 @@ pub(in crate::api) fn parse_import_key(mut req: v1::ImportKeyRequest) -> Convert
     })
 }
 
-pub(in crate::api) fn import_key_response(key: KeyWithRevision) -> v1::ImportKeyResponse {
-    v1::ImportKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+pub(in crate::api) fn import_key_response((outcome, revision): (ImportOutcome, u64)) -> v1::ImportKeyResponse {
+    let key_revision = outcome.existing.map_or(revision, |existing| existing.key_revision);
+    v1::ImportKeyResponse {
+        key: Some(key_to_proto((outcome.key, key_revision))),
+        revision,
+        existing_version: outcome.existing.map_or(0, |existing| existing.number),
+    }
 }
 
 pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> ConvertResult<AttachKeyParams> {

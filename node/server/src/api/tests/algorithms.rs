@@ -333,6 +333,7 @@ fn refuses_imports_and_exports_that_could_leak_or_overwrite_a_key() {
         ] {
             assert_eq!(node.import_key_outcome(name, wrapper, exported).await, expected, "{name} under {wrapper}");
         }
-        assert_eq!((node.encrypt("new", b"").await.version, node.encrypt("a", b"").await.version), (2, 1));
+        assert_eq!(node.encrypt("new", b"").await.version, 1, "the repeated import adds no version");
+        assert_eq!(node.encrypt("a", b"").await.version, 1);
     });
 }
