@@ -209,8 +209,8 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
         let warning = "cert is also the certificate of [tls.peers]; callers refuse it unless they trust the authority of the nodes";
         writeln!(text, "# tls.clients: {warning}")?;
     }
-    for (section, expires_at) in &configs.expiries {
-        writeln!(text, "# {section}: the certificate expires at {expires_at}")?;
+    for (section, period) in &configs.expiries {
+        writeln!(text, "# {section}: the certificate expires at {}", period.expires_at)?;
     }
     writeln!(text, "# {}: good", file.display())?;
     Ok(text)

@@ -282,6 +282,9 @@ async fn handshake_and_admit<I: ToHolder>(
         listener_config.traffic.handshakes_expiring.inc();
     }
     let Some(info) = (listener_config.admit)(leaf, address) else { return };
+    if let Some(service) = &listener_config.service {
+        service.note_caller_certificate(&cert_info);
+    }
     handshake.mark_succeeded();
     let Some(slot) = connection_limit.try_acquire_slot(&info.to_holder(), &listener_config.traffic) else { return };
     let chain = ProvenChain::new(stream.get_ref().1, tls.clone(), port, generation);

@@ -12,6 +12,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use std::time::Duration;
 
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
+const CLOCK_OFFSET_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CertificateLabel {
@@ -20,6 +21,7 @@ struct CertificateLabel {
 
 struct ProcessMetrics {
     expiry: Family<CertificateLabel, Gauge>,
+    lifetime: Family<CertificateLabel, Gauge>,
     reload_failures: Counter,
     reload_successful: Gauge,
     disk_free: Gauge,
@@ -35,6 +37,9 @@ impl ProcessMetrics {
         let help = "Time until a certificate of this node, or of an authority that it trusts, expires; negative \
                     afterwards";
         r.register_with_unit("tls_certificate_expiry", help, Unit::Seconds, Family::clone(&expiry));
+        let lifetime = Family::default();
+        let help = "Time from the start of a certificate or CA to its expiry";
+        r.register_with_unit("tls_certificate_lifetime", help, Unit::Seconds, Family::clone(&lifetime));
         let help = "Times that changed certificate files could not be read, so that the node kept the old ones";
         r.register("tls_reload_failures", help, reload_failures.clone());
         let help = "1 unless the newest certificate files could not be read";
@@ -43,12 +48,17 @@ impl ProcessMetrics {
         let database_size = Gauge::default();
         let help = "Size of the state and of Raft's log in the node's database";
         r.register_with_unit("database_size", help, Unit::Bytes, database_size.clone());
-        ProcessMetrics { expiry, reload_failures, reload_successful, disk_free, database_size }
+        ProcessMetrics { expiry, lifetime, reload_failures, reload_successful, disk_free, database_size }
     }
 
     fn update(&self, tls: &LiveTls, disk: &RocksDisk) {
         for (certificate, seconds) in tls.seconds_until_expiry() {
             self.expiry.get_or_create(&CertificateLabel { certificate }).set(seconds);
+        }
+        for (certificate, period) in &tls.configs().expiries {
+            self.lifetime
+                .get_or_create(&CertificateLabel { certificate })
+                .set((period.lifetime_ms() / 1_000).cast_signed());
         }
         let (failures, successful) = tls.reload_failures_and_last_success();
         self.reload_failures.inner().store(failures, Relaxed);
@@ -80,5 +90,13 @@ pub async fn report_disk_usage_forever(node: Arc<Node>, disk: Arc<RocksDisk>) {
             node.set_disk_usage(free_bytes, database_bytes);
         }
         tokio::time::sleep(DISK_USAGE_INTERVAL).await;
+    }
+}
+
+/// A scrape does not measure the offset, because it must not wait for other nodes.
+pub async fn measure_clock_offset_forever(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(CLOCK_OFFSET_INTERVAL).await;
+        node.service().update_clock_offset_metric().await;
     }
 }

@@ -104,11 +104,12 @@ async fn run_node(
     let node = Arc::new(Node::start(env, node_config).await?);
     identity_file::save_node_public_key(&config, &identity);
     let running = RunningListeners::start(&config, &node, &tls, disk.clone(), sockets, hooks);
-    node.set_certificate_status(false, tls.first_expiry());
+    node.set_certificate_status(false, tls.configs().expiries.clone());
     let (reporter, reloaded) = (node.clone(), tls.clone());
-    let report_reload = move |failed| reporter.set_certificate_status(failed, reloaded.first_expiry());
+    let report_reload = move |failed| reporter.set_certificate_status(failed, reloaded.configs().expiries.clone());
     let tls_watcher = tokio::spawn(tls.reload_on_file_change_or_sighup(hangup, report_reload));
     let disk_watcher = tokio::spawn(crate::process_metrics::report_disk_usage_forever(node.clone(), disk.clone()));
+    let clock_watcher = tokio::spawn(crate::process_metrics::measure_clock_offset_forever(node.clone()));
     if let Some(dev_folder) = &dev_folder {
         node.init_cluster_without_caller(dev_folder.init_request())
             .await
@@ -142,6 +143,7 @@ async fn run_node(
     }
     tls_watcher.abort();
     disk_watcher.abort();
+    clock_watcher.abort();
     running.stop_callers_node_then_peers(&node).await;
     outcome
 }

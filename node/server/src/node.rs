@@ -14,8 +14,7 @@ use crate::node_exit::NodeExit;
 use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
 use crate::service::{
-    CallLimits, CertificateStatus, ClockWatch, ClusterProbe, DiskUsage, FeatureLevelWatch, HsmSigning, Service,
-    WorkerPool,
+    CallLimits, ClockWatch, ClusterProbe, DiskUsage, FeatureLevelWatch, HsmSigning, Service, ValidityPeriod, WorkerPool,
 };
 use crate::unsealer::{InitOutcome, InitRequest, Unsealer};
 use claviger_core::audit::AuditRecord;
@@ -23,7 +22,6 @@ use claviger_core::error::Error;
 use claviger_core::name::{KeyHash, VerifyingKey};
 use claviger_core::policy::DeniedRecord;
 use claviger_core::record::RecordView;
-use claviger_core::time::UnixMs;
 use claviger_env::network::PeerListener;
 use claviger_env::runtime;
 use claviger_env::watch;
@@ -212,10 +210,11 @@ impl Node {
         self.service.audit_log.needs_restart()
     }
 
-    /// Notes for the status whether the node's newest certificate files could not be used, and when the first of those
-    /// in use expires.
-    pub fn set_certificate_status(&self, reload_failed: bool, expiry: Option<UnixMs>) {
-        *self.service.certificate_status.lock() = CertificateStatus { reload_failed, expiry };
+    /// Notes for the status whether the node's newest certificate files could not be used, and which are in use.
+    pub fn set_certificate_status(&self, reload_failed: bool, own: Vec<(&'static str, ValidityPeriod)>) {
+        let mut status = self.service.certificate_status.lock();
+        status.reload_failed = reload_failed;
+        status.own = own;
     }
 
     /// Notes for the status how full the data disk is.
@@ -257,9 +256,7 @@ impl Node {
             .metrics
             .uses_waiting
             .set(service.seal.unsealed_keys().map_or(0, |opened| opened.key_cache.unstored_use_count() as i64));
-        let unreadable =
-            service.seal.unsealed_keys().map(|opened| opened.unreadable_records.count(&service.ledger.view()));
-        service.metrics.records_unreadable.set(unreadable.unwrap_or(0) as i64);
+        service.metrics.records_unreadable.set(service.count_unreadable_records() as i64);
         service.metrics.credentials.update(&service.sample_credential_metrics().unwrap_or_default(), clock.now());
         service.metrics.encode_text(&NodeMetricsSample {
             ledger: service.ledger.metrics(),

@@ -29,6 +29,7 @@ mod restorable_objects;
 pub(crate) mod roles;
 mod security_keys;
 pub mod subject;
+mod tenant_list;
 mod tenants;
 
 pub use aliases::{AliasList, AliasQuery, create_alias, delete_alias, list_aliases, read_alias, update_alias};
@@ -114,10 +115,8 @@ pub use roles::{
 pub use security_keys::{
     add_security_key, read_security_keys, remove_security_key, replace_security_keys, set_security_key_policy,
 };
-pub use tenants::{
-    UpdateTenantRequest, list_tenants_with_keys, read_tenant_policy, set_object_quota, tenant_exists,
-    update_tenant_policy,
-};
+pub use tenant_list::{TenantList, list_tenants};
+pub use tenants::{UpdateTenantRequest, read_tenant_policy, set_object_quota, tenant_exists, update_tenant_policy};
 
 use crate::codec::Canonical;
 use crate::crypto::sha256;

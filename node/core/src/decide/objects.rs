@@ -289,6 +289,8 @@ pub struct ObjectList {
     pub objects: Vec<ObjectRecord>,
     /// Where the next page begins, if there may be one.
     pub next: Option<[u8; 32]>,
+    /// Objects that this page leaves out, because their records cannot be read.
+    pub unreadable: u32,
 }
 
 pub fn list_objects(
@@ -297,6 +299,7 @@ pub fn list_objects(
     query: &ObjectQuery,
 ) -> Result<ObjectList, Error> {
     let (tenant, sealed, mut objects) = (permit.into_scope(), txn_ctx.encrypted_records(), Vec::new());
+    let mut unreadable = 0;
     match query {
         ObjectQuery::ByName(name) if name.len() > NAME_BYTES_MAX => {}
         ObjectQuery::ByName(name) => {
@@ -310,13 +313,16 @@ pub fn list_objects(
             let (all, mut bytes) =
                 (Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(&tenant) }, 0);
             for (count, (record_key, record)) in (1..).zip(txn_ctx.view.scan_collection(&all, *after, *limit)) {
-                objects.extend(txn_ctx.decrypt_or_skip::<ObjectRecord>(&record_key, &record)?);
+                match txn_ctx.decrypt_or_skip(&record_key, &record)? {
+                    Some(object) => objects.push(object),
+                    None => unreadable += 1,
+                }
                 bytes += record.value.len();
                 if count == *limit || bytes >= LIST_PAGE_BYTES_MAX {
-                    return Ok(ObjectList { objects, next: Some(record_key.tag) });
+                    return Ok(ObjectList { objects, next: Some(record_key.tag), unreadable });
                 }
             }
         }
     }
-    Ok(ObjectList { objects, next: None })
+    Ok(ObjectList { objects, next: None, unreadable })
 }

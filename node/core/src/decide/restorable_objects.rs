@@ -50,7 +50,7 @@ pub fn list_restorable_objects(
     let all = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
     let (mut objects, mut bytes) = (Vec::new(), 0);
     for (count, (record_key, record)) in (1..).zip(txn_ctx.view.scan_collection(&all, after, PAGE_OBJECTS_MAX)) {
-        objects.extend(txn_ctx.encrypted_records().decrypt_and_parse(&record_key, &record).ok());
+        objects.extend(txn_ctx.decrypt_or_skip(&record_key, &record).ok().flatten());
         bytes += record.value.len();
         if count == PAGE_OBJECTS_MAX || bytes >= LIST_PAGE_BYTES_MAX {
             return RestorableObjectList { objects, next: Some(record_key.tag) };

@@ -1,4 +1,4 @@
-//! Lists tenants, and reads and changes their policies.
+//! Reads and changes the policies of tenants.
 
 use super::draft::TxnDraft;
 use super::{Decision, TxnContext, TxnMetadata};
@@ -6,10 +6,10 @@ use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
-use crate::keys::key::{KEYS_MAX, KeyRecord, TenantPolicy};
+use crate::keys::key::{KEYS_MAX, TenantPolicy};
 use crate::name::Segment;
 use crate::policy::{Permit, SetObjectQuota, UpdateTenant};
-use crate::record::{Collection, RecordKey, Table, TenantTag};
+use crate::record::{Collection, Table};
 use crate::txn::Precondition;
 
 /// Live and restorable objects together may be this many times the quota of objects.
@@ -21,28 +21,6 @@ pub struct UpdateTenantRequest {
     pub rotation_period_ms: Option<u64>,
     pub destroy_wait_ms: Option<u64>,
     pub keys_max: Option<u32>,
-}
-
-/// Up to `limit` tenants that have keys, after the one with the tag `after`; and where to continue, if there may be more. Reads one key of
-/// each.
-pub fn list_tenants_with_keys(
-    txn_ctx: &TxnContext<'_>,
-    after: TenantTag,
-    limit: usize,
-) -> Result<(Vec<Segment>, Option<TenantTag>), InternalError> {
-    let (mut names, mut position) = (Vec::new(), RecordKey { table: Table::Key, tenant: after, tag: [0xff; 32] });
-    while names.len() < limit {
-        let next = txn_ctx.view.scan_all(Some(&position), 1).pop();
-        let Some((record_key, record)) = next.filter(|(record_key, _)| record_key.table == Table::Key) else {
-            return Ok((names, None));
-        };
-        position = record_key;
-        if let Some(key) = txn_ctx.decrypt_or_skip::<KeyRecord>(&record_key, &record)? {
-            names.push(key.name.tenant);
-            position.tag = [0xff; 32];
-        }
-    }
-    Ok((names, Some(position.tenant)))
 }
 
 pub fn read_tenant_policy(txn_ctx: &TxnContext<'_>, tenant: &Segment) -> Result<TenantPolicy, InternalError> {
@@ -211,33 +189,4 @@ pub(super) fn charge_key_quota(
         draft.put_sealed(record_key, &TenantPolicy { keys: policy.keys + 1, ..policy }.to_bytes(), drbg);
     }
     Ok(policy)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::decide::test_cluster::TestCluster;
-    use crate::decide::{CreateKeyRequest, create_key};
-    use crate::keys::key::Algorithm;
-
-    #[test]
-    fn each_tenant_with_keys_is_listed_once() {
-        let mut cluster = TestCluster::new();
-        for name in ["a/keys/x", "a/keys/y", "b/keys/x", "c/keys/x", "c/keys/y"] {
-            let (permit, mut drbg) =
-                (cluster.admin_permit(format!("tenants/{name}").parse().unwrap()), cluster.fork_drbg());
-            let req = CreateKeyRequest {
-                algorithm: Algorithm::Aes256Gcm,
-                labels: Default::default(),
-                options: Default::default(),
-            };
-            let decided = create_key(&cluster.txn_ctx(), permit, req, TxnMetadata::default(), &mut drbg).unwrap();
-            cluster.apply(&decided.txn).unwrap();
-        }
-        let (first, next) = list_tenants_with_keys(&cluster.txn_ctx(), TenantTag::default(), 2).unwrap();
-        let (second, end) = list_tenants_with_keys(&cluster.txn_ctx(), next.unwrap(), 2).unwrap();
-        let mut names: Vec<&str> = first.iter().chain(&second).map(Segment::as_str).collect();
-        names.sort_unstable();
-        assert_eq!((names, end), (vec!["a", "b", "c"], None));
-    }
 }

@@ -3,6 +3,7 @@
 use super::files::{KeyFileError, file_error, read_certificate_chain};
 use claviger_core::time::UnixMs;
 use claviger_host::x509::CertificateFields;
+use claviger_server::service::ValidityPeriod;
 use rustls::{RootCertStore, crypto::aws_lc_rs};
 use rustls_pki_types::CertificateDer;
 use std::collections::BTreeSet;
@@ -13,27 +14,30 @@ use std::sync::Arc;
 pub(super) struct Authorities {
     pub file: PathBuf,
     pub roots: Arc<RootCertStore>,
-    /// When the first of them expires.
-    pub expires_at: UnixMs,
+    /// Of the CA that expires first.
+    pub validity: ValidityPeriod,
     certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Authorities {
     pub fn read(file: &Path) -> Result<Arc<Authorities>, KeyFileError> {
         let (certificates, mut roots) = (read_certificate_chain(file)?, RootCertStore::empty());
-        let mut expires_at = UnixMs(u64::MAX);
+        let mut validity = ValidityPeriod { expires_at: UnixMs(u64::MAX), valid_from: UnixMs(0) };
         for der in &certificates {
             roots.add(der.clone()).map_err(|_| file_error(file, "holds a certificate that is not a CA certificate"))?;
             let fields = CertificateFields::from_der(der)
                 .ok_or_else(|| file_error(file, "holds a certificate that cannot be read"))?;
-            expires_at = expires_at.min(UnixMs(fields.not_after_ms()));
+            validity = validity.min(ValidityPeriod {
+                expires_at: UnixMs(fields.not_after_ms()),
+                valid_from: UnixMs(fields.not_before_ms()),
+            });
             // RFC 5280 §6.1 does not check a trust anchor: the operator has chosen it.
             if fields.is_authority() && fields.key_usage().is_some_and(|usage| !usage.signs_certificates) {
                 let (file, subject) = (file.display(), fields.subject());
                 tracing::warn!(%file, ?subject, "the key usage of this CA lacks keyCertSign; the node trusts it, but other programs may not");
             }
         }
-        Ok(Arc::new(Authorities { file: file.to_owned(), roots: Arc::new(roots), expires_at, certificates }))
+        Ok(Arc::new(Authorities { file: file.to_owned(), roots: Arc::new(roots), validity, certificates }))
     }
 
     /// rustls takes any certificate as a root. A pod's own certificate in place of the bundle would lock out all pods of the domain.

@@ -14,6 +14,7 @@ use crate::{
 use claviger_core::crypto::key_encoding;
 use claviger_core::{name::Segment, secret::Secret32, time::UnixMs};
 use claviger_env::network::PeerCertificate;
+use claviger_server::service::ValidityPeriod;
 use rustls::{
     ClientConfig, ServerConfig,
     crypto::aws_lc_rs,
@@ -58,7 +59,7 @@ pub struct TlsConfigs {
     /// The trust domain of our peers.
     pub domain: Segment,
     /// When each certificate expires, by its setting in the configuration. For authorities: when the first one expires.
-    pub expiries: Vec<(&'static str, UnixMs)>,
+    pub expiries: Vec<(&'static str, ValidityPeriod)>,
     callers_verifier: Arc<dyn ClientCertVerifier>,
     peers_verifier: Arc<dyn ClientCertVerifier>,
     contents: TlsContents,
@@ -95,12 +96,12 @@ impl TlsConfigs {
         let nodes = Arc::new(peers.new_peer_verifier(peers_ca, AuthorityKeys::of(meshes.values()))?);
         let logging_nodes_verifier = RefusalLoggingVerifier::new(nodes.clone(), "tls.peers");
         let mut expiries = vec![
-            ("tls.clients", clients.cert_info.expires_at),
-            ("tls.clients.ca", clients_ca.expires_at),
-            ("tls.peers", peers.cert_info.expires_at),
-            ("tls.peers.ca", peers_ca.expires_at),
+            ("tls.clients", ValidityPeriod::of(&clients.cert_info)),
+            ("tls.clients.ca", clients_ca.validity),
+            ("tls.peers", ValidityPeriod::of(&peers.cert_info)),
+            ("tls.peers.ca", peers_ca.validity),
         ];
-        expiries.extend(tokens.as_ref().map(|tokens| ("tls.tokens", tokens.cert_info.expires_at)));
+        expiries.extend(tokens.as_ref().map(|tokens| ("tls.tokens", ValidityPeriod::of(&tokens.cert_info))));
         let for_callers = |protocol, tls12| clients.to_server_config(&provider, callers.clone(), protocol, tls12);
         let for_tokens = |protocol| {
             tokens.as_ref().unwrap_or(clients).to_server_config(&provider, Arc::new(NoClientAuth), protocol, false)

@@ -69,12 +69,7 @@ impl LiveTls {
         let now = self.clock.now();
         let left =
             |at: UnixMs| i64::try_from(at.0).unwrap_or(i64::MAX) / 1_000 - i64::try_from(now.0 / 1_000).unwrap_or(0);
-        self.current.load().expiries.iter().map(|(section, at)| (*section, left(*at))).collect()
-    }
-
-    /// When the first of the certificates and authorities expires.
-    pub fn first_expiry(&self) -> Option<UnixMs> {
-        self.current.load().expiries.iter().map(|(_, at)| *at).min()
+        self.current.load().expiries.iter().map(|(section, period)| (*section, left(period.expires_at))).collect()
     }
 
     /// Reads the files again. Returns those that cannot be used, and keep their old content.

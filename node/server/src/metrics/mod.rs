@@ -84,6 +84,10 @@ pub(crate) struct NodeMetricsSample {
 }
 
 impl Metrics {
+    pub(crate) fn set_clock_offset_ms(&self, offset_ms: Option<i64>) {
+        *self.state.clock_offset.0.lock() = offset_ms.map(|ms| ms as f64 / 1e3);
+    }
+
     pub fn new(started: UnixMs) -> Self {
         let mut all = Registry::default();
         let process_start = SecondsGauge::default();

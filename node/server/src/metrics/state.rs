@@ -47,6 +47,7 @@ pub(super) struct StateMetrics {
     hsm_keys_missing: OptionalGauge,
     cluster_time: OptionalGauge,
     clock_leapt: Gauge,
+    pub clock_offset: OptionalGauge,
     shares: Family<ShareLabel, SecondsGauge>,
 }
 
@@ -68,6 +69,9 @@ impl StateMetrics {
         let cluster_time = OptionalGauge::default();
         let help = "The time that the nodes have agreed on, since 1970; absent before the initialization";
         r.register_with_unit("cluster_time", help, Unit::Seconds, cluster_time.clone());
+        let clock_offset = OptionalGauge::default();
+        let help = "How far this node's clock is ahead of the other voters' clocks; absent if none of them responds";
+        r.register_with_unit("clock_offset", help, Unit::Seconds, clock_offset.clone());
         let shares = Family::default();
         let shares_help = "When the holder of this share last proved it, since 1970; 0 for never";
         r.register_with_unit("share_proven_time", shares_help, Unit::Seconds, shares.clone());
@@ -91,6 +95,7 @@ impl StateMetrics {
             hsm_opens_node,
             hsm_keys_missing,
             cluster_time,
+            clock_offset,
             clock_leapt: register_gauge(r, "clock_leapt", "1 for a day after the clock of this node has leapt"),
             shares,
         }

@@ -13,8 +13,10 @@ mod authentication;
 mod batch;
 mod caller_access;
 mod caller_limit;
+mod certificates;
 pub(crate) mod change;
 mod chunks;
+mod clock_offset;
 mod clock_watch;
 mod cluster_time;
 mod credentials;
@@ -47,6 +49,8 @@ mod tenants;
 mod workers;
 
 pub(crate) use caller_limit::{Admission, CallLimits, CallerLimit, PerCaller};
+pub(crate) use certificates::CertificateStatus;
+pub use certificates::ValidityPeriod;
 pub(crate) use clock_watch::ClockWatch;
 pub(crate) use cluster_time::tick_cluster_time_loop;
 pub(crate) use feature_level::FeatureLevelWatch;
@@ -54,7 +58,7 @@ pub(crate) use health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
 pub(crate) use hsm_inventory::{HsmInventory, check_hsm_keys_loop};
 pub(crate) use hsm_signing::HsmSigning;
 pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
-pub(crate) use node_status::{CertificateStatus, DiskUsage};
+pub(crate) use node_status::DiskUsage;
 
 pub use crate::send_tracker::STREAM_IDLE_MS_MAX;
 pub use aliases::AliasRequest;

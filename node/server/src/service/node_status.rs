@@ -8,7 +8,6 @@ use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::{NodeId, Segment};
 use claviger_core::policy::NodeSealState;
 use claviger_core::record::{RecordKey, RecordView, Table, generation_base_revision};
-use claviger_core::time::UnixMs;
 use claviger_env::network::{FrameKind, PeerCallFailed};
 use claviger_ledger::{LedgerView, RaftRole, ReplicaProgress};
 use claviger_proto::peer::v1 as peer;
@@ -16,7 +15,7 @@ use futures_util::future::join_all;
 use std::time::Duration;
 
 /// Longest wait for the status of another node.
-const STATUS_WAIT: Duration = Duration::from_secs(1);
+pub(super) const STATUS_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait for other nodes to confirm that they have the same state.
 const STATE_CONFIRMATION_WAIT: Duration = Duration::from_secs(2);
 /// Replaces a member's own claim that it serves.
@@ -51,14 +50,6 @@ impl NodeStatusView {
         };
         self.report.as_ref().is_some_and(|report| !wiped(report))
     }
-}
-
-#[derive(Default)]
-pub(crate) struct CertificateStatus {
-    /// True while the newest certificate files are not those in use.
-    pub reload_failed: bool,
-    /// When the first of the certificates and CAs in use expires.
-    pub expiry: Option<UnixMs>,
 }
 
 #[derive(Clone, Copy)]
@@ -127,6 +118,11 @@ impl Service {
         join_all(addresses.iter().map(|address| query(address))).await.into_iter().flatten().any(open)
     }
 
+    /// 0 while the node is sealed.
+    pub(crate) fn count_unreadable_records(&self) -> usize {
+        self.seal.unsealed_keys().map_or(0, |opened| opened.unreadable_records.count(&self.ledger.view()))
+    }
+
     /// What this node reports of itself to its peers.
     pub(crate) fn own_status(&self) -> peer::StatusResponse {
         let (status, end, clock) =
@@ -144,6 +140,7 @@ impl Service {
             unlocked_slots,
             hsm_keys_missing: self.count_missing_hsm_versions(),
             allow_stale_ms: self.config.allow_stale_ms,
+            unreadable_records: self.count_unreadable_records() as u64,
             role: raft_role_label(status.role).into(),
             term: status.term,
             last_log_index: end.map_or(0, |end| end.index),

@@ -3,7 +3,7 @@
 use super::change::ReplayableResult;
 use super::{OptionalIdempotencyKey, ReadOptions, RequestContext, Service};
 use claviger_core::codec::Canonical;
-use claviger_core::decide::{self, UpdateTenantRequest, subject};
+use claviger_core::decide::{self, TenantList, UpdateTenantRequest, subject};
 use claviger_core::error::Error;
 use claviger_core::keys::key::TenantPolicy;
 use claviger_core::name::Segment;
@@ -23,18 +23,13 @@ impl ReplayableResult for TenantPolicy {
 }
 
 impl Service {
-    /// One page, where the next one begins, and the revision that the answer reflects.
-    pub async fn list_tenants(
-        &self,
-        ctx: &RequestContext,
-        after: TenantTag,
-    ) -> Result<(Vec<Segment>, Option<TenantTag>, u64), Error> {
+    /// One page, and the revision that the answer reflects.
+    pub async fn list_tenants(&self, ctx: &RequestContext, after: TenantTag) -> Result<(TenantList, u64), Error> {
         let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
         drop(self.authorize::<ListTenants>(ctx.caller()?, Cluster, &read_view)?);
         ctx.bind_answer_to_read_view(&read_view);
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
-        let (names, next) = decide::list_tenants_with_keys(&txn_ctx, after, TENANTS_PER_PAGE)?;
-        Ok((names, next, read_view.revision()))
+        Ok((decide::list_tenants(&txn_ctx, after, TENANTS_PER_PAGE)?, read_view.revision()))
     }
 
     /// As [`Service::list_tenants`]. A caller without that right gets the tenants in which it has rights to keys, on one page.
@@ -45,7 +40,7 @@ impl Service {
     ) -> Result<(Vec<Segment>, Option<TenantTag>), Error> {
         match self.list_tenants(ctx, after).await {
             Err(Error::Denied) => {}
-            all => return all.map(|(names, next, _)| (names, next)),
+            all => return all.map(|(list, _)| (list.with_keys, list.next)),
         }
         let (caller, read_view) = (ctx.caller()?, ctx.await_read_view(ReadOptions::default()).await?);
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());

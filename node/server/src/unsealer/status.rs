@@ -1,16 +1,16 @@
 //! The seal status of a node.
 
 use super::Unsealer;
-use crate::service::{AutoUnsealState, DiskUsage, RequestContext};
+use crate::service::{AutoUnsealState, DiskUsage, RequestContext, ValidityPeriod};
 use claviger_core::cluster::member_list::ShareHolder;
 use claviger_core::custody::ceremony::CeremonyProgress;
 use claviger_core::decide;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::Segment;
-use claviger_core::policy::action::{GetCeremony, GetSealStatus, ListSlots};
+use claviger_core::policy::action::{GetCeremony, GetSealStatus, ListRoles, ListSlots};
 use claviger_core::policy::{Cluster, NodeSealState};
-use claviger_core::time::UnixMs;
 use claviger_ledger::LedgerStatus;
+use std::collections::BTreeMap;
 
 /// The seal status, as far as the asked node knows it.
 pub struct SealStatus {
@@ -43,8 +43,10 @@ pub struct SealStatus {
     pub sealed_reason: String,
     /// True if the node only rehearses a restore.
     pub rehearsal: bool,
-    /// When the first of its certificates and authorities expires.
-    pub certificate_expiry: Option<UnixMs>,
+    /// Its certificates and CAs, by their setting.
+    pub certificates: Vec<(&'static str, ValidityPeriod)>,
+    /// Empty for a caller who may not list identities.
+    pub short_lived_callers: BTreeMap<String, ValidityPeriod>,
     /// None for a caller without a cluster role.
     pub disk_usage: Option<DiskUsage>,
     pub has_recovery: bool,
@@ -71,6 +73,12 @@ impl Unsealer {
             decide::pending_or_agreed_resharing(&keys.txn_ctx(&view, self.service.env.clock.now())).ok()
         });
         let disk_usage = self.service.disk_usage.lock().filter(|_| has_role);
+        let certificates = self.service.certificate_status.lock().own.clone();
+        let short_lived_callers =
+            match self.service.authorizer.authorize::<ListRoles>(caller, Cluster, &view, opened.as_deref()) {
+                Ok(_) => self.service.certificate_status.lock().short_lived_callers.clone(),
+                Err(_) => BTreeMap::new(),
+            };
         let custodians = self.service.read_custodians_record(&view);
         let config = view.newest_config().map(|signed_config| &signed_config.config);
         Ok(SealStatus {
@@ -90,7 +98,8 @@ impl Unsealer {
             auto_unseal: self.service.auto_unseal_state().0,
             sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
             rehearsal: self.service.ledger.is_restore_rehearsal(),
-            certificate_expiry: self.service.certificate_status.lock().expiry,
+            certificates,
+            short_lived_callers,
             disk_usage,
             has_recovery,
             has_resharing: resharing.map(|pending| pending.is_some()),

@@ -11,6 +11,7 @@ use claviger_core::crypto::sha256;
 use claviger_core::decide::{JoinTicketRequest, MemberRoleRequest};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Lineage, NodeId};
+use claviger_core::time::UnixMs;
 use claviger_ledger::RestoredSnapshot;
 use claviger_proto::peer::v1::{PeerSeal, StatusResponse};
 use claviger_proto::v1;
@@ -84,6 +85,8 @@ fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
         unlocked_slots: report.unlocked_slots,
         hsm_keys_missing: report.hsm_keys_missing,
         allow_stale_ms: report.allow_stale_ms,
+        clock_time: (report.clock_ms > 0).then(|| super::timestamp_to_proto(UnixMs(report.clock_ms))),
+        unreadable_records: report.unreadable_records,
         role: report.role,
         term: report.term,
         last_log_index: report.last_log_index,

@@ -116,6 +116,7 @@ pub(in crate::api) fn list_objects_response((list, revision): (ObjectList, u64))
     let next_page_token = list.next.map_or_else(Vec::new, Vec::from).into();
     v1::ListObjectsResponse {
         objects: list.objects.into_iter().map(object_to_proto).collect(),
+        unreadable_objects: list.unreadable,
         next_page_token,
         revision,
     }

@@ -29,6 +29,14 @@ use claviger_proto::v1;
 /// Longest encrypted share, in bytes. Its payload has a few hundred bytes.
 const SEALED_SHARE_BYTES_MAX: usize = 4_096;
 
+fn validity_to_proto(name: &str, period: &crate::service::ValidityPeriod) -> v1::CertificateValidity {
+    v1::CertificateValidity {
+        name: name.to_owned(),
+        start_time: Some(super::timestamp_to_proto(period.valid_from)),
+        expire_time: Some(super::timestamp_to_proto(period.expires_at)),
+    }
+}
+
 pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSealStatusResponse {
     let (threshold, shares) = status.shares.unwrap_or_default();
     v1::GetSealStatusResponse {
@@ -63,7 +71,18 @@ pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSea
         .into(),
         auto_unseal: status.auto_unseal.map_or("", AutoUnsealState::as_str).into(),
         stays_sealed: status.sealed_reason,
-        certificate_expire_time: status.certificate_expiry.map(super::timestamp_to_proto),
+        certificate_expire_time: status
+            .certificates
+            .iter()
+            .map(|(_, period)| period.expires_at)
+            .min()
+            .map(super::timestamp_to_proto),
+        certificates: status.certificates.iter().map(|(name, period)| validity_to_proto(name, period)).collect(),
+        short_lived_callers: status
+            .short_lived_callers
+            .iter()
+            .map(|(name, period)| validity_to_proto(name, period))
+            .collect(),
         disk_free_bytes: status.disk_usage.map(|usage| usage.free_bytes),
         database_bytes: status.disk_usage.map(|usage| usage.database_bytes),
         has_recovery: Some(status.has_recovery),

@@ -5,7 +5,7 @@ use super::{
     parse_read_options, take_idempotency_key,
 };
 use crate::service::{OptionalIdempotencyKey, ReadOptions, TenantWithRevision};
-use claviger_core::decide::UpdateTenantRequest;
+use claviger_core::decide::{TenantList, UpdateTenantRequest};
 use claviger_core::name::Segment;
 use claviger_core::record::TenantTag;
 use claviger_proto::v1;
@@ -17,13 +17,12 @@ pub(in crate::api) fn parse_list_tenants(req: v1::ListTenantsRequest) -> Convert
     }
 }
 
-pub(in crate::api) fn list_tenants_response(
-    (names, next, revision): (Vec<Segment>, Option<TenantTag>, u64),
-) -> v1::ListTenantsResponse {
-    let names = names.iter().map(|tenant| format!("tenants/{tenant}")).collect();
+pub(in crate::api) fn list_tenants_response((list, revision): (TenantList, u64)) -> v1::ListTenantsResponse {
+    let full_names = |names: &[Segment]| names.iter().map(|tenant| format!("tenants/{tenant}")).collect();
     v1::ListTenantsResponse {
-        names,
-        next_page_token: next.map_or_else(Vec::new, |tag| tag.0.to_vec()).into(),
+        names: full_names(&list.with_keys),
+        names_with_only_objects: full_names(&list.with_only_objects),
+        next_page_token: list.next.map_or_else(Vec::new, |tag| tag.0.to_vec()).into(),
         revision,
     }
 }
