@@ -3,6 +3,7 @@
 pub mod access;
 pub mod backups;
 mod certificates;
+mod clocks;
 pub mod custody;
 mod finding;
 pub mod keys;
@@ -45,6 +46,7 @@ pub async fn run_checks(
         }
         CheckKind::Nodes => Ok(nodes::check_nodes(status, &members)),
         CheckKind::Disks => Ok(nodes::check_disks(status)),
+        CheckKind::Clocks => clocks::check_clocks(client).await,
         CheckKind::Versions => Ok(nodes::check_versions(&members)),
         CheckKind::Restarts => {
             // Nodes hide `auto_unseal` from callers without a role.

@@ -1,6 +1,6 @@
 //! Checks when the certificates of the nodes and of recent callers expire, and which people are locked out.
 
-use super::finding::Severity::{Note, Warning};
+use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, EXPIRES_SOON_MS, FindingSubject, Severity, describe_expiry};
 use super::nodes::describe_unasked_members;
 use crate::commands::audit::logs::{LogQuery, WHOLE_PERIOD};
@@ -29,12 +29,11 @@ pub async fn check_certificates(
     status: &GatheredStatus,
     now: UnixMs,
 ) -> CheckResult {
-    let mut result =
-        CheckResult::new(Vec::new(), "No certificate of a node or a recent caller expires within 14 days.");
+    let mut result = CheckResult::new(Vec::new(), "No certificate of a node or a recent caller is due for renewal.");
     result.unchecked = describe_unasked_members(status, |seal| seal.certificate_expire_time.is_some());
     let callers = match auditor {
         Some((client, rights)) => {
-            tokio::try_join!(find_expiring_callers(client, now), find_denied_people(client, rights))
+            tokio::try_join!(find_expiring_callers(client, status, now), find_denied_people(client, rights))
         }
         None => Err(Failure::new("The certificates of other callers were not checked.")),
     };
@@ -42,19 +41,13 @@ pub async fn check_certificates(
         Ok((expiring, denied)) => result.findings.extend(expiring.into_iter().chain(denied)),
         Err(failure) => {
             (result.all_clear, result.unchecked) =
-                ("No certificate of a node expires within 14 days.".into(), Some(failure.message));
+                ("No certificate of a node is due for renewal.".into(), Some(failure.message));
         }
     }
-    let nodes =
-        status.seal_statuses().filter_map(|node| Some((node.node, to_unix_ms(Some(&node.certificate_expire_time?)))));
-    for (node, time) in BTreeMap::from_iter(nodes).into_iter().filter(|(_, time)| time.ms_since(now) < EXPIRES_SOON_MS)
-    {
-        let message =
-            format!("A certificate or CA of node {node} {}. `clavigerd check` says which.", describe_expiry(time, now));
-        result
-            .findings
-            .push(Severity::critical_when(time.ms_since(now) < 2 * DAY_MS).finding(message, RENEW).due_at(time));
-    }
+
+    let nodes: BTreeMap<_, _> = status.seal_statuses().map(|seal| (seal.node, seal)).collect();
+    result.findings.extend(nodes.into_values().flat_map(|seal| find_expiring_of_node(seal, now)));
+
     let file = settings.certificate_path().unwrap_or_default();
     let own = x509::read_certificates(&file).unwrap_or_default();
     if let Some(own) = own.first().filter(|own| is_renewal_due(own.not_before.0, own.not_after.0, now.0)) {
@@ -65,9 +58,54 @@ pub async fn check_certificates(
     result
 }
 
-/// The certificates that were used in the last day. The log does not say when they were issued, so one that was renewed
-/// in that time, or that a mesh has issued, counts as short-lived and is left out.
-async fn find_expiring_callers(client: &Client, now: UnixMs) -> Result<Vec<CheckFinding>, Failure> {
+/// None until the last sixth of the lifetime. Without `start`, only the time that is left counts.
+pub(super) fn judge_expiry(start: Option<UnixMs>, end: UnixMs, now: UnixMs) -> Option<Severity> {
+    let left_ms = end.ms_since(now);
+    let is_soon = left_ms < EXPIRES_SOON_MS;
+    let is_due = start.map_or(is_soon, |start| is_renewal_due(start.0, end.0, now.0));
+    // Two days of 90, and the same part of a shorter lifetime.
+    let critical_ms = start.map_or(u64::MAX, |start| end.ms_since(start) / 45).min(2 * DAY_MS);
+
+    match is_due {
+        _ if left_ms <= critical_ms => Some(Critical),
+        true if is_soon => Some(Warning),
+        true => Some(Note),
+        false => None,
+    }
+}
+
+fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<CheckFinding> {
+    // Nodes before 0.5.0 report only their first expiry.
+    let first = [v1::CertificateValidity { expire_time: seal.certificate_expire_time, ..Default::default() }];
+    let all = if seal.certificates.is_empty() { &first[..] } else { &seal.certificates };
+
+    let find = |certificate: &v1::CertificateValidity| {
+        let end = to_unix_ms(Some(&certificate.expire_time?));
+        let severity = judge_expiry(certificate.start_time.map(|time| to_unix_ms(Some(&time))), end, now)?;
+        let which = match certificate.name.as_str() {
+            "" => "`clavigerd check` says which".to_owned(),
+            setting => format!("Its setting is {setting}"),
+        };
+        let message = format!("A certificate or CA of node {} {}. {which}.", seal.node, describe_expiry(end, now));
+        Some(severity.finding(message, RENEW).due_at(end))
+    };
+    all.iter().filter_map(find).collect()
+}
+
+/// The start of a caller's certificate, if a node knows that the certificate is short-lived.
+fn find_start_of_certificate(status: &GatheredStatus, caller: &str, end: UnixMs) -> Option<UnixMs> {
+    let mut known = status.seal_statuses().flat_map(|seal| &seal.short_lived_callers);
+    let found = known.find(|one| one.name == caller && to_unix_ms(one.expire_time.as_ref()) == end)?;
+    Some(to_unix_ms(found.start_time.as_ref()))
+}
+
+/// Judges the newest certificate that each caller has used in the last day. Workloads are left out, because their mesh
+/// renews them.
+async fn find_expiring_callers(
+    client: &Client,
+    status: &GatheredStatus,
+    now: UnixMs,
+) -> Result<Vec<CheckFinding>, Failure> {
     let search =
         v1::AuditSearch { since: Some(to_timestamp(UnixMs(now.0.saturating_sub(DAY_MS)))), ..Default::default() };
     let mut expiries = BTreeMap::<String, (UnixMs, UnixMs)>::new();
@@ -84,9 +122,13 @@ async fn find_expiring_callers(client: &Client, now: UnixMs) -> Result<Vec<Check
         let message = "The audit log is long, so only some callers' certificates were checked.";
         findings.push(Note.finding(message, "claviger audit search --by caller --since 24h"));
     }
+
+    // Nodes before 0.5.0 report no lifetimes. With them, a certificate that was renewed today counts as short-lived.
+    let knows_lifetimes = status.seal_statuses().all(|seal| !seal.certificates.is_empty());
     for (caller, (first, last)) in expiries {
-        let is_long_lived = first == last && matches!(caller.parse(), Ok(SpiffeId::Claviger(_)));
-        if is_long_lived && caller != client.identity() && last.ms_since(now) < EXPIRES_SOON_MS {
+        let is_judged = (knows_lifetimes || first == last) && matches!(caller.parse(), Ok(SpiffeId::Claviger(_)));
+        let start = find_start_of_certificate(status, &caller, last);
+        if is_judged && caller != client.identity() && judge_expiry(start, last, now).is_some() {
             let message = format!("The certificate of {} {}.", short_identity(&caller), describe_expiry(last, now));
             findings.push(Warning.finding(message, RENEW).due_at(last).about(FindingSubject::Caller(caller)));
         }

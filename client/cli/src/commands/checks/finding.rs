@@ -14,6 +14,7 @@ pub enum CheckKind {
     Restarts,
     Disks,
     Certificates,
+    Clocks,
     Approvals,
     Administrators,
     Issuers,

@@ -39,7 +39,7 @@ impl ReplicaCounts {
     }
 }
 
-fn on_host(command: &str, node: u64) -> String {
+pub(super) fn on_host(command: &str, node: u64) -> String {
     format!("{command}  # on the host of node {node}")
 }
 
