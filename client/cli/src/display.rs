@@ -149,6 +149,11 @@ pub fn key_json(key: &v1::Key) -> Value {
     })
 }
 
+/// `default/0000c1a7 (alias payroll)`: a generated name tells the reader nothing.
+pub fn name_with_aliases(name: &str, aliases: &[String]) -> String {
+    if aliases.is_empty() { name.to_owned() } else { format!("{name} (alias {})", aliases.join(", ")) }
+}
+
 pub fn is_in_hsm(key: &v1::Key) -> bool {
     key.protection_level() == v1::ProtectionLevel::Hsm
 }

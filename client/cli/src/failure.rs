@@ -208,10 +208,10 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
     let next = match reason {
         "not_found" if message.contains("there is no key") => "`claviger key list` shows the keys that you may use",
         "disabled" if message.contains("this version") => {
-            "an administrator can enable it: `claviger key enable KEY --version N`"
+            "an administrator can enable it: `claviger key enable KEY --version N`, or --all for every version"
         }
         "destroy_scheduled" => {
-            "to keep it, an administrator runs `claviger key restore KEY --version N`, and then `key enable KEY --version N`"
+            "to keep it, an administrator runs `claviger key restore KEY --all --enable`, or names the version with --version N"
         }
         "protected" => "remove the protection first: `claviger key update KEY --protected=false`",
         "bad_signature" => {

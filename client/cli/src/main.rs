@@ -3,6 +3,7 @@
 //! Exit codes: 0 success, 1 failure, 2 the cluster is sealed or not initialized, 3 a status in which no node can answer,
 //! 4 unusual use or an unsafe state was found.
 
+mod alias_arguments;
 mod args;
 mod base64;
 mod ciphertext;
@@ -31,6 +32,7 @@ mod tenant_typo;
 mod text_encoding;
 mod x509;
 
+use alias_arguments::ResolvedCommand;
 use args::{Cli, Verb};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -127,39 +129,51 @@ fn run_command_and_print_result(cli: Cli) -> ExitCode {
 fn dispatch(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let report = runtime.block_on(async {
-        match verb {
-            Verb::Cert(verb) => cert::run(verb),
-            Verb::Plan(verb) => plan::run(&verb),
-            Verb::Doctor(verb) => doctor::run(&verb, settings).await,
-            Verb::Operator(verb) => operator::run(verb, settings, out).await,
-            Verb::Custodian(verb) => custody::custodian::run(verb, settings, out).await,
-            Verb::Key(verb) => key::run(verb, settings).await,
-            Verb::Encrypt(verb) => crypt::encrypt(verb, settings).await,
-            Verb::Decrypt(verb) => crypt::decrypt(verb, settings).await,
-            Verb::ReEncrypt(verb) => reencrypt::run(verb, settings).await,
-            Verb::DataKey(verb) => datakey::generate_data_key(verb, settings).await,
-            Verb::Sign(verb) => sign::sign(verb, settings).await,
-            Verb::Verify(verb) => sign::verify(verb, settings).await,
-            Verb::Decapsulate(verb) => sign::decapsulate(verb, settings).await,
-            Verb::Object(verb) => object::run(verb, settings).await,
-            Verb::Tenant(verb) => tenant::run(verb, settings).await,
-            Verb::Random(verb) => datakey::generate_random(verb, settings).await,
-            Verb::Inspect(verb) => inspect::run(verb).await,
-            Verb::Role(verb) => role::run(verb, settings).await,
-            Verb::Credential(verb) => credential::run(verb, settings).await,
-            Verb::Issuer(verb) => credential::issuer::run(verb, settings).await,
-            Verb::Approval(verb) => approval::run(verb, settings, out).await,
-            Verb::SecurityKey(verb) => security_key::run(verb, settings).await,
-            Verb::Snapshot(verb) => custody::snapshot_decrypt::run(verb),
-            Verb::Audit(verb) => audit::run(verb, settings, out).await,
-            Verb::Report(verb) => report::run(&verb, settings, out).await,
-            Verb::Console(verb) => console::run(&verb, settings, out).await,
-            Verb::Whoami => whoami::run(settings).await,
-            Verb::Version => Ok(version_and_completions::version()),
-            Verb::Completions(verb) => Ok(version_and_completions::completions(&verb, Cli::command())),
-        }
+        let failure = match run_verb(verb, settings, out).await {
+            Ok(report) => return Ok(report),
+            Err(failure) => failure,
+        };
+
+        let Some(resolved) = ResolvedCommand::find(&failure, settings).await else { return Err(failure) };
+        let Some(verb) = resolved.to_reading_verb() else { return Err(resolved.explain(failure)) };
+        output::warn(&resolved.describe_aliases());
+        run_verb(verb, settings, out).await
     });
     // Do not wait for a pending read of standard input: it may never end.
     runtime.shutdown_background();
     report
+}
+
+async fn run_verb(verb: Verb, settings: &CliSettings, out: &Printer) -> Result<CommandReport, Failure> {
+    match verb {
+        Verb::Cert(verb) => cert::run(verb),
+        Verb::Plan(verb) => plan::run(&verb),
+        Verb::Doctor(verb) => doctor::run(&verb, settings).await,
+        Verb::Operator(verb) => operator::run(verb, settings, out).await,
+        Verb::Custodian(verb) => custody::custodian::run(verb, settings, out).await,
+        Verb::Key(verb) => key::run(verb, settings).await,
+        Verb::Encrypt(verb) => crypt::encrypt(verb, settings).await,
+        Verb::Decrypt(verb) => crypt::decrypt(verb, settings).await,
+        Verb::ReEncrypt(verb) => reencrypt::run(verb, settings).await,
+        Verb::DataKey(verb) => datakey::generate_data_key(verb, settings).await,
+        Verb::Sign(verb) => sign::sign(verb, settings).await,
+        Verb::Verify(verb) => sign::verify(verb, settings).await,
+        Verb::Decapsulate(verb) => sign::decapsulate(verb, settings).await,
+        Verb::Object(verb) => object::run(verb, settings).await,
+        Verb::Tenant(verb) => tenant::run(verb, settings).await,
+        Verb::Random(verb) => datakey::generate_random(verb, settings).await,
+        Verb::Inspect(verb) => inspect::run(verb).await,
+        Verb::Role(verb) => role::run(verb, settings).await,
+        Verb::Credential(verb) => credential::run(verb, settings).await,
+        Verb::Issuer(verb) => credential::issuer::run(verb, settings).await,
+        Verb::Approval(verb) => approval::run(verb, settings, out).await,
+        Verb::SecurityKey(verb) => security_key::run(verb, settings).await,
+        Verb::Snapshot(verb) => custody::snapshot_decrypt::run(verb),
+        Verb::Audit(verb) => audit::run(verb, settings, out).await,
+        Verb::Report(verb) => report::run(&verb, settings, out).await,
+        Verb::Console(verb) => console::run(&verb, settings, out).await,
+        Verb::Whoami => whoami::run(settings).await,
+        Verb::Version => Ok(version_and_completions::version()),
+        Verb::Completions(verb) => Ok(version_and_completions::completions(&verb, Cli::command())),
+    }
 }

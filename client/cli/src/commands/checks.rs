@@ -8,6 +8,7 @@ pub mod custody;
 mod finding;
 pub mod keys;
 pub mod nodes;
+pub mod objects;
 #[cfg(test)]
 mod tests;
 

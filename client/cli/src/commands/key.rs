@@ -7,15 +7,19 @@ mod der;
 mod hsm;
 mod jwk;
 mod key_file;
+mod list;
 mod openssh;
 mod public;
 mod rotation;
 mod secret_file;
 mod transfer;
+mod version_ranges;
+mod version_states;
 mod versions;
 
-pub use alias::list_all_aliases;
+pub use alias::{TenantAliases, list_all_aliases, parse_alias_name};
 pub use key_file::read_public_key;
+pub use list::{TenantKeys, describe_unreadable};
 
 use crate::display::{KEY_COLUMNS, key_json, key_row};
 use crate::failure::Failure;
@@ -61,7 +65,7 @@ Examples:
   claviger key update invoices --no-labels
   claviger key update invoices --rotate-every never --protected=false
   claviger key update invoices --min-decrypt-version 3 --expected-revision 118";
-const ENABLE_EXAMPLES: &str = "Examples:\n  claviger key enable invoices\n  claviger key enable invoices --version 2";
+const ENABLE_EXAMPLES: &str = "Examples:\n  claviger key enable invoices\n  claviger key enable invoices --version 2\n  claviger key enable invoices --all";
 const DISABLE_EXAMPLES: &str = "\
 After this command succeeds, every node refuses to use the key.
 
@@ -96,18 +100,18 @@ pub enum KeyVerb {
     /// Add a next version to a signing key, so that you can publish it before it signs.
     #[command(after_help = rotation::PREPARE_EXAMPLES)]
     Prepare(KeyNameArgs),
-    /// Enable a disabled key, or one version.
+    /// Enable a disabled key, or some of its versions.
     #[command(after_help = ENABLE_EXAMPLES)]
-    Enable(versions::KeyOrVersionArgs),
-    /// Disable a key, or one version, on every node.
+    Enable(version_states::KeyEnableArgs),
+    /// Disable a key, or some of its versions, on every node.
     #[command(after_help = DISABLE_EXAMPLES)]
-    Disable(versions::KeyOrVersionArgs),
+    Disable(version_states::KeyOrVersionArgs),
     /// Disable versions now, and delete their key material after a waiting period.
-    #[command(after_help = versions::DESTROY_EXAMPLES)]
-    Destroy(versions::KeyDestroyArgs),
+    #[command(after_help = version_states::DESTROY_EXAMPLES)]
+    Destroy(version_states::KeyDestroyArgs),
     /// Cancel a scheduled destruction.
-    #[command(after_help = versions::RESTORE_EXAMPLES)]
-    Restore(versions::VersionSelectionArgs),
+    #[command(after_help = version_states::RESTORE_EXAMPLES)]
+    Restore(version_states::KeyRestoreArgs),
     /// Print the public key.
     #[command(after_help = public::EXAMPLES)]
     Public(public::PublicKeyArgs),
@@ -242,17 +246,17 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
         KeyVerb::Create(args) => create(args, settings).await,
         KeyVerb::Get(args) => show(&settings.new_client()?, &full_key_name(&args, settings)?).await,
         KeyVerb::Alias(verb) => alias::run(verb, settings).await,
-        KeyVerb::List => list(settings).await,
+        KeyVerb::List => list::run(settings).await,
         KeyVerb::Update(args) if !args.annotations.is_empty() || !args.remove_tags.is_empty() => {
             update_annotations(args, settings).await
         }
         KeyVerb::Update(args) => update(args, settings).await,
         KeyVerb::Rotate(args) => rotation::rotate(&args, settings).await,
         KeyVerb::Prepare(args) => rotation::prepare_next_signing_version(&args, settings).await,
-        KeyVerb::Enable(args) => versions::enable_key_or_version(args, settings).await,
-        KeyVerb::Disable(args) => versions::disable_key_or_version(args, settings).await,
-        KeyVerb::Destroy(args) => versions::schedule_destruction(args, settings).await,
-        KeyVerb::Restore(args) => versions::cancel_scheduled_destruction(args, settings).await,
+        KeyVerb::Enable(args) => version_states::enable(args, settings).await,
+        KeyVerb::Disable(args) => version_states::disable(args, settings).await,
+        KeyVerb::Destroy(args) => version_states::destroy(args, settings).await,
+        KeyVerb::Restore(args) => version_states::restore(args, settings).await,
         KeyVerb::Public(args) => public::run(args, settings).await,
         KeyVerb::Import(args) => transfer::import(args, settings).await,
         KeyVerb::Attach(args) => hsm::attach(args, settings).await,
@@ -365,40 +369,6 @@ async fn update(args: KeyUpdateArgs, settings: &CliSettings) -> Result<CommandRe
     let answer = settings.new_client()?.update_key(request).await?;
     check_node_applied_key_policy(&answer.key, args.rotate_every.is_some() || args.protected.is_some())?;
     key_report(answer.key, answer.revision)
-}
-
-/// All keys of a tenant that the caller may see, by name, and the revision of the last page.
-pub async fn list_all_keys(client: &Client, tenant: &str) -> Result<(Vec<v1::Key>, u64), Failure> {
-    let mut request =
-        v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: PAGE_SIZE, ..Default::default() };
-    let (mut keys, mut unreadable): (Vec<v1::Key>, u64) = (Vec::new(), 0);
-    loop {
-        let page = client.list_keys(request.clone()).await?;
-        keys.extend(page.keys);
-        unreadable += u64::from(page.unreadable_keys);
-        if page.next_page_token.is_empty() {
-            if unreadable > 0 {
-                warn(&format!(
-                    "the list of tenant {tenant} is incomplete: the node cannot decrypt {unreadable} of its key records, \
-                     and names them in its log"
-                ));
-            }
-            keys.sort_by(|a, b| a.name.cmp(&b.name));
-            return Ok((keys, page.revision));
-        }
-        request.page_token = page.next_page_token;
-    }
-}
-
-async fn list(settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let tenant = settings.default_tenant()?;
-    let (keys, revision) = list_all_keys(&settings.new_client()?, tenant.as_str()).await?;
-    if keys.is_empty() && tenant.as_str() != "default" {
-        warn(&format!("the tenant {tenant} has no keys that you may see; `claviger tenant list` shows the tenants"));
-    }
-    let rows: Vec<Vec<String>> = keys.iter().map(key_row).collect();
-    let json = json!({ "keys": keys.iter().map(key_json).collect::<Vec<_>>(), "revision": revision });
-    Ok(CommandReport::new(json, format_table(&KEY_COLUMNS, &rows)))
 }
 
 #[cfg(test)]

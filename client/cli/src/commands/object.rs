@@ -1,7 +1,8 @@
 //! `claviger object`: the raw keys and secrets of KMIP clients.
 
+use crate::commands::key::describe_unreadable;
 use crate::confirm::confirm_or_require_yes_flag;
-use crate::display::format_timestamp;
+use crate::display::{format_timestamp, to_unix_ms};
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy};
 use crate::output::{CommandReport, format_table, warn};
@@ -10,6 +11,7 @@ use clap::{Args, Subcommand};
 use claviger_client::{Client, v1};
 use claviger_core::name::ObjectId;
 use claviger_core::object::AES;
+use claviger_core::time::UnixMs;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -133,7 +135,7 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
         ObjectVerb::List(args) if args.destroyed => {
             return destroyed_objects_report(&client, full_tenant_name(settings)?).await;
         }
-        ObjectVerb::List(_) => return list(&client, full_tenant_name(settings)?).await,
+        ObjectVerb::List(_) => return list(&client, settings.default_tenant()?.as_str()).await,
         ObjectVerb::Restore(args) => restore(&client, &args, settings).await?,
         ObjectVerb::Get(args) => {
             client.get_object(v1::GetObjectRequest { name: args.resolve_path(&client, settings).await? }).await?.object
@@ -186,38 +188,59 @@ pub async fn run(verb: ObjectVerb, settings: &CliSettings) -> Result<CommandRepo
     ))
 }
 
-async fn list(client: &Client, parent: String) -> Result<CommandReport, Failure> {
-    let (mut request, mut objects) =
-        (v1::ListObjectsRequest { parent, page_size: 256, ..Default::default() }, Vec::new());
-    loop {
-        let page = client.list_objects(request.clone()).await?;
-        objects.extend(page.objects);
-        if page.next_page_token.is_empty() {
-            break;
+#[derive(Default)]
+pub struct TenantObjects {
+    /// Oldest first.
+    pub objects: Vec<v1::Object>,
+    /// Objects that are left out, because the node cannot decrypt their records.
+    pub unreadable: u64,
+}
+
+impl TenantObjects {
+    pub async fn fetch(client: &Client, tenant: &str) -> Result<TenantObjects, Failure> {
+        let mut all = TenantObjects::default();
+        let mut request =
+            v1::ListObjectsRequest { parent: format!("tenants/{tenant}"), page_size: 256, ..Default::default() };
+        loop {
+            let page = client.list_objects(request.clone()).await?;
+            all.objects.extend(page.objects);
+            all.unreadable += u64::from(page.unreadable_objects);
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
         }
-        request.page_token = page.next_page_token;
+
+        all.objects.sort_by_key(|object| to_unix_ms(object.create_time.as_ref()));
+        Ok(all)
     }
-    objects.sort_by_key(|object| object.create_time.map(|at| (at.seconds, at.nanos)));
-    let text = match objects.is_empty() {
-        true => format!("there are no objects in {}", request.parent),
+}
+
+async fn list(client: &Client, tenant: &str) -> Result<CommandReport, Failure> {
+    let TenantObjects { objects, unreadable } = TenantObjects::fetch(client, tenant).await?;
+    if let Some(warning) = describe_unreadable(tenant, unreadable, "object") {
+        warn(&format!("{warning}; see the node's log"));
+    }
+
+    let text = match objects.is_empty() && unreadable == 0 {
+        true => format!("there are no objects in tenants/{tenant}"),
         false => format_table(&OBJECT_COLUMNS, &objects.iter().map(object_row).collect::<Vec<_>>()),
     };
-    Ok(CommandReport::new(json!({ "objects": objects.iter().map(object_json).collect::<Vec<_>>() }), text))
+    let objects: Vec<Value> = objects.iter().map(object_json).collect();
+    Ok(CommandReport::new(json!({ "objects": objects, "unreadable_objects": unreadable }), text))
 }
 
 /// Sorted by the time of deletion, earliest first.
-async fn fetch_restorable_objects(client: &Client, parent: &str) -> Result<Vec<(v1::Object, String)>, Failure> {
+pub async fn fetch_restorable_objects(client: &Client, parent: &str) -> Result<Vec<(v1::Object, UnixMs)>, Failure> {
     let (mut request, mut all) =
         (v1::ListRestorableObjectsRequest { parent: parent.into(), ..Default::default() }, Vec::new());
     loop {
         let page = client.list_restorable_objects(request.clone()).await?;
         all.extend(
-            page.objects
-                .into_iter()
-                .map(|one| (one.object.unwrap_or_default(), format_timestamp(one.delete_time.as_ref()))),
+            page.objects.into_iter().map(|one| (one.object.unwrap_or_default(), to_unix_ms(one.delete_time.as_ref()))),
         );
         if page.next_page_token.is_empty() {
-            all.sort_by(|a, b| a.1.cmp(&b.1));
+            all.sort_by_key(|(_, delete_time)| *delete_time);
             return Ok(all);
         }
         request.page_token = page.next_page_token;
@@ -227,6 +250,7 @@ async fn fetch_restorable_objects(client: &Client, parent: &str) -> Result<Vec<(
 async fn destroyed_objects_report(client: &Client, parent: String) -> Result<CommandReport, Failure> {
     let (mut rows, mut objects) = (Vec::new(), Vec::new());
     for (object, until) in fetch_restorable_objects(client, &parent).await? {
+        let until = until.to_string();
         objects.push(json!({ "object": object_json(&object), "delete_time": until }));
         rows.push([object_row(&object), vec![until]].concat());
     }
@@ -274,18 +298,21 @@ async fn restore(
 
 const OBJECT_COLUMNS: [&str; 5] = ["id", "kind", "state", "created", "names"];
 
-fn id_kind_and_state(object: &v1::Object) -> [String; 3] {
+pub fn id_kind_and_state(object: &v1::Object) -> [String; 3] {
     let (kind, state) = (object.kind().as_str_name(), object.state().as_str_name());
     let id = object.name.rsplit('/').next().unwrap_or_default();
     [id, kind.trim_start_matches("OBJECT_KIND_"), state.trim_start_matches("OBJECT_STATE_")].map(str::to_lowercase)
 }
 
 /// Names are any text of a client, so their control characters are escaped.
+pub fn quote_names(object: &v1::Object) -> String {
+    object.names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(" ")
+}
+
 fn object_row(object: &v1::Object) -> Vec<String> {
-    let names: Vec<String> = object.names.iter().map(|name| format!("{name:?}")).collect();
     id_kind_and_state(object)
         .into_iter()
-        .chain([format_timestamp(object.create_time.as_ref()), names.join(" ")])
+        .chain([format_timestamp(object.create_time.as_ref()), quote_names(object)])
         .collect()
 }
 

@@ -67,6 +67,13 @@ impl OwnRights {
         tenants_of(&filter_rights(&own, Right::is_administer))
     }
 
+    pub fn may_list_aliases(&self, tenant: &str) -> bool {
+        let Some(found) = self.with_patterns() else { return false };
+        let keys = format!("tenants/{tenant}/keys/");
+        let mut resources = found.iter().flat_map(|holder| &holder.rights).filter_map(Right::resource);
+        self.may_read_cluster() || resources.any(|resource| resource.starts_with(&keys))
+    }
+
     /// True for a tenant administrator who is no auditor.
     pub fn reads_only_own_tenants(&self) -> bool {
         !self.may_read_cluster() && !self.administered_tenants().is_empty()

@@ -1,8 +1,12 @@
-//! Checks for scheduled destructions and overdue rotations.
+//! Checks for scheduled destructions, overdue rotations and unreadable records.
 
-use super::finding::Severity::{Note, Warning};
+use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, FindingSubject};
-use crate::display::{format_relative, pluralize, shell_quote, to_unix_ms, version_state_label};
+use super::nodes::on_host;
+use super::objects::{describe_pending_deletion, find_old_object};
+use crate::commands::key::{TenantAliases, describe_unreadable};
+use crate::commands::object::{TenantObjects, fetch_restorable_objects};
+use crate::display::{format_relative, name_with_aliases, pluralize, shell_quote, to_unix_ms, version_state_label};
 use crate::failure::Failure;
 use crate::rights::read::OwnRights;
 use crate::tenant_typo::list_all_tenants;
@@ -11,7 +15,7 @@ use claviger_core::time::{DAY_MS, UnixMs};
 use std::time::Duration;
 
 /// The standards leave a key's period to its owner. For AES keys without a schedule we take a year, in milliseconds.
-const UNSCHEDULED_MS: u64 = 365 * DAY_MS;
+pub(super) const UNSCHEDULED_MS: u64 = 365 * DAY_MS;
 
 /// The age of a key's newest version.
 pub struct RotationAge {
@@ -40,50 +44,111 @@ pub async fn check_keys(
     now: UnixMs,
     time_limit: Duration,
 ) -> Result<CheckResult, Failure> {
-    let (mut findings, mut count) = (Vec::new(), 0_usize);
-    let mut check_key = |key: &v1::Key| {
-        count += 1;
-        findings.extend(find_key_risks(key, now));
-    };
+    let mut scan = KeyScan::default();
     let read = async {
         let tenants = match rights.may_read_cluster() {
             true => list_all_tenants(client).await?,
             false => Vec::from_iter(rights.administered_tenants()),
         };
         for tenant in tenants {
-            let mut request =
-                v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: 256, ..Default::default() };
-            loop {
-                let page = client.list_keys(request.clone()).await?;
-                page.keys.iter().for_each(&mut check_key);
-                request.page_token = page.next_page_token;
-                if request.page_token.is_empty() {
-                    break;
-                }
-            }
+            scan.check_keys(client, &tenant, now).await?;
+            scan.check_objects(client, &tenant, now).await?;
         }
         Ok::<_, Failure>(())
     };
     let is_complete = tokio::time::timeout(time_limit, read).await.ok().transpose()?.is_some();
-    let keys = pluralize(count, "key");
+
+    // After the lists, because a node counts a record when it skips it. A tenant without a readable key is in no list.
+    if rights.may_read_cluster() {
+        scan.findings.extend(client.cluster_status().await?.nodes.iter().filter_map(find_unreadable_records));
+    }
+
+    let checked = format!("{} and {}", pluralize(scan.keys, "key"), pluralize(scan.objects, "KMIP object"));
     Ok(CheckResult {
-        findings,
-        all_clear: format!(
-            "No destruction is scheduled and no rotation is overdue, among {keys}. KMIP objects are left out."
-        ),
-        unchecked: (!is_complete).then(|| format!("There was time for only {keys}. The report covers all.")),
+        findings: scan.findings,
+        all_clear: format!("No destruction is scheduled and no rotation is overdue, among {checked}."),
+        unchecked: (!is_complete).then(|| format!("There was time for only {checked}. The report covers all.")),
     })
 }
 
-fn find_key_risks(key: &v1::Key, now: UnixMs) -> impl Iterator<Item = CheckFinding> {
-    let (short, quoted) = (key.name.trim_start_matches("tenants/").replace("/keys/", "/"), shell_quote(&key.name));
-    let mut findings = Vec::new();
-    for version in key.versions.iter().filter(|version| version_state_label(version) == "destroy_scheduled") {
-        let (due, number) = (to_unix_ms(version.destroy_time.as_ref()), version.number);
-        let when = if due > now { format_relative(due, now) } else { "any time now".into() };
-        let message = format!("Version {number} of {short} will be destroyed {when}.");
-        findings.push(Note.finding(message, format!("claviger key restore {quoted} --version {number}")).due_at(due));
+/// What was found so far. It outlives the time limit.
+#[derive(Default)]
+struct KeyScan {
+    findings: Vec<CheckFinding>,
+    keys: usize,
+    objects: usize,
+}
+
+impl KeyScan {
+    async fn check_keys(&mut self, client: &Client, tenant: &str, now: UnixMs) -> Result<(), Failure> {
+        let aliases = TenantAliases::fetch(client, tenant).await?;
+        let mut request =
+            v1::ListKeysRequest { parent: format!("tenants/{tenant}"), page_size: 256, ..Default::default() };
+        let mut unreadable = 0;
+        loop {
+            let page = client.list_keys(request.clone()).await?;
+            self.findings.extend(page.keys.iter().flat_map(|key| find_key_risks(key, aliases.of_key(&key.name), now)));
+            self.keys += page.keys.len();
+            unreadable += u64::from(page.unreadable_keys);
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
+
+        self.add_unreadable(tenant, unreadable, "key");
+        Ok(())
     }
+
+    async fn check_objects(&mut self, client: &Client, tenant: &str, now: UnixMs) -> Result<(), Failure> {
+        let live = TenantObjects::fetch(client, tenant).await?;
+        self.findings.extend(live.objects.iter().filter_map(|object| find_old_object(object, now)));
+        self.objects += live.objects.len();
+        self.add_unreadable(tenant, live.unreadable, "object");
+
+        let destroyed = fetch_restorable_objects(client, &format!("tenants/{tenant}")).await?;
+        self.findings.extend(destroyed.iter().map(|(object, due)| describe_pending_deletion(object, *due, now)));
+        Ok(())
+    }
+
+    fn add_unreadable(&mut self, tenant: &str, count: u64, noun: &str) {
+        if let Some(problem) = describe_unreadable(tenant, count, noun) {
+            let fix = "sudo journalctl -u clavigerd  # on the hosts of the nodes";
+            self.findings.push(Critical.finding(format!("Keep every backup: {problem}."), fix));
+        }
+    }
+}
+
+pub fn find_unreadable_records(node: &v1::NodeStatus) -> Option<CheckFinding> {
+    (node.unreadable_records > 0).then(|| {
+        let message = format!(
+            "Node {} cannot decrypt {}, so its lists are incomplete. Keep every backup.",
+            node.node,
+            pluralize(node.unreadable_records, "record")
+        );
+        Critical.finding(message, on_host("sudo journalctl -u clavigerd", node.node))
+    })
+}
+
+pub(super) fn describe_due_time(due: UnixMs, now: UnixMs) -> String {
+    if due > now { format_relative(due, now) } else { "any time now".into() }
+}
+
+fn find_key_risks(key: &v1::Key, aliases: &[String], now: UnixMs) -> impl Iterator<Item = CheckFinding> {
+    let short = name_with_aliases(&key.name.trim_start_matches("tenants/").replace("/keys/", "/"), aliases);
+    let quoted = shell_quote(&key.name);
+
+    let mut findings = Vec::new();
+    let is_scheduled = |version: &v1::KeyVersion| version_state_label(version) == "destroy_scheduled";
+    let is_deleted = crate::display::primary_version(key).is_some_and(is_scheduled);
+    for version in key.versions.iter().filter(|version| is_scheduled(version)) {
+        let due = to_unix_ms(version.destroy_time.as_ref());
+        let message =
+            format!("Version {} of {short} will be destroyed {}.", version.number, describe_due_time(due, now));
+        let selection = if is_deleted { "--all".to_owned() } else { format!("--version {}", version.number) };
+        findings.push(Note.finding(message, format!("claviger key restore {quoted} {selection} --enable")).due_at(due));
+    }
+
     if let Some(age) = rotation_age(key, now).filter(|age| age.is_overdue) {
         let message = format!("The newest version of {short} is {} old.", pluralize(age.ms / DAY_MS, "day"));
         let rotate = format!("claviger key rotate {quoted}");

@@ -6,7 +6,7 @@ use super::layout::{
     text_input,
 };
 use crate::commands::checks::keys::rotation_age;
-use crate::commands::key;
+use crate::commands::key::{TenantKeys, describe_unreadable};
 use crate::display::{
     algorithm_and_protection, format_timestamp_seconds, key_row, last_use_date, pluralize, shell_quote,
     version_state_label,
@@ -18,9 +18,8 @@ use crate::rights::{format_uses, resource_covers};
 use crate::settings::CliSettings;
 use crate::tenant_typo::list_all_tenants;
 use crate::{clock, period};
-use claviger_client::{Client, Error, v1};
+use claviger_client::{Client, v1};
 use maud::{Markup, html};
-use std::collections::BTreeMap;
 
 /// Keys and tenants on a page, at most.
 const ROWS_MAX: usize = 500;
@@ -51,11 +50,9 @@ pub async fn render_list_page(client: &Client, settings: &CliSettings, query: &Q
 
 async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Result<Markup, Failure> {
     let short = |key: &v1::Key| key.name.split_once("/keys/").map_or(&*key.name, |(_, short)| short).to_owned();
-    let (mut keys, _) = key::list_all_keys(client, tenant).await?;
-    let aliases = fetch_aliases_by_key(client, tenant).await?;
-    let aliases_text = |key: &v1::Key| aliases.get(&key.name).map(|names| names.join("\n")).unwrap_or_default();
+    let TenantKeys { mut keys, aliases, unreadable, .. } = TenantKeys::fetch(client, tenant).await?;
+    let aliases_text = |key: &v1::Key| aliases.of_key(&key.name).join("\n");
     keys.retain(|key| short(key).contains(part) || aliases_text(key).contains(part) || labels_text(key).contains(part));
-    keys.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = keys.iter().take(ROWS_MAX).map(|key| {
         let next = format_timestamp_seconds(key.next_rotation_time.as_ref());
         let mut row = vec![link("key", &[("name", &key.name)], &short(key)), key_state_badges(key)];
@@ -70,23 +67,13 @@ async fn tenant_keys_section(client: &Client, tenant: &str, part: &str) -> Resul
     });
     let head = ["key", "state", "algorithm", "version", "next rotation", "aliases", "labels"];
     Ok(html! {
+        @if let Some(problem) = describe_unreadable(tenant, unreadable, "key") {
+            p { (badge(Tone::Bad, "unreadable")) " Keep every backup: " (problem) "." }
+        }
         @if keys.len() > ROWS_MAX { p { "These are the first " (ROWS_MAX) ". Type a part of a name to find others." } }
         (table_or_empty_note(&pluralize(keys.len(), "key"), &head, rows, "No key matches. Check the name of the tenant, too."))
         (command_list(&[("Create a key", format!("claviger key create {}", shell_quote(&format!("tenants/{tenant}/keys/NAME"))))]))
     })
-}
-
-async fn fetch_aliases_by_key(client: &Client, tenant: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
-    let all = match key::list_all_aliases(client, tenant).await {
-        // The tenant's keys were listed, so only a node of 0.3.0 can be the cause.
-        Err(Error::Refused { .. }) => Vec::new(),
-        listed => listed?,
-    };
-    let mut by_key = BTreeMap::<String, Vec<String>>::new();
-    for alias in all {
-        by_key.entry(alias.key).or_default().extend(alias.name.splitn(4, '/').last().map(str::to_owned));
-    }
-    Ok(by_key)
 }
 
 /// The state, and what else needs attention: a destruction of an older version, an overdue rotation.

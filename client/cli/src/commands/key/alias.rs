@@ -7,12 +7,13 @@ use crate::output::{CommandReport, format_table};
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Error, message, v1};
-use claviger_core::name::{AliasName, Segment};
+use claviger_core::name::{AliasName, BadName, Segment};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 pub const EXAMPLES: &str = "\
-Programs that use the AWS KMS API can call a key by alias/NAME. Other APIs and commands need the key's own name. An \
-alias gives no right, so grant rights on its key. An alias cannot have the name of a key.
+Programs that use the AWS KMS API can call a key by alias/NAME. Commands that only read accept an alias too. \
+Other APIs and commands need the key's own name. An alias gives no right, so grant rights on its key. An alias cannot have the name of a key.
 
 Examples:
   claviger key alias create shop/orders orders-2026
@@ -55,19 +56,48 @@ pub struct AliasTargetArgs {
     key: String,
 }
 
+/// Reads shop/orders, alias/shop/orders or tenants/acme/aliases/shop/orders. `tenant` applies to a short name.
+pub fn parse_alias_name(text: &str, tenant: Segment) -> Result<AliasName, BadName> {
+    if text.starts_with("tenants/") {
+        return text.parse();
+    }
+    Ok(AliasName { tenant, alias: text.strip_prefix("alias/").unwrap_or(text).parse()? })
+}
+
+/// The short names of a tenant's aliases, by the full name of their key.
+#[derive(Default)]
+pub struct TenantAliases(BTreeMap<String, Vec<String>>);
+
+impl TenantAliases {
+    pub async fn fetch(client: &Client, tenant: &str) -> Result<TenantAliases, Error> {
+        let all = match list_all_aliases(client, tenant).await {
+            // Nodes before 0.4.0 have no aliases.
+            Err(Error::Refused { .. }) => Vec::new(),
+            listed => listed?,
+        };
+
+        let mut by_key = BTreeMap::<String, Vec<String>>::new();
+        for alias in all {
+            by_key.entry(alias.key).or_default().extend(alias.name.splitn(4, '/').last().map(str::to_owned));
+        }
+        Ok(TenantAliases(by_key))
+    }
+
+    pub fn of_key(&self, name: &str) -> &[String] {
+        self.0.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// The full name of the key that has this short alias.
+    pub fn find_key(&self, alias: &str) -> Option<&str> {
+        self.0.iter().find(|(_, aliases)| aliases.iter().any(|one| one == alias)).map(|(key, _)| key.as_str())
+    }
+}
+
 impl AliasNameArgs {
     /// `tenant` applies to a short name.
     fn to_full_name(&self, tenant: Segment) -> Result<String, Failure> {
-        let name = match self.alias.starts_with("tenants/") {
-            true => self.alias.parse(),
-            false => self
-                .alias
-                .strip_prefix("alias/")
-                .unwrap_or(&self.alias)
-                .parse()
-                .map(|alias| AliasName { tenant, alias }),
-        };
-        Ok(name.map_err(|bad| Failure::new(format!("the alias: {bad}")))?.to_string())
+        let name = parse_alias_name(&self.alias, tenant).map_err(|bad| Failure::new(format!("the alias: {bad}")))?;
+        Ok(name.to_string())
     }
 }
 

@@ -7,8 +7,10 @@ use crate::commands::approval::ApprovalRequestList;
 use crate::commands::audit::logs::{LogQuery, MergedLogs, SearchGaps};
 use crate::commands::audit::progress::ReadProgress;
 use crate::commands::audit::unusual::{UsageHistory, history_start};
+use crate::commands::credential;
 use crate::commands::custody::transcripts;
-use crate::commands::{credential, key};
+use crate::commands::key::TenantKeys;
+use crate::commands::object::TenantObjects;
 use crate::display::{to_timestamp, to_unix_ms};
 use crate::failure::Failure;
 use crate::rights::GranteeRights;
@@ -18,6 +20,13 @@ use claviger_client::{Client, v1};
 use claviger_core::custody::transcript::TranscriptFile;
 use claviger_core::time::UnixMs;
 use std::time::Duration;
+
+#[derive(Default)]
+pub struct TenantInventory {
+    pub name: String,
+    pub keys: TenantKeys,
+    pub objects: TenantObjects,
+}
 
 pub struct ClusterFacts {
     /// The period.
@@ -39,8 +48,7 @@ pub struct ClusterFacts {
     /// Empty in a cluster without custodians.
     pub shares: Vec<v1::Share>,
     pub transcripts: TranscriptFile,
-    /// Each tenant with its keys.
-    pub tenants: Vec<(String, Vec<v1::Key>)>,
+    pub tenants: Vec<TenantInventory>,
     /// The oldest record that each node keeps.
     pub oldest: Vec<v1::AuditPage>,
     pub activity: AuditActivity,
@@ -63,18 +71,19 @@ impl ClusterFacts {
         let credentials = if issuers.is_some() { credential::fetch_all(client).await?.0 } else { Vec::new() };
         let denied = if credentials.is_empty() { Vec::new() } else { fetch_denied_certificates(client).await?.0 };
         let seal = client.seal_status().await?;
-        let mut members = client.newest_cluster_status().await?.nodes;
-        members.retain(|node| node.wanted() != v1::MemberRole::Retired);
         let (security_keys, slots) = (client.security_keys().await?, client.slots().await?.slots);
         let shares = if seal.shares == 0 { Vec::new() } else { client.shares().await?.shares };
         let (approvals, transcripts) =
             (ApprovalRequestList::fetch(client).await?, transcripts::fetch_unverified(client).await?);
         let mut tenants = Vec::new();
         for tenant in list_all_tenants(client).await? {
-            let (mut keys, _) = key::list_all_keys(client, &tenant).await?;
-            keys.sort_by(|a, b| a.name.cmp(&b.name));
-            tenants.push((tenant, keys));
+            let keys = TenantKeys::fetch(client, &tenant).await?;
+            let objects = TenantObjects::fetch(client, &tenant).await?;
+            tenants.push(TenantInventory { name: tenant, keys, objects });
         }
+        // After the lists, because a node counts an unreadable record when it skips it.
+        let mut members = client.newest_cluster_status().await?.nodes;
+        members.retain(|node| node.wanted() != v1::MemberRole::Retired);
         let whole = MergedLogs::open(client, LogQuery::default(), ReadProgress::hidden()).await?;
         let mut oldest = whole.first_record_of_each_node();
         oldest.sort_by_key(|record| record.node);
@@ -103,7 +112,7 @@ impl ClusterFacts {
     }
 
     pub fn keys(&self) -> impl Iterator<Item = &v1::Key> {
-        self.tenants.iter().flat_map(|(_, keys)| keys)
+        self.tenants.iter().flat_map(|tenant| &tenant.keys.keys)
     }
 
     /// The start of the period, or later if the cluster is younger or a node has removed old records.

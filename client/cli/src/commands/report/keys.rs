@@ -1,8 +1,11 @@
-//! Evidence of which keys there are, how old they are, and which are retired.
+//! Evidence of which keys and KMIP objects there are, how old they are, and which are retired.
 
-use super::evidence_line::EvidenceLine;
-use super::facts::ClusterFacts;
-use crate::commands::checks::keys::rotation_age;
+use super::evidence_line::{EvidenceLine, EvidenceStatus};
+use super::facts::{ClusterFacts, TenantInventory};
+use crate::commands::checks::keys::{find_unreadable_records, rotation_age};
+use crate::commands::checks::objects::{is_object_overdue, object_age_ms};
+use crate::commands::key::describe_unreadable;
+use crate::commands::object::{id_kind_and_state, quote_names};
 use crate::display::{
     algorithm_and_protection, format_timestamp_seconds, is_in_hsm, key_state_label, pluralize,
     pluralize_with_is_or_are, shell_quote, version_state_label,
@@ -10,20 +13,82 @@ use crate::display::{
 use crate::period;
 use claviger_client::v1;
 use claviger_core::time::{DAY_MS, UnixMs};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Tenants that get a command of their own in a line, at most.
 const COMMANDS_MAX: usize = 3;
 
 pub fn evidence_lines(facts: &ClusterFacts) -> Vec<EvidenceLine> {
-    let listed = facts.tenants.iter().take(COMMANDS_MAX);
-    let listed = listed.map(|(tenant, _)| format!("claviger key list --tenant {} --output json", shell_quote(tenant)));
-    let commands: Vec<String> = ["claviger tenant list".to_owned()].into_iter().chain(listed).collect();
-    [inventory_evidence(facts), rotation_evidence(facts.keys(), facts.now), retired_keys_evidence(facts)]
-        .map(|line| EvidenceLine { commands: commands.clone(), ..line })
-        .into_iter()
-        .chain(hsm_evidence(facts.keys().filter(|key| is_in_hsm(key)).count(), &facts.members))
-        .collect()
+    let commands = list_commands("key", facts.tenants.iter());
+    let about_keys =
+        [inventory_evidence(facts), rotation_evidence(&facts.tenants, facts.now), retired_keys_evidence(facts)];
+    let mut lines = Vec::from(about_keys.map(|line| EvidenceLine { commands: commands.clone(), ..line }));
+    lines.extend(objects_evidence(&facts.tenants, facts.now));
+    mark_incomplete_lines(&mut lines, &facts.tenants, &facts.members);
+
+    lines.extend(hsm_evidence(facts.keys().filter(|key| is_in_hsm(key)).count(), &facts.members));
+    lines
+}
+
+fn list_commands<'a>(noun: &str, tenants: impl Iterator<Item = &'a TenantInventory>) -> Vec<String> {
+    let list =
+        |tenant: &TenantInventory| format!("claviger {noun} list --tenant {} --output json", shell_quote(&tenant.name));
+    ["claviger tenant list".to_owned()].into_iter().chain(tenants.take(COMMANDS_MAX).map(list)).collect()
+}
+
+/// No statement about all keys is `shown` while a record is unreadable.
+fn mark_incomplete_lines(lines: &mut [EvidenceLine], tenants: &[TenantInventory], members: &[v1::NodeStatus]) {
+    let mut gaps = String::new();
+    for tenant in tenants {
+        let keys = describe_unreadable(&tenant.name, tenant.keys.unreadable, "key");
+        let objects = describe_unreadable(&tenant.name, tenant.objects.unreadable, "object");
+        gaps.extend(keys.into_iter().chain(objects).map(|gap| format!(" Note that {gap}.")));
+    }
+    gaps.extend(members.iter().filter_map(find_unreadable_records).map(|finding| format!(" {}", finding.message)));
+
+    if !gaps.is_empty() {
+        for line in lines {
+            line.status = EvidenceStatus::Missing;
+            line.finding += &gaps;
+        }
+    }
+}
+
+fn all_objects(tenants: &[TenantInventory]) -> impl Iterator<Item = &v1::Object> {
+    tenants.iter().flat_map(|tenant| &tenant.objects.objects)
+}
+
+/// Each key with its aliases, separated by spaces.
+fn keys_with_aliases(tenants: &[TenantInventory]) -> impl Iterator<Item = (&v1::Key, String)> {
+    tenants.iter().flat_map(|TenantInventory { keys, .. }| {
+        keys.keys.iter().map(|key| (key, keys.aliases.of_key(&key.name).join(" ")))
+    })
+}
+
+/// None if the cluster has no objects.
+fn objects_evidence(tenants: &[TenantInventory], now: UnixMs) -> Option<EvidenceLine> {
+    let age_days = |object: &v1::Object| object_age_ms(object, now) / DAY_MS;
+    let mut objects = Vec::from_iter(all_objects(tenants));
+    objects.sort_by_key(|object| Reverse(age_days(object)));
+
+    let oldest = pluralize(age_days(objects.first()?), "day");
+    let finding =
+        format!("There {}. The oldest is {oldest} old.", pluralize_with_is_or_are(objects.len(), "KMIP object"));
+    let rows = objects.into_iter().map(|object| {
+        let [_, kind, state] = id_kind_and_state(object);
+        vec![object.name.clone(), quote_names(object), kind, state, age_days(object).to_string()]
+    });
+    let line = EvidenceLine::new(
+        "object_inventory",
+        "All KMIP objects are listed, with their ages",
+        ["3.6.1 3.7.4", "A.5.9 A.8.24", "CC6.1", "", ""],
+    )
+    .with_status_and_finding(true, finding)
+    .with_details_table(&["object", "names", "kind", "state", "age in days"], rows);
+
+    let owners = tenants.iter().filter(|tenant| !tenant.objects.objects.is_empty());
+    Some(EvidenceLine { commands: list_commands("object", owners), ..line })
 }
 
 /// Empty unless the cluster has keys in an HSM.
@@ -58,9 +123,9 @@ fn hsm_evidence(keys: usize, members: &[v1::NodeStatus]) -> Vec<EvidenceLine> {
 
 fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let mut kinds = BTreeMap::<_, (usize, usize)>::new();
-    for (tenant, keys) in &facts.tenants {
-        for key in keys {
-            let (count, exportable) = kinds.entry((tenant, algorithm_and_protection(key))).or_default();
+    for tenant in &facts.tenants {
+        for key in &tenant.keys.keys {
+            let (count, exportable) = kinds.entry((&tenant.name, algorithm_and_protection(key))).or_default();
             (*count, *exportable) = (*count + 1, *exportable + usize::from(key.exportable));
         }
     }
@@ -75,43 +140,75 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
         .with_status_and_finding(
             true,
             format!(
-                "There {keys} in {tenants}, stored encrypted under the root key{except}. KMIP objects are not counted."
+                "There {keys} in {tenants}, stored encrypted under the root key{except}. KMIP objects: {}.",
+                all_objects(&facts.tenants).count()
             ),
         )
         .with_details_table(&["tenant", "algorithm", "keys", "exportable"], rows)
 }
 
-fn rotation_evidence<'a>(keys: impl Iterator<Item = &'a v1::Key>, now: UnixMs) -> EvidenceLine {
-    let ages = keys.filter_map(|key| Some((key, rotation_age(key, now)?)));
-    let mut in_use: Vec<_> = ages.map(|(key, age)| (age.is_overdue, age.ms, key, age.version)).collect();
-    in_use.sort_by_key(|(overdue, age_ms, ..)| std::cmp::Reverse((*overdue, *age_ms)));
-    let overdue = in_use.iter().filter(|(overdue, ..)| *overdue).count();
-    let scheduled = in_use.iter().filter(|(.., key, _)| key.rotation_period.is_some()).count();
-    let finding = format!(
-        "Keys in use: {}. With a schedule: {scheduled}. Overdue: {overdue}. An AES key without a schedule counts as overdue after 365 days; \
-         other keys without one are only listed.",
-        in_use.len()
+fn rotation_evidence(tenants: &[TenantInventory], now: UnixMs) -> EvidenceLine {
+    let mut in_use = Vec::from_iter(
+        keys_with_aliases(tenants).filter_map(|(key, aliases)| Some((rotation_age(key, now)?, key, aliases))),
     );
-    let rows = in_use.iter().map(|(overdue, age_ms, key, newest)| {
-        let (schedule, overdue) =
-            (key.rotation_period.map_or("none".to_owned(), period::to_text), if *overdue { "yes" } else { "no" });
-        vec![key.name.clone(), newest.to_string(), (age_ms / DAY_MS).to_string(), schedule, overdue.to_owned()]
+    in_use.sort_by_key(|(age, ..)| Reverse((age.is_overdue, age.ms)));
+    let overdue = in_use.iter().filter(|(age, ..)| age.is_overdue).count();
+    let scheduled = in_use.iter().filter(|(_, key, _)| key.rotation_period.is_some()).count();
+    let old_objects = Vec::from_iter(all_objects(tenants).filter(|object| is_object_overdue(object, now)));
+
+    let finding = format!(
+        "Keys in use: {}. With a schedule: {scheduled}. Overdue: {overdue}. Overdue KMIP keys: {}. AES keys without a schedule and \
+         symmetric KMIP keys count as overdue after 365 days; other keys without a schedule are only listed.",
+        in_use.len(),
+        old_objects.len()
+    );
+    let object_rows = old_objects.iter().map(|object| {
+        let days = (object_age_ms(object, now) / DAY_MS).to_string();
+        vec![object.name.clone(), quote_names(object), "1".into(), days, "none".into(), "yes".into()]
     });
+    let key_rows = in_use.into_iter().map(|(age, key, aliases)| {
+        let schedule = key.rotation_period.map_or("none".to_owned(), period::to_text);
+        let overdue = if age.is_overdue { "yes" } else { "no" };
+        vec![
+            key.name.clone(),
+            aliases,
+            age.version.to_string(),
+            (age.ms / DAY_MS).to_string(),
+            schedule,
+            overdue.into(),
+        ]
+    });
+
     EvidenceLine::new("key_rotation", "No key is overdue for rotation", ["3.7.4", "A.8.24", "CC6.1", "", ""])
-        .with_status_and_finding(overdue == 0, finding)
-        .with_details_table(&["key", "newest version", "age in days", "schedule", "overdue"], rows)
+        .with_status_and_finding(overdue == 0 && old_objects.is_empty(), finding)
+        .with_details_table(
+            &["key", "aliases", "newest version", "age in days", "schedule", "overdue"],
+            object_rows.chain(key_rows),
+        )
 }
 
 fn retired_keys_evidence(facts: &ClusterFacts) -> EvidenceLine {
     let (mut rows, mut keys) = (Vec::new(), 0);
-    for key in facts.keys() {
+    for (key, aliases) in keys_with_aliases(&facts.tenants) {
         if key.state() != v1::KeyState::Enabled {
             keys += 1;
-            rows.push(vec![key.name.clone(), "all".to_owned(), key_state_label(key.state).to_owned(), String::new()]);
+            rows.push(vec![
+                key.name.clone(),
+                aliases.clone(),
+                "all".to_owned(),
+                key_state_label(key.state).to_owned(),
+                String::new(),
+            ]);
         }
         for version in key.versions.iter().filter(|version| version_state_label(version) != "enabled") {
             let (number, state) = (version.number.to_string(), version_state_label(version).to_owned());
-            rows.push(vec![key.name.clone(), number, state, format_timestamp_seconds(version.destroy_time.as_ref())]);
+            rows.push(vec![
+                key.name.clone(),
+                aliases.clone(),
+                number,
+                state,
+                format_timestamp_seconds(version.destroy_time.as_ref()),
+            ]);
         }
     }
     let (versions, keys) =
@@ -121,14 +218,37 @@ fn retired_keys_evidence(facts: &ClusterFacts) -> EvidenceLine {
             true,
             format!("There {keys}, and {versions} disabled, destroyed or waiting for destruction."),
         )
-        .with_details_table(&["key", "version", "state", "destruction"], rows)
+        .with_details_table(&["key", "aliases", "version", "state", "destruction"], rows)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::report::evidence_line::EvidenceStatus;
     use crate::display::to_timestamp;
+
+    fn tenant_with_key(key: v1::Key) -> [TenantInventory; 1] {
+        let mut tenant = TenantInventory::default();
+        tenant.keys.keys.push(key);
+        [tenant]
+    }
+
+    #[test]
+    fn unreadable_records_make_a_line_missing() {
+        let status = |keys, objects, unreadable_records| {
+            let mut tenant = TenantInventory::default();
+            tenant.keys.unreadable = keys;
+            tenant.objects.unreadable = objects;
+            let mut lines = [rotation_evidence(&[], UnixMs(0))];
+            mark_incomplete_lines(
+                &mut lines,
+                &[tenant],
+                &[v1::NodeStatus { unreadable_records, ..Default::default() }],
+            );
+            lines[0].status
+        };
+        assert_eq!(status(0, 0, 0), EvidenceStatus::Shown);
+        assert_eq!([status(1, 0, 0), status(0, 1, 0), status(0, 0, 1)], [EvidenceStatus::Missing; 3]);
+    }
 
     #[test]
     fn hsm_keys_are_shown_only_if_every_open_node_has_found_them() {
@@ -153,7 +273,7 @@ mod tests {
             let versions = vec![v1::KeyVersion { create_time: Some(to_timestamp(UnixMs(0))), ..Default::default() }];
             let rotation_period = schedule.map(|days| period::parse(days).unwrap());
             let key = v1::Key { state: state.into(), versions, rotation_period, ..Default::default() };
-            rotation_evidence([&key].into_iter(), UnixMs(days * DAY_MS)).status
+            rotation_evidence(&tenant_with_key(key), UnixMs(days * DAY_MS)).status
         };
         for (schedule, last_day) in [(None, 365), (Some("90"), 91), (Some("730"), 731)] {
             assert_eq!(status(v1::KeyState::Enabled, schedule, last_day), EvidenceStatus::Shown);
@@ -163,6 +283,6 @@ mod tests {
         let versions = vec![v1::KeyVersion { create_time: Some(to_timestamp(UnixMs(0))), ..Default::default() }];
         let (state, algorithm) = (v1::KeyState::Enabled.into(), v1::Algorithm::EcSignEd25519.into());
         let firmware = v1::Key { state, algorithm, versions, ..Default::default() };
-        assert_eq!(rotation_evidence([&firmware].into_iter(), UnixMs(3_650 * DAY_MS)).status, EvidenceStatus::Shown);
+        assert_eq!(rotation_evidence(&tenant_with_key(firmware), UnixMs(3_650 * DAY_MS)).status, EvidenceStatus::Shown);
     }
 }

@@ -3,7 +3,7 @@
 use super::plan::{CallChoice, RightsCall, plan_calls};
 use super::{describe_tenants, no_rights_error};
 use crate::commands::credential::warn_of_remaining_credentials;
-use crate::commands::key::warn_about_missing_keys;
+use crate::commands::key::{TenantAliases, warn_about_missing_keys};
 use crate::display::shell_quote;
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table, warn};
@@ -43,6 +43,7 @@ pub async fn revoke_rights(
     let change = RightsChange::begin_for_single_rights(grantee, taken, Operation::RemoveGrants, settings).await?;
     let has = &change.before.own.rights;
     if let Some(right) = taken.difference(has).next() {
+        change.refuse_aliases(&(taken - has)).await?;
         return Err(change.missing_right_error(right));
     }
     change.check_share_holder_stays_custodian(taken, drop_custodian).await?;
@@ -264,9 +265,27 @@ impl RightsChange {
             .with_next_step("leave them that role (`role set` needs --kind custodian), or add --drop-custodian"))
     }
 
+    /// A right to the name of an alias gives nothing.
+    async fn refuse_aliases(&self, rights: &RightSet) -> Result<(), Failure> {
+        let single_keys = filter_rights(rights, |right| right.resource().is_some_and(|name| !name.ends_with('*')));
+        for tenant in tenants_of(&single_keys) {
+            let aliases = TenantAliases::fetch(&self.client, &tenant).await?;
+            let prefix = format!("tenants/{tenant}/keys/");
+            for name in single_keys.iter().filter_map(|right| right.resource()?.strip_prefix(&prefix)) {
+                if let Some(key) = aliases.find_key(name) {
+                    let message = format!("{name} is an alias of the key {key}; rights need the key's own name");
+                    return Err(Failure::new(message).with_reason("not_found"));
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn commit(&self, wanted: &RightSet) -> Result<CommandReport, Failure> {
         let own = &self.before.own;
         let (added, removed) = (wanted - &own.rights, &own.rights - wanted);
+        self.refuse_aliases(&added).await?;
+
         let revision =
             if self.replaces_all || *wanted != own.rights { self.make_calls(wanted).await? } else { own.revision };
         let after = GranteeRights { rights: wanted.clone(), revision, ..own.clone() };
