@@ -57,7 +57,8 @@ def check_program(cluster: Cluster, keys: jwt.PyJWKSet, folder: Path, *command: 
 @pytest.mark.parametrize("source", ["git", "wheel"])
 def test_python_readme(cluster: Cluster, sessions_keys: jwt.PyJWKSet, repository: Path, tmp_path: Path, source: str) -> None:
     (tmp_path / "main.py").write_text(read_first_program("python", 12))
-    package = f"git+file://{repository}#subdirectory=client/python"
+    [dependency] = re.findall(r"^claviger @ .*", (TOP / "client/python/README.md").read_text(), re.MULTILINE)
+    package = re.sub(r"https://[^#]+", f"file://{repository}", dependency)
     if source == "wheel":
         run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", tmp_path, repository / "client/python", env=PIP_ENVIRONMENT)
         [package] = tmp_path.glob("*.whl")
