@@ -427,6 +427,11 @@ impl keys_server::Keys for FakeService {
             revision,
         }))
     }
+    /// The tenant's only key cannot be decrypted.
+    async fn list_keys(&self, _: Request<v1::ListKeysRequest>) -> RpcResult<v1::ListKeysResponse> {
+        let revision = self.record_call_and_run_script("ListKeys", &[], None)?;
+        Ok(Response::new(v1::ListKeysResponse { unreadable_keys: 1, revision, ..Default::default() }))
+    }
     async fn rotate_key(&self, request: Request<v1::RotateKeyRequest>) -> RpcResult<v1::RotateKeyResponse> {
         let request = request.into_inner();
         let (key, revision) = self.run_script_and_build_key("RotateKey", request.name, &request.request_id)?;

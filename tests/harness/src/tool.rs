@@ -1,6 +1,8 @@
 //! Runs the command line `claviger` as a user would, and locates our binaries.
 
+use crate::disk::compile_preload_library;
 use crate::error::{ErrorContext, HarnessError, Result};
+use crate::folder::Folder;
 use crate::openpgp;
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -148,6 +150,22 @@ impl Tool {
         }
         let shown: Vec<_> = arguments.iter().map(|a| a.as_ref().to_string_lossy()).collect();
         Err(HarnessError::new(format!("claviger {}: exit {}: {}", shown.join(" "), result.code, result.stderr.trim())))
+    }
+
+    /// The same command line on a machine whose clock is this far ahead.
+    pub fn with_shifted_clock(&self, folder: &Folder, seconds: i64) -> Result<Tool> {
+        let library = compile_preload_library(folder, "shifted_clock", include_str!("shifted_clock.c"))?;
+        Ok(self.clone().with("LD_PRELOAD", library).with("CLAVIGER_TEST_CLOCK_SHIFT", seconds.to_string()))
+    }
+
+    /// As [`Tool::run`], for arguments that are separated by spaces.
+    pub fn run_line(&self, line: &str) -> Result<Ran> {
+        self.run(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// As [`Tool::must`], for arguments that are separated by spaces.
+    pub fn must_line(&self, line: &str) -> Result<Ran> {
+        self.must(&line.split(' ').collect::<Vec<_>>())
     }
 }
 

@@ -477,3 +477,14 @@ fn bootstrap_adds_what_is_missing_and_never_replaces_a_key() {
     std::fs::remove_dir_all(out.join("peers")).unwrap();
     assert_refused("--domain example.org --nodes 5", "put the CA back");
 }
+
+#[test]
+fn key_list_counts_unreadable_keys_in_json() {
+    let home = CallerHome::new();
+    let node = home.start_fake_node(1, SealState::Open, constant_script(|| Ok(1)));
+    let listed = home.run_cli(&[&node], &["key", "list", "--output", "json"]);
+
+    let json: serde_json::Value = serde_json::from_str(&stdout_text(&listed)).unwrap();
+    assert_eq!(json["unreadable_keys"], 1);
+    assert!(stderr_text(&listed).contains("cannot decrypt 1 key record"));
+}

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_clock_does_not_move_cluster_time() {
+    fn one_wrong_clock_is_measured_and_does_not_move_cluster_time() {
         run_with_paused_clock(async {
             let mut cluster = TestCluster::start_initialized_and_sealed().await;
             let right = cluster.envs[&1].clock.clone();
@@ -253,6 +253,13 @@ mod tests {
             open.wait_for(|open| open.then_some(())).await.unwrap();
             let dated = deny_certificate_and_read_date(&cluster, KeyHash([1; 32])).await;
             assert!(dated.ms_since(right.now()) <= AHEAD_MS_MAX, "{dated} at {}", right.now());
+
+            for (n, offset) in [(1, 10_800.0), (2, 0.0)] {
+                cluster.node(n).service().update_clock_offset_metric().await;
+                let metrics = cluster.node(n).metrics_text();
+                let value = metrics.lines().find_map(|line| line.strip_prefix("claviger_clock_offset_seconds "));
+                assert_eq!(value.unwrap().parse::<f64>().unwrap().round(), offset);
+            }
         });
     }
 

@@ -74,8 +74,9 @@ async fn doctor_exits_0_once_its_commands_have_run_and_then_finds_new_faults() {
         root.must(&words(&line)).unwrap();
     }
     let (leaver, node) = (cluster.callers.issue("service", "leaver").unwrap(), cluster.node(2).unwrap());
+    let long_ago = root.with_shifted_clock(&cluster.folder, -85 * 86_400).unwrap();
     for certificate in [&leaver.cert, &node.settings.callers.1.cert] {
-        root.must(&["cert", "renew", path(certificate), "--ca", &file("ca-callers"), "--days", "5"]).unwrap();
+        long_ago.must(&["cert", "renew", path(certificate), "--ca", &file("ca-callers"), "--days", "90"]).unwrap();
     }
     cluster.cli_as(&leaver).must(&["whoami"]).unwrap();
     wait_until("node 2 has loaded its certificate", || {

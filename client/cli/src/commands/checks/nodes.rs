@@ -162,7 +162,16 @@ pub fn check_restarts(status: &GatheredStatus, members: &[NodeStatus]) -> CheckR
             format!("After a power failure, {threshold} custodians must open {}.", format_nodes(manual.iter()));
         findings.push(Note.finding(message, "claviger operator slot add --help"));
     }
-    CheckResult::new(findings, "The nodes open themselves after a restart.")
+    CheckResult {
+        findings,
+        all_clear: "The nodes open themselves after a restart.".into(),
+        unchecked: describe_unreachable(members),
+    }
+}
+
+fn describe_unreachable(members: &[NodeStatus]) -> Option<String> {
+    let missing = Vec::from_iter(members.iter().filter(|node| !node.reachable).map(|node| node.node));
+    (!missing.is_empty()).then(|| format!("The other nodes cannot reach {}.", format_nodes(missing.iter())))
 }
 
 /// Names the members that have not reported a value themselves.
@@ -212,5 +221,9 @@ pub fn check_versions(members: &[NodeStatus]) -> CheckResult {
         format!("The nodes run different versions: {each}. Finish the upgrade, one node at a time."),
         "sudo dpkg -i PACKAGE && sudo systemctl restart clavigerd  # then open that node",
     );
-    CheckResult::new(Vec::from_iter((by_version.len() > 1).then_some(mixed)), format!("Version {each}."))
+    CheckResult {
+        findings: Vec::from_iter((by_version.len() > 1).then_some(mixed)),
+        all_clear: format!("Version {each}."),
+        unchecked: describe_unreachable(members),
+    }
 }

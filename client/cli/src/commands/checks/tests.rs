@@ -97,3 +97,29 @@ fn credential_is_unused_90_days_after_its_last_use_or_creation() {
     assert!(!is_unused_on_day_100(day(10), None, None) && !is_unused_on_day_100(day(1), day(10), None));
     assert!(!is_unused_on_day_100(day(1), None, day(91)), "it has expired");
 }
+
+#[test]
+fn wrong_clock_is_named_and_a_slow_answer_is_no_offset() {
+    let find = |seconds_ahead: [u64; 3], call_seconds: u64| {
+        let times = (1..).zip(seconds_ahead.map(|seconds| NOW.plus_ms(seconds * 1_000))).collect();
+        let findings = clocks::find_wrong_clocks(&times, NOW..=NOW.plus_ms(call_seconds * 1_000));
+        Vec::from_iter(findings.iter().map(|finding| finding.message.split('.').next().unwrap().to_owned()))
+    };
+    assert!(find([0, 30, 0], 0).is_empty());
+    assert!(find([50, 50, 50], 60).is_empty());
+    assert_eq!(find([420, 0, 0], 0), ["The clock of node 1 is 7 minutes ahead of node 2"]);
+    assert_eq!(find([420, 420, 0], 0).len(), 2);
+}
+
+#[test]
+fn certificate_is_judged_by_its_lifetime() {
+    let judge = |lifetime_days: Option<u64>, hours_left: u64| {
+        let end = NOW.plus_ms(hours_left * DAY_MS / 24);
+        certificates::judge_expiry(lifetime_days.map(|days| UnixMs(end.0 - days * DAY_MS)), end, NOW)
+    };
+    assert_eq!([23, 3, 0].map(|hours| judge(Some(1), hours)), [None, Some(Warning), Some(Critical)]);
+    for lifetime in [Some(90), None] {
+        assert_eq!([16, 13, 1].map(|days| judge(lifetime, days * 24)), [None, Some(Warning), Some(Critical)]);
+    }
+    assert_eq!(judge(Some(825), 100 * 24), Some(Note));
+}

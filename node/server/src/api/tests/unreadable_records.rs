@@ -70,6 +70,10 @@ fn lists_skip_and_count_unreadable_records() {
         assert_eq!(count_roles().await, roles - 1);
         RolesClient::new(node.routes()).list_grants(admin.request(Default::default())).await.unwrap();
         assert!(has_metric(node, "claviger_records_unreadable 2"));
+
+        let mut cluster = v1::cluster_client::ClusterClient::new(node.routes());
+        let status = cluster.get_cluster_status(admin.request(Default::default())).await.unwrap();
+        assert_eq!(status.into_inner().nodes[0].unreadable_records, 2);
     });
 }
 
