@@ -1,6 +1,7 @@
 """All nodes behind one address: a TCP load balancer, or a DNS name."""
 
 import contextlib
+import os
 import subprocess
 import time
 from collections.abc import Callable
@@ -52,7 +53,7 @@ def test_every_address_of_a_name_is_tried(
     (tmp_path / "hosts").write_text("".join(f"{ip} nodes.test\n" for ip in nodes))
     with_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(tmp_path / "hosts")]
     if subprocess.run([*with_hosts, "true"]).returncode:
-        pytest.skip("the driver needs a mount namespace for its own /etc/hosts")
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("the driver needs a mount namespace for its own /etc/hosts")
     command, variables = with_hosts + driver_command(library), cluster.variables() | {"CLAVIGER_ADDR": f"nodes.test:{port}"}
     with (
         # HAProxy only gives each node the same port on an address of its own.

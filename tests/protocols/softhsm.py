@@ -7,13 +7,12 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from conftest import ENVIRONMENT, run
+from conftest import ENVIRONMENT, TOP, run
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from pkcs11.cryptoki import CKA, CKF, CKK, CKO, CKU, HERE, Module, Session, word
 
-# Where Debian has the library.
-SOFTHSM = "/usr/lib/softhsm/libsofthsm2.so"
+SOFTHSM = subprocess.check_output([TOP / "tools/softhsm-module"], text=True).strip()
 LABEL, PIN = "claviger", "271828"
 # The curve's object identifier, in DER.
 P256_PARAMETERS = bytes.fromhex("06082a8648ce3d030107")

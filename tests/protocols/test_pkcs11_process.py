@@ -46,8 +46,10 @@ def test_a_log_that_cannot_be_written_stops_nothing(host: Host, tmp_path: Path):
         host.run("process_state", log=log)
 
 
-@pytest.mark.skipif(Path("/etc/claviger-pkcs11/config.toml").exists(), reason="this machine has settings for the module")
 def test_no_settings_file_means_no_slots_and_no_log_line(host: Host):
+    if Path("/etc/claviger-pkcs11/config.toml").exists():
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("this machine has settings for the module")
+
     assert host.run("list_tokens 0", has_settings=False) == ""
 
 

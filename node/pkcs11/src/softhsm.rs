@@ -9,8 +9,6 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// Path of the library in Debian.
-const SOFTHSM: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const DEVICE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/device.c");
 const FOLDER: &str = "SOFTHSM_TEST_FOLDER";
 const MODULE: &str = "CLAVIGER_TEST_MODULE";
@@ -36,14 +34,19 @@ pub fn run_child_test(test_name: &str) {
 
 /// As [`run_child_test`], with a module that behaves as `device` in `tests/device.c`.
 pub fn run_child_test_on_device(test_name: &str, device: Option<&str>) {
+    if claviger_needs::skip_without("softhsm2-util") {
+        return;
+    }
+
+    let softhsm = claviger_needs::find_softhsm_module().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let (tokens, conf) = (folder.path().join("tokens"), folder.path().join("softhsm2.conf"));
     std::fs::create_dir(&tokens).unwrap();
     std::fs::write(&conf, format!("directories.tokendir = {}\nlog.level = ERROR\n", tokens.display())).unwrap();
-    let module = device.map_or(SOFTHSM.into(), |_| folder.path().join("device.so"));
+    let module = device.map_or(PathBuf::from(&softhsm), |_| folder.path().join("device.so"));
     let run = |command: &mut Command| {
         command.env("SOFTHSM2_CONF", &conf).env(FOLDER, folder.path()).env(MODULE, &module);
-        command.env("CLAVIGER_TEST_SOFTHSM", SOFTHSM).env("CLAVIGER_TEST_DEVICE", device.unwrap_or_default());
+        command.env("CLAVIGER_TEST_SOFTHSM", &softhsm).env("CLAVIGER_TEST_DEVICE", device.unwrap_or_default());
         let out = command.output().unwrap();
         let output = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
         assert!(out.status.success(), "{device:?}: {output}");

@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn volume_whose_top_folder_belongs_to_root_can_be_used() {
         if !geteuid().is_root() {
-            return; // only root can create a folder that belongs to root
+            return claviger_needs::skip("root, to create a folder that belongs to root");
         }
         let home = tempfile::tempdir().unwrap();
         fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755)).unwrap();

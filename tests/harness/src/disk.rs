@@ -5,7 +5,7 @@ use crate::folder::Folder;
 use crate::node::NodeProcess;
 use crate::pki::path;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// How a disk fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,20 +61,31 @@ pub fn compile_shared_library(folder: &Folder, name: &str, source: &str, link: &
     Ok(path(&library).to_owned())
 }
 
+/// Runs `mount`. If that fails, reports the test as skipped and returns false.
+pub fn try_mount(arguments: &[&str]) -> bool {
+    let cause = match Command::new("mount").args(arguments).output() {
+        Ok(output) if output.status.success() => return true,
+        Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
+        Err(error) => error.to_string(),
+    };
+
+    let cause = cause.lines().next().and_then(|line| line.rsplit(": ").next()).unwrap_or("mount failed");
+    claviger_needs::skip(&format!("to mount a file system ({})", cause.trim_end_matches('.')));
+    false
+}
+
 /// A file system in memory, small enough to be filled.
 pub struct SmallDisk {
     point: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts a tmpfs. Returns `None` if this process may not mount.
+    /// Mounts a tmpfs. If this process may not mount, reports the test as skipped and returns `None`.
     pub fn mount_if_permitted(folder: &Folder, megabytes: u32) -> Result<Option<SmallDisk>> {
         let point = folder.join("mounts/small");
         std::fs::create_dir_all(&point)?;
         let size = format!("size={megabytes}m,mode=0700");
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &size, "tmpfs", path(&point)]).stderr(Stdio::null());
-        Ok(mount.status().is_ok_and(|s| s.success()).then_some(SmallDisk { point }))
+        Ok(try_mount(&["-t", "tmpfs", "-o", &size, "tmpfs", path(&point)]).then_some(SmallDisk { point }))
     }
 
     /// Where it is mounted.

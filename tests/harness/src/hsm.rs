@@ -8,9 +8,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Where Debian has the library.
-pub const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
 pub const PIN: &str = "271828";
+
+/// The path of SoftHSM's library.
+pub fn module_path() -> Result<String> {
+    claviger_needs::find_softhsm_module().map_err(HarnessError::new)
+}
 
 /// A token, and the folder with its files.
 pub struct HsmToken {
@@ -27,8 +30,10 @@ impl HsmToken {
         let label = format!("claviger-{}", node.id());
         initialize_token(&label, &conf)?;
         write_private_file(&home.join("hsm.pin"), PIN)?;
+
+        let module = module_path()?;
         node.settings.extra_toml += &format!(
-            "[hsm]\nmodule = {MODULE:?}\ntoken = {label:?}\nkey = \"root\"\npin_file = \"hsm.pin\"\nneeded = {needed}\n\n"
+            "[hsm]\nmodule = {module:?}\ntoken = {label:?}\nkey = \"root\"\npin_file = \"hsm.pin\"\nneeded = {needed}\n\n"
         );
         node.environment.push(("SOFTHSM2_CONF".into(), conf.display().to_string()));
         node.write_config()?;

@@ -6,7 +6,7 @@ use super::table::BenchResults;
 use super::{BenchCase, BenchPlan, BenchTarget, measure_alternately, prepare_cluster};
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::error::{ErrorContext, HarnessError, Result};
-use claviger_harness::hsm::{HsmToken, MODULE, PIN};
+use claviger_harness::hsm::{HsmToken, PIN, module_path};
 use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::tool::Tool;
 use claviger_proto::v1::{SignRequest, crypto_client::CryptoClient};
@@ -53,8 +53,14 @@ pub async fn measure_hsm_keys(plan: &BenchPlan, results: &mut BenchResults) -> R
         cases.push(target.case(format!("sign {name}"), IN_FLIGHT, move |channel, _| sign(channel, name)));
     }
     let (threads, duration) = (SIGNING_THREADS as usize, plan.call_duration);
-    let alone =
-        HostTask { module: MODULE.into(), pin: Some(PIN.into()), is_rsa: true, threads, duration, servers: Vec::new() };
+    let alone = HostTask {
+        module: module_path()?,
+        pin: Some(PIN.into()),
+        is_rsa: true,
+        threads,
+        duration,
+        servers: Vec::new(),
+    };
     cases
         .push(alone.into_case(TOKEN_ALONE, &Tool::at_home(cluster.folder.path()).with("SOFTHSM2_CONF", softhsm_conf))?);
     cases.extend([encrypt_case(&target, ENCRYPT, 32, IN_FLIGHT), encrypt_during_hang_case(&target, hang_file.clone())]);
@@ -86,10 +92,10 @@ fn share_token_of_first_node(cluster: &mut ProcessCluster) -> Result<String> {
     HsmToken::create_for_node(first, false)?;
     HsmToken::generate_key(first)?;
     let pin_file = first.config_path().with_file_name("hsm.pin");
-    let section = first.settings.extra_toml.replace(MODULE, path(&device)).replace("hsm.pin", path(&pin_file));
+    let section = first.settings.extra_toml.replace(&module_path()?, path(&device)).replace("hsm.pin", path(&pin_file));
     let mut environment = first.environment.clone();
     environment
-        .extend([("CLAVIGER_TEST_DEVICE".into(), "hangs".into()), ("CLAVIGER_TEST_SOFTHSM".into(), MODULE.into())]);
+        .extend([("CLAVIGER_TEST_DEVICE".into(), "hangs".into()), ("CLAVIGER_TEST_SOFTHSM".into(), module_path()?)]);
     for node in &mut cluster.nodes {
         (node.settings.extra_toml, node.environment) = (section.clone(), environment.clone());
         node.write_config()?;

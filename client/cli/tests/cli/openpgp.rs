@@ -52,6 +52,10 @@ impl Drop for GpgHome {
 
 #[test]
 fn private_file_has_one_recipient_despite_encrypt_to_in_gpg_conf() {
+    if claviger_needs::skip_without("gpg") {
+        return;
+    }
+
     let keys = GpgHome::new();
     let (output, file) = keys.run_custodian_keygen_with_gpg_conf("encrypt-to eve\nhidden-encrypt-to eve\n");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -60,6 +64,10 @@ fn private_file_has_one_recipient_despite_encrypt_to_in_gpg_conf() {
 
 #[test]
 fn refuses_to_encrypt_a_private_file_to_others() {
+    if claviger_needs::skip_without("gpg") {
+        return;
+    }
+
     let keys = GpgHome::new();
     let (refused, file) = keys.run_custodian_keygen_with_gpg_conf("recipient eve\n");
     let stderr = String::from_utf8(refused.stderr).unwrap();

@@ -77,7 +77,18 @@ fn later_runs_keep_every_key() {
         before.iter().filter(|(file, bytes)| bytes.starts_with(b"-----BEGIN PRIVATE") && after[*file] == **bytes);
     assert_eq!(kept.count(), 2 + 2 * 2 + 8, "two CAs, two hosts and eight callers");
     assert!(fs::read_to_string(home.path("acme/host-4/clavigerd.toml")).unwrap().contains("4 = \"[fd00::4]:7002\""));
-    let scripts = after.keys().filter(|file| file.extension().is_some_and(|end| end == "sh"));
+}
+
+#[test]
+#[ignore = "needs shellcheck: make test-external"]
+fn scripts_of_a_plan_pass_shellcheck() {
+    let home = CallerHome::new();
+    for plan in [example_plan(), &example_plan().replace("[hosts]", "[hosts]\n4 = \"fd00::4\"")] {
+        assert_eq!(exit_code(&run_plan(&home, plan)), 0);
+    }
+
+    let files = read_tree(&home.path("acme"));
+    let scripts = files.keys().filter(|file| file.extension().is_some_and(|end| end == "sh"));
     let checked = Command::new("shellcheck").args(scripts).output().unwrap();
     assert!(checked.status.success(), "{}", stdout_text(&checked));
 }

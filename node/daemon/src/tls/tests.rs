@@ -129,6 +129,8 @@ fn a_keys_group_may_read_it_only_where_root_owns_the_file() {
     if fs::metadata(&key).unwrap().uid() == 0 {
         load().unwrap();
         std::os::unix::fs::chown(&key, Some(1), None).unwrap();
+    } else {
+        claviger_needs::skip("root, to create a key that belongs to root");
     }
     assert!(load().unwrap_err().contains("peer.key: other users can read it"));
 }

@@ -145,6 +145,7 @@ impl Cluster {
             let tokens = format!("directories.tokendir = {}\nlog.level = ERROR\n", home.join("tokens").display());
             fs::write(home.join("softhsm2.conf"), tokens).unwrap();
             command.env("SOFTHSM2_CONF", home.join("softhsm2.conf"));
+            command.env("CLAVIGERD_HSM_MODULE", claviger_harness::hsm::module_path().unwrap());
         }
         self.nodes.push(Process::start(&self.outer, &format!("node{node}"), &mut command).unwrap());
         self.callers.push(callers);

@@ -2,7 +2,7 @@
 
 use claviger_harness::browser::wait_until;
 use claviger_harness::cluster::{ProcessCluster, SETTLED_WITHIN};
-use claviger_harness::disk::SmallDisk;
+use claviger_harness::disk::{SmallDisk, try_mount};
 use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, encrypt_as_service, ensure_key};
 use claviger_harness::folder::Folder;
 use claviger_harness::load::{new_client, new_client_for_nodes, spawn_encrypt_worker};
@@ -17,7 +17,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 const MANUAL: &str = include_str!("../../../../docs/audit-feed.md");
 const FILE_OUTPUT: &str = r#"type="omfile" file="/var/log/claviger-collected.jsonl""#;
@@ -75,6 +75,7 @@ async fn wait_for_all_records(cluster: &ProcessCluster, nodes: &[u64], file: &Pa
 }
 
 #[test]
+#[ignore = "needs rsyslog: make test-external"]
 fn rsyslog_gets_every_record_across_kills_of_a_node_and_of_the_feed() {
     block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(3, "audit-feed").await.unwrap();
@@ -134,6 +135,7 @@ fn rsyslog_gets_every_record_across_kills_of_a_node_and_of_the_feed() {
 }
 
 #[test]
+#[ignore = "needs rsyslog: make test-external"]
 fn rsyslog_loses_nothing_while_the_siem_is_down_or_while_it_is_stopped() {
     let folder = Folder::new("audit-siem").unwrap();
     let address = ListenAddresses::on_free_ports().unwrap().callers;
@@ -200,16 +202,13 @@ fn feed_stops_loudly_and_loses_nothing() {
         assert_refused(&FEED, "cursor: the cursor of node 1 was refused");
         fs::write(&cursor, &saved).unwrap();
         assert_refused(&[&FEED[..], &["--tenant", "shop"]].concat(), "is a cursor for the whole log");
-        // If this process may not mount, the full disk is left out.
         if let Some(disk) = SmallDisk::mount_if_permitted(&cluster.folder, 4).unwrap() {
             disk.fill().unwrap();
             assert_refused(&[&FEED[..5], &[path(&disk.path().join("full"))]].concat(), "No space left");
         }
         let (mounted, written) = (cluster.folder.join("mounts/cursor"), read_text(&out));
         fs::write(&mounted, "").unwrap();
-        let mut mount = Command::new("mount");
-        mount.args(["--bind", path(&cursor), path(&mounted)]).stderr(Stdio::null());
-        if mount.status().is_ok_and(|status| status.success()) {
+        if try_mount(&["--bind", path(&cursor), path(&mounted)]) {
             assert_refused(&["audit", "tail", "--cursor", path(&mounted), "--out", path(&out)], "mount the directory");
         }
         assert_eq!((read_text(&cursor), read_text(&out)), (saved, written));

@@ -15,6 +15,7 @@ use serde_json::Value;
 const RECORDS: u64 = 280_000;
 
 #[test]
+#[ignore = "needs Chromium: make test-external"]
 fn answers_do_not_depend_on_summaries_and_the_node_rebuilds_them() {
     block_on_test_with_timeout(async {
         let mut cluster = ProcessCluster::start_open(1, "long-log").await.unwrap();

@@ -87,6 +87,7 @@ fn assert_accessible(browser: &Browser) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium: make test-external"]
 async fn console_shows_ceremony_progress_while_the_cluster_is_sealed() {
     let cluster = ProcessCluster::start_uninitialized(3, "console-ceremony").await.unwrap();
     cluster.initialize().unwrap();
@@ -121,6 +122,7 @@ async fn console_shows_ceremony_progress_while_the_cluster_is_sealed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium: make test-external"]
 async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
     let mut cluster = ProcessCluster::start_open(3, "console-pages").await.unwrap();
     let (root, service) = (cluster.cli_as(&cluster.administrator), cluster.cli_as(&cluster.service));
@@ -205,6 +207,7 @@ async fn every_page_works_by_keyboard_without_scripts_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium: make test-external"]
 async fn console_escapes_html_and_refuses_requests_without_a_session() {
     const HTML: &str = "\"><img src=x onerror=alert(1)>';<b>";
     let cluster = ProcessCluster::start_open(1, "console-html").await.unwrap();

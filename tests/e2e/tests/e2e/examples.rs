@@ -6,7 +6,7 @@ use claviger_harness::fixture::{TEST_KEY, block_on_test_with_timeout, ensure_key
 use claviger_harness::folder::Folder;
 use claviger_harness::process::Process;
 use claviger_harness::tool::{Tool, example_path};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 const KEY: &str = "tenants/default/keys/shown";
@@ -77,33 +77,9 @@ fn the_manual_shows_the_service_config_that_the_example_uses() {
     assert!(include_str!("../../../../client/README.md").contains(&format!("```json\n{config}```")));
 }
 
-/// Whether Python and the example's dependencies are installed. In CI a missing one fails the test.
-fn has_python_dependencies() -> bool {
-    let missing = [
-        (!Path::new(PYTHON).exists()).then_some("python3"),
-        (!python_can_import("grpc")).then_some("python3-grpcio"),
-        (!python_can_import("google.protobuf")).then_some("python3-protobuf"),
-        (!Path::new("/usr/bin/protoc").exists()).then_some("protobuf-compiler"),
-        (!Path::new("/usr/bin/grpc_python_plugin").exists()).then_some("protobuf-compiler-grpc"),
-        (!Path::new("/usr/include/google/protobuf/timestamp.proto").exists()).then_some("libprotobuf-dev"),
-    ];
-    let missing: Vec<&str> = missing.into_iter().flatten().collect();
-    assert!(missing.is_empty() || std::env::var("CI").as_deref() != Ok("true"), "CI=true, and there is no {missing:?}");
-    if !missing.is_empty() {
-        eprintln!("skipped: the Python example needs {}; `make setup` installs it", missing.join(", "));
-    }
-    missing.is_empty()
-}
-
-fn python_can_import(module: &str) -> bool {
-    Command::new(PYTHON).args(["-c", &format!("import {module}")]).output().is_ok_and(|out| out.status.success())
-}
-
 #[test]
+#[ignore = "needs grpcio and protoc: make test-external"]
 fn the_python_example_does_what_it_says() {
-    if !has_python_dependencies() {
-        return;
-    }
     let mut fixture = start_dev_node_with_key("python");
     let script: PathBuf = [env!("CARGO_MANIFEST_DIR"), "..", "..", "client", "python", "example.py"].iter().collect();
     // `-B` keeps Python from writing bytecode files into the repository.
@@ -146,10 +122,8 @@ with tempfile.TemporaryDirectory() as folder:
 "#;
 
 #[test]
+#[ignore = "needs grpcio and protoc: make test-external"]
 fn plain_grpc_client_fails_over_from_a_sealed_node_that_then_hangs() {
-    if !has_python_dependencies() {
-        return;
-    }
     block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "plain-grpc").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();

@@ -10,17 +10,6 @@ use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::token_caller::{TokenAnswer, encrypt_at_all_token_ports};
 use claviger_harness::tokens::{create_access_key, start_open_with_token_ports};
 use claviger_proto::v1::SealState;
-use std::io::Write;
-
-/// Whether this test may read another process' memory. In CI it must, or the test fails.
-fn can_read_process_memory() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    assert!(root || std::env::var("CI").as_deref() != Ok("true"), "CI=true, and memory is not searched without root");
-    if !root {
-        std::io::stderr().write_all(b"NOTHING WAS SEARCHED: this test needs root\n").unwrap();
-    }
-    root
-}
 
 fn node_pid(cluster: &ProcessCluster, node: u64) -> u32 {
     cluster.node(node).unwrap().pid().unwrap()
@@ -91,8 +80,8 @@ fn diagnose_reports_the_actual_hardening_of_local_nodes() {
 
 #[test]
 fn keys_are_in_memory_while_a_node_is_open_and_gone_when_it_is_sealed() {
-    if !can_read_process_memory() {
-        return;
+    if !rustix::process::geteuid().is_root() {
+        return claviger_needs::skip("root, to read the memory of a node");
     }
     block_on_test_with_timeout(async {
         let cluster = start_open_with_token_ports(3, "memory").await.unwrap();

@@ -9,6 +9,7 @@ use claviger_harness::fixture::{
     TEST_KEY, VisibleState, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service,
     ensure_key,
 };
+use claviger_harness::folder::Folder;
 use claviger_harness::load;
 use claviger_harness::load::list_default_tenant_key_names;
 use claviger_harness::pki::{identity_uri, path};
@@ -129,9 +130,22 @@ fn refuses_to_continue_when_writes_fail_with_enospc() {
     });
 }
 
+#[test]
+fn full_disk_tests_do_not_pass_silently_without_mount() {
+    let folder = Folder::new("no-mount").unwrap();
+    std::os::unix::fs::symlink("/bin/false", folder.join("mount")).unwrap();
+
+    let mut tests = std::process::Command::new(std::env::current_exe().unwrap());
+    tests.args(["full_audit_disk_refuses_calls", "refuses_requests_when_the_file_system_is_full"]);
+    tests.env("PATH", format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap()));
+    let output = String::from_utf8(tests.env("CI", "true").output().unwrap().stdout).unwrap();
+
+    assert!(output.contains("0 passed; 2 failed"), "{output}");
+    assert_eq!(output.matches("needs to mount a file system").count(), 2, "{output}");
+}
+
 /// The same with a real file system that fills up. RocksDB's reserved space may last a while, but the audit log
-/// reserves none, so the node refuses calls or exits. If this process may not mount, only the test above covers this
-/// case.
+/// reserves none, so the node refuses calls or exits.
 #[test]
 fn refuses_requests_when_the_file_system_is_full() {
     block_on_test_with_timeout(async {

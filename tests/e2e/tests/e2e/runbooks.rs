@@ -220,6 +220,7 @@ fn nodes_with_hsms_open_unattended() {
 }
 
 #[test]
+#[ignore = "needs an S3 server: make test-external"]
 fn cluster_is_backed_up_sealed_and_opened_again() {
     block_on_test_with_timeout(async {
         let mut shell = RunbookShell::start_with_open_cluster("runbook-seal").await;

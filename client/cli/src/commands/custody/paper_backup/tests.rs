@@ -10,12 +10,13 @@ use std::process::Command;
 fn scan_qr_code(page: &Path) -> Vec<u8> {
     let picture = page.with_extension("png");
     let drawn = Command::new("rsvg-convert").args(["--zoom", "3", "--output"]).args([&picture, page]).status();
-    assert!(drawn.expect("rsvg-convert is there: make setup").success());
+    assert!(drawn.expect("rsvg-convert is there: make setup-external").success());
     let read = Command::new("zbarimg").args(["--quiet", "--raw", "--oneshot", "-Sbinary"]).arg(&picture).output();
-    read.expect("zbarimg is there: make setup").stdout
+    read.expect("zbarimg is there: make setup-external").stdout
 }
 
 #[test]
+#[ignore = "needs rsvg-convert and zbarimg: make test-external"]
 fn sheet_holds_the_file_as_qr_code_and_as_lines() {
     let folder = tempfile::tempdir().unwrap();
     let (private, shares) = create_custodian_with_shares(folder.path());
