@@ -54,7 +54,7 @@ pub async fn measure_hsm_keys(plan: &BenchPlan, results: &mut BenchResults) -> R
     }
     let (threads, duration) = (SIGNING_THREADS as usize, plan.call_duration);
     let alone = HostTask {
-        module: module_path()?,
+        module: module_path()?.into(),
         pin: Some(PIN.into()),
         is_rsa: true,
         threads,
