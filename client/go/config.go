@@ -86,6 +86,11 @@ var addressPattern = regexp.MustCompile(`^(?:[\w.-]+|\[(.*:.*)\]):(\d+)$`)
 
 // parseAddresses returns each address once. The first near of them are near nodes.
 func parseAddresses(text string) (addresses []string, near int, err error) {
+	// A list such as ["a:1", "b:2"]. An IPv6 address also begins with a bracket, but ends with its port.
+	if text = strings.TrimSpace(text); strings.HasPrefix(text, "[") && strings.HasSuffix(text, "]") {
+		text = strings.NewReplacer(`"`, " ", "'", " ").Replace(text[1 : len(text)-1])
+	}
+
 	for region, list := range strings.SplitN(text, ";", 2) {
 		for address := range strings.SplitSeq(list, ",") {
 			address = strings.TrimPrefix(strings.TrimSpace(address), "https://")

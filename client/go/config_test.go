@@ -75,6 +75,13 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
+func TestAddressesInBrackets(t *testing.T) {
+	addresses, _, err := parseAddresses(`["[::1]:3", 'a:1']`)
+	if !slices.Equal(addresses, []string{"[::1]:3", "a:1"}) {
+		t.Error(addresses, err)
+	}
+}
+
 func TestVariables(t *testing.T) {
 	t.Setenv("HOME", "/home/app")
 	t.Setenv("CLAVIGER_CA", "~/ca.pem")

@@ -74,6 +74,14 @@ impl Endpoints {
     }
 }
 
+/// Turns `["a:1", "b:2"]` into `a:1, b:2`. An IPv6 address also begins with a bracket, but ends with its port.
+fn strip_list_syntax(text: &str) -> String {
+    match text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(items) => items.replace(['"', '\''], " "),
+        None => text.to_owned(),
+    }
+}
+
 fn parse_endpoint_list(s: &str) -> Result<Vec<Endpoint>, ConfigError> {
     s.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::parse).collect()
 }
@@ -81,6 +89,7 @@ fn parse_endpoint_list(s: &str) -> Result<Vec<Endpoint>, ConfigError> {
 impl FromStr for Endpoints {
     type Err = ConfigError;
     fn from_str(s: &str) -> Result<Self, ConfigError> {
+        let s = &strip_list_syntax(s);
         match s.split_once(';') {
             Some((near, far)) => Endpoints::try_from(parse_endpoint_list(near)?)?.with_far(parse_endpoint_list(far)?),
             None => parse_endpoint_list(s)?.try_into(),
@@ -187,6 +196,12 @@ mod tests {
         assert_eq!(to_strings(list.as_slice()), ["a:1", "b:2", "c:3", "d:4"], "each once");
         let all_near: Endpoints = "a:1,b:2".parse().unwrap();
         assert_eq!(all_near.near(), all_near.as_slice());
+    }
+
+    #[test]
+    fn reads_a_list_in_brackets() {
+        let listed: Endpoints = r#"["[::1]:3", 'a:1']"#.parse().unwrap();
+        assert_eq!(listed, "[::1]:3,a:1".parse().unwrap());
     }
 
     #[test]

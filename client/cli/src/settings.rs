@@ -44,7 +44,8 @@ pub struct CliSettings {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CliConfigFile {
-    addr: Option<String>,
+    /// A text or a list.
+    addr: Option<toml::Value>,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
     key_file: Option<PathBuf>,
@@ -75,7 +76,10 @@ impl CliSettings {
         let typed_tenant = global.tenant.as_deref().filter(|_| global.is_tenant_typed);
         Ok(CliSettings {
             output: global.output.or(stored.output).unwrap_or_default(),
-            addr: global.addr.clone().or(stored.addr),
+            addr: global
+                .addr
+                .clone()
+                .or(stored.addr.map(|addr| addr.as_str().map_or_else(|| addr.to_string(), str::to_owned))),
             ca: expand_home(&global.ca)?.or(stored.ca),
             cert: expand_home(&global.cert)?.or(stored.cert),
             key_file: expand_home(&global.key_file)?.or(stored.key_file),

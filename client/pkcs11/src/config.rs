@@ -43,7 +43,8 @@ pub enum Connection {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SettingsFile {
-    addr: String,
+    /// A text or a list.
+    addr: toml::Value,
     ca: String,
     cert: Option<String>,
     key_file: Option<String>,
@@ -102,7 +103,8 @@ pub fn parse_settings(text: &str, folder: &Path, environment: Environment) -> st
             .ok_or_else(|| format!("{given}: HOME is not set; write the full path")),
         Environment::Untrusted => Ok(folder.join(given)),
     };
-    let endpoints: Endpoints = file.addr.parse().map_err(|cause| format!("`addr`: {cause}"))?;
+    let addr = file.addr.as_str().map_or_else(|| file.addr.to_string(), str::to_owned);
+    let endpoints: Endpoints = addr.parse().map_err(|cause| format!("`addr`: {cause}"))?;
     let deadline = match file.deadline_ms {
         Some(ms @ 1..=DEADLINE_MS_MAX) => Some(Duration::from_millis(ms)),
         Some(_) => return Err(format!("`deadline_ms` must be between 1 and {DEADLINE_MS_MAX}")),

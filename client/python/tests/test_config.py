@@ -25,6 +25,10 @@ def test_bad_addresses_name_the_variable(text: str) -> None:
         parse_addresses(text)
 
 
+def test_addresses_in_brackets() -> None:
+    assert parse_addresses('["[::1]:3", "a:1"]') == (["[::1]:3", "a:1"], [])
+
+
 def test_variables() -> None:
     more = {"CLAVIGER_DEADLINE_MS": "2500", "CLAVIGER_TENANT": "shop", "CLAVIGER_TOKEN_FILE": ""}
     expected = Config(addr="a:1", ca="ca", cert="cert", key_file="key", tenant="shop", deadline=2.5)

@@ -200,6 +200,13 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
             writeln!(text, "# hsm: {error}; until that is corrected, custodians must open the node")?;
         }
     }
+    // Only a warning, because a name in a context may be any text.
+    for name in config.audit_context.iter().filter(|name| name.contains([',', ';', ' ', '"', '*'])) {
+        writeln!(
+            text,
+            "# audit: `context` records only a pair with the exact name {name:?}; list each name by itself"
+        )?;
+    }
     if let Some(warning) = config.peer_address_mismatch_warning() {
         writeln!(text, "# peers: {warning}")?;
     }

@@ -64,6 +64,10 @@ class Config:
 
 def parse_addresses(text: str) -> tuple[list[str], list[str]]:
     """The near and the far addresses, each only once."""
+    # A list such as ["a:1", "b:2"]. An IPv6 address also begins with a bracket, but ends with its port.
+    if in_brackets := re.fullmatch(r"\[(.*)\]", text.strip(), re.DOTALL):
+        text = re.sub("[\"']", " ", in_brackets[1])
+
     near: list[str] = []
     far: list[str] = []
     for region, listed in zip((near, far), text.split(";", 1), strict=False):

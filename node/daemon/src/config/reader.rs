@@ -12,6 +12,7 @@ use std::{
 use toml::de::{DeTable, DeValue};
 
 const EXPECTED_NAME: &str = "a name: [a-z0-9][a-z0-9._-]{0,62}";
+const EXPECTED_LIST_VARIABLE: &str = r#"a list such as one,two or ["one", "two"]"#;
 
 /// Prefix of all our environment variables.
 pub(super) const ENV_PREFIX: &str = "CLAVIGERD_";
@@ -218,7 +219,7 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
-    /// A list of texts. An environment variable separates them by commas.
+    /// A list of texts. See [`parse_list_variable`] for an environment variable.
     pub(super) fn read_string_list(
         &mut self,
         section: &'static str,
@@ -236,9 +237,14 @@ impl<'a> ConfigReader<'a> {
         default: Option<Vec<String>>,
         expected: &str,
     ) -> Option<Vec<String>> {
+        let expected = match self.variables.contains_key(&env_variable_name(section, key)) {
+            true => EXPECTED_LIST_VARIABLE,
+            false => expected,
+        };
+
         self.read_setting(section, key, default, expected, |raw| match raw {
             RawValue::List(items) => Some(items.clone()),
-            RawValue::Variable(text) => Some(text.split(',').map(|t| t.trim().to_owned()).collect()),
+            RawValue::Variable(text) => parse_list_variable(text),
             RawValue::Text(_) | RawValue::Number(_) | RawValue::Flag(_) | RawValue::Other => None,
         })
     }
@@ -424,6 +430,17 @@ fn raw_as_str(raw: &RawValue) -> Option<&str> {
         RawValue::Text(text) | RawValue::Variable(text) => Some(text),
         RawValue::Number(_) | RawValue::Flag(_) | RawValue::List(_) | RawValue::Other => None,
     }
+}
+
+/// Reads `one,two`, or a list as in the file. None for a mix of both, whose brackets or quotes would become part of an item.
+fn parse_list_variable(text: &str) -> Option<Vec<String>> {
+    let text = text.trim();
+    if !text.starts_with(['[', '{', '(', '"', '\'']) {
+        return Some(text.split(',').map(|item| item.trim().to_owned()).collect());
+    }
+
+    let value = DeValue::parse(text).ok()?;
+    if let RawValue::List(items) = toml_to_raw_value(value.get_ref()) { Some(items) } else { None }
 }
 
 fn toml_to_raw_value(value: &DeValue<'_>) -> RawValue {
