@@ -1,6 +1,7 @@
 //! Errors of commands: what is wrong, what to do next, and the exit code.
 
 use crate::clock;
+use crate::file_modes;
 use crate::output_format::OutputFormat;
 use claviger_client::{ConfigError, Error, StreamError, Tried, Why};
 use claviger_core::error::TokenRefused;
@@ -111,7 +112,12 @@ impl From<ConfigError> for Failure {
             ConfigError::NoAddress | ConfigError::TooManyAddresses | ConfigError::BadAddress => {
                 "name the nodes as --addr host:port,host:port, in CLAVIGER_ADDR, or as `addr` in the configuration file"
             }
-            ConfigError::KeyTooOpen(_) => "run: chmod 600 FILE",
+            ConfigError::KeyTooOpen(path) => {
+                let advice = file_modes::advise_on_exposed_file(path);
+                return Failure::new(format!("{}: other users can read this private key", path.display()))
+                    .with_reason("config")
+                    .with_next_step(format!("{advice}; in Kubernetes, give its volume the defaultMode 0440"));
+            }
             ConfigError::NoIdentity(_) => {
                 "issue another with `claviger cert issue`; `claviger cert show` shows what this one says"
             }

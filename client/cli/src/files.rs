@@ -1,12 +1,15 @@
 //! Reads and writes files so that none is lost, half written, or readable by the wrong users.
 
 use crate::failure::Failure;
+use crate::file_modes;
+use crate::output::warn;
 use clap::Args;
 use claviger_host::private_file::is_accessible_to_other_users;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use zeroize::Zeroizing;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,7 +76,10 @@ pub fn write_atomically(path: &Path, bytes: &[u8], readers: ReadableBy) -> Resul
 /// still can.
 pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let old = fs::metadata(path).map_err(|e| file_error(path, e))?;
-    let (mut file, temp_file) = TempFile::create(path, ReadableBy::Owner)?;
+    let (mut file, mut temp_file) = TempFile::create(path, ReadableBy::Owner)?;
+    // The file is private only until it gets the old mode.
+    temp_file.readers = ReadableBy::Anyone;
+
     fchown(&file, Some(old.uid()), Some(old.gid()))
         .map_err(|e| file_error(path, format!("cannot keep its owner: {e}")))?;
     file.set_permissions(old.permissions()).and_then(|()| file.write_all(bytes)).map_err(|e| file_error(path, e))?;
@@ -84,6 +90,7 @@ pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Fail
 pub struct TempFile {
     path: PathBuf,
     temp_path: Option<PathBuf>,
+    readers: ReadableBy,
 }
 
 impl TempFile {
@@ -98,7 +105,7 @@ impl TempFile {
             .mode(mode)
             .open(&temp_path)
             .map_err(|e| file_error(&path, e))?;
-        Ok((file, TempFile { path, temp_path: Some(temp_path) }))
+        Ok((file, TempFile { path, temp_path: Some(temp_path), readers }))
     }
 
     /// Syncs the file and its folder, so that it survives a power cut at its final path.
@@ -110,8 +117,29 @@ impl TempFile {
             .and_then(|()| sync_parent_folder(&self.path));
         put.map_err(|e| file_error(&self.path, e))?;
         self.temp_path = None;
+
+        if self.readers == ReadableBy::Owner {
+            warn_if_mode_was_ignored(&self.path);
+        }
         Ok(())
     }
+}
+
+/// For a file that was created with mode 0600. Warns only once, because some commands write many files.
+pub fn warn_if_mode_was_ignored(path: &Path) {
+    static WARNED: Once = Once::new();
+
+    if !file_modes::is_exposed(path) {
+        return;
+    }
+    WARNED.call_once(|| {
+        warn(&format!(
+            "warning: other users can read {}, and Claviger refuses private keys in such a place. Its file system ignores \
+             modes, as FAT does: {}",
+            path.display(),
+            file_modes::WAY_OUT
+        ));
+    });
 }
 
 impl Drop for TempFile {
@@ -211,7 +239,7 @@ pub fn rename_to_backup(path: &Path) -> Result<Option<PathBuf>, Failure> {
 pub fn read_text_of_owner_only_file(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
     if is_accessible_to_other_users(path, &fs::metadata(path).map_err(|e| file_error(path, e))?) {
         return Err(file_error(path, "other users can read this private file")
-            .with_next_step(format!("chmod 600 {}", path.display())));
+            .with_next_step(file_modes::advise_on_exposed_file(path)));
     }
     read_text(path, bytes_max)
 }

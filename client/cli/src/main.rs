@@ -12,6 +12,7 @@ mod commands;
 mod confirm;
 mod display;
 mod failure;
+mod file_modes;
 mod files;
 mod global_args;
 mod help;

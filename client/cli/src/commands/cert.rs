@@ -12,6 +12,7 @@ use self::host::Host;
 use crate::clock;
 use crate::display::pluralize;
 use crate::failure::Failure;
+use crate::file_modes;
 use crate::files::{self, ReadableBy};
 use crate::output::{self, CommandReport};
 use crate::random;
@@ -468,7 +469,7 @@ fn certificate_report(certificate: &Path, key: Option<&PathBuf>, der: &[u8]) -> 
     json["key_file"] = json!(key);
     let mut text = format!("certificate  {}\n", certificate.display());
     if let Some(key) = key {
-        text += &format!("private key  {} (mode 0600)\n", key.display());
+        text += &format!("private key  {} ({})\n", key.display(), file_modes::describe_mode(key));
     }
     Ok(CommandReport::new(json, text + &certificate_text(&facts)))
 }

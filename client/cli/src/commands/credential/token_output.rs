@@ -1,7 +1,7 @@
 //! The file for a new access key. The cluster shows a secret only once, so the file is tried before the call.
 
 use crate::failure::Failure;
-use crate::files::{file_error, sync_parent_folder};
+use crate::files::{file_error, sync_parent_folder, warn_if_mode_was_ignored};
 use crate::output::warn;
 use claviger_client::SecretText;
 use std::io::Write;
@@ -64,6 +64,7 @@ impl ReservedTokenFile {
         if let Err(error) = sync_parent_folder(&path) {
             warn(&format!("{} may not survive a power cut: {error}", path.display()));
         }
+        warn_if_mode_was_ignored(&path);
         Ok(path)
     }
 }

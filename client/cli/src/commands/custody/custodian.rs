@@ -6,6 +6,7 @@ use crate::commands::custody::{offer_share, openpgp, paper_backup, prove_share, 
 use crate::commands::status::{self, CallerShareStatus};
 use crate::display::parse_spoken_id;
 use crate::failure::Failure;
+use crate::file_modes;
 use crate::files::{self, file_error};
 use crate::output::{CommandReport, Printer};
 use crate::settings::CliSettings;
@@ -75,6 +76,8 @@ Examples:
   claviger custodian offer alice.share --private-file alice.custodian --stay
   claviger custodian offer alice.share --private-file alice.custodian \\
       --ceremony 6f1c2a0b9d8e4f7730a1b2c3d4e5f607";
+
+const PUBLIC: &str = "public";
 
 /// What a custodian does.
 #[derive(Subcommand)]
@@ -211,7 +214,7 @@ fn keygen(args: &KeygenArgs) -> Result<CommandReport, Failure> {
     (json["private_file"], json["public_file"]) = (json!(private), json!(public));
     json["duties"] = json!(DUTIES);
     json["openpgp_key"] = json!(openpgp);
-    let how = openpgp.map_or("mode 0600".to_owned(), |key| format!("encrypted to {key}"));
+    let how = openpgp.map_or_else(|| file_modes::describe_mode(&private), |key| format!("encrypted to {key}"));
     let files = format!("private file  {} ({how})\npublic file   {}\n", private.display(), public.display());
     let duties = format!("\nThe public file says, signed by you:\n  \"{DUTIES}\"\nGive it away only if you agree.\n");
     Ok(CommandReport::new(json, files + &keys_text(&keys) + &duties))
@@ -235,19 +238,11 @@ fn show(path: &Path) -> Result<CommandReport, Failure> {
             (json["file"], json["duties"]) = (json!(kind), json!(DUTIES));
             return Ok(CommandReport::new(json, format!("file          {kind}\n{}{duties}", keys_text(&keys))));
         }
-        // Show the error of gpg: it says more than the one below.
-        Err(error)
-            if openpgp::starts_like_pgp_message(&files::normalize_line_ends_and_bom(&files::read_text(
-                path,
-                SHARE_FILE_BYTES_MAX,
-            )?)) =>
-        {
-            return Err(error);
-        }
+        // The error of gpg, or about the file's mode, says more than the one below.
+        Err(error) if describe_private_or_public(path)? != PUBLIC => return Err(error),
         Err(_) => {}
     }
-    let unknown =
-        |_| crate::files::file_error(path, "is neither a custodian's file (mode 0600 if private) nor a share file");
+    let unknown = |_| crate::files::file_error(path, "is neither a custodian's file nor a share file");
     let file = custodian_files::read_share_file_clear_part(path).map_err(unknown)?;
     Ok(CommandReport::new(share_json(&file), share_text(&file)))
 }
@@ -258,7 +253,7 @@ pub fn describe_private_or_public(path: &Path) -> Result<&'static str, Failure> 
     Ok(match (custodian_files::public_keys_in_private_file(&text).is_some(), openpgp::starts_like_pgp_message(&text)) {
         (true, _) => "private: keep it to yourself",
         (false, true) => "private, encrypted to an OpenPGP key",
-        (false, false) => "public",
+        (false, false) => PUBLIC,
     })
 }
 
