@@ -42,6 +42,9 @@ Examples:
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// The extensions that log rotation gives to the files that it compresses.
+const COMPRESSED_EXTENSIONS: [&str; 5] = ["gz", "xz", "zst", "bz2", "lz4"];
+
 /// What to do with audit logs.
 #[derive(Subcommand)]
 pub enum AuditVerb {
@@ -112,6 +115,8 @@ fn verify_log_files(args: &VerifyArgs) -> Result<CommandReport, Failure> {
     if let Some(head) = known {
         report.text += &format!("the newest record that the snapshot knows is in the files: {}\n", head.number);
         report.json["snapshot_head"] = json!(head.number);
+    } else {
+        report.text += "not checked: whether the log had later records; --snapshot FILE checks that\n";
     }
     Ok(report)
 }
@@ -214,6 +219,10 @@ fn feed_file_and_collect_removals(
             return Ok(());
         }
         let broken = |broken| {
+            if path.extension().is_some_and(|extension| COMPRESSED_EXTENSIONS.iter().any(|known| extension == *known)) {
+                return file_error(path, "is compressed")
+                    .with_next_step("unpack it: neither this command nor the node reads compressed files");
+            }
             file_error(path, broken)
                 .with_next_step("keep the file as it is: it is evidence; compare it with a snapshot (--snapshot)")
         };
@@ -262,9 +271,12 @@ fn summary_text(summary: &AuditLogSummary, coverage: &SignedCoverage) -> String 
 }
 
 mod counts;
+mod coverage;
 mod feed;
 mod follow;
+pub mod key_lookup;
 pub mod logs;
+pub mod operations;
 pub mod progress;
 pub mod record_format;
 mod record_printer;

@@ -24,6 +24,7 @@ pub use cursor::AuditCursor;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use cursor::fuzz::{cursor_seed, fuzz_cursor};
 pub(crate) use resolved_intents::{ResolvedIntent, ResolvedIntents};
+pub use retention::LogStart;
 pub use search::{FoundRecords, SearchCursor};
 pub(crate) use tags::{TagCache, TagNames};
 

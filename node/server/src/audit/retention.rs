@@ -20,7 +20,30 @@ pub struct OldFiles {
     pub last_record: u64,
 }
 
+/// The oldest record that a reader can find.
+#[derive(Clone, Copy, Debug)]
+pub struct LogStart {
+    pub number: u64,
+    pub time: UnixMs,
+}
+
 impl AuditLog {
+    /// Looks at the files, because other programs may have moved some. A log without records begins `now`.
+    pub(crate) fn find_log_start(&self, now: UnixMs, key: &SigningKey) -> Result<LogStart, AuditLogFailed> {
+        let next_number = self.position().next;
+        let mut wanted = 0;
+
+        while let Some((file_number, _)) = self.open_file_from(wanted)? {
+            match self.read_first_record(file_number, key) {
+                Ok(Some(record)) => return Ok(LogStart { number: record.number, time: record.time }),
+                // A damaged old file must not fail the searches that do not need it.
+                Ok(None) | Err(AuditLogFailed::Broken(_)) => wanted = file_number + 1,
+                Err(other) => return Err(other),
+            }
+        }
+        Ok(LogStart { number: next_number, time: now })
+    }
+
     /// Files whose audit records are all from `time` or before, and numbered below `head`. Never the newest file.
     pub fn find_files_past_retention(
         &self,

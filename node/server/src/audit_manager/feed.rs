@@ -2,10 +2,10 @@
 
 use super::AuditManager;
 use super::names::{KnownNames, NamedRecord};
-use crate::audit::RECENT_RECORDS_MAX;
 use crate::audit::cursor::{AuditCursor, FrameEnd};
 use crate::audit::query::RecordQuery;
 use crate::audit::read::{LogEnd, LogPart, ReadFailed};
+use crate::audit::{AuditLogFailed, LogStart, RECENT_RECORDS_MAX};
 use crate::service::{Admission, ReadOptions, RequestContext};
 use claviger_core::audit::{AuditRecord, RecordFilter};
 use claviger_core::cluster::member_list::MemberRole;
@@ -67,6 +67,8 @@ pub struct AuditBatch {
     pub at_end: bool,
     /// The nodes of the cluster, without retired ones.
     pub members: Vec<NodeId>,
+    pub retired_members: Vec<NodeId>,
+    pub log_start: LogStart,
 }
 
 /// One reader of the audit log. Only its first request leaves an audit record.
@@ -75,6 +77,7 @@ pub struct AuditFeed {
     reader: Caller,
     req: ReadAuditRequest,
     after: FrameEnd,
+    log_start: LogStart,
     /// Where reading stops. A follower moves it on.
     end: LogEnd,
     /// The newest audit key that the tags of the filter were computed with.
@@ -109,6 +112,7 @@ impl AuditManager {
         let end = service.audit_log.sync_for_reading().await.map_err(|_| UnavailableReason::AuditLogFull)?;
         Ok(AuditFeed {
             after: self.find_start(&req, end).await?,
+            log_start: self.find_log_start()?,
             audit: self.clone(),
             reader,
             req,
@@ -169,6 +173,7 @@ impl AuditFeed {
         self.authorize_again().await?;
         let service = &self.audit.service;
         let members = service.ledger.member_list().map_or_else(Vec::new, |list| list.members);
+        let retired = members.iter().filter(|member| member.role == MemberRole::Retired).map(|member| member.node);
         let members = members.iter().filter(|member| member.role != MemberRole::Retired).map(|member| member.node);
         Ok(Some(AuditBatch {
             node: service.config.node,
@@ -178,6 +183,8 @@ impl AuditFeed {
             scanned,
             at_end,
             members: members.collect(),
+            retired_members: retired.collect(),
+            log_start: self.log_start,
         }))
     }
 
@@ -259,6 +266,10 @@ impl From<ReadFailed> for Error {
                 "a cursor that this node's audit log contains: its disk was replaced or rolled back after it gave this one",
             )
             .into(),
+            ReadFailed::Log(AuditLogFailed::Broken(why)) => {
+                tracing::error!(%why, "the audit log cannot be read");
+                InternalError("a file of the audit log is missing or damaged; run `claviger audit verify` on this node's files").into()
+            }
             ReadFailed::Log(why) => {
                 tracing::error!(%why, "the audit log cannot be read");
                 InternalError("the audit log cannot be read back").into()

@@ -3,10 +3,11 @@
 use super::repeats::{RepeatedRecord, split_off_repeats};
 use super::{AuditManager, AuditTailState};
 use crate::audit::query::RecordQuery;
-use crate::audit::{FoundRecords, SearchCursor};
+use crate::audit::read::ReadFailed;
+use crate::audit::{FoundRecords, LogStart, SearchCursor};
 use crate::service::{Admission, ReadOptions, RequestContext};
 use claviger_core::audit::RecordFilter;
-use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::NodeId;
 use claviger_core::policy::Cluster;
 use claviger_core::policy::action::TailAudit;
@@ -50,6 +51,8 @@ pub struct SearchProgress {
     pub next: Option<SearchCursor>,
     /// The matches that are not sent in full.
     pub repeats: Vec<RepeatedRecord>,
+    /// Only on the first and the last page.
+    pub log_start: Option<LogStart>,
 }
 
 impl AuditManager {
@@ -72,17 +75,19 @@ impl AuditManager {
             .audit_log
             .search(query, req.cursor, req.allows_repeats, &self.service.config.identity)
             .await
-            .map_err(|why| {
-                tracing::error!(%why, "the audit log cannot be searched");
-                InternalError("the audit log cannot be read back")
-            })?;
+            .map_err(ReadFailed::Log)?;
         let FoundRecords { records, records_scanned, next } = found;
+
+        // Also at the end, because files may be removed during a long search.
+        let log_start = (req.cursor.is_none() || next.is_none()).then(|| self.find_log_start()).transpose()?;
+
         let (records, repeats) = if req.allows_repeats { split_off_repeats(records) } else { (records, Vec::new()) };
         let named_records =
             self.resolve_tags_and_attach_names(records.into_iter().map(Arc::new).collect()).await?.into();
         // The search may have taken long. The caller gets the names only if it may still read the log.
         ctx.bind_answer_to_read_view(&self.service.await_view_and_authorize_cluster_call::<TailAudit>(ctx).await?);
-        let progress = Some(SearchProgress { node: self.service.config.node, records_scanned, next, repeats });
+        let progress =
+            Some(SearchProgress { node: self.service.config.node, records_scanned, next, repeats, log_start });
         Ok(AuditTailState {
             records: named_records,
             next: 0,
@@ -91,6 +96,11 @@ impl AuditManager {
             search_progress: progress,
             _admission: Some(search_admission),
         })
+    }
+
+    pub(super) fn find_log_start(&self) -> Result<LogStart, ReadFailed> {
+        let service = &self.service;
+        Ok(service.audit_log.find_log_start(service.env.clock.now(), &service.config.identity)?)
     }
 
     /// Waits until the caller is below its limit of unsent search responses.

@@ -4,6 +4,7 @@
 mod cursor_file;
 mod output_file;
 
+use super::coverage::describe_cut_log;
 use super::follow::{FollowEvent, LogCall, LogFollower};
 use super::logs::format_nodes;
 use super::record_format::audit_record_json;
@@ -80,6 +81,13 @@ fn add_event(event: FollowEvent, lines: &mut String, cursors: &mut CursorFile) -
         FollowEvent::CursorRefused { node, failure } => return Err(cursors.explain_refused_cursor(node, failure)),
         FollowEvent::Failed(failure) => return Err(failure),
     };
+
+    if let Some(sentence) = batch.log_start.and_then(|start| describe_cut_log(batch.node, &start))
+        && !cursors.by_node().contains_key(&batch.node)
+    {
+        warn(&sentence);
+    }
+
     cursors.advance(&lineage, batch.node, &batch.cursor)?;
     if let Some(v1::AuditGap { first, last }) = batch.gap {
         warn(&format!("node {} removed its records {first} to {last} before they were read", batch.node));

@@ -1,6 +1,6 @@
 //! Reads the audit logs of all nodes in `--addr` as they grow. After an interruption, it goes on where it was.
 
-use super::logs::format_nodes;
+use super::logs::{Members, format_nodes};
 use super::scope::read_audit_failure;
 use crate::failure::Failure;
 use crate::output::warn;
@@ -42,6 +42,8 @@ pub struct LogFollower {
     reports: mpsc::Receiver<(usize, Report)>,
     addresses: Vec<AddressState>,
     members: BTreeSet<u64>,
+    /// The former members that a warning has named.
+    retired_members: BTreeSet<u64>,
     /// The members of the last warning.
     missing_members: Vec<u64>,
     /// Whether it is an error if no node answers at first.
@@ -80,7 +82,14 @@ impl LogFollower {
             tokio::spawn(AddressReader { index, client, call, positions, reports, attempts: 0, has_read: false }.run());
             addresses.push(AddressState { endpoint, node: None, interruption: None });
         }
-        LogFollower { reports, addresses, members: BTreeSet::new(), missing_members: Vec::new(), needs_first_answer }
+        LogFollower {
+            reports,
+            addresses,
+            members: BTreeSet::new(),
+            retired_members: BTreeSet::new(),
+            missing_members: Vec::new(),
+            needs_first_answer,
+        }
     }
 
     /// Everything that has arrived. None once all readers have ended.
@@ -109,6 +118,7 @@ impl LogFollower {
                         if !batch.members.is_empty() {
                             self.members = batch.members.iter().copied().collect();
                         }
+                        self.warn_of_retired_members(&batch.retired_members);
                     }
                     events.push(event);
                 }
@@ -127,6 +137,16 @@ impl LogFollower {
     pub fn unread_members(&self) -> Vec<u64> {
         let is_read = |node| self.addresses.iter().any(|one| one.node == Some(node) && one.interruption.is_none());
         self.members.iter().copied().filter(|node| !is_read(*node)).collect()
+    }
+
+    fn warn_of_retired_members(&mut self, retired: &[u64]) {
+        let new: Vec<&u64> = retired.iter().filter(|node| self.retired_members.insert(**node)).collect();
+        if !new.is_empty() {
+            let nodes = format_nodes(new.into_iter());
+            warn(&format!(
+                "{nodes} left the cluster: records that were not read before then are only in the files audit-* on that disk"
+            ));
+        }
     }
 
     fn warn_of_missing_members(&mut self) {
@@ -222,12 +242,13 @@ impl AddressReader {
         position: &mut Position,
     ) -> Result<(), Error> {
         let node = status.node;
-        let members = self.client.cluster_status().await.map(|status| status.nodes).unwrap_or_default();
-        let members = members.iter().filter(|member| member.wanted() != v1::MemberRole::Retired);
-        let members = members.map(|member| member.node).collect();
+        let known = Members::from_status(&self.client.cluster_status().await.unwrap_or_default());
+        let members = Vec::from_iter(known.present);
+        let retired_members = Vec::from_iter(known.retired);
+
         // With `--last 0`, one old record is asked for and not shown: its number says where to go on after an interruption.
         let mut tail = self.client.tail_audit(position.number.map_or(last.max(1), |_| LAST_MAX), true).await?;
-        self.report_batch(status, v1::ReadAuditResponse { node, members, ..Default::default() }).await;
+        self.report_batch(status, v1::ReadAuditResponse { node, members, retired_members, ..Default::default() }).await;
         while let Some(record) = tail.next().await? {
             let (is_new, is_after_gap) = match position.number {
                 Some(shown) => (record.number > shown, record.number > shown + 1),

@@ -1,11 +1,13 @@
 //! Reads the audit logs of all nodes as one, in the order of time.
 
+pub use super::coverage::SearchGaps;
 use super::progress::ReadProgress;
 use super::scope::read_audit_failure;
-use crate::display::join_short_names;
+use crate::display::{join_short_names, to_unix_ms};
 use crate::failure::Failure;
 use claviger_client::{AuditFeed, AuditMatches, Client, Endpoint, Error, v1};
 use claviger_core::name::Segment;
+use claviger_core::time::UnixMs;
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,29 +45,11 @@ impl LogQuery {
 pub struct MergedLogs {
     client: Client,
     query: LogQuery,
+    /// The start of the first search's period.
+    since: UnixMs,
     logs: Vec<NodeLog>,
     /// The nodes that have answered.
     pub nodes: BTreeSet<u64>,
-}
-
-/// What a search has not covered.
-#[derive(Default)]
-pub struct SearchGaps {
-    /// A sentence about nodes that have left the cluster, if there are any.
-    pub retired: Option<String>,
-    /// Why records of present members are missing; empty if none are.
-    pub missing: Vec<String>,
-}
-
-impl SearchGaps {
-    /// Fails if records of a member are missing.
-    pub fn check_complete(&self) -> Result<(), Failure> {
-        match self.missing.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::new(format!("this answer is incomplete: {}", self.missing.join("; ")))
-                .with_next_step("name every member in --addr or CLAVIGER_ADDR; ask again when all of them answer")),
-        }
-    }
 }
 
 impl MergedLogs {
@@ -86,7 +70,9 @@ impl MergedLogs {
         // Two addresses may lead to one node.
         let mut nodes = BTreeSet::new();
         logs.retain(|log| log.failure.is_some() || nodes.insert(log.node));
-        Ok(MergedLogs { client: client.clone(), query, logs, nodes })
+
+        let since = to_unix_ms(query.search.since.as_ref());
+        Ok(MergedLogs { client: client.clone(), query, since, logs, nodes })
     }
 
     /// Starts another search at the nodes that have not failed. [`MergedLogs::find_gaps`] then covers both searches.
@@ -131,29 +117,13 @@ impl MergedLogs {
             self.logs.iter().filter_map(|log| Some((log, log.failure.as_ref()?))).collect();
         let is_complete = |node: &u64| self.nodes.contains(node) && failed.iter().all(|(log, _)| log.node != *node);
         let mut missing = Vec::new();
-        // A tenant's administrator may not ask for the status.
-        let members = match self.query.tenant {
-            None => self.client.newest_cluster_status().await.map(|status| status.nodes),
-            Some(_) => {
-                let nodes: BTreeSet<u64> = self.logs.iter().flat_map(|log| log.members.iter().copied()).collect();
-                Ok(nodes.into_iter().map(|node| v1::NodeStatus { node, ..Default::default() }).collect())
-            }
-        };
-        let members = match members {
-            Ok(members) => members,
-            Err(error) => {
-                missing.push(format!("it is not known which other nodes there are: {error}"));
-                Vec::new()
-            }
-        };
-        let (left, present): (Vec<_>, Vec<_>) =
-            members.iter().partition(|member| member.wanted() == v1::MemberRole::Retired);
-        let unasked: Vec<&u64> = left.iter().map(|member| &member.node).filter(|node| !is_complete(node)).collect();
-        let retired = (!unasked.is_empty()).then(|| {
-            let nodes = format_nodes(unasked.into_iter());
-            format!("{nodes} left the cluster: what was recorded there is not in this answer, but in the files audit-* on that disk")
+        let members = self.fetch_members().await.unwrap_or_else(|error| {
+            missing.push(format!("it is not known which other nodes there are: {error}"));
+            Members::default()
         });
-        let silent: Vec<&u64> = present.iter().map(|member| &member.node).filter(|node| !is_complete(node)).collect();
+
+        let silent: Vec<&u64> =
+            members.present.difference(&members.retired).filter(|node| !is_complete(node)).collect();
         if !silent.is_empty() {
             missing.push(format!("records of {} are missing", format_nodes(silent.into_iter())));
         }
@@ -162,8 +132,70 @@ impl MergedLogs {
         if !missing.is_empty() {
             missing.extend(failed.iter().map(|(log, failure)| format!("{}: {}", log.endpoint, failure.message)));
         }
-        SearchGaps { retired, missing }
+        missing.extend(self.logs.iter().flat_map(NodeLog::describe_gaps));
+
+        let unasked: Vec<u64> = members.retired.into_iter().filter(|node| !is_complete(node)).collect();
+        let starts = self.logs.iter().filter_map(|log| Some((log.node, log.start?)));
+        SearchGaps {
+            retired: describe_retired_nodes(&unasked),
+            missing,
+            late_starts: starts.filter(|(_, start)| to_unix_ms(start.time.as_ref()) > self.since).collect(),
+            unknown_starts: self.describe_unknown_starts(),
+        }
     }
+
+    async fn fetch_members(&self) -> Result<Members, Error> {
+        if self.query.tenant.is_none() {
+            return Ok(Members::from_status(&self.client.newest_cluster_status().await?));
+        }
+
+        // A tenant's administrator may not ask for the status.
+        let mut all = Members::default();
+        for log in &self.logs {
+            all.present.extend(&log.members.present);
+            all.retired.extend(&log.members.retired);
+        }
+        Ok(all)
+    }
+
+    fn describe_unknown_starts(&self) -> Option<String> {
+        let unknown = self.logs.iter().filter(|log| log.failure.is_none() && log.start.is_none());
+        let nodes: BTreeSet<u64> = unknown.map(|log| log.node).collect();
+
+        (!nodes.is_empty()).then(|| {
+            format!(
+                "releases before 0.5.0 do not say where a log begins, so {} may lack older records",
+                format_nodes(nodes.iter())
+            )
+        })
+    }
+}
+
+/// The nodes that have written audit logs.
+#[derive(Default)]
+pub(super) struct Members {
+    pub present: BTreeSet<u64>,
+    pub retired: BTreeSet<u64>,
+}
+
+impl Members {
+    pub fn from_status(status: &v1::GetClusterStatusResponse) -> Members {
+        let mut members = Members::default();
+        for member in &status.nodes {
+            match member.wanted() {
+                v1::MemberRole::Retired => members.retired.insert(member.node),
+                _ => members.present.insert(member.node),
+            };
+        }
+        members
+    }
+}
+
+pub(super) fn describe_retired_nodes(nodes: &[u64]) -> Option<String> {
+    (!nodes.is_empty()).then(|| {
+        let nodes = format_nodes(nodes.iter());
+        format!("{nodes} left the cluster: what was recorded there is not in this answer, but in the files audit-* on that disk")
+    })
 }
 
 /// `node 2`, or `nodes 1, 2 and 3`.
@@ -183,7 +215,10 @@ struct NodeLog {
     /// The request for the next page, which runs while the records before it are shown. Empty at the end of the log.
     next_page: JoinSet<Result<Page, Error>>,
     scanned_count: u64,
-    members: Vec<u64>,
+    start: Option<v1::AuditLogStart>,
+    /// Records that are missing between two files.
+    gaps: Vec<v1::AuditGap>,
+    members: Members,
     failure: Option<Failure>,
     progress: ReadProgress,
 }
@@ -195,7 +230,8 @@ struct Page {
     searched: Option<v1::AuditSearched>,
     /// For a tenant: the stream with the next pages, and the members of the cluster.
     feed: Option<AuditFeed>,
-    members: Vec<u64>,
+    members: Members,
+    gap: Option<v1::AuditGap>,
 }
 
 /// Asks for the whole log with `TailAudit`, which every release knows, and for a tenant's records with `ReadAudit`.
@@ -203,7 +239,7 @@ async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) 
     let LogQuery { mut search, tenant, merge_period } = query;
     let Some(tenant) = tenant else {
         let (records, searched) = node.search_audit_in_bulk(search, merge_period).await?;
-        return Ok(Page { records, searched, feed: None, members: Vec::new() });
+        return Ok(Page { records, searched, feed: None, members: Members::default(), gap: None });
     };
     // The node may have closed a stream that was not read while other nodes had older records.
     let mut batch = match &mut feed {
@@ -217,14 +253,38 @@ async fn fetch_page(node: Client, query: LogQuery, mut feed: Option<AuditFeed>) 
     }
     let batch = batch.ok_or_else(|| Error::Broken { message: "its answer has no end".into() })?;
     let next_page_token = if batch.at_end { bytes::Bytes::new() } else { batch.cursor };
-    let searched = Some(v1::AuditSearched { node: batch.node, pages: batch.scanned, next_page_token });
-    Ok(Page { records: batch.records.into(), searched, feed, members: batch.members })
+    let searched =
+        Some(v1::AuditSearched { node: batch.node, pages: batch.scanned, next_page_token, log_start: batch.log_start });
+    let members =
+        Members { present: BTreeSet::from_iter(batch.members), retired: BTreeSet::from_iter(batch.retired_members) };
+    Ok(Page { records: batch.records.into(), searched, feed, members, gap: batch.gap })
 }
 
 impl NodeLog {
     fn new(endpoint: Endpoint, client: Client, progress: ReadProgress) -> NodeLog {
-        let (head, records, next_page, members, failure) = Default::default();
-        NodeLog { endpoint, client, node: 0, head, records, next_page, scanned_count: 0, members, failure, progress }
+        NodeLog {
+            endpoint,
+            client,
+            node: 0,
+            head: None,
+            records: AuditMatches::default(),
+            next_page: JoinSet::new(),
+            scanned_count: 0,
+            start: None,
+            gaps: Vec::new(),
+            members: Members::default(),
+            failure: None,
+            progress,
+        }
+    }
+
+    fn describe_gaps(&self) -> impl Iterator<Item = String> {
+        self.gaps.iter().map(|v1::AuditGap { first, last }| {
+            format!(
+                "records {first} to {last} of node {} are missing; put back its audit-* files, uncompressed",
+                self.node
+            )
+        })
     }
 
     /// Waits for records until there is one to show, or the log ends.
@@ -237,22 +297,25 @@ impl NodeLog {
     }
 
     fn store_response(&mut self, found: Result<Page, Error>, query: &LogQuery) {
-        let stored = found.map_err(read_audit_failure).and_then(|Page { mut records, searched, feed, members }| {
-            self.members = members;
-            let searched = searched.ok_or_else(search_unsupported_error)?;
-            if self.node != 0 && self.node != searched.node {
-                return Err(node_changed_error());
-            }
-            (self.node, self.head, self.records) = (searched.node, records.next(), records);
-            self.progress.add(searched.pages, self.head.as_ref().and_then(|record| record.time.as_ref()));
-            self.scanned_count += searched.pages;
-            if !searched.next_page_token.is_empty() {
-                let mut query = query.clone();
-                query.search.page_token = searched.next_page_token;
-                self.next_page.spawn(fetch_page(self.client.clone(), query, feed));
-            }
-            Ok(())
-        });
+        let stored =
+            found.map_err(read_audit_failure).and_then(|Page { mut records, searched, feed, members, gap }| {
+                self.members = members;
+                let searched = searched.ok_or_else(search_unsupported_error)?;
+                if self.node != 0 && self.node != searched.node {
+                    return Err(node_changed_error());
+                }
+                (self.node, self.head, self.records) = (searched.node, records.next(), records);
+                self.progress.add(searched.pages, self.head.as_ref().and_then(|record| record.time.as_ref()));
+                self.start = searched.log_start.or(self.start);
+                self.gaps.extend(gap.filter(|gap| !self.gaps.contains(gap)));
+                self.scanned_count += searched.pages;
+                if !searched.next_page_token.is_empty() {
+                    let mut query = query.clone();
+                    query.search.page_token = searched.next_page_token;
+                    self.next_page.spawn(fetch_page(self.client.clone(), query, feed));
+                }
+                Ok(())
+            });
         self.failure = stored.err();
     }
 }

@@ -1,27 +1,28 @@
 //! `claviger audit search`: searches the logs of all nodes, and shows the records in the order of time.
 
 use super::counts::{CallCounts, CountBy};
-use super::logs::{LogQuery, MergedLogs, WHOLE_PERIOD, format_nodes};
+use super::key_lookup::{self, KeyLookup};
+use super::logs::{LogQuery, MergedLogs, SearchGaps, WHOLE_PERIOD, format_nodes};
+use super::operations::{access_operations, explain_batch_operations, operations_for_word, repeats_its_items};
 use super::progress::ReadProgress;
 use super::record_printer::RecordPrinter;
 use super::scope::tenant_to_read;
 use crate::clock;
 use crate::commands::credential;
-use crate::commands::credential::issuer::fetch_all_if_supported;
-use crate::commands::key::is_key_missing;
-use crate::display::{format_timestamp, pluralize};
+use crate::display::{format_timestamp, pluralize, to_unix_ms};
 use crate::failure::Failure;
 use crate::output::{CommandReport, warn, write_stdout_unless_closed};
 use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
 use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::Args;
-use claviger_client::{Client, v1};
-use claviger_core::policy::{AuditCategory, Operation};
+use claviger_client::v1;
+use claviger_core::policy::Operation;
 use claviger_core::spiffe::{Grantee, SpiffeId};
 use claviger_core::time::UnixMs;
 use prost_types::Timestamp;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 pub const EXAMPLES: &str = "\
 Searches every node in --addr, and shows the records that match all options, sorted by time. The log stores hashes \
@@ -31,8 +32,8 @@ A call with a token is logged under the identity of the token's credential. Use 
 credential, even a deleted one. That search is faster if you also pass --caller.
 
 TIME is a date (2026-12-01), a date and time (2026-12-01T08:00:00Z), or an age (30m, 12h, 7d, 4w). OPERATION is the \
-name of an API call, such as Encrypt or RotateKey. `decrypt` matches all calls that decrypt, and `encrypt` matches all \
-calls that encrypt.
+name of an API call, such as Encrypt or RotateKey. `decrypt` matches all calls that decrypt or give out a KMIP \
+object, and `encrypt` matches all calls that encrypt.
 
 With --tenant, the command searches only that tenant's records. Tenant administrators can also set CLAVIGER_TENANT.
 
@@ -54,8 +55,8 @@ pub fn is_idle_refresh(record: &v1::AuditPage) -> bool {
 /// What is looked for.
 #[derive(Args, Default)]
 pub struct SearchArgs {
-    /// Show records about this key and the rights to it. For a KMIP object, pass tenants/TENANT/objects/ID. For the
-    /// changes of an alias, pass tenants/TENANT/aliases/NAME.
+    /// Show records about this key and the rights to it. An alias stands for its key. For a KMIP object, pass
+    /// tenants/TENANT/objects/ID. For the changes of an alias, pass tenants/TENANT/aliases/NAME.
     #[arg(long, value_name = "NAME")]
     pub key: Option<String>,
     /// Show records about the roles and rights of this identity or pattern, including broader patterns that match it.
@@ -70,7 +71,7 @@ pub struct SearchArgs {
     /// Show calls of this operation. Can be repeated.
     #[arg(long = "operation", value_name = "OPERATION")]
     pub operations: Vec<String>,
-    /// Show calls that change access: roles, grants, denials, credentials, issuers and issuers' keys.
+    /// Show calls that change access: roles, grants, denials, credentials, issuers, issuers' keys and security keys.
     #[arg(long, conflicts_with = "operations")]
     pub rights: bool,
     /// Show refused calls.
@@ -94,16 +95,23 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
     let of_credential = id.map(|id| format!(", credential {id}")).unwrap_or_default();
     let client = settings.new_client()?;
     let tenant = tenant_to_read(&client, settings).await?;
-    if args.rights && tenant.is_none() && may_know_credential_operations(&client).await {
-        search.operations.extend(AuditCategory::CredentialChange.operations().map(|call| call.as_str().to_owned()));
+
+    if args.rights {
+        let has_level_7 = OwnRights::fetch(&client).await?.has_grant_calls();
+        search.operations.extend(access_operations(has_level_7).map(|call| call.as_str().to_owned()));
     }
+    let mut key = KeyLookup::follow_alias(&client, args.key.as_deref(), &mut search).await?;
+
     let in_tenant = tenant.as_ref().map(|tenant| format!(", only the tenant {tenant}")).unwrap_or_default();
     let progress = ReadProgress::on_terminal();
     let query =
         LogQuery { search: search.clone(), tenant: tenant.clone(), merge_period: args.by.map(|_| WHOLE_PERIOD) };
     let mut logs = MergedLogs::open(&client, query, progress.clone()).await?;
-    let is_wanted = |record: &v1::AuditPage| {
-        key_hash.as_ref().is_none_or(|hash| *hash == record.key_hash) && !(args.rights && is_idle_refresh(record))
+    let mut is_wanted = |record: &v1::AuditPage| {
+        key.note_record(record);
+        key_hash.as_ref().is_none_or(|hash| *hash == record.key_hash)
+            && !(args.rights && is_idle_refresh(record))
+            && !repeats_its_items(record, &args.operations)
     };
     let (found, unit) = match args.by {
         Some(by) => {
@@ -122,19 +130,26 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
             None => return Ok(CommandReport::silent()),
         },
     };
+
+    let gaps = logs.find_gaps().await;
     warn(&format!(
-        "found {found} {unit} {}; searched {}{of_credential}{in_tenant}",
+        "found {found} {unit} {}; searched {}{of_credential}{in_tenant}{}",
         pluralize(logs.scanned_count(), "record"),
-        describe_search(&search, &logs.nodes)
+        describe_search(&search, &logs.nodes, &gaps),
+        describe_young_logs(&gaps)
     ));
-    if found == 0 && !search.key.is_empty() && is_key_missing(&client, &search.key).await {
-        warn(&format!("there is no key {} now", search.key));
+
+    let mut notes = key.explain(&client, &search, tenant.as_ref(), Duration::MAX).await;
+    notes.extend(explain_batch_operations(&search));
+    notes.extend(gaps.notes(to_unix_ms(search.since.as_ref())));
+    notes.iter().for_each(|sentence| warn(sentence));
+
+    if found == 0 && to_unix_ms(search.since.as_ref()) > clock::now() {
+        warn(&format!("--since is in the future: times are in UTC, and it is {} now", clock::now()));
     }
     if let (0, Some(tenant)) = (found, tenant) {
         warn_if_tenant_is_empty(&client, &format!("tenants/{tenant}")).await;
     }
-    let gaps = logs.find_gaps().await;
-    gaps.retired.iter().for_each(|sentence| warn(sentence));
     gaps.check_complete().map(|()| CommandReport::silent())
 }
 
@@ -142,7 +157,7 @@ pub async fn run(args: &SearchArgs, settings: &CliSettings) -> Result<CommandRep
 async fn print_records(
     logs: &mut MergedLogs,
     mut printer: RecordPrinter,
-    is_wanted: impl Fn(&v1::AuditPage) -> bool,
+    mut is_wanted: impl FnMut(&v1::AuditPage) -> bool,
 ) -> Result<Option<u64>, Failure> {
     let (mut found, mut batch) = (0, Vec::with_capacity(BATCH_RECORDS_MAX));
     while let Some(record) = logs.next_record().await {
@@ -161,12 +176,7 @@ async fn print_records(
     Ok(Some(found))
 }
 
-/// Earlier releases refuse a search for calls that they do not know.
-async fn may_know_credential_operations(client: &Client) -> bool {
-    let Ok(caller) = OwnRights::fetch(client).await else { return false };
-    caller.may_read_cluster() && matches!(fetch_all_if_supported(client, &caller).await, Ok(Some(_)))
-}
-
+/// Leaves out `--rights`, whose operations depend on the cluster.
 pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> Result<v1::AuditSearch, Failure> {
     let role = args.role.as_deref().map(str::parse::<Grantee>).transpose();
     let role = role.map_err(|bad| Failure::new(format!("--role: {bad}")))?;
@@ -175,11 +185,6 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
     let mut operations = Vec::new();
     for word in &args.operations {
         operations.extend(operations_for_word(word)?);
-    }
-    if args.rights {
-        // Earlier releases refuse names that they do not know. So a node itself adds the changes of grants to a search for `SetRole`,
-        // and changes of security keys are left out.
-        operations.extend(AuditCategory::RoleChange.operations());
     }
     let since = parse_time(&args.since, "--since", now)?;
     let until = args.until.as_ref().map(|until| parse_time(until, "--until", now)).transpose()?;
@@ -190,53 +195,12 @@ pub fn build_search(args: &SearchArgs, settings: &CliSettings, now: UnixMs) -> R
     Ok(v1::AuditSearch {
         since: Some(since),
         until,
-        key: match &args.key {
-            Some(key)
-                if key.parse::<claviger_core::object::ObjectPath>().is_err()
-                    && key.parse::<claviger_core::name::AliasName>().is_err() =>
-            {
-                settings.to_full_key_name(key)?.to_string()
-            }
-            object => object.clone().unwrap_or_default(),
-        },
+        key: args.key.as_deref().map(|key| key_lookup::to_full_name(key, settings)).transpose()?.unwrap_or_default(),
         role: role.map(|role| role.to_string()).unwrap_or_default(),
         caller: caller.map(|caller| caller.to_string()).unwrap_or_default(),
         operations: operations.iter().map(|call| call.as_str().into()).collect(),
         refused: args.refused,
         page_token: Default::default(),
-    })
-}
-
-/// The operations that a word on the command line stands for.
-fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
-    let plain = word.to_lowercase().replace(['-', '_'], "");
-    match plain.as_str() {
-        // A caller who re-encrypts a ciphertext under a key of their own can read it.
-        "encrypt" => {
-            return Ok(vec![
-                Operation::Encrypt,
-                Operation::EncryptStream,
-                Operation::ReEncrypt,
-                Operation::GenerateDataKey,
-                Operation::GenerateMessageKey,
-                Operation::GenerateFileKey,
-            ]);
-        }
-        "decrypt" => {
-            return Ok(vec![
-                Operation::Decrypt,
-                Operation::DecryptStream,
-                Operation::ReEncrypt,
-                Operation::OpenMessageKey,
-            ]);
-        }
-        _ => {}
-    }
-    let known = Operation::ALL.iter().find(|call| call.as_str().to_lowercase() == plain);
-    known.map(|call| vec![*call]).ok_or_else(|| {
-        let all: Vec<&str> = Operation::ALL.iter().map(|call| call.as_str()).collect();
-        Failure::new(format!("--operation: there is no call named {word}"))
-            .with_next_step(format!("one of {}", all.join(", ")))
     })
 }
 
@@ -258,10 +222,17 @@ pub fn parse_time(text: &str, option: &str, now: UnixMs) -> Result<Timestamp, Fa
 }
 
 /// Describes the search in words: nodes, time and filters.
-fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>) -> String {
+fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>, gaps: &SearchGaps) -> String {
+    // The period begins where the oldest log does.
+    let starts = nodes.iter().map(|node| gaps.late_starts.get(node).map_or(search.since, |start| start.time));
+    let since = starts.map(|time| to_unix_ms(time.as_ref())).min().unwrap_or_default();
     let until = search.until.as_ref().map_or_else(|| "now".into(), |until| format_timestamp(Some(until)));
-    let mut text =
-        format!("{} from {} to {until}", format_nodes(nodes.iter()), format_timestamp(search.since.as_ref()));
+
+    let mut text = format_nodes(nodes.iter());
+    text += &match search.until.is_some_and(|until| to_unix_ms(Some(&until)) <= since) {
+        true => format!(" (no log reaches back to {until})"),
+        false => format!(" from {since} to {until}"),
+    };
     for (what, value) in [("key", &search.key), ("the roles of", &search.role), ("caller", &search.caller)] {
         if !value.is_empty() {
             text += &format!(", {what} {value}");
@@ -270,10 +241,21 @@ fn describe_search(search: &v1::AuditSearch, nodes: &BTreeSet<u64>) -> String {
     if !search.operations.is_empty() {
         text += &format!(", {}", search.operations.join(" or "));
     }
-    if search.operations.iter().any(|name| name == Operation::SetRole.as_str()) {
+    // The nodes add these.
+    let names = |call: Operation| search.operations.iter().any(|name| name == call.as_str());
+    if names(Operation::SetRole) && !names(Operation::AddGrants) {
         text += " or AddGrants or RemoveGrants";
     }
     if search.refused { text + ", refused" } else { text }
+}
+
+/// Where the logs begin that are whole, but younger than the period.
+fn describe_young_logs(gaps: &SearchGaps) -> String {
+    let whole = gaps.late_starts.iter().filter(|(_, start)| start.number == 1);
+    let starts: Vec<String> =
+        whole.map(|(node, start)| format!("node {node} at {}", format_timestamp(start.time.as_ref()))).collect();
+
+    if starts.is_empty() { String::new() } else { format!("; first records: {}", starts.join(", ")) }
 }
 
 #[cfg(test)]
@@ -293,20 +275,5 @@ mod tests {
         {
             assert_eq!(parse(bad), None, "{bad:?}");
         }
-    }
-
-    #[test]
-    fn operation_word_expands_groups_and_ignores_case_and_separators() {
-        let all = |word: &str| {
-            operations_for_word(word).map(|calls| calls.iter().map(|call| call.as_str()).collect::<Vec<_>>().join(" "))
-        };
-        assert_eq!(all("decrypt").unwrap(), "Decrypt DecryptStream ReEncrypt OpenMessageKey");
-        assert_eq!(
-            all("encrypt").unwrap(),
-            "Encrypt EncryptStream ReEncrypt GenerateDataKey GenerateMessageKey GenerateFileKey"
-        );
-        assert_eq!(all("rotate-key").unwrap(), "RotateKey");
-        assert_eq!(all("RotateKey").unwrap(), "RotateKey");
-        assert!(all("rotate").unwrap_err().next.unwrap().contains("RotateKey"));
     }
 }

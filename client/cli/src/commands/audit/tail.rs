@@ -1,11 +1,15 @@
 //! `claviger audit tail`: the newest records of one node's log, or each new record of all nodes.
 
+use super::coverage::describe_cut_log;
 use super::follow::{FollowEvent, LogCall, LogFollower};
+use super::logs::{describe_retired_nodes, format_nodes};
 use super::record_format::{audit_record_json, audit_record_line};
 use super::scope::{read_audit_failure, tenant_to_read};
+use crate::display::pluralize;
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, warn};
 use crate::settings::CliSettings;
+use crate::tenant_typo::warn_if_tenant_is_empty;
 use clap::Args;
 use claviger_client::{Client, v1};
 use std::collections::BTreeMap;
@@ -69,13 +73,35 @@ pub async fn run(args: &TailArgs, settings: &CliSettings, out: &Printer) -> Resu
             }
         }
         LogCall::Read(request) => {
+            let tenant = format!("tenants/{}", request.tenant);
             let mut feed = client.read_audit(*request).await.map_err(read_audit_failure)?;
             while let Some(batch) = feed.next().await? {
                 batch.records.iter().try_for_each(|record| print_record(record, out))?;
+                if batch.records.len() < args.last as usize {
+                    explain_short_answer(&batch);
+                }
+                if batch.records.is_empty() {
+                    warn_if_tenant_is_empty(&client, &tenant).await;
+                }
             }
         }
     }
     Ok(CommandReport::silent())
+}
+
+/// Fewer records than were asked for look like all records of the tenant.
+fn explain_short_answer(batch: &v1::ReadAuditResponse) {
+    warn(&format!(
+        "looked at the newest {} of node {}; `claviger audit search` reads any period, at {}",
+        pluralize(batch.scanned, "record"),
+        batch.node,
+        format_nodes(batch.members.iter())
+    ));
+
+    let cut = batch.log_start.and_then(|start| describe_cut_log(batch.node, &start));
+    for sentence in cut.into_iter().chain(describe_retired_nodes(&batch.retired_members)) {
+        warn(&sentence);
+    }
 }
 
 async fn follow_all_nodes(client: &Client, call: &LogCall, out: &Printer) -> Result<(), Failure> {

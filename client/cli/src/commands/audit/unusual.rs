@@ -84,9 +84,16 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         out.print(&finding_report(finding))?;
         shown += 1;
     }
+
+    // `keep_days` never deletes records of the last day.
+    let lost: Vec<String> = search_gaps.describe_cut_logs(from.max(yesterday)).collect();
+
     // Later runs with nothing new print nothing, so that cron sends no mail.
-    if state.read_until().is_none() {
+    let is_first_run = state.read_until().is_none();
+    if is_first_run {
         warn(&summary_text(&state.history, to_hour(from), shown));
+        let notes = search_gaps.describe_cut_logs(history_start(from)).chain(search_gaps.unknown_starts.clone());
+        notes.filter(|sentence| !lost.contains(sentence)).for_each(|sentence| warn(&sentence));
     }
     if std::mem::replace(&mut state.retired, search_gaps.retired.clone()) != search_gaps.retired {
         search_gaps.retired.iter().for_each(|sentence| warn(sentence));
@@ -95,6 +102,8 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
     if let Some(path) = &args.state {
         state.write(path, search_gaps.missing.is_empty().then_some(now), yesterday)?;
     }
+    // Later runs notice lost records by their numbers.
+    let gaps = gaps.or_else(|| (is_first_run && !lost.is_empty()).then(|| lost.join("; ")));
     if let Some(path) = &args.metrics {
         let recent = findings.iter().filter(|finding| finding.hour >= to_hour(yesterday)).count();
         let complete = search_gaps.missing.is_empty() && gaps.is_none();
@@ -102,7 +111,12 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
     }
     if let Some(gaps) = gaps {
         search_gaps.missing.push(format!("{gaps}, so findings may be missing or false"));
-        let next = "export the records of all nodes again, without a filter; `claviger audit verify` checks a node's own files";
+        let next = match args.files.is_empty() {
+            true => "put back the node's audit-* files, uncompressed; `claviger audit verify` checks them",
+            false => {
+                "export the records of all nodes again, without a filter; `claviger audit verify` checks a node's own files"
+            }
+        };
         return search_gaps
             .check_complete()
             .map(|()| CommandReport::silent())

@@ -4,7 +4,9 @@ use super::audit_records::PageRecords;
 use super::chart::CallChart;
 use super::layout::{Query, link, section_or_error, state_badge, table_or_empty_note, text_input};
 use crate::clock;
+use crate::commands::audit::key_lookup::KeyLookup;
 use crate::commands::audit::logs::LogQuery;
+use crate::commands::audit::operations::{explain_batch_operations, repeats_its_items};
 use crate::commands::audit::record_format::call_details;
 use crate::commands::audit::scope::tenant_to_read;
 use crate::commands::audit::search::{SearchArgs, build_search};
@@ -79,22 +81,31 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
         until: owned("until"),
         ..SearchArgs::default()
     };
-    let (search, tenant) = (build_search(&args, settings, clock::now())?, tenant_to_read(client, settings).await?);
+    let mut search = build_search(&args, settings, clock::now())?;
+    let tenant = tenant_to_read(client, settings).await?;
     // A tenant's administrator may read nothing else.
     let own_tenant = OwnRights::fetch(client).await.ok().filter(OwnRights::reads_only_own_tenants).and_then(|rights| {
         let (own, of_key) = (rights.administered_tenants(), search.key.split('/').nth(1).unwrap_or_default());
         own.get(of_key).or(own.first())?.parse().ok()
     });
     let tenant = tenant.or(own_tenant);
+    let mut key = KeyLookup::follow_alias(client, args.key.as_deref(), &mut search).await?;
     let until = search.until.map_or(clock::now(), |until| to_unix_ms(Some(&until)));
     let mut chart = CallChart::new(to_unix_ms(search.since.as_ref()), until);
     let limit = if query.non_empty_value("all").is_some() { Duration::MAX } else { READ_TIME_MAX };
     let hides_own_reads = ["reads", "caller", "operation"].iter().all(|name| query.non_empty_value(name).is_none());
-    let is_hidden =
-        |record: &v1::AuditPage| hides_own_reads && record.caller == client.identity() && is_console_read(record);
+    let is_hidden = |record: &v1::AuditPage| {
+        (hides_own_reads && record.caller == client.identity() && is_console_read(record))
+            || repeats_its_items(record, &args.operations)
+    };
     let log_query = LogQuery { search: search.clone(), tenant: tenant.clone(), merge_period: None };
     let PageRecords { found, has_earlier, hidden, gaps } =
         PageRecords::read(client, log_query, &mut chart, limit, is_hidden).await?;
+
+    found.iter().for_each(|record| key.note_record(record));
+    let mut notes = key.explain(client, &search, tenant.as_ref(), limit).await;
+    notes.extend(explain_batch_operations(&search));
+
     let filters = [
         ("key", query.non_empty_value("key")),
         ("caller", caller.as_deref()),
@@ -136,15 +147,16 @@ async fn records_section(client: &Client, settings: &CliSettings, query: &Query)
     Ok(html! {
         @if let Some(gaps) = &gaps {
             @if let Err(failure) = gaps.check_complete() { p.alert { "Note that " (failure.message) } }
-            @if let Some(sentence) = &gaps.retired { p { "Note that " (sentence) "." } }
+            @for sentence in gaps.notes(to_unix_ms(search.since.as_ref())) { p { "Note that " (sentence) "." } }
         } @else {
             p.alert {
                 "This is incomplete: the logs are long, or a node is slow. The chart shows only the beginning of the period, and the table may lack records. "
                 (link_to_same_search(&[("until", args.until.as_deref()), ("all", Some("on"))], "Read all, which may take minutes"))
             }
         }
+        @for sentence in &notes { p { "Note that " (sentence) "." } }
         @if let Some(tenant) = &tenant { p { "Only records of the tenant " (tenant.as_str()) "." } }
-        @if hidden > 0 { p.note { "This leaves out " (pluralize(hidden, "read")) " of your own, such as the console's calls." } }
+        @if hides_own_reads && hidden > 0 { p.note { "This leaves out " (pluralize(hidden, "read")) " of your own, such as the console's calls." } }
         (chart.render(gaps.is_some()))
         (table_or_empty_note(&format!("{}, newest first", pluralize(found.len(), "record")), &head, found.iter().rev().map(row), if gaps.is_some() { "No record matches." } else { "" }))
         @if has_earlier {

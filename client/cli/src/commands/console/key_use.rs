@@ -62,7 +62,14 @@ pub async fn key_use_section(client: &Client, name: &str) -> Result<Markup, Fail
         ]));
         row
     });
-    let none = if gaps.is_some() { "It was not used." } else { "" };
+
+    let notes = gaps.as_ref().map(|gaps| gaps.notes(since)).unwrap_or_default();
+    let none = match &gaps {
+        Some(gaps) if gaps.missing.is_empty() && notes.is_empty() => "It was not used.",
+        Some(_) => "The records that could be read show no use.",
+        None => "",
+    };
+
     Ok(html! {
         @match gaps.as_ref().map(|gaps| gaps.check_complete()) {
             Some(Ok(())) => {}
@@ -72,6 +79,7 @@ pub async fn key_use_section(client: &Client, name: &str) -> Result<Markup, Fail
                 (link("audit", &[("key", name), ("since", "7d"), ("all", "on")], "Read all, which may take minutes"))
             },
         }
+        @for sentence in &notes { p { "Note that " (sentence) "." } }
         (chart.render(gaps.is_some()))
         (table_or_empty_note("By caller, most calls first", &["caller", "kinds of calls", "calls", "refused", "last"], rows, none))
         @if callers.len() > CALLERS_SHOWN_MAX { p { "These are the first " (CALLERS_SHOWN_MAX) " of " (callers.len()) " callers." } }

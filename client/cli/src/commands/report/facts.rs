@@ -128,7 +128,7 @@ impl ClusterFacts {
             line.status = EvidenceStatus::Missing;
             line.finding += " This is incomplete: not every node's audit log could be read.";
         }
-        line.finding.extend(self.gaps.retired.iter().map(|sentence| format!(" Note that {sentence}.")));
+        line.finding.extend(self.gaps.notes(self.since).iter().map(|sentence| format!(" Note that {sentence}.")));
         EvidenceLine { since: line.since.or(Some(self.start_of_log_coverage())), ..line }
     }
 

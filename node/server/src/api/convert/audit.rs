@@ -1,6 +1,7 @@
 //! Audit records, and searches for them.
 
 use super::{ConvertResult, bad_request, parse_name, timestamp_to_proto};
+use crate::audit::LogStart;
 use crate::audit_manager::{
     AuditBatch, NamedRecord, ReadAuditRequest, ReadStart, RepeatedRecord, SearchProgress, SearchRequest, TailRequest,
 };
@@ -90,7 +91,13 @@ pub(in crate::api) fn read_audit_response(batch: AuditBatch) -> v1::ReadAuditRes
         scanned: batch.scanned,
         at_end: batch.at_end,
         members: batch.members.iter().map(|node| node.0).collect(),
+        retired_members: batch.retired_members.iter().map(|node| node.0).collect(),
+        log_start: Some(log_start_to_proto(batch.log_start)),
     }
+}
+
+fn log_start_to_proto(start: LogStart) -> v1::AuditLogStart {
+    v1::AuditLogStart { number: start.number, time: Some(timestamp_to_proto(start.time)) }
 }
 
 pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest, headers: AuditHeaders) -> ConvertResult<TailRequest> {
@@ -113,8 +120,14 @@ pub(in crate::api) fn parse_tail_audit(req: v1::TailAuditRequest, headers: Audit
 fn parse_audit_search(req: v1::AuditSearch) -> ConvertResult<SearchRequest> {
     let subjects = match (req.key.as_str(), req.role.as_str()) {
         ("", "") => Vec::new(),
-        (name, "") if name.parse::<ObjectPath>().is_ok() || name.parse::<AliasName>().is_ok() => vec![name.to_owned()],
-        (key, "") => subject::all_texts_about_key(&parse_name("search.key", key)?),
+        (alias, "") if alias.parse::<AliasName>().is_ok() => vec![alias.to_owned()],
+        (name, "") => match name.parse::<ObjectPath>() {
+            Ok(object) => {
+                let all_objects = subject::for_tenant_objects(&object.tenant);
+                subject::all_key_right_texts(&all_objects).chain([object.to_string()]).collect()
+            }
+            Err(_) => subject::all_texts_about_key(&parse_name("search.key", name)?),
+        },
         ("", role) => {
             parse_name::<Grantee>("search.role", role)?.with_patterns_above().iter().map(ToString::to_string).collect()
         }
@@ -184,7 +197,12 @@ fn record_to_proto(NamedRecord { record, resource, destination, tenant }: NamedR
 /// The messages after the records that are sent in full.
 pub(in crate::api) fn audit_search_end_responses(progress: SearchProgress) -> Vec<v1::TailAuditResponse> {
     let next_page_token = progress.next.map(|cursor| cursor.to_bytes()).unwrap_or_default().into();
-    let searched = v1::AuditSearched { node: progress.node.0, pages: progress.records_scanned, next_page_token };
+    let searched = v1::AuditSearched {
+        node: progress.node.0,
+        pages: progress.records_scanned,
+        next_page_token,
+        log_start: progress.log_start.map(log_start_to_proto),
+    };
     let repeats = progress.repeats.chunks(REPEATS_IN_MESSAGE_MAX).map(repeats_to_proto);
     let repeats = repeats.map(|repeats| v1::TailAuditResponse { repeats: Some(repeats), ..Default::default() });
     repeats.chain([v1::TailAuditResponse { searched: Some(searched), ..Default::default() }]).collect()

@@ -1,0 +1,160 @@
+//! Finds the key that `--key` means. Nodes record a call under the key's own name, even if the caller used an alias.
+
+use super::logs::LogQuery;
+use super::scan::scan;
+use crate::commands::key::{is_key_missing, list_all_aliases};
+use crate::display::format_timestamp;
+use crate::failure::Failure;
+use crate::settings::CliSettings;
+use claviger_client::{Client, Error, v1};
+use claviger_core::name::{AliasName, KeyName, Segment};
+use claviger_core::object::ObjectPath;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The full name of a key, an object or an alias. A name that both a key and an alias can have becomes a key's name.
+pub fn to_full_name(typed: &str, settings: &CliSettings) -> Result<String, Failure> {
+    if typed.parse::<ObjectPath>().is_ok() || typed.parse::<AliasName>().is_ok() {
+        return Ok(typed.to_owned());
+    }
+
+    let name = typed.strip_prefix("alias/").unwrap_or(typed);
+    match (settings.to_full_key_name(name), name.parse()) {
+        (Err(_), Ok(alias)) if !name.starts_with("tenants/") => {
+            Ok(AliasName { tenant: settings.default_tenant()?, alias }.to_string())
+        }
+        (key, _) => Ok(key?.to_string()),
+    }
+}
+
+/// What is known about the name in a search.
+#[derive(Default)]
+pub struct KeyLookup {
+    /// The full name that the user gave. Empty without `--key`.
+    name: String,
+    /// The alias that has this name, or would have it.
+    alias: Option<AliasName>,
+    /// The key that the alias points to now.
+    target: Option<String>,
+    /// True once a record has shown that the name exists.
+    has_successful_call: bool,
+}
+
+impl KeyLookup {
+    /// Replaces an alias in the search with its key.
+    pub async fn follow_alias(
+        client: &Client,
+        typed: Option<&str>,
+        search: &mut v1::AuditSearch,
+    ) -> Result<KeyLookup, Failure> {
+        let name = search.key.clone();
+        let alias: Option<AliasName> = match name.parse::<KeyName>() {
+            Ok(key) => key.key.as_str().parse().ok().map(|alias| AliasName { tenant: key.tenant, alias }),
+            Err(_) => name.parse().ok(),
+        };
+        let target = match &alias {
+            Some(alias) => fetch_target(client, alias).await?,
+            None => None,
+        };
+
+        let is_literal = typed == Some(&name) && may_match_the_name_itself(search);
+        if let Some(target) = target.as_ref().filter(|_| !is_literal) {
+            search.key.clone_from(target);
+        }
+        Ok(KeyLookup { name, alias, target, has_successful_call: false })
+    }
+
+    pub fn note_record(&mut self, record: &v1::AuditPage) {
+        self.has_successful_call |= record.outcome == "ok" && record.resource_name == self.name;
+    }
+
+    /// Sentences that name the present and former keys of an alias, or say that the name is unknown. Call this after the search,
+    /// because looking up a key leaves an audit record about that key.
+    pub async fn explain(
+        &self,
+        client: &Client,
+        search: &v1::AuditSearch,
+        tenant: Option<&Segment>,
+        time_limit: Duration,
+    ) -> Vec<String> {
+        let name = &self.name;
+        let mut notes = vec![match (&self.alias, &self.target) {
+            (Some(alias), Some(key)) if *key == search.key => {
+                format!("{} is an alias of {key}, so these are the records of that key", alias.alias)
+            }
+            (Some(alias), Some(key)) => {
+                format!("{} is an alias of {key}; to see its use, search with --key {key}", alias.alias)
+            }
+            _ if self.is_missing(client).await => {
+                format!("there is no key {name} now, and no such alias or object; check the name and the tenant")
+            }
+            _ => return Vec::new(),
+        }];
+
+        if let Some(alias) = &self.alias {
+            // Without `until`, because the alias may have moved after the period.
+            let changes = v1::AuditSearch { key: alias.to_string(), since: search.since, ..Default::default() };
+            let query = LogQuery { search: changes, tenant: tenant.cloned(), merge_period: None };
+            notes.extend(self.describe_former_keys(client, query, time_limit).await);
+        }
+        notes
+    }
+
+    async fn is_missing(&self, client: &Client) -> bool {
+        if self.name.parse::<AliasName>().is_ok() {
+            return true;
+        }
+        if self.name.is_empty() || self.has_successful_call {
+            return false;
+        }
+        if self.name.parse::<ObjectPath>().is_ok() {
+            let answer = client.get_object(v1::GetObjectRequest { name: self.name.clone() }).await;
+            return matches!(answer, Err(Error::Refused { reason, .. }) if reason == "not_found");
+        }
+        is_key_missing(client, &self.name).await
+    }
+
+    async fn describe_former_keys(&self, client: &Client, changes: LogQuery, time_limit: Duration) -> Vec<String> {
+        let mut last_change_by_key = BTreeMap::new();
+        let scanned = scan(client, changes, time_limit, |record| {
+            // `from KEY` or `to KEY`. An alias that has ended with its destroyed key has only the latter.
+            if let Some((direction, key)) = record.destination_name.split_once(' ')
+                && record.outcome == "ok"
+                && self.target.as_deref() != Some(key)
+            {
+                let word = if direction == "from" { "until" } else { "from" };
+                last_change_by_key.insert(key.to_owned(), format!("{word} {}", format_timestamp(record.time.as_ref())));
+            }
+        })
+        .await;
+
+        let describe = |(key, when)| {
+            format!(
+                "the alias pointed to {key} {when}; the calls to that key are not in this answer, so search with --key {key} too"
+            )
+        };
+        let mut notes: Vec<String> = last_change_by_key.into_iter().map(describe).collect();
+        if self.target.is_some() && !matches!(scanned, Ok(Some(gaps)) if gaps.missing.is_empty()) {
+            notes.push("the alias may have pointed to other keys, because not all of its changes could be read".into());
+        }
+        notes
+    }
+}
+
+/// The changes of an alias are recorded under its full name. So are the refusals of APIs that took the alias for a key.
+fn may_match_the_name_itself(search: &v1::AuditSearch) -> bool {
+    match search.key.parse::<AliasName>() {
+        Ok(_) => search.operations.is_empty() || search.operations.iter().any(|call| call.ends_with("Alias")),
+        Err(_) => search.refused,
+    }
+}
+
+async fn fetch_target(client: &Client, alias: &AliasName) -> Result<Option<String>, Error> {
+    let name = alias.to_string();
+    match list_all_aliases(client, alias.tenant.as_str()).await {
+        Ok(all) => Ok(all.into_iter().find(|listed| listed.name == name).map(|listed| listed.key)),
+        // Older clusters have no aliases. A caller who is denied here is also denied the search, with a better message.
+        Err(Error::Refused { .. } | Error::Denied { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,91 @@
+//! The operations that `--operation` and `--rights` stand for. They come from the table of all operations.
+
+use crate::failure::Failure;
+use claviger_client::v1;
+use claviger_core::audit::OutcomeCode;
+use claviger_core::policy::{AuditCategory, Operation};
+
+/// The operations that a word on the command line stands for.
+pub fn operations_for_word(word: &str) -> Result<Vec<Operation>, Failure> {
+    let plain = normalize(word);
+    let is_meant = |call: Operation| match plain.as_str() {
+        // The table counts a re-encryption as a decryption, but it is both.
+        "encrypt" => call.audit_category() == AuditCategory::Encryption || call == Operation::ReEncrypt,
+        "decrypt" => call.audit_category() == AuditCategory::Decryption,
+        name => call.as_str().eq_ignore_ascii_case(name),
+    };
+
+    // A batch that is denied as a whole has no records of its items. See `repeats_its_items`.
+    let meant = Operation::ALL
+        .iter()
+        .copied()
+        .filter(|call| is_meant(*call) || item_of_batch(call.as_str()).is_some_and(is_meant));
+    let meant: Vec<Operation> = meant.collect();
+
+    if meant.is_empty() {
+        let all: Vec<&str> = Operation::ALL.iter().map(|call| call.as_str()).collect();
+        return Err(Failure::new(format!("--operation: there is no call named {word}"))
+            .with_next_step(format!("one of {}", all.join(", "))));
+    }
+    Ok(meant)
+}
+
+/// The calls that change access. Nodes below feature level 7 refuse the names of newer calls.
+pub fn access_operations(has_level_7: bool) -> impl Iterator<Item = Operation> {
+    Operation::ALL.iter().copied().filter(move |call| match has_level_7 {
+        true => call.audit_category().changes_access(),
+        false => call.audit_category() == AuditCategory::RoleChange,
+    })
+}
+
+/// One sentence for each batch call that the search names without its items.
+pub fn explain_batch_operations(search: &v1::AuditSearch) -> impl Iterator<Item = String> {
+    search.operations.iter().filter_map(|batch| {
+        let item = item_of_batch(batch)?.as_str();
+        let is_searched = search.operations.iter().any(|name| name == item);
+        (!is_searched).then(|| format!("the items of a {batch} are recorded as {item}; --operation {item} finds them"))
+    })
+}
+
+/// True for the record of a batch that `words` have found only because of its items, if those have their own records.
+pub fn repeats_its_items(record: &v1::AuditPage, words: &[String]) -> bool {
+    !words.is_empty()
+        && item_of_batch(&record.operation).is_some()
+        && record.outcome != OutcomeCode::Denied.to_string()
+        && !words.iter().any(|word| normalize(word).eq_ignore_ascii_case(&record.operation))
+}
+
+fn normalize(word: &str) -> String {
+    word.to_lowercase().replace(['-', '_'], "")
+}
+
+fn item_of_batch(name: &str) -> Option<Operation> {
+    Operation::from_name(name.strip_prefix("Batch")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn word_ignores_case_and_separators() {
+        assert_eq!(operations_for_word("rotate-key").unwrap(), [Operation::RotateKey]);
+        assert_eq!(operations_for_word("RotateKey").unwrap(), [Operation::RotateKey]);
+        assert!(operations_for_word("rotate").unwrap_err().next.unwrap().contains("RotateKey"));
+    }
+
+    #[test]
+    fn groups_have_every_call_that_is_named_after_them() {
+        for word in ["Encrypt", "Decrypt"] {
+            let group = operations_for_word(word).unwrap();
+            for call in Operation::ALL.iter().filter(|call| call.as_str().contains(word)) {
+                assert!(group.contains(call), "{call:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn access_includes_security_keys() {
+        assert!(access_operations(true).any(|call| call == Operation::AddSecurityKey));
+    }
+}
