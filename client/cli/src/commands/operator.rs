@@ -1,6 +1,7 @@
 //! `claviger operator`: initializes, opens, seals and watches the cluster.
 
 use crate::clock;
+use crate::commands::audit::logs::format_nodes;
 use crate::commands::custody::custodian_files::{self, SparesArgs};
 use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::commands::custody::{dealt_shares, key_slots, offer_share, prove_share, recovery, reshare, transcripts};
@@ -56,8 +57,9 @@ Examples:
   claviger operator unseal
   claviger operator unseal --share alice.share --private-file alice.custodian";
 const SEAL_EXAMPLES: &str = "\
-Wipes the keys from memory. With --all, the command seals every node. Otherwise it seals only the node in --addr, and \
-the other nodes keep serving. The command does not interrupt a sealed node that is being opened. To prevent that node \
+Wipes the keys from memory. With --all, the command seals every node. Otherwise it seals only the node that answers \
+at --addr, and names the nodes that are still open. \
+The command does not interrupt a sealed node that is being opened. To prevent that node \
 from opening, stop its process.
 
 Examples:
@@ -296,11 +298,16 @@ async fn rotate_barrier(settings: &CliSettings) -> Result<CommandReport, Failure
 async fn abandon_init(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let mut cleared = Vec::new();
+    let mut nodes = Vec::new();
+
     for (endpoint, node) in client.each() {
+        nodes.push(node.seal_status().await.map_err(|e| with_endpoint(&endpoint, e.into()))?.node);
         node.abandon_initialize().await.map_err(|e| with_endpoint(&endpoint, e.into()))?;
         cleared.push(endpoint.to_string());
     }
-    Ok(CommandReport::new(json!({ "cleared": cleared }), format!("cleared on {}", cleared.join(", "))))
+
+    let text = format!("cleared on {} (reached at {})", format_nodes(nodes.iter()), cleared.join(", "));
+    Ok(CommandReport::new(json!({ "cleared": cleared, "nodes": nodes }), text))
 }
 
 async fn init_cluster_and_write_shares(args: &InitArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
@@ -485,24 +492,36 @@ async fn is_any_node_open(client: &Client) -> bool {
 
 /// Without a majority the cluster cannot be sealed as a whole, but each node that answers can.
 async fn seal_each_node_without_majority(client: &Client) -> CommandReport {
-    let (mut sealed, mut left) = (Vec::new(), Vec::new());
-    // Call all nodes concurrently: one that hangs must not delay the others.
-    let all = client.each().into_iter().map(|(endpoint, node)| async move { (endpoint, node.seal_node().await) });
-    for (endpoint, answer) in join_all(all).await {
-        match answer {
-            Ok(_) | Err(Error::Unavailable { why: Why::Sealed, .. }) => sealed.push(endpoint.to_string()),
-            Err(error) => left.push((endpoint.to_string(), error.to_string())),
-        }
-    }
-    let addresses: Vec<&String> = left.iter().map(|(endpoint, _)| endpoint).collect();
-    let json =
-        json!({ "seal_epoch": null, "not_sealed": null, "sealed_addresses": sealed, "other_addresses": addresses });
     let mut text = "No majority of the nodes can be reached, so each node was sealed by itself.\n".to_owned();
-    text += &sealed.iter().map(|node| format!("{node} is sealed\n")).collect::<String>();
+    let mut sealed = Vec::new();
+    let mut sealed_nodes = Vec::new();
+    let mut left = Vec::new();
+
+    // Call all nodes concurrently: one that hangs must not delay the others.
+    let all =
+        client.each().into_iter().map(|(endpoint, node)| async move { (endpoint, seal_and_identify(&node).await) });
+    for (endpoint, answer) in join_all(all).await {
+        let number = match answer {
+            Ok(number) => number,
+            Err(Error::Unavailable { why: Why::Sealed, .. }) => None,
+            Err(error) => {
+                left.push((endpoint.to_string(), error.to_string()));
+                continue;
+            }
+        };
+        text += &format!("{} is sealed (reached at {endpoint})\n", name_node(number));
+        sealed.push(endpoint.to_string());
+        sealed_nodes.extend(number);
+    }
+
+    let addresses: Vec<&String> = left.iter().map(|(endpoint, _)| endpoint).collect();
+    let json = json!({
+        "seal_epoch": null, "not_sealed": null, "sealed_addresses": sealed, "sealed_nodes": sealed_nodes, "other_addresses": addresses,
+    });
     for (node, error) in &left {
         text += &format!("{node} may still hold the keys: stop its process ({error})\n");
     }
-    text += "Nodes that are not in --addr may hold the keys, too. Seal the cluster again when most nodes answer.";
+    text += "All other nodes may still be open: name each node's own address in --addr. Seal the cluster again when most nodes answer.";
     CommandReport { exit: EXIT_FAILED, ..CommandReport::new(json, text) }
 }
 
@@ -517,8 +536,51 @@ async fn seal_one_node(settings: &CliSettings) -> Result<CommandReport, Failure>
     let [(endpoint, node)] = &nodes[..] else {
         return Err(Failure::new("which node?").with_next_step("name one with --addr HOST:PORT, or all with --all"));
     };
+    let sealed = seal_and_identify(node).await?;
+
+    // The address may be a load balancer's, where other nodes go on serving.
+    let status = node.cluster_status().await.ok();
+    let mut text = format!("{} is sealed (reached at {endpoint})", name_node(sealed));
+    let mut json =
+        json!({ "sealed": endpoint.to_string(), "node": sealed, "open_nodes": null, "unreachable_nodes": null });
+
+    let Some(status) = status else {
+        return Ok(CommandReport::new(json, text + "\nother nodes may still be open: see `claviger operator status`"));
+    };
+    let others =
+        || status.nodes.iter().filter(|other| Some(other.node) != sealed && other.wanted() != v1::MemberRole::Retired);
+    let open: Vec<u64> = others()
+        .filter(|other| other.reachable && other.state() == v1::SealState::Open)
+        .map(|other| other.node)
+        .collect();
+    let unreachable: Vec<u64> = others().filter(|other| !other.reachable).map(|other| other.node).collect();
+
+    if !open.is_empty() {
+        let verb = if open.len() == 1 { "is" } else { "are" };
+        text += &format!(
+            "\n{} {verb} still open; `claviger operator seal --all` seals every node",
+            format_nodes(open.iter())
+        );
+    }
+    if !unreachable.is_empty() {
+        text += &format!("\n{} did not answer, and may still be open", format_nodes(unreachable.iter()));
+    }
+
+    json["open_nodes"] = json!(open);
+    json["unreachable_nodes"] = json!(unreachable);
+    Ok(CommandReport::new(json, text))
+}
+
+/// Both calls use one connection. The number is None if that broke, and an open node or no node answered the second call.
+async fn seal_and_identify(node: &Client) -> Result<Option<u64>, Error> {
     node.seal_node().await?;
-    Ok(CommandReport::new(json!({ "sealed": endpoint.to_string() }), format!("{endpoint} is sealed")))
+
+    let status = node.seal_status().await.ok();
+    Ok(status.filter(|status| status.state() != v1::SealState::Open).map(|status| status.node))
+}
+
+fn name_node(number: Option<u64>) -> String {
+    number.map_or_else(|| "one node".to_owned(), |number| format!("node {number}"))
 }
 
 /// Only the leader can hand over the leadership: try each address until one accepts.
@@ -529,14 +591,14 @@ async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failur
     for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::fetch_each_seal_status(&client).await)
     {
         let outcome = match reached {
-            Ok(_) => node.transfer_leader().await,
+            Ok(status) => node.transfer_leader().await.map(|_| status.node),
             Err(error) => Err(error),
         };
         match outcome {
-            Ok(_) => {
+            Ok(leader) => {
                 return Ok(CommandReport::new(
-                    json!({ "asked": endpoint.to_string() }),
-                    format!("{endpoint} hands the leadership over"),
+                    json!({ "asked": endpoint.to_string(), "node": leader }),
+                    format!("node {leader} hands the leadership over (reached at {endpoint})"),
                 ));
             }
             Err(error) if should_try_next_node(&error) => {
@@ -548,7 +610,9 @@ async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failur
             Err(error) => return Err(with_endpoint(&endpoint, error.into())),
         }
     }
-    Err(last.with_next_step("name all nodes in --addr: only the leader can hand over, and not while it is sealed"))
+    Err(last.with_next_step(
+        "name all nodes in --addr, not a load balancer: only the leader can hand over, and not while it is sealed",
+    ))
 }
 
 fn should_try_next_node(error: &Error) -> bool {

@@ -1,6 +1,7 @@
 //! The tests with real processes, in one program: each module is a suite. `tests/README.md` says how to run one.
 
 mod audit;
+mod audit_coverage;
 mod audit_feed;
 mod audit_origin;
 mod audit_search;
@@ -16,12 +17,15 @@ mod doctor;
 mod doctor_dates;
 mod examples;
 mod fairness;
+mod fat_stick;
 mod files;
 mod hsm;
 mod key_commands;
 mod keys;
+mod list_settings;
 mod members;
 mod memory;
+mod one_address;
 mod power_loss;
 mod refuses_callers;
 mod refuses_config;

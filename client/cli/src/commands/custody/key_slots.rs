@@ -125,19 +125,20 @@ async fn require_both_or_either(what: SlotRequirement, settings: &CliSettings) -
 
 async fn add_hsm_slot(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let nodes = settings.client_for_slow_calls()?.each();
-    let [(endpoint, node)] = &nodes[..] else {
+    let [(_, node)] = &nodes[..] else {
         return Err(Failure::new("the HSM of which node?").with_next_step("name it with --addr HOST:PORT"));
     };
-    let answer = node.add_slot(node.seal_status().await?.node).await.map_err(|error| {
+    let number = node.seal_status().await?.node;
+    let answer = node.add_slot(number).await.map_err(|error| {
         let is_hsm_away = error.to_string().ends_with(&UnavailableReason::HsmUnavailable.to_string());
         let next =
             "read that node's log, and repair its HSM or program; `clavigerd hsm-key` on its host tries a program";
         if is_hsm_away { Failure::from(error).with_next_step(next) } else { Failure::from(error) }
     })?;
-    let json = json!({ "slot": answer.slot, "revision": answer.revision });
+    let json = json!({ "slot": answer.slot, "node": number, "revision": answer.revision });
     Ok(CommandReport::new(
         json,
-        format!("slot {}: from now on the HSM or program of {endpoint} opens that node", answer.slot),
+        format!("slot {}: from now on the HSM or program of node {number} opens that node", answer.slot),
     ))
 }
 

@@ -116,7 +116,7 @@ pub async fn show_or_sign_recovery_mandate(
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
-    let (endpoint, node) = require_single_node_address(settings.new_client()?)?;
+    let (_, node) = require_single_node_address(settings.new_client()?)?;
     let private = custodian_files::read_private_key_file(identity)?;
     let opened = custodian_files::decrypt_and_verify_share_file(share, &private)?;
     check_caller_is_holder(&node, &opened)?;
@@ -161,8 +161,9 @@ pub async fn show_or_sign_recovery_mandate(
     let recovery = node.consent_to_recovery(request).await.map_err(recovery_failure)?.recovery.unwrap_or_default();
     let next = match recovery.given {
         true => format!(
-            "enough custodians have signed: {endpoint} ends now; start it again, then open it with `claviger custodian \
-             offer`"
+            "enough custodians have signed: node {} ends now; start it again, then open it with `claviger custodian \
+             offer`",
+            mandate.survivor.node
         ),
         false => progress_text(&recovery),
     };
