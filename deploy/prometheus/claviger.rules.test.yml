@@ -202,6 +202,34 @@ tests:
           - labels: '{instance="node-1"}'
             value: 2
 
+  - name: a clock that is seven minutes behind fires, and a small offset does not
+    interval: 1m
+    input_series:
+      - { series: 'claviger_clock_offset_seconds{job="claviger", cluster="acme", instance="node-1"}', values: "-420+0x10" }
+      - { series: 'claviger_clock_offset_seconds{job="claviger", cluster="acme", instance="node-2"}', values: "2+0x10" }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="ClavigerClockOffset", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{instance="node-1"}'
+            value: 1
+
+  - name: a short-lived certificate fires only in the last sixth of its lifetime
+    interval: 1m
+    input_series:
+      - { series: 'claviger_tls_certificate_expiry_seconds{instance="day-fresh"}', values: "80000-60x10" }
+      - { series: 'claviger_tls_certificate_lifetime_seconds{instance="day-fresh"}', values: "86400+0x10" }
+      - { series: 'claviger_tls_certificate_expiry_seconds{instance="week-fresh"}', values: "600000-60x10" }
+      - { series: 'claviger_tls_certificate_lifetime_seconds{instance="week-fresh"}', values: "604800+0x10" }
+      - { series: 'claviger_tls_certificate_expiry_seconds{instance="day-due"}', values: "10000-60x10" }
+      - { series: 'claviger_tls_certificate_lifetime_seconds{instance="day-due"}', values: "86400+0x10" }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname=~"ClavigerCertificateExpir.*", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{instance="day-due"}'
+            value: 1
+
   - name: a burst of exports fires, and a steady flow does not
     interval: 5m
     input_series:

@@ -256,6 +256,17 @@ groups:
             These keys do not work at this node; all others are still rotated and destroyed by schedule. If only one node says so,
             replace it. If all do, keep every backup: an older one may hold the only good copy.
 
+      - alert: ClavigerClockOffset
+        expr: abs(claviger_clock_offset_seconds) > 30
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of Claviger node {{ $labels.instance }} is {{ $value | humanizeDuration }} off"
+          description: >-
+            A node with a wrong clock refuses JWTs, AWS calls and security keys. Run `timedatectl status` on its host, and fix its
+            time source. `claviger doctor` compares all clocks.
+
       - alert: ClavigerClockLeapt
         expr: claviger_clock_leapt == 1
         labels:
@@ -299,7 +310,7 @@ groups:
         annotations:
           summary: "A caller of Claviger cluster {{ $labels.cluster }} needs a key that is scheduled for destruction"
           description: >-
-            `claviger audit search --refused` names the caller and the key. `claviger key restore` brings the version
+            `claviger audit search --refused` names the caller and the key. `claviger key restore --enable` brings the version
             back until its wait ends.
 
       # Some products fetch a key for each file, so only a rise counts: ten times the hourly average of the day before.
@@ -562,7 +573,9 @@ groups:
   - name: claviger-host
     rules:
       - alert: ClavigerCertificateExpiring
-        expr: (claviger_tls_certificate_expiry_seconds < 14 * 86400) >= 3 * 86400
+        expr: >-
+          (claviger_tls_certificate_expiry_seconds < 14 * 86400) >= 3 * 86400
+          unless claviger_tls_certificate_expiry_seconds > claviger_tls_certificate_lifetime_seconds / 6
         for: 5m
         labels:
           severity: warning
@@ -574,7 +587,9 @@ groups:
             in .ca is an authority: add the new authority beside the old one in that file, on all nodes and callers, before you use
             any certificate that it issued.
       - alert: ClavigerCertificateExpiresSoon
-        expr: claviger_tls_certificate_expiry_seconds < 3 * 86400
+        expr: >-
+          claviger_tls_certificate_expiry_seconds < 3 * 86400
+          unless claviger_tls_certificate_expiry_seconds > claviger_tls_certificate_lifetime_seconds / 6
         labels:
           severity: warning
         annotations:
