@@ -484,7 +484,7 @@ impl ActiveFault {
         let node = self.random_healthy_voter();
         let (invoked, call) = (self.sim.trace.next_unique_timestamp(), self.new_root_call(Operation::SealNode));
         let sealed = call.run_on_node(node, |process, ctx| {
-            Box::pin(async move { process.node.unsealer().seal_node(ctx, ()).await })
+            Box::pin(async move { process.node.unsealer().seal_node(ctx, ()).await.map(drop) })
         });
         if let Some(Ok(())) = sealed.await.answer {
             self.count_fault_as_injected();
@@ -517,7 +517,7 @@ impl ActiveFault {
     async fn try_transfer_leader(&self) -> bool {
         let call = self.new_root_call(Operation::TransferLeader);
         let done = call.run_on_node(self.leader_or_random_voter(), |process, ctx| {
-            Box::pin(async move { process.node.membership().transfer_leader(ctx, ()).await })
+            Box::pin(async move { process.node.membership().transfer_leader(ctx, ()).await.map(drop) })
         });
         matches!(done.await.answer, Some(Ok(())))
     }

@@ -33,6 +33,11 @@ pub fn format_timestamp_seconds(stamp: Option<&prost_types::Timestamp>) -> Strin
     stamp.map(|stamp| format_time_to_the_second(to_unix_ms(Some(stamp)))).unwrap_or_default()
 }
 
+/// The node that has answered. Nodes before 0.5.0 do not always send their number.
+pub fn name_node(number: u64) -> String {
+    if number == 0 { "one node".to_owned() } else { format!("node {number}") }
+}
+
 pub fn format_time_to_the_second(at: UnixMs) -> String {
     UnixMs(at.0 - at.0 % 1_000).to_string().replace(".000Z", "Z")
 }

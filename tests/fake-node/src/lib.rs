@@ -458,7 +458,7 @@ impl seal_server::Seal for FakeService {
     }
     async fn seal_node(&self, _: Request<v1::SealNodeRequest>) -> RpcResult<v1::SealNodeResponse> {
         self.record_call_and_run_script("SealNode", &[], None)?;
-        Ok(Response::new(v1::SealNodeResponse {}))
+        Ok(Response::new(v1::SealNodeResponse::default()))
     }
     async fn seal_all(&self, _: Request<v1::SealAllRequest>) -> RpcResult<v1::SealAllResponse> {
         let revision = self.record_call_and_run_script("SealAll", &[], None)?;

@@ -7,7 +7,7 @@ use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::commands::custody::{dealt_shares, key_slots, offer_share, prove_share, recovery, reshare, transcripts};
 use crate::commands::status::{self, GatheredStatus};
 use crate::commands::{diagnose, members, snapshot};
-use crate::display::{ceremony_json, ceremony_text, group_digits_in_fours};
+use crate::display::{ceremony_json, ceremony_text, group_digits_in_fours, name_node};
 use crate::failure::{EXIT_FAILED, EXIT_SEALED, Failure};
 use crate::output::{CommandReport, Printer};
 use crate::settings::CliSettings;
@@ -18,6 +18,7 @@ use claviger_core::codec::Canonical;
 use claviger_core::name::{Identity, Lineage};
 use futures_util::future::join_all;
 use serde_json::json;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -301,13 +302,13 @@ async fn abandon_init(settings: &CliSettings) -> Result<CommandReport, Failure> 
     let mut nodes = Vec::new();
 
     for (endpoint, node) in client.each() {
-        nodes.push(node.seal_status().await.map_err(|e| with_endpoint(&endpoint, e.into()))?.node);
-        node.abandon_initialize().await.map_err(|e| with_endpoint(&endpoint, e.into()))?;
+        let answer = node.abandon_initialize().await.map_err(|e| with_endpoint(&endpoint, e.into()))?;
+        nodes.push(name_node(answer.node));
         cleared.push(endpoint.to_string());
     }
 
-    let text = format!("cleared on {} (reached at {})", format_nodes(nodes.iter()), cleared.join(", "));
-    Ok(CommandReport::new(json!({ "cleared": cleared, "nodes": nodes }), text))
+    let text = format!("cleared on {} (reached at {})", nodes.join(", "), cleared.join(", "));
+    Ok(CommandReport::new(json!({ "cleared": cleared }), text))
 }
 
 async fn init_cluster_and_write_shares(args: &InitArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
@@ -498,12 +499,11 @@ async fn seal_each_node_without_majority(client: &Client) -> CommandReport {
     let mut left = Vec::new();
 
     // Call all nodes concurrently: one that hangs must not delay the others.
-    let all =
-        client.each().into_iter().map(|(endpoint, node)| async move { (endpoint, seal_and_identify(&node).await) });
+    let all = client.each().into_iter().map(|(endpoint, node)| async move { (endpoint, node.seal_node().await) });
     for (endpoint, answer) in join_all(all).await {
         let number = match answer {
-            Ok(number) => number,
-            Err(Error::Unavailable { why: Why::Sealed, .. }) => None,
+            Ok(answer) => answer.node,
+            Err(Error::Unavailable { why: Why::Sealed, .. }) => 0,
             Err(error) => {
                 left.push((endpoint.to_string(), error.to_string()));
                 continue;
@@ -511,7 +511,7 @@ async fn seal_each_node_without_majority(client: &Client) -> CommandReport {
         };
         text += &format!("{} is sealed (reached at {endpoint})\n", name_node(number));
         sealed.push(endpoint.to_string());
-        sealed_nodes.extend(number);
+        sealed_nodes.extend(NonZeroU64::new(number));
     }
 
     let addresses: Vec<&String> = left.iter().map(|(endpoint, _)| endpoint).collect();
@@ -536,19 +536,18 @@ async fn seal_one_node(settings: &CliSettings) -> Result<CommandReport, Failure>
     let [(endpoint, node)] = &nodes[..] else {
         return Err(Failure::new("which node?").with_next_step("name one with --addr HOST:PORT, or all with --all"));
     };
-    let sealed = seal_and_identify(node).await?;
+    let sealed = node.seal_node().await?.node;
 
     // The address may be a load balancer's, where other nodes go on serving.
     let status = node.cluster_status().await.ok();
     let mut text = format!("{} is sealed (reached at {endpoint})", name_node(sealed));
-    let mut json =
-        json!({ "sealed": endpoint.to_string(), "node": sealed, "open_nodes": null, "unreachable_nodes": null });
+    let mut json = json!({ "sealed": endpoint.to_string(), "node": NonZeroU64::new(sealed), "open_nodes": null, "unreachable_nodes": null });
 
     let Some(status) = status else {
         return Ok(CommandReport::new(json, text + "\nother nodes may still be open: see `claviger operator status`"));
     };
     let others =
-        || status.nodes.iter().filter(|other| Some(other.node) != sealed && other.wanted() != v1::MemberRole::Retired);
+        || status.nodes.iter().filter(|other| other.node != sealed && other.wanted() != v1::MemberRole::Retired);
     let open: Vec<u64> = others()
         .filter(|other| other.reachable && other.state() == v1::SealState::Open)
         .map(|other| other.node)
@@ -571,18 +570,6 @@ async fn seal_one_node(settings: &CliSettings) -> Result<CommandReport, Failure>
     Ok(CommandReport::new(json, text))
 }
 
-/// Both calls use one connection. The number is None if that broke, and an open node or no node answered the second call.
-async fn seal_and_identify(node: &Client) -> Result<Option<u64>, Error> {
-    node.seal_node().await?;
-
-    let status = node.seal_status().await.ok();
-    Ok(status.filter(|status| status.state() != v1::SealState::Open).map(|status| status.node))
-}
-
-fn name_node(number: Option<u64>) -> String {
-    number.map_or_else(|| "one node".to_owned(), |number| format!("node {number}"))
-}
-
 /// Only the leader can hand over the leadership: try each address until one accepts.
 async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failure> {
     let (mut messages, mut last) = (Vec::new(), Failure::new("no node was asked"));
@@ -591,14 +578,14 @@ async fn transfer_leader(settings: &CliSettings) -> Result<CommandReport, Failur
     for ((endpoint, node), (_, reached)) in client.each().into_iter().zip(status::fetch_each_seal_status(&client).await)
     {
         let outcome = match reached {
-            Ok(status) => node.transfer_leader().await.map(|_| status.node),
+            Ok(_) => node.transfer_leader().await,
             Err(error) => Err(error),
         };
         match outcome {
-            Ok(leader) => {
+            Ok(answer) => {
                 return Ok(CommandReport::new(
-                    json!({ "asked": endpoint.to_string(), "node": leader }),
-                    format!("node {leader} hands the leadership over (reached at {endpoint})"),
+                    json!({ "asked": endpoint.to_string(), "node": NonZeroU64::new(answer.node) }),
+                    format!("{} hands the leadership over (reached at {endpoint})", name_node(answer.node)),
                 ));
             }
             Err(error) if should_try_next_node(&error) => {

@@ -1,5 +1,6 @@
 //! `claviger operator snapshot`: the cluster's state in an encrypted file. The shares of the same epoch open it.
 
+use crate::display::name_node;
 use crate::failure::Failure;
 use crate::files::{self, OutputFileArgs, ReadableBy, TempFile};
 use crate::output::CommandReport;
@@ -15,6 +16,7 @@ use claviger_core::snapshot::file::{SnapshotFileReader, VerifiedSnapshotFile};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
@@ -181,13 +183,15 @@ async fn restore(args: &SnapshotRestoreArgs, settings: &CliSettings) -> Result<C
     }
     let json: Value = json!({
         "node": endpoint.to_string(), "lineage": lineage, "generation": answer.generation, "revision": answer.revision,
-        "image": image,
+        "image": image, "node_id": NonZeroU64::new(answer.node),
     });
     let text = format!(
-        "{endpoint} holds the snapshot\nlineage     {lineage}\ngeneration  {}\nrevision    {}\nimage       {image}\n\
+        "{} holds the snapshot (reached at {endpoint})\nlineage     {lineage}\ngeneration  {}\nrevision    {}\nimage       {image}\n\
          next, to rehearse:              claviger operator recover --addr {endpoint} --rehearsal\n\
          or, to replace a lost cluster:  claviger operator recover --addr {endpoint}",
-        answer.generation, answer.revision,
+        name_node(answer.node),
+        answer.generation,
+        answer.revision,
     );
     Ok(CommandReport::new(json, text))
 }

@@ -50,6 +50,6 @@ implement_service! {
                 .await
         }
         .await;
-        self.audit_and_respond(ctx, answer.map(restore_snapshot_response)).await
+        self.audit_and_respond(ctx, answer.map(|restored| restore_snapshot_response(restored, self.service.config.node))).await
     }
 }

@@ -64,7 +64,7 @@ impl Membership {
     }
 
     /// Works on a leader that cannot apply the log: the caller is then authorized by the roles that this node has.
-    pub async fn transfer_leader(&self, ctx: &RequestContext, (): ()) -> Result<(), Error> {
+    pub async fn transfer_leader(&self, ctx: &RequestContext, (): ()) -> Result<NodeId, Error> {
         let leads = || self.service.ledger.status().role == RaftRole::Leader;
         // A leader whose disk hangs may hand over by itself meanwhile, which is what the caller wants.
         let led_at_first = leads();
@@ -77,6 +77,7 @@ impl Membership {
             )
             .into());
         }
-        self.service.ledger.transfer_leader(TRANSFER_WAIT).await.map_err(to_unavailable_error)
+        self.service.ledger.transfer_leader(TRANSFER_WAIT).await.map_err(to_unavailable_error)?;
+        Ok(self.service.config.node)
     }
 }

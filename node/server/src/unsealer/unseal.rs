@@ -80,14 +80,15 @@ impl Unsealer {
     }
 
     /// Clears an unfinished initialization.
-    pub async fn abandon_initialize(&self, ctx: &RequestContext, (): ()) -> Result<(), Error> {
+    pub async fn abandon_initialize(&self, ctx: &RequestContext, (): ()) -> Result<NodeId, Error> {
         let _permit = self.service.authorizer.authorize::<AbandonInitialize>(
             ctx.caller()?,
             Cluster,
             &self.service.ledger.view(),
             None,
         )?;
-        self.abandon_unfinished_init_on_all_nodes().await
+        self.abandon_unfinished_init_on_all_nodes().await?;
+        Ok(self.service.config.node)
     }
 
     /// Returns the running ceremony, or hosts a new one.
@@ -150,9 +151,10 @@ impl Unsealer {
     }
 
     /// Seals this node; its keys are wiped before the answer. Needs no majority, so that an isolated node can be sealed.
-    pub async fn seal_node(&self, ctx: &RequestContext, (): ()) -> Result<(), Error> {
+    pub async fn seal_node(&self, ctx: &RequestContext, (): ()) -> Result<NodeId, Error> {
         drop(self.service.authorize_with_local_fallback::<SealNode>(ctx).await?);
-        self.seal_and_persist_manual_seal_marker().await
+        self.seal_and_persist_manual_seal_marker().await?;
+        Ok(self.service.config.node)
     }
 
     /// Seals every node of the region: each follows the new cluster config.

@@ -57,13 +57,17 @@ pub(in crate::api) fn snapshot_frame_data(frame: v1::RestoreSnapshotRequest) -> 
     frame.data
 }
 
-pub(in crate::api) fn restore_snapshot_response(restored: RestoredSnapshot) -> v1::RestoreSnapshotResponse {
+pub(in crate::api) fn restore_snapshot_response(
+    restored: RestoredSnapshot,
+    node: NodeId,
+) -> v1::RestoreSnapshotResponse {
     let header = restored.header;
     v1::RestoreSnapshotResponse {
         lineage: header.lineage.0.to_vec().into(),
         generation: header.generation,
         revision: header.revision,
         image: header.snapshot_id().0.to_vec().into(),
+        node: node.0,
     }
 }
 
@@ -168,6 +172,6 @@ pub(in crate::api) fn retire_member_response(retired: RetireOutcome) -> v1::Reti
     v1::RetireMemberResponse { roster_epoch: retired.epoch, unconfirmed, revision: retired.revision }
 }
 
-pub(in crate::api) fn transfer_leader_response((): ()) -> v1::TransferLeaderResponse {
-    v1::TransferLeaderResponse {}
+pub(in crate::api) fn transfer_leader_response(node: NodeId) -> v1::TransferLeaderResponse {
+    v1::TransferLeaderResponse { node: node.0 }
 }

@@ -156,8 +156,8 @@ pub(super) fn share_file_to_proto((identity, content): (Identity, String)) -> v1
     v1::ShareFile { custodian: identity.to_string(), content }
 }
 
-pub(in crate::api) fn abandon_initialize_response((): ()) -> v1::AbandonInitializeResponse {
-    v1::AbandonInitializeResponse {}
+pub(in crate::api) fn abandon_initialize_response(node: NodeId) -> v1::AbandonInitializeResponse {
+    v1::AbandonInitializeResponse { node: node.0 }
 }
 
 pub(in crate::api) fn begin_unseal_response(begun: RunningCeremony) -> v1::BeginUnsealResponse {
@@ -378,8 +378,8 @@ pub(in crate::api) fn rotate_barrier_response((term, revision): (u64, u64)) -> v
     v1::RotateBarrierResponse { term: term.try_into().unwrap_or(u32::MAX), revision }
 }
 
-pub(in crate::api) fn seal_node_response((): ()) -> v1::SealNodeResponse {
-    v1::SealNodeResponse {}
+pub(in crate::api) fn seal_node_response(node: NodeId) -> v1::SealNodeResponse {
+    v1::SealNodeResponse { node: node.0 }
 }
 
 pub(in crate::api) fn seal_all_response((seal_epoch, revision): (u64, u64)) -> v1::SealAllResponse {

@@ -39,7 +39,7 @@ fn interrupted_init_can_be_abandoned_and_repeated() {
         let abandon = async || {
             let ctx =
                 first.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::AbandonInitialize);
-            first.unsealer().abandon_initialize(&ctx, ()).await
+            first.unsealer().abandon_initialize(&ctx, ()).await.map(drop)
         };
         // The second node has the genesis when the third is lost.
         let cut_off_third = async {
