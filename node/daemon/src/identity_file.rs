@@ -57,6 +57,12 @@ pub fn check_key_matches(
     Ok(Ok(()))
 }
 
+/// The number of the node that last started in the data folder, if the file can be read.
+pub fn read_node_number(config: &DaemonConfig) -> Option<u64> {
+    let line = fs::read_to_string(identity_file_path(config)).ok()?;
+    line.strip_prefix("node ")?.split_once(' ')?.0.parse().ok()
+}
+
 /// Writes the file after a good start. The node runs without it too.
 pub fn save_node_public_key(config: &DaemonConfig, identity: &PeerCertificate) {
     let (path, line) = (identity_file_path(config), format_identity_line(identity));

@@ -181,8 +181,11 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     }
     // Only a warning: a service that checks before each start must reach the start, whose exit status 3 ends its
     // retries.
-    if let Err(removed) = removal::check_not_removed(&config.node.data_dir) {
-        writeln!(text, "# node: {removed}")?;
+    let obstacle = describe_unusable_data_folder(&config);
+    if let Some(obstacle) = &obstacle {
+        writeln!(text, "# node: {obstacle}")?;
+    } else if identity_file::read_node_number(&config).is_some() {
+        writeln!(text, "# node: the database was not opened; only a start compares `cluster` with it")?;
     }
     if let Some(HsmSection::Program(program)) = &config.hsm {
         if let Some(hint) = program.shell_line_hint() {
@@ -219,8 +222,19 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
     for (section, period) in &configs.expiries {
         writeln!(text, "# {section}: the certificate expires at {}", period.expires_at)?;
     }
-    writeln!(text, "# {}: good", file.display())?;
+
+    let verdict = if obstacle.is_some() { "the node will not start with this data folder" } else { "good" };
+    writeln!(text, "# {}: {verdict}", file.display())?;
     Ok(text)
+}
+
+fn describe_unusable_data_folder(config: &DaemonConfig) -> Option<String> {
+    if let Err(removed) = removal::check_not_removed(&config.node.data_dir) {
+        return Some(removed.to_string());
+    }
+
+    let owner = identity_file::read_node_number(config).filter(|owner| *owner != config.node.id.0)?;
+    Some(format!("the data folder belongs to node {owner}; check `data_dir`, and which disk is mounted there"))
 }
 
 fn have_same_content(one: &Path, other: &Path) -> bool {

@@ -21,7 +21,7 @@ use claviger_server::service::STALE_MS_MAX;
 use hsm::read_hsm_section;
 use reader::{ConfigReader, SECTION_OF_DOMAINS};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
@@ -313,9 +313,8 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     let reflection = r.read_bool("listen", "reflection", false);
     let metrics_on_network = r.read_bool("listen", "metrics_on_network", false)?;
     let listen = ListenSection { clients: clients?, peers: peers?, metrics: metrics?, reflection: reflection? };
-    let all = BTreeSet::from([listen.clients, listen.peers, listen.metrics]);
-    // With port 0 the system chooses a free port, so equal addresses do not collide.
-    if all.len() < 3 && all.iter().all(|a| a.port() != 0) {
+    let pairs = [(listen.clients, listen.peers), (listen.clients, listen.metrics), (listen.peers, listen.metrics)];
+    if pairs.into_iter().any(|(one, other)| addresses_collide(one, other)) {
         r.reject_value("listen", "peers", "clients, peers and metrics need different addresses");
         return None;
     }
@@ -330,16 +329,23 @@ fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {
     Some(listen)
 }
 
+/// With port 0 the system chooses a free port. Whether `[::]` includes IPv4 depends on the host, so that is left to the start.
+fn addresses_collide(one: SocketAddr, other: SocketAddr) -> bool {
+    let has_wildcard = one.is_ipv4() == other.is_ipv4() && (one.ip().is_unspecified() || other.ip().is_unspecified());
+    one.port() != 0 && one.port() == other.port() && (one == other || has_wildcard)
+}
+
 fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Option<Protocols> {
-    let mut taken: BTreeSet<SocketAddr> =
+    let mut taken: Vec<SocketAddr> =
         listen.iter().flat_map(|listen| [listen.clients, listen.peers, listen.metrics]).collect();
     let settings =
         [("kmip", "listen"), ("transit", "listen"), ("tokens", "transit"), ("tokens", "grpc"), ("tokens", "aws")];
     let [kmip, transit, token_transit, grpc, aws] = settings.map(|(section, key)| {
         let address = r.read_optional_address(section, key)?;
-        if address.is_some_and(|address| address.port() != 0 && !taken.insert(address)) {
+        if address.is_some_and(|address| taken.iter().any(|other| addresses_collide(address, *other))) {
             r.reject_value(section, key, "another listener of this node has that address");
         }
+        taken.extend(address);
         Some(address)
     });
     let (kmip_tls12, google) = (r.read_bool("kmip", "tls12", false), r.read_bool("listen", "google", false));
