@@ -112,10 +112,10 @@ impl Destination {
         format!("{}/{name}", self.given)
     }
 
-    /// All backups, the oldest first.
-    pub async fn list(&self) -> Result<Vec<StoredBackup>, BackupFailure> {
+    /// The size of each file in bytes, by name.
+    async fn list_file_sizes(&self) -> Result<BTreeMap<String, u64>, BackupFailure> {
         self.check_folder_mounted()?;
-        let files: BTreeMap<String, u64> = match &self.kind {
+        Ok(match &self.kind {
             DestinationKind::Folder { path, .. } => {
                 let files = list_files(path).map_err(|e| storage_failure(&self.given, &e))?;
                 files.into_iter().map(|(name, file)| (name, file.len())).collect()
@@ -124,7 +124,22 @@ impl Destination {
                 let objects = bucket.list(&**client).await.map_err(|e| storage_failure(&self.given, &e))?;
                 objects.iter().filter_map(|object| Some((object.location.filename()?.into(), object.size))).collect()
             }
-        };
+        })
+    }
+
+    /// Backups that another program has given a further extension, such as `.gz`.
+    pub async fn list_renamed(&self) -> Result<Vec<String>, BackupFailure> {
+        let files = self.list_file_sizes().await?;
+
+        // A file beside its backup is a checksum or a copy.
+        let is_lost_backup = |stem: &str| stem.parse::<BackupName>().is_ok() && !files.contains_key(stem);
+        let renamed = files.keys().filter(|name| name.rsplit_once('.').is_some_and(|(stem, _)| is_lost_backup(stem)));
+        Ok(renamed.cloned().collect())
+    }
+
+    /// All backups, the oldest first.
+    pub async fn list(&self) -> Result<Vec<StoredBackup>, BackupFailure> {
+        let files = self.list_file_sizes().await?;
         let backup = |(name, bytes): (&String, &u64)| {
             let name: BackupName = name.parse().ok()?;
             Some(StoredBackup { unchecked: files.contains_key(&name.unchecked_marker()), name, bytes: *bytes })

@@ -63,13 +63,38 @@ async fn run_verb(verb: Verb) -> Result<ExitCode, BackupFailure> {
             let backup = make_and_report_backup(&args, &open_destination(&args.place)?).await?;
             Ok(backup.later.map_or(ExitCode::SUCCESS, |_| ExitCode::from(EXIT_WENT_BACK)))
         }
-        Verb::List(location) => {
-            let backups = open_destination(&location)?.list().await?;
-            backups.iter().for_each(|backup| print_line(&format!("{}  {}", backup.name, backup.bytes)));
-            Ok(ExitCode::SUCCESS)
-        }
+        Verb::List(location) => list_backups(&open_destination(&location)?).await,
         Verb::Fetch(args) => fetch_to_file(&args).await,
     }
+}
+
+async fn list_backups(destination: &Destination) -> Result<ExitCode, BackupFailure> {
+    for backup in destination.list().await? {
+        print_line(&format!("{}  {}", backup.name, backup.bytes));
+        if backup.unchecked {
+            let warning = BackupFailure::new(
+                destination.display_path(&backup.name),
+                "warning: was never read back, and may be damaged",
+            );
+            print_failure(&warning.with_hint("`claviger-backup fetch` checks it"));
+        }
+    }
+
+    warn_of_renamed_backups(destination).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn warn_of_renamed_backups(destination: &Destination) -> Result<(), BackupFailure> {
+    let renamed = destination.list_renamed().await?;
+    if let Some(newest) = renamed.last() {
+        let reason =
+            format!("warning: compressed or renamed backups are left out; this is the newest of {}", renamed.len());
+        print_failure(
+            &BackupFailure::new(destination.display_path(newest), reason)
+                .with_hint("unpack it, so that its name ends in .snapshot"),
+        );
+    }
+    Ok(())
 }
 
 fn open_destination(location: &BackupLocation) -> Result<Destination, BackupFailure> {
@@ -236,6 +261,8 @@ async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
 
 /// The last backup. Refuses if an earlier one has a later state.
 async fn latest_backup_unless_went_back(destination: &Destination, given: &str) -> Result<BackupName, BackupFailure> {
+    warn_of_renamed_backups(destination).await?;
+
     let mut backups = destination.list().await?;
     let last = backups.pop().ok_or_else(|| BackupFailure::new(given, "there is no backup"))?.name;
     match backups.into_iter().map(|backup| backup.name).max_by_key(BackupName::generation_and_revision) {
