@@ -38,7 +38,11 @@ pub struct CertificateFacts {
 
 /// Reads all certificates of a PEM file. Fails if there is none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateFacts>, Failure> {
-    let text = files::read_text(path, PEM_BYTES_MAX)?;
+    parse_pem_certificates(path, &files::read_text(path, PEM_BYTES_MAX)?)
+}
+
+/// `path` names the text in errors.
+pub fn parse_pem_certificates(path: &Path, text: &str) -> Result<Vec<CertificateFacts>, Failure> {
     let blocks = pem::parse_many(text.as_bytes()).map_err(|_| files::file_error(path, "holds no PEM"))?;
     let certificates = blocks.iter().filter(|b| b.tag() == "CERTIFICATE");
     let all = certificates.map(|b| parse_certificate(b.contents())).collect::<Option<Vec<_>>>();

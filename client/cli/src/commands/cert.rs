@@ -477,7 +477,16 @@ fn certificate_report(certificate: &Path, key: Option<&PathBuf>, der: &[u8]) -> 
 fn show(args: &CertShowArgs) -> Result<CommandReport, Failure> {
     let mut all = Vec::new();
     for file in &args.files {
-        all.extend(x509::read_certificates(file)?.into_iter().map(|facts| (file.clone(), facts)));
+        let text = files::read_text(file, PEM_BYTES_MAX)?;
+        let certificates = x509::parse_pem_certificates(file, &text)?;
+        if text.matches("-----BEGIN CERTIFICATE-----").count() > certificates.len() {
+            crate::output::warn(&format!(
+                "{}: a certificate is cut off, and is not shown; copy the file again",
+                file.display()
+            ));
+        }
+
+        all.extend(certificates.into_iter().map(|facts| (file.clone(), facts)));
     }
     let json: Vec<Value> =
         all.iter().map(|(file, facts)| with_field(certificate_json(facts), "certificate_file", json!(file))).collect();

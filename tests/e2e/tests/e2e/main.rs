@@ -17,6 +17,7 @@ mod doctor;
 mod doctor_dates;
 mod examples;
 mod fairness;
+mod false_comfort;
 mod fat_stick;
 mod files;
 mod hsm;

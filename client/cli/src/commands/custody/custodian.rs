@@ -8,9 +8,10 @@ use crate::display::parse_spoken_id;
 use crate::failure::Failure;
 use crate::file_modes;
 use crate::files::{self, file_error};
-use crate::output::{CommandReport, Printer};
+use crate::output::{CommandReport, Printer, warn};
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
+use claviger_client::{Client, Error};
 use claviger_core::cluster::config_chain::spoken_fingerprint;
 use claviger_core::cluster::member_list::CustodianKeys;
 use claviger_core::custody::duties::DUTIES;
@@ -287,12 +288,34 @@ async fn verify_share_file(
         let client = settings.new_client()?;
         offer_share::check_caller_is_holder(&client, &opened)?;
         check_share_is_current(&bring.share, &opened, status::fetch_caller_share_status(&client).await?)?;
+        check_holder_has_role(&client, &bring.share).await?;
         json["counts"] = json!(true);
         text += "it is the one that opens the cluster now\n";
     } else {
         text += "This does not say whether it opens the cluster now. Ask the cluster, with --online, before you destroy any other share file.\n";
     }
     Ok(CommandReport::new(json, text))
+}
+
+/// Nodes refuse even a current share if its holder has lost the custodian's role.
+async fn check_holder_has_role(client: &Client, path: &Path) -> Result<(), Failure> {
+    let is_barred = match client.shares().await {
+        Ok(answer) => answer.shares.iter().any(|share| share.barred && share.holder == client.identity()),
+        Err(Error::Denied { .. }) => true,
+        Err(error) => {
+            warn(&format!("it was not checked whether you still have the custodian's role: {error}"));
+            false
+        }
+    };
+
+    if is_barred {
+        return Err(file_error(
+            path,
+            "is your current share, but does not count: you no longer have the custodian's role",
+        )
+        .with_next_step("ask the administrators; keep the file until they have answered"));
+    }
+    Ok(())
 }
 
 /// Refuses a share that the cluster did not deal, according to the transcripts. The checksum in a share file is no
