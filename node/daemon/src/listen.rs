@@ -317,10 +317,10 @@ async fn accept_tls(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<Tls
     TlsAcceptor::from(tls).accept(stream).await.inspect_err(log_tls_incompatibility)
 }
 
-/// Logs the two causes that a client's own message does not explain. Each only once, since any stranger can cause them.
+/// Logs the causes that a client's own message does not explain. Each only once, since any stranger can cause them.
 fn log_tls_incompatibility(error: &io::Error) {
     use rustls::PeerIncompatible::*;
-    static LOGGED: [Once; 2] = [const { Once::new() }; 2];
+    static LOGGED: [Once; 3] = [const { Once::new() }; 3];
     let Some(rustls::Error::PeerIncompatible(reason)) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
         return;
     };
@@ -331,6 +331,12 @@ fn log_tls_incompatibility(error: &io::Error) {
         NoSignatureSchemesInCommon => (
             &LOGGED[1],
             "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens]",
+        ),
+        // A client with only RSA key exchange sends no groups, and rustls notices that first.
+        NoCipherSuitesInCommon | NoKxGroupsInCommon => (
+            &LOGGED[2],
+            "it has no cipher suite in common with this node, which needs ECDHE with AES-GCM or ChaCha20; the client may \
+             also need an RSA server certificate",
         ),
         _ => return,
     };

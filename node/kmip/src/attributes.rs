@@ -39,6 +39,43 @@ const DESCRIPTIVE_ATTRIBUTES: [(&str, u32); 13] = [
 /// A client that sets one of these relies on a restriction that no node would enforce.
 const NOT_ENFORCED: [&str; 5] =
     [ACTIVATION_DATE, "Deactivation Date", "Process Start Date", "Protect Stop Date", "Usage Limits"];
+/// Standard attributes that other servers derive from an object's material or history.
+pub const NOT_KEPT: &[&str] = &[
+    "Always Sensitive",
+    "Certificate Identifier",
+    "Certificate Issuer",
+    "Certificate Length",
+    "Certificate Subject",
+    "Compromise Occurrence Date",
+    "Digest",
+    "Digital Signature Algorithm",
+    "Fresh",
+    "Key Value Present",
+    "Lease Time",
+    "Never Extractable",
+    "Random Number Generator",
+    "Revocation Reason",
+    "X.509 Certificate Identifier",
+    "X.509 Certificate Issuer",
+    "X.509 Certificate Subject",
+];
+/// Standard attributes that a client cannot change once the object exists.
+const READ_ONLY: &[&str] = &[
+    ALGORITHM,
+    LENGTH,
+    USAGE_MASK,
+    "Archive Date",
+    "Certificate Type",
+    "Compromise Date",
+    "Destroy Date",
+    "Initial Date",
+    "Key Value Location",
+    "Last Change Date",
+    "Object Type",
+    "PKCS#12 Friendly Name",
+    "State",
+    "Unique Identifier",
+];
 
 pub struct Attribute<'a> {
     pub name: &'a str,
@@ -49,6 +86,8 @@ pub struct Attribute<'a> {
 
 impl<'a> Attribute<'a> {
     pub fn parse(item: &'a TtlvItem) -> Result<Attribute<'a>> {
+        item.refuse_unknown_fields(&[Tag::AttributeName, Tag::AttributeIndex, Tag::AttributeValue])?;
+
         let index = item.optional_field(Tag::AttributeIndex, TtlvItem::as_integer)?.unwrap_or(0);
         Ok(Attribute {
             name: item.required_field(Tag::AttributeName)?.as_text()?,
@@ -76,13 +115,16 @@ impl<'a> Attribute<'a> {
         );
         match self.name {
             NAME => Ok(StoredAttribute::Name(self.value.required_field(Tag::NameValue)?.as_text()?.into())),
-            _ if forbids_export => Err(ResultReason::FeatureNotSupported
-                .with_message("an attribute cannot forbid Get: withhold the right `export` instead")),
+            name if forbids_export => Err(ResultReason::FeatureNotSupported
+                .with_message(format!("the attribute {name} cannot forbid Get: withhold the right `export` instead"))),
             name if NOT_ENFORCED.contains(&name) => Err(ResultReason::FeatureNotSupported
                 .with_message(format!("this server does not enforce {name}: use Activate and Revoke"))),
             name if minor_version_that_added_attribute(name).is_some() => {
                 Ok(StoredAttribute::Other(ObjectAttribute { name: name.into(), value: self.value.encode() }))
             }
+            name if NOT_KEPT.contains(&name) || READ_ONLY.contains(&name) => Err(ResultReason::InvalidField
+                .with_message(format!("a client cannot set or change the attribute {name}: leave it out"))),
+            // Any other name is the client's own text, and is not repeated.
             _ => Err(ResultReason::InvalidField
                 .with_message("a client cannot set or change that attribute; the names of its own begin with x-")),
         }
@@ -156,6 +198,8 @@ pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
             ResultReason::ItemNotFound.with_message("this server has no templates: send the attributes themselves")
         );
     }
+    template.refuse_unknown_fields(&[Tag::Attribute])?;
+
     let mut new = NewObject {
         spec: ObjectSpec::for_raw_bytes(kind, 0, 0, 0),
         metadata: ObjectMetadata::default(),
@@ -164,14 +208,24 @@ pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
     for item in template.fields_with_tag(Tag::Attribute) {
         let attribute = Attribute::parse(item)?;
         match attribute.name {
-            ALGORITHM => new.spec.algorithm = attribute.value.as_enumeration()?,
-            LENGTH => new.spec.length_bits = attribute.value.as_integer()?,
-            USAGE_MASK => new.spec.usage = attribute.value.as_integer()?,
+            ALGORITHM => set_once(ALGORITHM, &mut new.spec.algorithm, attribute.value.as_enumeration()?)?,
+            LENGTH => set_once(LENGTH, &mut new.spec.length_bits, attribute.value.as_integer()?)?,
+            USAGE_MASK => set_once(USAGE_MASK, &mut new.spec.usage, attribute.value.as_integer()?)?,
             _ if attribute.is_activation_date_already_due(now) => new.active = true,
             _ => attribute.to_stored()?.add_to(&mut new.metadata),
         }
     }
     Ok(new)
+}
+
+/// `field` is 0 until it is set.
+fn set_once(name: &str, field: &mut u32, value: u32) -> Result<()> {
+    if ![0, value].contains(field) {
+        return Err(ResultReason::InvalidField.with_message(format!("{name} has two different values: send only one")));
+    }
+
+    *field = value;
+    Ok(())
 }
 
 /// All attributes of an object that KMIP 1.`minor` knows.

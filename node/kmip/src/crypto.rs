@@ -15,11 +15,13 @@ use claviger_server::service::RANDOM_BYTES_MAX;
 use claviger_server::{ServiceError, call};
 
 pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult {
-    let (id, input) = (
-        batch.requested_id_or_placeholder(req)?,
-        parse_cipher_input(req, &given_or_stored_crypto_parameters(batch, req).await?)?,
-    );
-    let (mode, draws_iv) = (input.mode, input.iv.is_empty());
+    let id = batch.requested_id_or_placeholder(req)?;
+    let parameters = given_or_stored_crypto_parameters(batch, req).await?;
+    let input = parse_cipher_input(req, &parameters)?;
+    check_iv_parameters(&parameters, &input)?;
+
+    let mode = input.mode;
+    let draws_iv = input.iv.is_empty();
     let (mut output, _) = call!(batch.session, EncryptRaw, |service, ctx| {
         service.encrypt_raw(ctx, (batch.object_path_in_callers_tenant(ctx, id).await?, input)).await
     })?;
@@ -38,6 +40,11 @@ pub async fn decrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
         parse_cipher_input(req, &given_or_stored_crypto_parameters(batch, req).await?)?,
     );
     if let Some(tag) = req.optional_field(Tag::AuthenticatedEncryptionTag, TtlvItem::to_bytes)? {
+        if input.mode != CipherMode::Gcm && !tag.is_empty() {
+            return Err(
+                ResultReason::InvalidField.with_message("CBC cannot check an AuthenticatedEncryptionTag: choose GCM")
+            );
+        }
         input.data = SecretBytes::from_vec([input.data.expose(), &tag].concat());
     }
     let (plaintext, _) = call!(batch.session, DecryptRaw, |service, ctx| {
@@ -52,10 +59,7 @@ pub async fn compute_or_verify_mac(
     expected: Option<Vec<u8>>,
 ) -> PayloadResult {
     let parameters = given_or_stored_crypto_parameters(batch, req).await?;
-    let hash = match parameters.optional_field(Tag::CryptographicAlgorithm, TtlvItem::as_enumeration)? {
-        Some(algorithm) => Some(raw::hash_of_kmip_hmac_algorithm(algorithm).ok_or(ServiceError::from(raw::NOT_HMAC))?),
-        None => parameters.optional_field(Tag::HashingAlgorithm, parse_hashing_algorithm)?,
-    };
+    let hash = parse_mac_hash(&parameters)?;
     let (id, verifies, input) = (
         batch.requested_id_or_placeholder(req)?,
         expected.is_some(),
@@ -89,6 +93,22 @@ pub fn hash(req: &TtlvItem) -> PayloadResult {
     Ok(vec![Tag::Data.bytes(raw::hash(hash, &single_part_data(req)?))])
 }
 
+/// None for the hash of the object's algorithm.
+fn parse_mac_hash(parameters: &TtlvItem) -> Result<Option<HashAlgorithm>> {
+    let named = parameters.optional_field(Tag::HashingAlgorithm, parse_hashing_algorithm)?;
+    let Some(algorithm) = parameters.optional_field(Tag::CryptographicAlgorithm, TtlvItem::as_enumeration)? else {
+        return Ok(named);
+    };
+
+    let implied = raw::hash_of_kmip_hmac_algorithm(algorithm).ok_or(ServiceError::from(raw::NOT_HMAC))?;
+    if named.is_some_and(|named| named != implied) {
+        return Err(ResultReason::InvalidField
+            .with_message("CryptographicAlgorithm and HashingAlgorithm name different hashes: send only one"));
+    }
+
+    Ok(Some(implied))
+}
+
 fn parse_hashing_algorithm(item: &TtlvItem) -> Result<HashAlgorithm> {
     match item.as_enumeration()? {
         6 => Ok(HashAlgorithm::Sha256),
@@ -99,7 +119,6 @@ fn parse_hashing_algorithm(item: &TtlvItem) -> Result<HashAlgorithm> {
 }
 
 fn single_part_data(req: &TtlvItem) -> Result<Vec<u8>> {
-    req.refuse_unsupported_fields(&[Tag::CorrelationValue, Tag::InitIndicator, Tag::FinalIndicator])?;
     req.required_field(Tag::Data)?.to_bytes()
 }
 
@@ -139,6 +158,11 @@ pub fn parse_cipher_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<Ciphe
                 .with_message("choose AES-GCM with a tag of 16 bytes, or AES-CBC with PKCS5 or no padding"));
         }
     };
+    if mode == CipherMode::Gcm {
+        require_one_of(parameters, Tag::CounterLength, &[32], "32 for GCM")?;
+        require_one_of(parameters, Tag::InitialCounterValue, &[1], "1 for GCM")?;
+    }
+
     Ok(CipherInput {
         mode,
         iv: req.optional_field(Tag::IvCounterNonce, TtlvItem::to_bytes)?.unwrap_or_default(),
@@ -147,4 +171,29 @@ pub fn parse_cipher_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<Ciphe
             .unwrap_or_default(),
         data: SecretBytes::from_vec(single_part_data(req)?),
     })
+}
+
+/// Refuses parameters that ask for another IV than this encryption would use.
+fn check_iv_parameters(parameters: &TtlvItem, input: &CipherInput) -> Result<()> {
+    if !input.iv.is_empty() {
+        return match parameters.optional_field(Tag::RandomIv, TtlvItem::as_boolean)? {
+            Some(true) => Err(ResultReason::InvalidField
+                .with_message("RandomIv is true, but the request has an IV: send only one of them")),
+            Some(false) | None => Ok(()),
+        };
+    }
+
+    // The standard counts bits, but a length in bytes cannot mean anything else.
+    let bytes = input.mode.iv_length() as u32;
+    require_one_of(parameters, Tag::IvLength, &[8 * bytes, bytes], "96 for GCM, or 128 for CBC")?;
+    require_one_of(parameters, Tag::FixedFieldLength, &[], "left out, because the whole IV is random")?;
+    require_one_of(parameters, Tag::InvocationFieldLength, &[8 * bytes], "left out, because the whole IV is random")
+}
+
+/// Also accepts a field that is absent or 0.
+fn require_one_of(parameters: &TtlvItem, tag: Tag, allowed: &[u32], expected: &str) -> Result<()> {
+    let Some(field) = parameters.find_field(tag) else { return Ok(()) };
+    let value = field.as_integer()?;
+
+    if value == 0 || allowed.contains(&value) { Ok(()) } else { Err(field.invalid_field_error(expected)) }
 }

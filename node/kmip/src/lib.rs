@@ -8,10 +8,12 @@ mod failure;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod known_fields;
 mod locate;
 mod managed_object;
 mod message;
 mod operations;
+mod refusal_log;
 mod tags;
 pub mod ttlv;
 

@@ -1,6 +1,6 @@
 //! Locate (§4.9).
 
-use crate::attributes::{self, Attribute, NAME, USAGE_MASK};
+use crate::attributes::{self, Attribute, NAME, NOT_KEPT, USAGE_MASK};
 use crate::failure::{Result, ResultReason};
 use crate::message::MINOR_MAX;
 use crate::operations::{BatchContext, PayloadResult, unique_identifier_item};
@@ -14,23 +14,21 @@ const CONDITIONS_MAX: usize = 32;
 const RESULTS_MAX: usize = 25_000;
 
 pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResult {
-    req.refuse_unsupported_fields(&[Tag::ObjectGroupMember])?;
-    let wanted = req.fields_with_tag(Tag::Attribute).map(Attribute::parse).collect::<Result<Vec<_>>>()?;
-    if wanted.len() > CONDITIONS_MAX {
-        return Err(ResultReason::InvalidField.with_message("a search may name 32 attributes at most"));
-    }
+    let wanted = parse_conditions(req)?;
     let name = wanted
         .iter()
         .find(|one| one.name == NAME)
         .map(|one| one.value.required_field(Tag::NameValue)?.as_text().map(String::from))
         .transpose()?;
+
     // Offset Items is new in 1.3, but Percona sends it in 1.0. If it were ignored, Percona would ask for the same page
     // for ever.
     let offset = req.optional_field(Tag::OffsetItems, TtlvItem::as_integer)?.unwrap_or(0) as usize;
     let limit =
         req.optional_field(Tag::MaximumItems, TtlvItem::as_integer)?.filter(|limit| *limit > 0).unwrap_or(u32::MAX)
             as usize;
-    let only_archived = req.optional_field(Tag::StorageStatusMask, TtlvItem::as_integer)? == Some(2);
+    let only_archived = wants_only_archived(req)?;
+
     let is_wanted = |object: &ObjectRecord| {
         !only_archived && matches_all_attributes(&wanted, &attributes::all_attributes(object, MINOR_MAX))
     };
@@ -39,6 +37,7 @@ pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResu
             .find_matching_object_ids(ctx, service.choose_object_tenant(ctx, batch.user).await?, name, is_wanted)
             .await
     })?;
+
     let page: Vec<_> = found.iter().copied().skip(offset).take(limit).collect();
     if page.len() > RESULTS_MAX {
         return Err(ResultReason::ResponseTooLarge.with_message("more than 25,000 objects match: set MaximumItems"));
@@ -46,9 +45,43 @@ pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResu
     if let [only] = page[..] {
         batch.placeholder = Some(only);
     }
+
     // Not before 1.3: Ceph's libkmip gives up at this field.
     let count = (batch.minor >= 3).then(|| Tag::LocatedItems.integer(found.len() as u32));
     Ok(count.into_iter().chain(page.into_iter().map(unique_identifier_item)).collect())
+}
+
+/// The standard puts the attributes directly into the payload. Some appliances wrap them in a Template-Attribute.
+fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
+    let mut items: Vec<&TtlvItem> = req.fields_with_tag(Tag::Attribute).collect();
+    if let Some(template) = req.find_field(Tag::TemplateAttribute) {
+        template.refuse_unknown_fields(&[Tag::Attribute])?;
+        items.extend(template.fields());
+    }
+    if items.len() > CONDITIONS_MAX {
+        return Err(ResultReason::InvalidField.with_message("a search may name 32 attributes at most"));
+    }
+
+    let conditions = items.into_iter().map(Attribute::parse).collect::<Result<Vec<_>>>()?;
+
+    // An empty result would deny that such an object exists.
+    match conditions.iter().find(|one| NOT_KEPT.contains(&one.name)) {
+        Some(Attribute { name, .. }) => Err(ResultReason::FeatureNotSupported
+            .with_message(format!("this server does not keep the attribute {name}: search by Name instead"))),
+        None => Ok(conditions),
+    }
+}
+
+/// All objects are on-line.
+fn wants_only_archived(req: &TtlvItem) -> Result<bool> {
+    const ON_LINE: u32 = 1;
+    const ARCHIVAL: u32 = 2;
+
+    let Some(mask) = req.find_field(Tag::StorageStatusMask) else { return Ok(false) };
+    match mask.as_integer()? {
+        bits if bits & !(ON_LINE | ARCHIVAL) != 0 => Err(mask.invalid_field_error("on-line, archival or both")),
+        bits => Ok(bits == ARCHIVAL),
+    }
 }
 
 fn matches_all_attributes(wanted: &[Attribute<'_>], object: &[Attribute<'_>]) -> bool {

@@ -2,6 +2,7 @@
 
 use crate::failure::{KmipFailure, Result, ResultReason};
 use crate::operations::{BatchContext, KmipOperation};
+use crate::refusal_log::log_refusal;
 use crate::tags::Tag;
 use crate::ttlv::{HEAD_BYTES, TtlvItem, parse_head};
 use claviger_core::audit::OutcomeCode;
@@ -27,6 +28,7 @@ pub fn request_body_length(head: [u8; HEAD_BYTES]) -> Result<usize> {
 
 /// The response to a request that was refused before any of its operations ran.
 pub fn encode_refusal(session: &Session, failure: KmipFailure) -> Vec<u8> {
+    log_refusal(session, None, &failure);
     encode_response(session, 0, vec![response_batch_item(None, Err(failure))])
 }
 
@@ -54,7 +56,8 @@ pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
     };
     let minor = parse_protocol_version(&message)
         .map_or(0, |(major, minor)| if major == 1 { minor.min(MINOR_MAX) } else { MINOR_MAX });
-    let fail = |failure| {
+    let fail = |failure: KmipFailure| {
+        log_refusal(session, message.find_field(Tag::BatchItem), &failure);
         encode_response(session, minor, vec![response_batch_item(message.find_field(Tag::BatchItem), Err(failure))])
     };
     let request = match session.caller().map_err(KmipFailure::from).and_then(|_| RequestOptions::parse(&message)) {
@@ -72,6 +75,7 @@ pub async fn handle_request(session: &Session, bytes: &[u8]) -> Vec<u8> {
         let result = Box::pin(batch.run_batch_item(item)).await;
         placeholder = batch.placeholder;
         if let Err(failure) = &result {
+            log_refusal(session, Some(item), failure);
             audit_refusal(session, Some(item), failure).await;
         }
         let stops = result.is_err() && !request.continues_after_failure;

@@ -5,7 +5,7 @@ use crate::failure::{Result, ResultReason};
 use crate::message::{MINOR_MAX, protocol_version_item};
 use crate::tags::Tag;
 use crate::ttlv::TtlvItem;
-use crate::{crypto, locate, managed_object};
+use crate::{crypto, known_fields, locate, managed_object};
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::name::ObjectId;
 use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord};
@@ -92,6 +92,8 @@ impl BatchContext<'_> {
                 return Err(ResultReason::FeatureNotSupported.with_message("this server knows no message extensions"));
             }
         }
+        known_fields::check_batch_item(operation, item)?;
+
         match operation {
             KmipOperation::DiscoverVersions => Ok(discover_versions(req)),
             KmipOperation::Query => Ok(answer_capability_query(req, self.minor)),
@@ -123,7 +125,10 @@ impl BatchContext<'_> {
     pub fn requested_id_or_placeholder(&self, req: &TtlvItem) -> Result<ObjectId> {
         match (req.find_field(Tag::UniqueIdentifier), self.placeholder) {
             (None, Some(id)) => Ok(id),
-            _ => Ok(req.required_field(Tag::UniqueIdentifier)?.as_text()?.parse().unwrap_or(ObjectId([0; 16]))),
+            (None, None) => Err(ResultReason::MissingData.with_message(
+                "no earlier operation of this batch has found or made exactly one object: send a UniqueIdentifier",
+            )),
+            (Some(id), _) => Ok(id.as_text()?.parse().unwrap_or(ObjectId([0; 16]))),
         }
     }
 
@@ -183,12 +188,20 @@ impl BatchContext<'_> {
     }
 
     async fn export_object(&self, req: &TtlvItem) -> PayloadResult {
-        req.refuse_unsupported_fields(&[Tag::KeyWrappingSpecification, Tag::KeyCompressionType])?;
-        let (id, format) =
-            (self.requested_id_or_placeholder(req)?, req.optional_field(Tag::KeyFormatType, TtlvItem::as_enumeration)?);
+        const AS_REGISTERED: u32 = 2;
+
+        let id = self.requested_id_or_placeholder(req)?;
+        let format = req.optional_field(Tag::KeyFormatType, TtlvItem::as_enumeration)?;
+        let wrap_type = req.optional_field(Tag::KeyWrapType, TtlvItem::as_enumeration)?;
+
         let ((object, material), _) = call!(self.session, ExportObject, |service, ctx| service
             .export_object(ctx, self.object_path_in_callers_tenant(ctx, id).await?)
             .await)?;
+        if object.spec.wrapped && wrap_type.is_some_and(|wanted| wanted != AS_REGISTERED) {
+            return Err(ResultReason::FeatureNotSupported
+                .with_message("this server cannot unwrap a key that was registered wrapped: leave out KeyWrapType"));
+        }
+
         Ok(vec![
             Tag::ObjectType.enumeration(object.spec.kind as u32),
             unique_identifier_item(id),

@@ -1,4 +1,4 @@
-//! The tags that we read or write (§9.1.3.1).
+//! The tags that we read, write or name in errors (§9.1.3.1).
 
 use std::fmt;
 
@@ -29,6 +29,7 @@ tags! {
     0x420008 Attribute
     0x420009 AttributeIndex
     0x42000a AttributeName
+    0x420125 Attributes
     0x42000b AttributeValue
     0x4200fe AuthenticatedEncryptionAdditionalData
     0x4200ff AuthenticatedEncryptionTag
@@ -40,7 +41,10 @@ tags! {
     0x420013 Certificate
     0x42001d CertificateType
     0x42001e CertificateValue
+    0x420020 CompromiseDate
+    0x420021 CompromiseOccurrenceDate
     0x4200d6 CorrelationValue
+    0x4200d0 CounterLength
     0x420023 Credential
     0x420025 CredentialValue
     0x420026 CriticalityIndicator
@@ -49,20 +53,29 @@ tags! {
     0x42002b CryptographicParameters
     0x4200c2 Data
     0x4200c4 DataLength
+    0x4200ae DigitalSignatureAlgorithm
     0x4200d8 FinalIndicator
+    0x4200cf FixedFieldLength
     0x420038 HashingAlgorithm
+    0x4200d1 InitialCounterValue
     0x4200d7 InitIndicator
+    0x4200d2 InvocationFieldLength
     0x42003d IvCounterNonce
+    0x4200cd IvLength
     0x42003f Key
     0x420040 KeyBlock
     0x420041 KeyCompressionType
     0x420042 KeyFormatType
     0x420043 KeyMaterial
+    0x420083 KeyRoleType
     0x420045 KeyValue
     0x420046 KeyWrappingData
     0x420047 KeyWrappingSpecification
+    0x4200f8 KeyWrapType
     0x4200d5 LocatedItems
     0x4200c6 MacData
+    0x420101 MaskGenerator
+    0x420102 MaskGeneratorHashingAlgorithm
     0x42004f MaximumItems
     0x420050 MaximumResponseSize
     0x420051 MessageExtension
@@ -81,8 +94,10 @@ tags! {
     0x420069 ProtocolVersion
     0x42006a ProtocolVersionMajor
     0x42006b ProtocolVersionMinor
+    0x420103 PSource
     0x42006d PublicKey
     0x420074 QueryFunction
+    0x4200c5 RandomIv
     0x420077 RequestHeader
     0x420078 RequestMessage
     0x420079 RequestPayload
@@ -94,6 +109,7 @@ tags! {
     0x42007f ResultStatus
     0x420081 RevocationReason
     0x420082 RevocationReasonCode
+    0x420100 SaltLength
     0x420085 SecretData
     0x420086 SecretDataType
     0x420089 SplitKey
@@ -102,6 +118,7 @@ tags! {
     0x4200ce TagLength
     0x420091 TemplateAttribute
     0x420092 TimeStamp
+    0x420104 TrailerField
     0x420093 UniqueBatchItemId
     0x420094 UniqueIdentifier
     0x420099 Username

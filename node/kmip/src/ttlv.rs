@@ -174,12 +174,20 @@ impl TtlvItem {
         ResultReason::InvalidField.with_message(format!("{} must be {what}", self.tag))
     }
 
-    /// Refuses fields that would change the result if they were read.
-    pub fn refuse_unsupported_fields(&self, tags: &[Tag]) -> Result<()> {
-        let found = self.fields().iter().find(|item| tags.contains(&item.tag));
-        found.map_or(Ok(()), |item| {
-            Err(ResultReason::FeatureNotSupported.with_message(format!("{} is not supported", item.tag)))
-        })
+    /// Refuses everything but a structure with fields from `known`. A skipped field could have been a condition or a restriction.
+    pub fn refuse_unknown_fields(&self, known: &[Tag]) -> Result<()> {
+        let Some(unknown) = self.as_structure()?.fields().iter().find(|field| !known.contains(&field.tag)) else {
+            return Ok(());
+        };
+
+        let advice = match unknown.tag {
+            Tag::Attributes => "it belongs to KMIP 2, so set the client to KMIP 1.4",
+            Tag::Name => "this server has no templates, so send an object's name as an Attribute",
+            _ => "leave it out",
+        };
+        let message = format!("{} is not supported in this {}: {advice}", unknown.tag, self.tag);
+
+        Err(ResultReason::FeatureNotSupported.with_message(message))
     }
 }
 

@@ -1,0 +1,104 @@
+//! The fields that each operation obeys. All others are refused before the operation runs.
+
+use crate::failure::{KmipFailure, Result};
+use crate::operations::KmipOperation;
+use crate::tags::Tag;
+use crate::ttlv::TtlvItem;
+
+pub fn check_batch_item(operation: KmipOperation, item: &TtlvItem) -> Result<()> {
+    item.refuse_unknown_fields(&[Tag::Operation, Tag::UniqueBatchItemId, Tag::RequestPayload, Tag::MessageExtension])?;
+
+    let payload = item.required_field(Tag::RequestPayload)?;
+    if let Some(known) = payload_fields(operation) {
+        payload.refuse_unknown_fields(known)?;
+    }
+    if let Some(parameters) = payload.find_field(Tag::CryptographicParameters) {
+        parameters.refuse_unknown_fields(CRYPTOGRAPHIC_PARAMETERS)?;
+    }
+
+    // In other operations, these fields are lists.
+    let single = match operation {
+        KmipOperation::AddAttribute | KmipOperation::ModifyAttribute => Tag::Attribute,
+        KmipOperation::DeleteAttribute => Tag::AttributeName,
+        _ => return Ok(()),
+    };
+    if payload.fields_with_tag(single).count() > 1 {
+        return Err(KmipFailure::invalid_message(format!(
+            "this operation takes one {single}: send a batch item for each"
+        )));
+    }
+
+    Ok(())
+}
+
+/// None for the operations that only describe the server. Clients send those before they know its versions.
+fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
+    use KmipOperation::*;
+
+    Some(match operation {
+        Query | DiscoverVersions => return None,
+        Create => &[Tag::ObjectType, Tag::TemplateAttribute],
+        Register => &[
+            Tag::ObjectType,
+            Tag::TemplateAttribute,
+            Tag::Certificate,
+            Tag::SymmetricKey,
+            Tag::PublicKey,
+            Tag::PrivateKey,
+            Tag::SplitKey,
+            Tag::SecretData,
+            Tag::OpaqueObject,
+        ],
+        Locate => {
+            &[Tag::MaximumItems, Tag::OffsetItems, Tag::StorageStatusMask, Tag::Attribute, Tag::TemplateAttribute]
+        }
+        Get => &[Tag::UniqueIdentifier, Tag::KeyFormatType, Tag::KeyWrapType],
+        GetAttributes => &[Tag::UniqueIdentifier, Tag::AttributeName],
+        GetAttributeList | Activate | Destroy => &[Tag::UniqueIdentifier],
+        AddAttribute | ModifyAttribute => &[Tag::UniqueIdentifier, Tag::Attribute],
+        DeleteAttribute => &[Tag::UniqueIdentifier, Tag::AttributeName, Tag::AttributeIndex],
+        // The dates are not stored. They only describe the past, and must not keep a compromised key in use.
+        Revoke => &[Tag::UniqueIdentifier, Tag::RevocationReason, Tag::CompromiseOccurrenceDate, Tag::CompromiseDate],
+        Encrypt => &[
+            Tag::UniqueIdentifier,
+            Tag::CryptographicParameters,
+            Tag::Data,
+            Tag::IvCounterNonce,
+            Tag::AuthenticatedEncryptionAdditionalData,
+        ],
+        Decrypt => &[
+            Tag::UniqueIdentifier,
+            Tag::CryptographicParameters,
+            Tag::Data,
+            Tag::IvCounterNonce,
+            Tag::AuthenticatedEncryptionAdditionalData,
+            Tag::AuthenticatedEncryptionTag,
+        ],
+        Mac => &[Tag::UniqueIdentifier, Tag::CryptographicParameters, Tag::Data],
+        MacVerify => &[Tag::UniqueIdentifier, Tag::CryptographicParameters, Tag::Data, Tag::MacData],
+        RngRetrieve => &[Tag::DataLength],
+        Hash => &[Tag::CryptographicParameters, Tag::Data],
+    })
+}
+
+/// All fields of §3.6. Clients use one set of parameters for several operations, so each reads only those about its algorithm.
+const CRYPTOGRAPHIC_PARAMETERS: &[Tag] = &[
+    Tag::BlockCipherMode,
+    Tag::PaddingMethod,
+    Tag::HashingAlgorithm,
+    Tag::KeyRoleType,
+    Tag::DigitalSignatureAlgorithm,
+    Tag::CryptographicAlgorithm,
+    Tag::RandomIv,
+    Tag::IvLength,
+    Tag::TagLength,
+    Tag::FixedFieldLength,
+    Tag::InvocationFieldLength,
+    Tag::CounterLength,
+    Tag::InitialCounterValue,
+    Tag::SaltLength,
+    Tag::MaskGenerator,
+    Tag::MaskGeneratorHashingAlgorithm,
+    Tag::PSource,
+    Tag::TrailerField,
+];
