@@ -180,3 +180,9 @@ def test_refusals(client: Client, tenant: str, ring: str, name: str):
         client.get_crypto_key(name=f"{ring}/cryptoKeys/new")
     with pytest.raises(exceptions.PermissionDenied):
         client.encrypt(name=name.replace(tenant, "other"), plaintext=b"text")
+
+
+@pytest.mark.parametrize("field, value", [("protection_level", "HSM"), ("algorithm", "AES_128_GCM")])
+def test_a_version_of_another_kind_is_refused(client: Client, name: str, field: str, value: str):
+    with pytest.raises(exceptions.InvalidArgument, match=field):
+        client.create_crypto_key_version(parent=name, crypto_key_version={field: value})

@@ -237,3 +237,26 @@ def test_bad_input_is_named_and_not_repeated(send: Send):
     assert send("encrypt/k", headers={"X-Long": "x" * 40000}).status_code == 431
     assert send("datakey/plaintext/k", headers={"X-Vault-Wrap-TTL": "60"}).status_code == 400
     assert send("keys", method="LIST").json()["data"]["keys"] == ["k"]
+
+
+def test_a_key_version_beside_a_batch_holds_for_its_items(send: Send):
+    old = send("encrypt/k", dict(plaintext="")).json()["data"]["ciphertext"]
+    send("keys/k/rotate")
+
+    for path, item in ("encrypt/k", dict(plaintext="")), ("rewrap/k", dict(ciphertext=old)):
+        assert "must be the newest version" in send(path, dict(key_version=1, batch_input=[item])).text
+        assert send(path, dict(key_version=1, batch_input=[dict(item, key_version=2)])).ok
+        assert send(path, dict(key_version=2, batch_input=[item])).json()["warnings"] is None
+
+
+def test_a_deletion_with_a_condition_destroys_nothing(send: Send):
+    send("keys/k/config", dict(deletion_allowed=True))
+
+    assert "--version" in send("keys/k?version=1", method="DELETE").text
+    assert "--version" in send("keys/k", dict(versions=[1]), "DELETE").text
+    assert send("keys/k", dict(name="k"), "DELETE").status_code == 204
+
+
+def test_a_caller_with_a_certificate_learns_that_a_token_restricts_nothing(vault: hvac.Client):
+    assert "ignored" in vault.auth.token.create(policies=["reader"])["warnings"][0]
+    assert vault.auth.token.create(ttl="20m")["warnings"] is None

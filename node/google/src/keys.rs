@@ -187,6 +187,8 @@ pub async fn create_crypto_key_version(
     let (path, version) = (KeyPath::parse(&req.parent)?, req.crypto_key_version.unwrap_or_default());
     refuse_unsupported_fields([
         ("this state", ![0, ENABLED].contains(&version.state)),
+        ("this protection_level", ![0, SOFTWARE].contains(&version.protection_level)),
+        ("this algorithm", ![0, SYMMETRIC_ENCRYPTION].contains(&version.algorithm)),
         ("external_protection_level_options", version.external_protection_level_options.is_some()),
         ("trusted_wrapping_enabled", version.trusted_wrapping_enabled),
     ])?;

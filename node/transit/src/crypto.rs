@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 macro_rules! route {
     ($route:ident, $one:ident $call_one:ident, $many:ident $call_many:ident, $parse:expr, $show:expr, $encrypts:expr) => {
         pub async fn $route(session: &Session, name: KeyName, fields: &mut RequestFields) -> RouteResult {
-            let Some(mut items) = fields.take_batch_input()? else {
+            let Some(mut items) = fields.take_batch_input_with_version()? else {
                 return Ok(TransitReply::with_data(call!(session, $one, |service, ctx| {
                     if $encrypts {
                         require_context_if_derived(service, ctx, &name, fields).await?;
@@ -109,7 +109,7 @@ pub async fn generate_data_key(
 
 /// Whether a key that is created for this request to encrypt is derived. None if the request would be refused even then.
 pub fn derived_if_new_key_would_serve(name: &KeyName, mut fields: RequestFields) -> Option<bool> {
-    let items = match fields.take_batch_input().ok()? {
+    let items = match fields.take_batch_input_with_version().ok()? {
         Some(items) => Some(items).filter(|_| parse_context(&mut fields) == Ok(EncryptionContext::empty()))?,
         None => vec![fields],
     };

@@ -38,6 +38,11 @@ impl RequestFields {
         self.0.remove(name).filter(|value| !value.is_null())
     }
 
+    /// True if no field is left to read.
+    pub fn is_empty(&self) -> bool {
+        self.0.values().all(Value::is_null)
+    }
+
     /// True if the field is absent, or is the base64 of nothing. Does not remove it.
     pub fn is_absent_or_empty(&self, name: &str) -> bool {
         self.0
@@ -107,6 +112,19 @@ impl RequestFields {
     pub fn refuse_unsupported_if_set(&mut self, names: &[&'static str]) -> FieldResult<()> {
         let is_off = |text: &str| parse_bool(text).filter(|is_on| !is_on);
         names.iter().try_for_each(|name| self.take_and_parse_scalar(name, "is not supported", is_off).map(drop))
+    }
+
+    /// As [`RequestFields::take_batch_input`]. A `key_version` beside the batch holds for each item that names none.
+    pub fn take_batch_input_with_version(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {
+        let Some(mut items) = self.take_batch_input()? else { return Ok(None) };
+        let Some(version) = self.take_number("key_version")? else { return Ok(Some(items)) };
+
+        for item in &mut items {
+            let own = item.take("key_version").filter(|own| *own != 0);
+            item.0.insert("key_version".into(), own.unwrap_or(version.into()));
+        }
+
+        Ok(Some(items))
     }
 
     pub fn take_batch_input(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {

@@ -120,7 +120,8 @@ async fn dispatch_by_method_and_path(
             Box::pin(tokens::handle(session, (method, rest), request.token, fields)).await
         }
         ("GET" | "POST", ["auth", "token", "lookup-self"]) => system::describe_caller_as_token(session),
-        ("POST", ["auth", "cert", "login"] | ["auth", "token", "create" | "renew-self"]) => {
+        ("POST", ["auth", "token", "create"]) => Ok(system::create_dummy_token(fields)),
+        ("POST", ["auth", "cert", "login"] | ["auth", "token", "renew-self"]) => {
             Ok(system::reply_with_dummy_token(fields))
         }
         ("POST", ["auth", "token", "revoke-self"]) => Ok(TransitReply::empty()),
@@ -153,7 +154,14 @@ async fn dispatch_by_method_and_path(
         ("POST", [mount, "keys", key]) => {
             keys::create_or_return_existing_key(session, parse_key_name(mount, key)?, fields).await
         }
-        ("DELETE", [mount, "keys", key]) => keys::schedule_key_destruction(session, parse_key_name(mount, key)?).await,
+        ("DELETE", [mount, "keys", key]) => {
+            // A field such as `version` may be meant to spare other versions, and this reply has no body for a warning.
+            if fields.take("name").is_some_and(|name| name != *key) || !fields.is_empty() || !query.is_empty() {
+                let message = "DELETE takes no fields, and destroys all versions: for one, use `claviger key destroy KEY --version N`";
+                return Err(TransitReply::error(400, message));
+            }
+            keys::schedule_key_destruction(session, parse_key_name(mount, key)?).await
+        }
         ("POST", [mount, "keys", key, "rotate"]) => keys::rotate(session, parse_key_name(mount, key)?).await,
         ("POST", [mount, "keys", key, "config"]) => {
             keys::update_changed_key_settings(session, parse_key_name(mount, key)?, fields).await

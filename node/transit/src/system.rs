@@ -4,6 +4,7 @@
 use crate::PAGES_MAX;
 use crate::fields::RequestFields;
 use crate::reply::{RouteResult, TransitReply};
+use crate::tokens::refuse_restrictions_of_child;
 use claviger_core::error::InvalidRequest::{BadField, TooMany};
 use claviger_core::name::Segment;
 use claviger_core::policy::NodeSealState;
@@ -94,6 +95,15 @@ pub fn describe_caller_as_token(session: &Session) -> RouteResult {
         "id": TOKEN, "accessor": "", "display_name": session.caller()?.id().to_string(), "policies": [],
         "ttl": 0, "expire_time": null, "renewable": false, "type": "service",
     })))
+}
+
+/// The token grants nothing, so a restriction on it is no reason to fail.
+pub fn create_dummy_token(fields: &mut RequestFields) -> TransitReply {
+    let warning = refuse_restrictions_of_child(fields).is_err().then(|| {
+        "the token's restrictions were ignored: on this port, the client certificate alone decides the rights".into()
+    });
+
+    reply_with_dummy_token(fields).with_warning(warning)
 }
 
 pub fn reply_with_dummy_token(fields: &mut RequestFields) -> TransitReply {

@@ -101,7 +101,7 @@ fn take_ttl_ms(fields: &mut RequestFields, name: &'static str) -> Result<Option<
 }
 
 /// A child has all rights of its parent, so a caller must not believe that it has made a weaker token.
-fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), InvalidRequest> {
+pub fn refuse_restrictions_of_child(fields: &mut RequestFields) -> Result<(), InvalidRequest> {
     if fields.take("policies").is_some_and(|policies| policies != json!([]) && policies != "") {
         return Err(BadField("policies", "is not supported: a token has all rights of its identity"));
     }
