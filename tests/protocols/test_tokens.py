@@ -87,6 +87,18 @@ def test_hvac_logs_in_with_approle_kubernetes_and_jwt(node: Node, key: dict, iss
         round_trip(vault)
 
 
+@pytest.mark.parametrize("increment", [None, 0, "1m"])
+def test_every_renewal_warns_that_the_token_still_expires(node: Node, key: dict, issuer: JwtIssuer, increment: object):
+    renew = lambda token: client_with(node, token).auth.token.renew_self(increment=increment)
+    login = client_with(node).auth.approle.login(key["id"], key["secret"])["auth"]["client_token"]
+
+    for token in login, key["token"], issuer.sign(sub=POD):
+        (warning,) = renew(token)["warnings"]
+        assert "does not extend" in warning
+
+    assert renew(node.access_key(APP, "--expires", "never")["token"])["warnings"] is None
+
+
 def test_a_mount_shortens_a_login_and_a_child_ends_with_its_parent(node: Node, key: dict, issuer: JwtIssuer):
     vault = client_with(node)
     assert 500 < vault.auth.approle.login(key["id"], key["secret"], mount_point="ttl-10m")["auth"]["lease_duration"] <= 600

@@ -80,10 +80,16 @@ pub async fn handle(
         }
         ("GET" | "POST", ["token", "lookup-self"], Some(token)) => look_up_own_token(session, &token).await,
         ("POST", ["token", "renew-self"], Some(token)) => {
-            let (wanted_ms, end) = (take_ttl_ms(fields, "increment")?, session.connection.token_expires_at());
+            take_ttl_ms(fields, "increment")?;
             confirm_caller(session).await?;
-            let is_short = wanted_ms.zip(end).is_some_and(|(ms, end)| ms > end.ms_since(session.now()));
-            let warning = is_short.then(|| "a renewal does not extend a token: log in again before it ends".to_owned());
+
+            let end = session.connection.token_expires_at();
+            let warning = end.map(|end| {
+                format!(
+                    "a renewal does not extend a token: log in again or replace this token before it expires at {end}"
+                )
+            });
+
             Ok(reply_with_token(session, &token, end)?.with_warning(warning))
         }
         ("POST", ["token", "revoke-self"], _) => Ok(TransitReply::empty()),
