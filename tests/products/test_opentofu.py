@@ -83,3 +83,21 @@ def test_the_provider_adopts_a_key_that_it_has_failed_to_replace(cluster: Cluste
     tofu(cluster, "apply", "-auto-approve")
     tofu(cluster, "plan", "-detailed-exitcode")
     assert list_states(cluster) == states
+
+
+def test_the_provider_reads_back_every_type_of_key(cluster: Cluster):
+    (cluster.folder / "types.tf").write_text("""
+        resource "vault_transit_secret_backend_key" "typed" {
+          for_each         = toset(["hmac", "ed25519", "ecdsa-p256", "ecdsa-p384", "ecdsa-p521", "rsa-2048"])
+          backend          = "acme"
+          name             = each.key
+          type             = each.key
+          key_size         = each.key == "hmac" ? 32 : null
+          deletion_allowed = true
+        }
+    """)
+    create_key(cluster, "With a certificate")
+    tofu(cluster, "plan", "-detailed-exitcode")
+
+    (cluster.folder / "types.tf").unlink()
+    tofu(cluster, "apply", "-auto-approve")

@@ -177,3 +177,10 @@ def test_cosign_makes_a_key_signs_and_verifies_as_its_page_says(node: Node, vaul
     run("bash", "-euc", f"{sign}\n{verify} && exit 1\nVAULT_KEY_PREFIX=vault:v2: {verify}", env=env, cwd=tmp_path)
     post(vault, "keys/release-rsa", type="RSA_SIGN_PKCS1_2048_SHA256")
     run("bash", "-euc", f"{sign}\n{verify}".replace("//release", "//release-rsa"), env=env, cwd=tmp_path)
+
+
+@pytest.mark.parametrize("key_type, size", [("hmac", 32), ("HMAC_SHA384", 48), ("HMAC_SHA512", 64), ("ed25519", None)])
+def test_only_hmac_keys_have_a_key_size(vault: hvac.Client, key_type: str, size: int | None):
+    post(vault, f"keys/sized-{key_type}", type=key_type, key_size=size)
+
+    assert vault.secrets.transit.read_key(f"sized-{key_type}")["data"].get("key_size") == size

@@ -1,6 +1,6 @@
 //! Vault's types of keys, and our algorithms behind them.
 
-use claviger_core::algorithm::{Algorithm, Family, RsaScheme};
+use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
 /// Vault's RSA keys do everything. These have only the scheme that Vault signs with by default, because clients of 0.3.0
@@ -46,6 +46,16 @@ pub fn public_key_name(algorithm: Algorithm) -> &'static str {
     match algorithm.family() {
         Family::Ecdsa(curve) => curve.name(),
         _ => key_type_name(algorithm),
+    }
+}
+
+/// `key_size`, which only HMAC keys have: the bytes of a generated version. An imported version can have another size.
+pub fn key_size_bytes(algorithm: Algorithm) -> Option<u32> {
+    match algorithm.family() {
+        Family::Hmac(HashAlgorithm::Sha256) => Some(32),
+        Family::Hmac(HashAlgorithm::Sha384) => Some(48),
+        Family::Hmac(HashAlgorithm::Sha512) => Some(64),
+        _ => None,
     }
 }
 

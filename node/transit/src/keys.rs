@@ -3,7 +3,7 @@
 use crate::PAGES_MAX;
 use crate::crypto::derived_if_new_key_would_serve;
 use crate::fields::RequestFields;
-use crate::key_type::{is_asymmetric_signing_key, key_type_name, parse_key_type};
+use crate::key_type::{is_asymmetric_signing_key, key_size_bytes, key_type_name, parse_key_type};
 use crate::public_keys;
 use crate::reply::{RouteResult, TransitReply};
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
@@ -39,8 +39,7 @@ pub async fn create_or_return_existing_key(
         );
     }
     // Vault needs `key_size` for the type hmac, so its clients send it.
-    if !matches!((fields.take_number("key_size")?, algorithm), (None | Some(0), _) | (Some(32), Algorithm::HmacSha256))
-    {
+    if fields.take_number("key_size")?.is_some_and(|size| size != 0 && Some(size) != key_size_bytes(algorithm)) {
         return Err(BadField("key_size", "must be 32 for the type hmac, and left out for others").into());
     }
     let rotation_period_ms = fields.take_duration_ms("auto_rotate_period")?;
@@ -246,7 +245,7 @@ async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
 
 fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
     let is_aes = key.algorithm == Algorithm::Aes256Gcm;
-    TransitReply::with_data(json!({
+    let mut data = json!({
         "name": key.name.key.as_str(), "type": key_type_name(key.algorithm), "algorithm": key.algorithm.as_str(), "keys": versions,
         "latest_version": key.primary, "min_decryption_version": key.min_decrypt,
         "min_encryption_version": min_encryption_version(&key.labels),
@@ -256,5 +255,12 @@ fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
         "supports_encryption": is_aes, "supports_decryption": is_aes, "supports_derivation": is_aes,
         "protection_level": if key.is_in_hsm() { "hsm" } else { "software" },
         "supports_signing": is_asymmetric_signing_key(key.algorithm),
-    }))
+    });
+
+    // Terraform's provider panics if an HMAC key lacks this field.
+    if let Some(size) = key_size_bytes(key.algorithm) {
+        data["key_size"] = size.into();
+    }
+
+    TransitReply::with_data(data)
 }
