@@ -12,7 +12,7 @@ import pytest
 from aws_caller import AwsCaller, isolated
 from conftest import APP
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa, utils
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat, load_pem_public_key
 from hsm_cluster import KEYS, HsmCluster, Member, get_object_id, new_key_name, refusal, wait_until
@@ -21,6 +21,7 @@ from pkcs11.keys import DATA, P256, verify_ecdsa
 from softhsm import template
 
 PSS = "-pkeyopt rsa_padding_mode:pss -pkeyopt rsa_pss_saltlen:"
+SECP256K1_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 # With the options of `openssl pkeyutl` that verify a signature.
 ALGORITHMS = {
     P256: "-digest sha256",
@@ -143,6 +144,38 @@ def test_our_pkcs11_module_signs(cluster: HsmCluster, node: Member, keys: dict, 
         verify_ecdsa(load_pem_public_key(public_key(P256).encode()), sign(P256, "ECDSA_SHA256"), hashes.SHA256())
         cluster.verify(public_key("rsa_sign_2048"), sign("rsa_sign_2048", "SHA256_RSA_PKCS"))
         cluster.verify(public_key("ec_sign_ed25519"), sign("ec_sign_ed25519", "EDDSA"), "")
+
+
+@pytest.mark.parametrize("protection", ["software", "hsm"])
+def test_every_api_signs_secp256k1_with_a_low_s_and_verifies_a_high_one(cluster: HsmCluster, node: Member, tmp_path: Path, protection: str):
+    name = f"wallet-{protection}"
+    node.manage_key("create", name, "--algorithm", "ec_sign_secp256k1_sha256", "--protection", protection)
+    public_key = load_pem_public_key(node.app("key", "public", name)["pem"].encode())
+
+    transit = hvac.Client(node.url, token="ignored", cert=(node.cert, node.key), verify=node.ca).secrets.transit
+    for_transit = dict(name=name, mount_point="default", hash_input=base64.b64encode(DATA).decode())
+    kms = AwsCaller(node, "default", f"{APP}-aws").kms
+    for_aws = dict(KeyId=name, Message=DATA, SigningAlgorithm="ECDSA_SHA_256")
+
+    signatures = []
+    with Module(tmp_path, format_settings(node, tenant="default")) as module:
+        session = module.open_session()
+        for _ in range(24):
+            raw = session.sign(session.find_key(name), mechanism("ECDSA_SHA256"), DATA)
+            signatures.append(utils.encode_dss_signature(int.from_bytes(raw[:32]), int.from_bytes(raw[32:])))
+            signatures.append(base64.b64decode(transit.sign_data(**for_transit)["data"]["signature"].removeprefix("vault:v1:")))
+            signatures.append(kms.sign(**for_aws)["Signature"])
+
+    for signature in signatures:
+        public_key.verify(signature, DATA, ec.ECDSA(hashes.SHA256()))
+        r, s = utils.decode_dss_signature(signature)
+        assert s <= SECP256K1_ORDER // 2
+
+    high = utils.encode_dss_signature(r, SECP256K1_ORDER - s)
+    (tmp_path / "high").write_bytes(high)
+    node.app("verify", "--key", name, "--signature", tmp_path / "high", cluster.data_file)
+    assert kms.verify(Signature=high, **for_aws)["SignatureValid"]
+    assert transit.verify_signed_data(signature="vault:v1:" + base64.b64encode(high).decode(), **for_transit)["data"]["valid"]
 
 
 def try_to_read(session: Session, id: str, secret: str) -> list[str]:

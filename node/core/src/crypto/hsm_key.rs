@@ -1,9 +1,9 @@
 //! Signing keys in an HSM: the reference to one, what the device is asked to sign, and the check of its answer.
 
-use super::jose;
 use super::key_encoding::{check_exponent_and_count_modulus_bits, encode_subject_public_key_info, to_der};
 use super::private::{SignInput, verify_with_public_key};
 use super::scheme::{SignaturePadding, SignatureScheme};
+use super::{jose, low_s};
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, RsaScheme};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -223,7 +223,7 @@ impl HsmSignRequest {
     /// private key.
     pub fn verify_output(&self, output: &[u8]) -> Option<VerifiedSignature> {
         let signature = match self.mechanism {
-            HsmMechanism::Ecdsa => jose::signature_from_jws(self.algorithm, output)?,
+            HsmMechanism::Ecdsa => low_s::normalize(self.algorithm, jose::signature_from_jws(self.algorithm, output)?)?,
             _ => output.to_vec(),
         };
         self.key.verify(self.algorithm, (&self.input, self.scheme), &signature).ok()?;

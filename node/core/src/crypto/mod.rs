@@ -10,6 +10,7 @@ pub mod kdf;
 pub mod kem;
 pub mod key_encoding;
 pub mod key_wrap;
+mod low_s;
 pub mod lthash;
 pub mod private;
 pub mod raw;

@@ -3,6 +3,7 @@
 //! RSA, ECDSA and ML-DSA take randomness from aws-lc, so the simulator cannot repeat them.
 
 use super::key_encoding::encode_subject_public_key_info;
+use super::low_s;
 use super::scheme::{OaepHash, SignatureScheme};
 use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaScheme};
 use crate::drbg::Drbg;
@@ -130,7 +131,7 @@ impl PrivateKey {
         &self.public
     }
 
-    /// ECDSA signatures are in DER. ML-DSA has an empty context.
+    /// ECDSA signatures are in DER, with a low s on secp256k1. ML-DSA has an empty context.
     pub fn sign(&self, input: &SignInput, scheme: SignatureScheme) -> Result<Vec<u8>, Error> {
         let scheme = scheme.complete_for(self.algorithm)?;
         let signed = match &self.parsed {
@@ -152,7 +153,9 @@ impl PrivateKey {
             }
             _ => return Err(ALGORITHM_UNCHECKED.into()),
         };
-        Ok(signed.map_err(|_| LIBRARY_FAILED)?)
+        let signature = signed.map_err(|_| LIBRARY_FAILED)?;
+
+        Ok(low_s::normalize(self.algorithm, signature).ok_or(LIBRARY_FAILED)?)
     }
 
     pub fn verify(&self, input: &SignInput, scheme: SignatureScheme, signature: &[u8]) -> Result<(), Error> {
