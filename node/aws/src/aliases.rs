@@ -52,7 +52,7 @@ pub async fn update(scope: &CallScope<'_>, fields: RequestFields) -> Result<Stri
     let req = parse_request(scope, fields).await?;
     let arguments = format!("key alias update {} {}", req.name, req.key);
     call!(scope.session, UpdateAlias, |service, ctx| service.update_alias(ctx, req).await)
-        .map_err(|failed| Refusal::of_change(failed, &arguments))?;
+        .map_err(|failed| failed.suggest_command(&arguments))?;
     Ok(EMPTY_ANSWER.into())
 }
 
@@ -61,7 +61,7 @@ pub async fn delete(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<
     fields.refuse_remaining()?;
     let arguments = format!("key alias delete {name}");
     call!(scope.session, DeleteAlias, |service, ctx| service.delete_alias(ctx, (name, None)).await)
-        .map_err(|failed| Refusal::of_change(failed, &arguments))?;
+        .map_err(|failed| failed.suggest_command(&arguments))?;
     Ok(EMPTY_ANSWER.into())
 }
 

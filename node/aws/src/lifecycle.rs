@@ -98,7 +98,7 @@ pub async fn schedule_deletion(scope: &CallScope<'_>, mut fields: RequestFields)
     let AwsKey { arn, record, .. } = AwsKey::fetch_to_change(scope, fields).await?;
     let (record, _) =
         call!(scope.session, DestroyKeyVersion, |service, ctx| service.destroy_key(ctx, record.name, wait_ms).await)
-            .map_err(|failed| Refusal::of_change(failed, &format!("key destroy {} --all", arn.name)))?;
+            .map_err(|failed| failed.suggest_command(&format!("key destroy {} --all", arn.name)))?;
     let key = AwsKey::new(arn, record)?;
     let days = key.deletion.map(|time| (time.ms_since(scope.session.now()) + DAY_MS / 2) / DAY_MS);
     let date = key.deletion.map(|time| time.0 / 1_000);

@@ -2,7 +2,6 @@
 
 use crate::TARGET_HEADER;
 use claviger_core::audit::OutcomeCode;
-use claviger_core::decide::APPROVAL_NEEDS_REQUEST_ID;
 use claviger_core::error::{
     Error, InvalidRequest, InvalidRequestKind, TokenRefused, Unauthenticated, UnavailableReason,
 };
@@ -209,16 +208,6 @@ impl Refusal {
         Refusal::new(ErrorCode::ValidationException, format!("{field} {problem}"))
     }
 
-    /// For a change that the approval policy can list. `arguments` make `claviger` ask for the same change.
-    pub fn of_change(failed: ServiceError, arguments: &str) -> Refusal {
-        if failed.error != APPROVAL_NEEDS_REQUEST_ID.into() {
-            return failed.into();
-        }
-        let message =
-            format!("custodians must approve this change: ask an administrator to run `claviger {arguments}`");
-        Refusal::new(ErrorCode::AccessDeniedException, message)
-    }
-
     /// The same refusal under the name that one call has for it.
     pub fn with_code(self, code: ErrorCode) -> Refusal {
         Refusal { code, ..self }
@@ -227,7 +216,11 @@ impl Refusal {
 
 impl<E: Into<ServiceError>> From<E> for Refusal {
     fn from(failed: E) -> Refusal {
-        let failed = failed.into();
+        let failed: ServiceError = failed.into();
+        if failed.needs_approval() {
+            return Refusal::new(ErrorCode::AccessDeniedException, failed.message());
+        }
+
         let message = match &failed.error {
             Error::InvalidRequest(refused) => reword_for_aws(refused),
             _ => None,

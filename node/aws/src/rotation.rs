@@ -36,12 +36,10 @@ pub async fn enable(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<
 /// None ends the schedule.
 pub async fn set_period(scope: &CallScope<'_>, fields: RequestFields, days: Option<u64>) -> Result<String, Refusal> {
     let name = fetch_rotatable_key(scope, fields).await?.record.name;
-    let arguments =
-        format!("key update {name} --rotate-every {}", days.map_or("never".into(), |days| days.to_string()));
     let change = UpdateKeyRequest { rotation_period_ms: Some(days.unwrap_or(0) * DAY_MS), ..Default::default() };
-    let req = UpdateKeyParams { name, change, idempotency_key: None };
+    let req = UpdateKeyParams { name: name.clone(), change: change.clone(), idempotency_key: None };
     call!(scope.session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)
-        .map_err(|failed| Refusal::of_change(failed, &arguments))?;
+        .map_err(|failed| failed.suggest_key_update(&name, &change))?;
     Ok(EMPTY_ANSWER.into())
 }
 

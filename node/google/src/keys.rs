@@ -171,12 +171,13 @@ pub async fn update_crypto_key(session: &Session, req: v1::UpdateCryptoKeyReques
         return Err(BadField("next_rotation_time", "can only be cleared together with rotation_period").into());
     }
     let path = KeyPath::parse(&key.name)?;
-    let service_request =
-        UpdateKeyParams { name: get_aes_key(session, &path).await?.name, change, idempotency_key: None };
-    Ok(key_to_proto(
-        &path,
-        &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, service_request).await)?.0,
-    ))
+    let name = get_aes_key(session, &path).await?.name;
+
+    let service_request = UpdateKeyParams { name, change: change.clone(), idempotency_key: None };
+    let (key, _) = call!(session, UpdateKey, |service, ctx| service.update_key(ctx, service_request).await)
+        .map_err(|failed| failed.suggest_key_update(&path.name, &change))?;
+
+    Ok(key_to_proto(&path, &key))
 }
 
 /// The new version is the primary one at once.
@@ -224,7 +225,8 @@ pub async fn update_crypto_key_version(
         ENABLED if key.state != KeyState::Enabled => return Err(KEY_DISABLED.into()),
         ENABLED if number < key.min_decrypt => return Err(RETIRED.into()),
         ENABLED => {
-            call!(session, EnableKeyVersion, |service, ctx| service.enable_key_version(ctx, service_request).await)?
+            call!(session, EnableKeyVersion, |service, ctx| service.enable_key_version(ctx, service_request).await)
+                .map_err(|failed| failed.suggest_command(&format!("key enable {} --version {number}", path.name)))?
         }
         DISABLED => {
             call!(session, DisableKeyVersion, |service, ctx| service.disable_key_version(ctx, service_request).await)?
@@ -237,9 +239,14 @@ pub async fn update_crypto_key_version(
 pub async fn destroy_crypto_key_version(session: &Session, req: v1::GetRequest) -> CallResult<v1::CryptoKeyVersion> {
     let (path, number, key) = get_key_by_version_path(session, &req.name).await?;
     let service_request = KeyVersionRequest { name: key.name, version: Some(number), idempotency_key: None };
+    // The primary version is destroyed last, and `claviger` destroys it only with the whole key.
+    let selection = if number == key.primary { "--all".into() } else { format!("--version {number}") };
+
     let (key, _) = call!(session, DestroyKeyVersion, |service, ctx| {
         service.destroy_key_version_including_last(ctx, service_request).await
-    })?;
+    })
+    .map_err(|failed| failed.suggest_command(&format!("key destroy {} {selection}", path.name)))?;
+
     find_version_as_proto(&path, &key, number)
 }
 

@@ -1,6 +1,9 @@
 //! The error that every protocol translates for its callers.
 
+use claviger_core::decide::{APPROVAL_NEEDS_REQUEST_ID, SECURITY_KEY_NEEDS_REQUEST_ID, UpdateKeyRequest};
 use claviger_core::error::Error;
+use claviger_core::name::KeyName;
+use claviger_core::time::DAY_MS;
 
 /// The error of a call, and a better message for it if the call has one.
 #[derive(Debug)]
@@ -10,10 +13,69 @@ pub struct ServiceError {
 }
 
 impl ServiceError {
-    /// The message for the caller. It names the key, and repeats nothing else that the caller sent.
+    /// The message for the caller. Of the request, it repeats only the name and the valid settings of a key.
     pub fn message(&self) -> String {
         self.detailed_message.clone().unwrap_or_else(|| self.error.to_string())
     }
+
+    pub fn needs_approval(&self) -> bool {
+        self.error == APPROVAL_NEEDS_REQUEST_ID.into()
+    }
+
+    /// For protocols that can neither wait for custodians nor use a security key. If the call failed for one of these reasons, the
+    /// message names the command that makes the same change: `claviger` with `arguments`.
+    pub fn suggest_command(self, arguments: &str) -> ServiceError {
+        self.suggest(&format!("run `claviger {arguments}`"))
+    }
+
+    /// As [`ServiceError::suggest_command`], for `claviger key update`.
+    pub fn suggest_key_update(self, name: &KeyName, change: &UpdateKeyRequest) -> ServiceError {
+        let mut flags = key_update_flags(change);
+        if change.next_rotation.is_none() {
+            return self.suggest_command(&format!("key update {name} {}", flags.join(" ")));
+        }
+
+        // No command sets the time of the next rotation.
+        if change.rotation_period_ms.is_none() {
+            flags.push("--rotate-every DAYS".into());
+        }
+        self.suggest(&format!(
+            "run `claviger key update {name} {}`, which sets the next rotation to one period after the last rotation",
+            flags.join(" ")
+        ))
+    }
+
+    fn suggest(self, step: &str) -> ServiceError {
+        let message = if self.needs_approval() {
+            format!("custodians must approve this change: ask an administrator to {step}")
+        } else if self.error == SECURITY_KEY_NEEDS_REQUEST_ID.into() {
+            format!("you must confirm this change with your security key: {step}")
+        } else {
+            return self;
+        };
+
+        ServiceError { detailed_message: Some(message), ..self }
+    }
+}
+
+fn key_update_flags(change: &UpdateKeyRequest) -> Vec<String> {
+    let mut flags = Vec::new();
+
+    match &change.labels {
+        Some(labels) if labels.is_empty() => flags.push("--no-labels".into()),
+        Some(labels) => flags.extend(labels.iter().map(|(name, value)| format!("--label {name}={value}"))),
+        None => {}
+    }
+    flags.extend(change.min_decrypt.map(|version| format!("--min-decrypt-version {version}")));
+    flags.extend(change.rotation_period_ms.map(|ms| match ms {
+        0 => "--rotate-every never".into(),
+        _ if ms.is_multiple_of(DAY_MS) => format!("--rotate-every {}", ms / DAY_MS),
+        _ => format!("--rotate-every {}s", ms.div_ceil(1_000)),
+    }));
+    flags.extend(change.protected.map(|protected| format!("--protected={protected}")));
+    flags.extend(change.expected.map(|revision| format!("--expected-revision {revision}")));
+
+    flags
 }
 
 impl<E: Into<Error>> From<E> for ServiceError {

@@ -185,19 +185,22 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
     if change == UpdateKeyRequest::default() {
         return key_reply(session, &key).await;
     }
-    let req = UpdateKeyParams { name, change, idempotency_key: None };
-    Ok(changed_key_reply(session, &call!(session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)?.0)
-        .await)
+
+    let req = UpdateKeyParams { name, change: change.clone(), idempotency_key: None };
+    let (updated, _) = call!(session, UpdateKey, |service, ctx| service.update_key(ctx, req).await)
+        .map_err(|failed| failed.suggest_key_update(&key.name, &change))?;
+
+    Ok(changed_key_reply(session, &updated).await)
 }
 
 pub async fn schedule_key_destruction(session: &Session, name: KeyName) -> RouteResult {
-    let req = KeyVersionRequest { name, version: None, idempotency_key: None };
+    let req = KeyVersionRequest { name: name.clone(), version: None, idempotency_key: None };
     match call!(session, DestroyKeyVersion, |service, ctx| service.destroy_key_version(ctx, req).await) {
         Ok(_) => Ok(TransitReply::empty()),
         Err(failed) if failed.error == InvalidRequest::Protected.into() => {
             Err(TransitReply::error(400, "the key is protected: set deletion_allowed in its config first"))
         }
-        Err(failed) => Err(failed.into()),
+        Err(failed) => Err(failed.suggest_command(&format!("key destroy {name} --all")).into()),
     }
 }
 

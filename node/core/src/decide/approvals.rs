@@ -44,8 +44,9 @@ const TICKETS: Collection = Collection { table: Table::Ticket, tenant: TenantTag
 pub(crate) const POLICY_KEY: fn() -> RecordKey = || RecordKey::singleton(Table::ApprovalPolicy);
 
 /// The answer to a call that must wait for custodians, from a protocol that cannot repeat it.
-pub const APPROVAL_NEEDS_REQUEST_ID: InvalidRequest = InvalidRequest::BadRequest(
-    "a request id, as the call must be repeated when it is approved by custodians: use `claviger`",
+pub const APPROVAL_NEEDS_REQUEST_ID: InvalidRequest = InvalidRequest::BadField(
+    "this change",
+    "needs the approval of custodians: use `claviger`, or set request_id and repeat the call after they approve",
 );
 
 /// The call that asks for a change.

@@ -113,7 +113,8 @@ pub use roles::{
     lift_certificate_denial, list_denied_certificates, list_roles, read_roles_and_grants, set_role,
 };
 pub use security_keys::{
-    add_security_key, read_security_keys, remove_security_key, replace_security_keys, set_security_key_policy,
+    SECURITY_KEY_NEEDS_REQUEST_ID, add_security_key, read_security_keys, remove_security_key, replace_security_keys,
+    set_security_key_policy,
 };
 pub use tenant_list::{TenantList, list_tenants};
 pub use tenants::{UpdateTenantRequest, read_tenant_policy, set_object_quota, tenant_exists, update_tenant_policy};

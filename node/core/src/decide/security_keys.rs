@@ -20,6 +20,10 @@ use crate::security_key::{
     SecurityKeys, SshPublicKey,
 };
 
+/// The answer to a call that needs a security key, from a protocol that cannot carry its signature.
+pub const SECURITY_KEY_NEEDS_REQUEST_ID: InvalidRequest =
+    InvalidRequest::BadField("this change", "needs your security key and a request_id: use `claviger`");
+
 pub fn read_security_keys(view: &dyn RecordView) -> Result<SecurityKeys, InternalError> {
     Ok(read_clear(view, &SecurityKeys::record_key())?.map(|(record, _)| record).unwrap_or_default())
 }
@@ -187,7 +191,7 @@ pub(super) fn check_security_key_confirmation(
     }
     // Without a request id, one signature could make the same change several times. The request for new shares has no such field.
     if idempotency_key.is_none() && operation != Operation::BeginResharing {
-        return Err(InvalidRequest::BadRequest("a request id, as the call needs a security key: use `claviger`").into());
+        return Err(SECURITY_KEY_NEEDS_REQUEST_ID.into());
     }
     let confirmation = confirmation.ok_or(InvalidRequest::Unconfirmed)?;
     // Cluster time may have run ahead, so the node's clock decides.

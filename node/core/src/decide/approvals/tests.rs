@@ -318,7 +318,7 @@ fn call_that_needs_approval_is_rejected_without_request_id() {
             .unwrap();
     let refused =
         enforce_approvals_and_apply(&mut cluster, (ADMIN, Operation::SetRole), &TxnMetadata::default(), decided);
-    assert!(matches!(refused, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))));
+    assert_eq!(refused.err(), Some(crate::decide::APPROVAL_NEEDS_REQUEST_ID.into()));
 }
 
 #[test]

@@ -163,7 +163,7 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
         effect: None,
     };
     let without_id = check_security_key_confirmation(&cluster.txn_ctx(), &change);
-    assert!(matches!(without_id, Err(Error::InvalidRequest(InvalidRequest::BadRequest(_)))), "it could be replayed");
+    assert_eq!(without_id, Err(crate::decide::SECURITY_KEY_NEEDS_REQUEST_ID.into()), "it could be replayed");
 }
 
 #[test]
