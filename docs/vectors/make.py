@@ -526,6 +526,11 @@ def annotations(ring: Keyring, key: str, description: str, tags: dict[str, str],
     }  # fmt: skip
 
 
+def annotations_with_aws_policy(ring: Keyring, policy: str) -> dict[str, object]:
+    record = u16(2) + lp(b"Orders") + listed() + listed() + lp(policy.encode())
+    return annotations(ring, "orders", "Orders", {}, []) | {"aws_policy": policy, "record": record}
+
+
 def envelope(suite, material, tenant, key_id, version, material_id, pairs, salt, nonce):
     """Format 2 if `tenant` is empty."""
     prefix = b"CLAV" + u8(1 if tenant else 2) + u8(suite) + u16(0) + key_id + u32(version) + material_id + salt
@@ -872,6 +877,7 @@ def vectors():
         "annotations": [
             annotations(ring, "KEK-orders.2026", "Orders of the caf\u00e9", {"draft": "", "\u00e9": "\u6f22", "Team": "Shop"}, ["z", "shop/Orders"]),
             annotations(ring, "K" * 128, "", {}, []),
+            annotations_with_aws_policy(ring, '{"Id": "orders"}'),
         ],
         "tenants": [
             u16(1) + u64(5) + u64(6) + u32(8) + u32(7), u16(2) + u64(5) + u64(6) + u32(8) + u32(7) + u32(10) + u32(9),

@@ -67,6 +67,31 @@ def test_the_alias_follows_a_replaced_key_and_a_disabled_key_stays_disabled(clus
     tofu(cluster, "plan", "-detailed-exitcode")
 
 
+def test_the_default_policy_under_another_name_leaves_an_empty_plan(cluster: Cluster, kms: BaseClient):
+    edit_config(cluster, "description", "policy = data.aws_iam_policy_document.orders.json\ndescription")
+    edit_config(cluster, 'provider "aws" {}', """
+        provider "aws" {}
+        data "aws_caller_identity" "me" {}
+        data "aws_iam_policy_document" "orders" {
+          statement {
+            sid       = "Default"
+            actions   = ["kms:*"]
+            resources = ["*"]
+            principals {
+              type        = "AWS"
+              identifiers = ["arn:aws:iam::${data.aws_caller_identity.me.account_id}:root"]
+            }
+          }
+        }
+    """)
+    tofu(cluster, "apply", "-auto-approve")
+    tofu(cluster, "plan", "-detailed-exitcode")
+
+    edit_config(cluster, '"Default"', '"Renamed"')
+    tofu(cluster, "apply", "-auto-approve")
+    tofu(cluster, "plan", "-detailed-exitcode")
+
+
 def test_a_policy_is_refused_with_a_hint(cluster: Cluster, kms: BaseClient):
     edit_config(cluster, "description", 'policy = jsonencode({ Version = "2012-10-17", Statement = [] })\ndescription')
     with pytest.raises(AssertionError, match="claviger role grant"):

@@ -224,7 +224,7 @@ fn intended_operation(call: &str) -> Option<Operation> {
         "DescribeKey" | "GetKeyRotationStatus" | "ListKeyRotations" => Operation::GetKey,
         "ListKeys" => Operation::ListKeys,
         "CreateKey" => Operation::CreateKey,
-        "TagResource" | "UntagResource" | "UpdateKeyDescription" => Operation::UpdateKeyAnnotations,
+        "TagResource" | "UntagResource" | "UpdateKeyDescription" | "PutKeyPolicy" => Operation::UpdateKeyAnnotations,
         "CreateAlias" => Operation::CreateAlias,
         "UpdateAlias" => Operation::UpdateAlias,
         "DeleteAlias" => Operation::DeleteAlias,

@@ -32,11 +32,13 @@ pub async fn create(
         );
     }
     fields.take_bool("BypassPolicyLockoutSafetyCheck")?;
-    if let Some(policy) = fields.take_text("Policy")? {
-        policies::require_default_policy(&policy, &arn)?;
-    }
-    let (description, set_tags) = (fields.take_text("Description")?, tags::take_tags(&mut fields)?.unwrap_or_default());
-    let change = AnnotationChange { description, set_tags, remove_tags: Vec::new() };
+
+    let change = AnnotationChange {
+        aws_policy: fields.take_text("Policy")?.map(|text| policies::wording_to_store(text, &arn)).transpose()?,
+        description: fields.take_text("Description")?,
+        set_tags: tags::take_tags(&mut fields)?.unwrap_or_default(),
+        remove_tags: Vec::new(),
+    };
     let annotations = KeyAnnotations::default().with_change(&change)?;
     fields.refuse_remaining()?;
     let (labels, options) = Default::default();

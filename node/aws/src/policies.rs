@@ -1,21 +1,30 @@
-//! Key policies and grants. Every key has AWS's default policy, which leaves all decisions to the account, and no grant. We store
-//! no other policy, because we would not enforce it.
+//! Key policies and grants. Every key has AWS's default policy, which leaves all decisions to the account, and no grant. We refuse
+//! a policy with another meaning, because we would not enforce it. We store another wording, because Terraform polls until it reads
+//! its own policy back.
 
-use crate::EMPTY_ANSWER;
 use crate::fields::RequestFields;
 use crate::key_id::{CallScope, KeyArn};
 use crate::keys::AwsKey;
 use crate::pages::{PAGE_ENTRIES_MAX, PageRequest};
 use crate::reply::{ErrorCode, Refusal};
+use crate::{EMPTY_ANSWER, tags};
+use claviger_core::keys::annotations::AnnotationChange;
 use serde_json::{Value, json};
 
 const POLICY_NAME: &str = "default";
 
+fn root_principal(arn: &KeyArn) -> String {
+    format!("arn:{}:iam::{}:root", arn.partition(), arn.account())
+}
+
+fn statement_allowing_all(principal: String) -> Value {
+    json!({ "Effect": "Allow", "Action": "kms:*", "Resource": "*", "Principal": { "AWS": principal } })
+}
+
 fn default_policy(arn: &KeyArn) -> Value {
-    let statement = json!({
-        "Sid": "Enable IAM User Permissions", "Effect": "Allow", "Action": "kms:*", "Resource": "*",
-        "Principal": { "AWS": format!("arn:{}:iam::{}:root", arn.partition(), arn.account()) },
-    });
+    let mut statement = statement_allowing_all(root_principal(arn));
+    statement["Sid"] = "Enable IAM User Permissions".into();
+
     json!({ "Version": "2012-10-17", "Id": "key-default-1", "Statement": [statement] })
 }
 
@@ -28,17 +37,39 @@ fn unwrap_single_values(value: Value) -> Value {
     }
 }
 
-/// `Id` and `Sid` must match too, because Terraform waits until it reads its own policy back.
-pub fn require_default_policy(text: &str, arn: &KeyArn) -> Result<(), Refusal> {
-    if serde_json::from_str(text)
-        .is_ok_and(|given| unwrap_single_values(given) == unwrap_single_values(default_policy(arn)))
-    {
-        return Ok(());
+/// An account's number is short for its root.
+fn is_default_statement(statement: &Value, arn: &KeyArn) -> bool {
+    let Value::Object(mut fields) = unwrap_single_values(statement.clone()) else { return false };
+    fields.retain(|name, value| name != "Sid" || !value.is_string());
+
+    [root_principal(arn), arn.account().into()].map(statement_allowing_all).contains(&Value::Object(fields))
+}
+
+fn has_default_meaning(policy: &Value, arn: &KeyArn) -> bool {
+    let Some(fields) = policy.as_object().filter(|fields| fields.contains_key("Statement")) else { return false };
+
+    fields.iter().all(|(name, value)| match (name.as_str(), value) {
+        ("Id", Value::String(_)) => true,
+        ("Version", version) => version == "2012-10-17" || version == "2008-10-17",
+        ("Statement", Value::Array(all)) => !all.is_empty() && all.iter().all(|one| is_default_statement(one, arn)),
+        ("Statement", only) => is_default_statement(only, arn),
+        _ => false,
+    })
+}
+
+/// Refuses a policy that does not mean what the default means. The result is empty for the default itself, which therefore works at
+/// every feature level.
+pub fn wording_to_store(text: String, arn: &KeyArn) -> Result<String, Refusal> {
+    match serde_json::from_str(&text).map(unwrap_single_values) {
+        Ok(policy) if policy == unwrap_single_values(default_policy(arn)) => Ok(String::new()),
+        Ok(policy) if has_default_meaning(&policy, arn) => Ok(text),
+        // Terraform would retry a MalformedPolicyDocumentException.
+        _ => Err(Refusal::new(
+            ErrorCode::UnsupportedOperationException,
+            "only the default key policy is supported, which allows kms:* to the account's root: leave out Policy or its other \
+             statements, and give rights with `claviger role grant`",
+        )),
     }
-    // Terraform would retry a MalformedPolicyDocumentException.
-    let message =
-        "only the default key policy is supported: leave out Policy, and give rights with `claviger role grant`";
-    Err(Refusal::new(ErrorCode::UnsupportedOperationException, message))
 }
 
 fn take_policy_name(fields: &mut RequestFields) -> Result<(), Refusal> {
@@ -50,16 +81,27 @@ fn take_policy_name(fields: &mut RequestFields) -> Result<(), Refusal> {
 
 pub async fn get(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
     take_policy_name(&mut fields)?;
-    let policy = default_policy(&AwsKey::fetch_to_read(scope, fields).await?.arn);
-    Ok(json!({ "Policy": policy.to_string(), "PolicyName": POLICY_NAME }).to_string())
+    let key = AwsKey::fetch_to_read(scope, fields).await?;
+
+    let stored = key.annotations.aws_policy;
+    let policy = if stored.is_empty() { default_policy(&key.arn).to_string() } else { stored };
+
+    Ok(json!({ "Policy": policy, "PolicyName": POLICY_NAME }).to_string())
 }
 
 pub async fn put(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {
     take_policy_name(&mut fields)?;
     fields.take_bool("BypassPolicyLockoutSafetyCheck")?;
     let policy = fields.take_required_text("Policy")?;
-    require_default_policy(&policy, &AwsKey::fetch_to_read(scope, fields).await?.arn)?;
-    Ok(EMPTY_ANSWER.into())
+    let key = AwsKey::fetch_to_read(scope, fields).await?;
+
+    let wording = wording_to_store(policy, &key.arn)?;
+    if wording == key.annotations.aws_policy {
+        return Ok(EMPTY_ANSWER.into());
+    }
+
+    let change = AnnotationChange { aws_policy: Some(wording), ..Default::default() };
+    tags::update_annotations(scope, key, change).await
 }
 
 pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<String, Refusal> {

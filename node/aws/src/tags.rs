@@ -48,7 +48,15 @@ async fn apply_change(
     fields: RequestFields,
     change: AnnotationChange,
 ) -> Result<String, Refusal> {
-    let req = KeyRequest { name: AwsKey::fetch_to_change(scope, fields).await?.record.name, idempotency_key: None };
+    update_annotations(scope, AwsKey::fetch_to_change(scope, fields).await?, change).await
+}
+
+pub async fn update_annotations(
+    scope: &CallScope<'_>,
+    key: AwsKey,
+    change: AnnotationChange,
+) -> Result<String, Refusal> {
+    let req = KeyRequest { name: key.record.name, idempotency_key: None };
     call!(scope.session, UpdateKeyAnnotations, |service, ctx| service
         .update_key_annotations(ctx, (req, change))
         .await)?;

@@ -47,8 +47,10 @@ impl FeatureLevel {
     pub const MORE_ALGORITHMS: FeatureLevel = FeatureLevel(8);
     /// Key versions in an HSM.
     pub const HSM_KEYS: FeatureLevel = FeatureLevel(8);
+    /// Annotations with the text of an AWS key policy.
+    pub const AWS_POLICY_TEXTS: FeatureLevel = FeatureLevel(9);
     /// The highest level that this release reads.
-    pub const SUPPORTED: FeatureLevel = FeatureLevel(8);
+    pub const SUPPORTED: FeatureLevel = FeatureLevel(9);
 
     /// The record that holds the cluster's level.
     pub fn record_key() -> RecordKey {

@@ -6,7 +6,6 @@ use super::{CreateKeyRequest, Decision, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError};
-use crate::feature_level::FeatureLevel;
 use crate::keys::annotations::{AnnotationChange, KeyAnnotations};
 use crate::keys::key::KeyRecord;
 use crate::name::KeyName;
@@ -25,7 +24,7 @@ pub(super) fn write_annotations(
     (name, annotations): (&KeyName, &KeyAnnotations),
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
-    txn_ctx.require_feature_level(FeatureLevel::ANNOTATIONS)?;
+    txn_ctx.require_feature_level(annotations.feature_level())?;
     draft.put_sealed(txn_ctx.keyring.annotations_record_key(name), &annotations.to_bytes(), drbg);
     Ok(())
 }

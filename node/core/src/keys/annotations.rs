@@ -1,17 +1,20 @@
-//! A key's description, tags and aliases. They decide nothing, and have their own record, so that using a key never reads them.
-//! The limits are those of AWS KMS.
+//! A key's description, tags, aliases and AWS policy. They decide nothing, and have their own record, so that using a key never
+//! reads them. The limits are those of AWS KMS.
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::InvalidRequest::{self, BadField};
+use crate::feature_level::FeatureLevel;
 use crate::name::ShortAliasName;
 use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u16 = 1;
+const FORMAT_WITH_AWS_POLICY: u16 = 2;
 pub const ALIASES_PER_KEY_MAX: usize = 50;
 const TAGS_MAX: usize = 50;
 const DESCRIPTION_CHARS_MAX: usize = 8_192;
 const TAG_NAME_CHARS_MAX: usize = 128;
 const TAG_VALUE_CHARS_MAX: usize = 256;
+const AWS_POLICY_BYTES_MAX: usize = 32_768;
 const TEXT_BYTES_MAX: usize = 4 * DESCRIPTION_CHARS_MAX;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +23,8 @@ pub struct KeyAnnotations {
     pub tags: BTreeMap<String, String>,
     /// The aliases that point to the key.
     pub aliases: BTreeSet<ShortAliasName>,
+    /// A client's own wording of AWS's default key policy, or empty. It is kept only to be read back.
+    pub aws_policy: String,
 }
 
 /// Leaves all other tags as they are.
@@ -28,19 +33,30 @@ pub struct AnnotationChange {
     pub description: Option<String>,
     pub set_tags: BTreeMap<String, String>,
     pub remove_tags: Vec<String>,
+    pub aws_policy: Option<String>,
 }
 
 impl KeyAnnotations {
     /// # Errors
-    /// `BadField` for `description` or `tags`.
+    /// `BadField` for `description`, `tags` or the policy.
     pub fn with_change(mut self, change: &AnnotationChange) -> Result<KeyAnnotations, InvalidRequest> {
         if change.remove_tags.iter().any(|name| change.set_tags.contains_key(name)) {
             return Err(BadField("tags", "cannot be set and removed in one call"));
         }
         self.description = change.description.clone().unwrap_or(self.description);
+        self.aws_policy = change.aws_policy.clone().unwrap_or(self.aws_policy);
         self.tags.retain(|name, _| !change.remove_tags.contains(name));
         self.tags.extend(change.set_tags.clone());
         self.check_limits().map(|()| self)
+    }
+
+    /// The lowest level at which every member reads this record.
+    pub fn feature_level(&self) -> FeatureLevel {
+        if self.aws_policy.is_empty() { FeatureLevel::ANNOTATIONS } else { FeatureLevel::AWS_POLICY_TEXTS }
+    }
+
+    fn format(&self) -> u16 {
+        if self.aws_policy.is_empty() { FORMAT } else { FORMAT_WITH_AWS_POLICY }
     }
 
     fn check_limits(&self) -> Result<(), InvalidRequest> {
@@ -49,6 +65,8 @@ impl KeyAnnotations {
         };
         if self.description.chars().count() > DESCRIPTION_CHARS_MAX {
             Err(BadField("description", "can have up to 8,192 characters"))
+        } else if self.aws_policy.len() > AWS_POLICY_BYTES_MAX {
+            Err(BadField("the policy", "can have up to 32,768 bytes"))
         } else if self.tags.len() > TAGS_MAX {
             Err(BadField("tags", "are limited to 50 for each key"))
         } else if !self.tags.iter().all(fits) {
@@ -64,26 +82,38 @@ impl KeyAnnotations {
 /// Tags and aliases are ascending and unique, so that equal annotations have equal bytes.
 impl Canonical for KeyAnnotations {
     fn write(&self, w: &mut Writer) {
-        w.u16(FORMAT)
+        w.u16(self.format())
             .len_prefixed(self.description.as_bytes())
             .u32(self.tags.len().try_into().expect("tags are bounded"));
         for (name, value) in &self.tags {
             w.len_prefixed(name.as_bytes()).len_prefixed(value.as_bytes());
         }
         w.list(&Vec::from_iter(self.aliases.iter().cloned()));
-    }
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        if r.u16()? != FORMAT {
-            return Err(Malformed::Unknown);
+        if self.format() == FORMAT_WITH_AWS_POLICY {
+            w.len_prefixed(self.aws_policy.as_bytes());
         }
-        let (description, mut tags) = (r.text(TEXT_BYTES_MAX)?.to_owned(), Vec::new());
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let format @ (FORMAT | FORMAT_WITH_AWS_POLICY) = r.u16()? else { return Err(Malformed::Unknown) };
+
+        let description = r.text(TEXT_BYTES_MAX)?.to_owned();
+        let mut tags = Vec::new();
         for _ in 0..r.u32()? {
             tags.push((r.text(TEXT_BYTES_MAX)?.to_owned(), r.text(TEXT_BYTES_MAX)?.to_owned()));
         }
         let aliases: Vec<ShortAliasName> = r.list(ALIASES_PER_KEY_MAX)?;
+        let aws_policy = if format == FORMAT { String::new() } else { r.text(AWS_POLICY_BYTES_MAX)?.to_owned() };
+
         let is_sorted = tags.is_sorted_by(|a, b| a.0 < b.0) && aliases.is_sorted_by(|a, b| a < b);
-        let read =
-            KeyAnnotations { description, tags: tags.into_iter().collect(), aliases: aliases.into_iter().collect() };
-        if is_sorted && read.check_limits().is_ok() { Ok(read) } else { Err(Malformed::Unknown) }
+        let read = KeyAnnotations {
+            description,
+            tags: tags.into_iter().collect(),
+            aliases: aliases.into_iter().collect(),
+            aws_policy,
+        };
+        let is_canonical = is_sorted && read.format() == format;
+
+        if is_canonical && read.check_limits().is_ok() { Ok(read) } else { Err(Malformed::Unknown) }
     }
 }

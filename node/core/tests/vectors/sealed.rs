@@ -498,6 +498,7 @@ fn stored_annotations_match_vectors() {
             description: v["description"].as_str().unwrap().to_owned(),
             tags: serde_json::from_value(v["tags"].clone()).unwrap(),
             aliases: v["aliases"].as_array().unwrap().iter().map(parse_name).collect(),
+            aws_policy: v["aws_policy"].as_str().unwrap_or_default().to_owned(),
         };
         assert_eq!(vector_keyring().annotations_record_key(&name).to_bytes(), bytes_from_hex(&v["place"]));
         assert_eq!(annotations.to_bytes(), bytes_from_hex(&v["record"]));

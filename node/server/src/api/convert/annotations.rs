@@ -26,7 +26,7 @@ pub(in crate::api) fn parse_create_key_with_options(
         Err(_) => return Err(bad_field("protection_level", "must be SOFTWARE or HSM")),
     };
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    let change = AnnotationChange { description: Some(req.description), set_tags: req.tags, remove_tags: Vec::new() };
+    let change = AnnotationChange { description: Some(req.description), set_tags: req.tags, ..Default::default() };
     Ok((CreateKeyParams { idempotency_key, ..key }, change))
 }
 
@@ -34,8 +34,12 @@ pub(in crate::api) fn parse_update_key_annotations(
     mut req: v1::UpdateKeyAnnotationsRequest,
 ) -> ConvertResult<(KeyRequest, AnnotationChange)> {
     let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
-    let change =
-        AnnotationChange { description: req.description, set_tags: req.set_tags, remove_tags: req.remove_tags };
+    let change = AnnotationChange {
+        description: req.description,
+        set_tags: req.set_tags,
+        remove_tags: req.remove_tags,
+        aws_policy: None,
+    };
     if change == AnnotationChange::default() {
         return Err(bad_request("a description, or tags to set or remove"));
     }
@@ -47,7 +51,7 @@ pub(in crate::api) fn update_key_annotations_response(revision: u64) -> v1::Upda
 }
 
 pub(super) fn annotations_to_proto(
-    KeyAnnotations { description, tags, aliases }: KeyAnnotations,
+    KeyAnnotations { description, tags, aliases, .. }: KeyAnnotations,
 ) -> v1::KeyAnnotations {
     v1::KeyAnnotations { description, tags, aliases: aliases.iter().map(ToString::to_string).collect() }
 }
