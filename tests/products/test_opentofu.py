@@ -71,7 +71,7 @@ def test_the_provider_creates_changes_imports_and_destroys_a_key(cluster: Cluste
 
 
 @pytest.mark.parametrize("remedy, states", [
-    (f"claviger key restore {KEY} --all; claviger key enable {KEY} --version 1", ["enabled"]),
+    (f"claviger key restore {KEY} --all --enable", ["enabled"]),
     (f"claviger key rotate {KEY}", ["destroy_scheduled", "enabled"]),
 ], ids=["restore", "rotate"])
 def test_the_provider_adopts_a_key_that_it_has_failed_to_replace(cluster: Cluster, remedy: str, states: list[str]):

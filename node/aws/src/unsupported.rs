@@ -8,7 +8,7 @@ pub fn refuse_call(call: &str) -> Refusal {
             "an administrator must run `claviger key enable KEY`, and add `--version N` for each restored or disabled version"
         }
         "DeleteImportedKeyMaterial" => "use `claviger key destroy KEY --all`",
-        "CancelKeyDeletion" => "an administrator must run `claviger key restore KEY --all`",
+        "CancelKeyDeletion" => "an administrator must run `claviger key restore KEY --all --enable`",
         "GetKeyLastUsage" => "use `claviger key get KEY`",
         "GetParametersForImport" | "ImportKeyMaterial" => "use `claviger key import`",
         "CreateGrant" => "use `claviger role grant`",

@@ -57,7 +57,7 @@ pub async fn create_or_return_existing_key(
             Ok(key_reply(session, &key).await?.with_warning(Some(warning)))
         }
         None => refused(
-            "a deleted key keeps its name, or an alias has it: choose another, or see `claviger key restore` and `claviger key alias list`",
+            "a deleted key keeps its name, or an alias has it: choose another, or see `claviger key restore KEY --all --enable` and `claviger key alias list`",
         ),
     }
 }
