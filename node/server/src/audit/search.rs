@@ -76,8 +76,9 @@ impl AuditLog {
         let (public_key, mut wanted, mut previous) = (key.public_key(), cursor.file, None);
         while let Some((number, file)) = self.open_file_from(wanted)? {
             // Retention removes the oldest files first, and the search continues after them. Any other missing file is a gap.
-            if number > wanted && previous.is_some() && self.open_existing_file(wanted - 1)?.is_none() {
-                previous = None;
+            if number > wanted && wanted > 0 {
+                let has_older_file = self.open_file_from(0)?.is_some_and(|(oldest, _)| oldest < wanted);
+                previous = previous.or(cursor.position_in_file).filter(|_| has_older_file);
             }
             let is_newest = number >= newest;
             let from = match cursor.position_in_file.filter(|_| number == cursor.file) {

@@ -1,8 +1,9 @@
 //! An answer from the audit logs finds every call that was meant, or says what it has left out.
 
-use claviger_harness::audit_log::{LogFiller, audit_log_files, verify_audit_log_of_node};
+use claviger_harness::audit_log::{LogFiller, audit_log_files, verify_audit_log_of_node, wait_for_summaries};
 use claviger_harness::cluster::ProcessCluster;
 use claviger_harness::fixture::{block_on_test_with_timeout, encrypt_as_service, ensure_key};
+use claviger_harness::load::new_client;
 use claviger_harness::pki::identity_uri;
 use claviger_harness::tool::{Ran, Tool};
 use claviger_proto::v1;
@@ -28,7 +29,7 @@ fn administer(cluster: &ProcessCluster, line: &str) {
 
 async fn start_with_tenant_administrator(nodes: u64) -> (ProcessCluster, Tool) {
     let cluster = ProcessCluster::start_open(nodes, "audit-coverage").await.unwrap();
-    cluster.wait_for_newest_feature_level().await.unwrap();
+    cluster.wait_for_feature_level(8).await.unwrap();
     administer(&cluster, &format!("role grant {} *=administer --tenant default", identity_uri("operator", "tina")));
 
     let tina = cluster.cli_as(&cluster.callers.issue("operator", "tina").unwrap());
@@ -43,11 +44,20 @@ fn every_reader_notices_files_that_were_moved_away() {
         let auditor = cluster.cli_as(&cluster.auditor);
         // The first file ends at the initialization, and the second at 64 MiB.
         LogFiller::create_keys(&cluster).await.unwrap().fill_to(280_000).await.unwrap();
-        let files = audit_log_files(&cluster.node(1).unwrap().settings.data).unwrap();
+        let data = &cluster.node(1).unwrap().settings.data;
+        // The node keeps a file open while it summarizes it.
+        wait_for_summaries(data).await.unwrap();
+        let files = audit_log_files(data).unwrap();
+
         let search = "audit search --by caller --since 2020-01-01";
         assert_says(&auditor, search, 0, "first records: node 1 at ");
 
+        let client = new_client(&cluster, &cluster.auditor).unwrap();
+        let (_, first_page) = client.search_audit(v1::AuditSearch::default()).await.unwrap();
+        let next_page = v1::AuditSearch { page_token: first_page.unwrap().next_page_token, ..Default::default() };
+
         std::fs::remove_file(&files[1]).unwrap();
+        assert!(client.search_audit(next_page).await.is_err(), "a running search skips the file");
         assert_says(&auditor, search, 1, "a file of the audit log is missing");
         assert_says(&tina, search, 1, "of node 1 are missing");
 
@@ -115,7 +125,8 @@ fn search_follows_an_alias_and_names_its_former_keys() {
         administer(&cluster, "key alias delete payroll");
         assert_search_says("payroll", &format!("pointed to {NEW_KEY} until"));
 
-        // The second search finds the refused look-up of the first.
+        // A refused call with a mistyped name must not pass for the key's whole history.
+        encrypt_as_service(&cluster, 1, "tenants/default/keys/typo", b"salary").await.unwrap_err();
         for reader in &readers {
             assert_says(reader, "audit search --key typo", 0, "there is no key tenants/default/keys/typo");
         }
