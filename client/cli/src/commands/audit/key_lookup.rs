@@ -12,6 +12,8 @@ use claviger_core::object::ObjectPath;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+const LISTED_KEYS_MAX: u32 = 256;
+
 /// The full name of a key, an object or an alias. A name that both a key and an alias can have becomes a key's name.
 pub fn to_full_name(typed: &str, settings: &CliSettings) -> Result<String, Failure> {
     if typed.parse::<ObjectPath>().is_ok() || typed.parse::<AliasName>().is_ok() {
@@ -69,7 +71,7 @@ impl KeyLookup {
     }
 
     /// Sentences that name the present and former keys of an alias, or say that the name is unknown. Call this after the search,
-    /// because looking up a key leaves an audit record about that key.
+    /// because looking up a key may leave an audit record about that key.
     pub async fn explain(
         &self,
         client: &Client,
@@ -111,7 +113,14 @@ impl KeyLookup {
             let answer = client.get_object(v1::GetObjectRequest { name: self.name.clone() }).await;
             return matches!(answer, Err(Error::Refused { reason, .. }) if reason == "not_found");
         }
-        is_key_missing(client, &self.name).await
+
+        // The list comes first, because `GetKey` would add a record to the next search for this name.
+        let parent = self.name.rsplit_once("/keys/").map_or("", |(parent, _)| parent).to_owned();
+        match client.list_keys(v1::ListKeysRequest { parent, page_size: LISTED_KEYS_MAX, ..Default::default() }).await {
+            Ok(page) if page.keys.iter().any(|key| key.name == self.name) => false,
+            Ok(page) if page.next_page_token.is_empty() && page.unreadable_keys == 0 => true,
+            Ok(_) | Err(_) => is_key_missing(client, &self.name).await,
+        }
     }
 
     async fn describe_former_keys(&self, client: &Client, changes: LogQuery, time_limit: Duration) -> Vec<String> {

@@ -85,11 +85,11 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
         shown += 1;
     }
 
-    // `keep_days` never deletes records of the last day.
-    let lost: Vec<String> = search_gaps.describe_cut_logs(from.max(yesterday)).collect();
+    // `keep_days` never deletes records of the last day. Later runs notice lost records by their numbers.
+    let is_first_run = state.read_until().is_none();
+    let lost: Vec<String> = search_gaps.describe_cut_logs(from.max(yesterday)).filter(|_| is_first_run).collect();
 
     // Later runs with nothing new print nothing, so that cron sends no mail.
-    let is_first_run = state.read_until().is_none();
     if is_first_run {
         warn(&summary_text(&state.history, to_hour(from), shown));
         let notes = search_gaps.describe_cut_logs(history_start(from)).chain(search_gaps.unknown_starts.clone());
@@ -98,12 +98,10 @@ pub async fn run(args: &UnusualArgs, settings: &CliSettings, out: &Printer) -> R
     if std::mem::replace(&mut state.retired, search_gaps.retired.clone()) != search_gaps.retired {
         search_gaps.retired.iter().for_each(|sentence| warn(sentence));
     }
-    let gaps = state.history.take_gap_description();
+    let gaps = state.history.take_gap_description().or_else(|| (!lost.is_empty()).then(|| lost.join("; ")));
     if let Some(path) = &args.state {
-        state.write(path, search_gaps.missing.is_empty().then_some(now), yesterday)?;
+        state.write(path, (search_gaps.missing.is_empty() && lost.is_empty()).then_some(now), yesterday)?;
     }
-    // Later runs notice lost records by their numbers.
-    let gaps = gaps.or_else(|| (is_first_run && !lost.is_empty()).then(|| lost.join("; ")));
     if let Some(path) = &args.metrics {
         let recent = findings.iter().filter(|finding| finding.hour >= to_hour(yesterday)).count();
         let complete = search_gaps.missing.is_empty() && gaps.is_none();
