@@ -50,13 +50,18 @@ pub fn transit_encrypt_request(key: &str, plaintext: &[u8], token: Option<&str>)
 pub fn aws_encrypt_request(key: &str, plaintext: &[u8], access_key: &CreatedCredential) -> String {
     let alias = key.replace("tenants/default/keys", "alias");
     let body = format!(r#"{{"KeyId":"{alias}","Plaintext":"{}"}}"#, BASE64.encode(plaintext));
+    aws_request("Encrypt", &body, access_key)
+}
+
+/// A signed call of the AWS KMS API.
+pub fn aws_request(action: &str, body: &str, access_key: &CreatedCredential) -> String {
     let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(['-', ':'], "");
     let headers = format!(
-        "content-type:application/x-amz-json-1.1\nhost:node\nx-amz-date:{time}\nx-amz-target:TrentService.Encrypt\n"
+        "content-type:application/x-amz-json-1.1\nhost:node\nx-amz-date:{time}\nx-amz-target:TrentService.{action}\n"
     );
     let (names, scope) = ("content-type;host;x-amz-date;x-amz-target", format!("{}/here/kms/aws4_request", &time[..8]));
     let sha256 = |text: &str| hex::encode(digest::digest(&digest::SHA256, text.as_bytes()));
-    let canonical = format!("POST\n/\n\n{headers}\n{names}\n{}", sha256(&body));
+    let canonical = format!("POST\n/\n\n{headers}\n{names}\n{}", sha256(body));
     let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(&canonical));
     let mut mac = format!("AWS4{}", access_key.secret).into_bytes();
     for message in scope.split('/').chain([string_to_sign.as_str()]) {

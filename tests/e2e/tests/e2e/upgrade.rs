@@ -1,41 +1,30 @@
-//! A rolling upgrade from the real programs of 0.3.0, under load. `make test-upgrade` builds them, and runs this test.
+//! A rolling upgrade from the real programs of 0.4.0, under load. `make test-upgrade` builds them, and runs this test.
 
 use claviger_harness::approval::{approve_as_custodians, parse_approval_id};
 use claviger_harness::audit_log::{verify_audit_log_in_folder, verify_audit_log_of_node};
 use claviger_harness::cluster::ProcessCluster;
-use claviger_harness::connection::error_reason;
 use claviger_harness::fixture::{
     TEST_KEY, block_on_test_with_timeout, check_all_open_nodes_decrypt, decrypt_as, encrypt_as_service, ensure_key,
 };
+use claviger_harness::folder::Folder;
+use claviger_harness::http::{HttpConnection, aws_request};
 use claviger_harness::load::{self, LoadWorker};
 use claviger_harness::mesh::{MeshAuthority, MeshProduct};
 use claviger_harness::pki::{DOMAIN, TestCredentials, identity_uri, path};
 use claviger_harness::token_caller::{TokenAnswer, encrypt_at_all_token_ports};
-use claviger_harness::tokens::{CreatedCredential, create_access_key};
+use claviger_harness::tokens::{CreatedCredential, TokenPort, create_access_key};
 use claviger_harness::tool::{Tool, binary};
-use claviger_proto::v1::{self, NodeStatus, SealState, objects_client::ObjectsClient};
+use claviger_proto::v1::{NodeStatus, SealState};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The feature level of 0.3.0.
-const OLD_LEVEL: u32 = 7;
+/// The feature level of 0.4.0.
+const OLD_LEVEL: u32 = 8;
 /// Longest that a node may take to drain its requests and stop.
 const STOP_WITHIN: Duration = Duration::from_secs(45);
 const POD: &str = "spiffe://example.org/ns/shop/sa/api";
 const NAMESPACE: &str = "spiffe://example.org/ns/shop/*";
-/// With a quota of one object, level 8 allows this many restorable ones.
-const RESTORABLE_MAX: usize = 10;
-/// Commands that write what 0.3.0 cannot read.
-const NEED_LEVEL_8: [&str; 7] = [
-    "key create KEK-Orders",
-    "key create described --description orders",
-    "key update plain --tag team=shop",
-    "key alias create shop/orders plain",
-    "key create rsa --algorithm rsa_sign_2048",
-    "key create wallet --algorithm ec_sign_secp256k1_sha256",
-    "role grant spiffe://example.org/ns/shop/sa/api KEK-*=encrypt",
-];
 
 #[derive(Clone, Copy)]
 enum Release {
@@ -43,12 +32,10 @@ enum Release {
     New,
 }
 
-/// A cluster that 0.3.0 has set up. Its people and custodians keep the old `claviger`, unless `new_cli_as` is asked.
+/// A cluster that 0.4.0 has set up. Its people and custodians keep the old `claviger`, unless `new_cli_as` is asked.
 struct Upgrade {
     cluster: ProcessCluster,
     old_clavigerd: String,
-    /// Administers the tenant `shop`.
-    tina: TestCredentials,
     pod: TestCredentials,
     access_key: CreatedCredential,
     /// One encrypts, and one creates keys.
@@ -73,16 +60,14 @@ impl Upgrade {
         cluster.start_open_and_grant_roles().await.unwrap();
         cluster.wait_for_feature_level(OLD_LEVEL).await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
-        let (pod, tina) = (
-            mesh.issue(&[POD], &cluster.folder.join("pod")).unwrap(),
-            cluster.callers.issue("operator", "tina").unwrap(),
-        );
+        let pod = mesh.issue(&[POD], &cluster.folder.join("pod")).unwrap();
         let access_key = create_access_key(&cluster, &identity_uri("service", "billing")).await.unwrap();
         let root = cluster.cli_as(&cluster.administrator);
-        must(&root, &format!("role grant {} --tenant shop *=administer", identity_uri("operator", "tina")));
-        must(&root, &format!("role grant {NAMESPACE} wit*=decrypt tenants/shop/objects/*=create,destroy"));
+        must(&root, "key create managed");
+        must(&root, "key create wrapper --algorithm rsa_oaep_4096_sha256_aes_256");
+        must(&root, &format!("role grant {} managed=manage", identity_uri("service", "billing")));
+        must(&root, &format!("role grant {NAMESPACE} wit*=decrypt"));
         must(&root, &format!("role grant {} auditor", identity_uri("operator", "leaver")));
-        must(&root, "tenant set shop --objects 1");
         must(&root, "approval policy --approvals 2 --operation SetRole --operation DeleteRole");
         let [service, administrator] =
             [&cluster.service, &cluster.administrator].map(|who| load::new_client(&cluster, who).unwrap());
@@ -91,7 +76,7 @@ impl Upgrade {
             load::spawn_encrypt_worker(service, TEST_KEY, &journal("encrypting")).unwrap(),
             load::spawn_create_key_worker(administrator, "tenants/default/keys/made-", &journal("creating")).unwrap(),
         ];
-        Upgrade { cluster, old_clavigerd, tina, pod, access_key, workers }
+        Upgrade { cluster, old_clavigerd, pod, access_key, workers }
     }
 
     fn at_node(&self, tool: Tool, id: u64) -> Tool {
@@ -128,20 +113,22 @@ impl Upgrade {
         }
     }
 
-    /// Creates an object in the tenant `shop` and destroys it. The error is the reason of the refusal.
-    async fn create_and_destroy_object(&self, id: u64) -> Result<(), String> {
-        let mut objects = ObjectsClient::new(self.cluster.connect(id, &self.pod).await.unwrap().channel());
-        let object = Some(v1::Object { kind: v1::ObjectKind::SecretData.into(), ..Default::default() });
-        let request = v1::RegisterObjectRequest {
-            parent: "tenants/shop".into(),
-            object,
-            material: "secret".into(),
-            ..Default::default()
-        };
-        let registered = objects.register_object(request).await.map_err(|status| error_reason(&status))?;
-        let name = registered.into_inner().object.unwrap().name;
-        objects.destroy_object(v1::DestroyObjectRequest { name, ..Default::default() }).await.unwrap();
-        Ok(())
+    /// The status and the body of the answer.
+    async fn call_aws(&self, id: u64, action: &str, body: Value) -> (u16, Value) {
+        let address = self.cluster.node(id).unwrap().token_addresses().unwrap().of_port(TokenPort::Aws);
+        let mut connection = HttpConnection::open(address, &self.cluster.callers.cert_path(), None).await.unwrap();
+        let (status, answer) =
+            connection.exchange(&aws_request(action, &body.to_string(), &self.access_key)).await.unwrap();
+        (status, serde_json::from_str(&answer).unwrap())
+    }
+
+    /// Stores the default key policy under another `Sid`, which needs level 9.
+    async fn reword_key_policy(&self, id: u64) -> Result<(), String> {
+        let (_, default) = self.call_aws(id, "GetKeyPolicy", json!({ "KeyId": "managed" })).await;
+        let policy = default["Policy"].as_str().unwrap().replace("Enable IAM User Permissions", "Default");
+
+        let (status, answer) = self.call_aws(id, "PutKeyPolicy", json!({ "KeyId": "managed", "Policy": policy })).await;
+        if status == 200 { Ok(()) } else { Err(answer.to_string()) }
     }
 
     /// Runs a command that waits for approvals, and has custodians approve it.
@@ -151,104 +138,100 @@ impl Upgrade {
         approve_as_custodians(&self.cluster, &self.cluster.custodians[..2], &number).unwrap();
     }
 
-    /// Sets an issuer with 17 keys, gives one of its subjects a credential with this claim, and saves a snapshot. Returns how many keys the
-    /// issuer has then.
-    fn add_subject_and_save_snapshot(&self, root: &Tool, claim: &str) -> usize {
-        // The public key of RFC 8037, appendix A.
-        let x = "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo";
-        let keys: Vec<_> =
-            (0..17).map(|n| json!({ "kty": "OKP", "crv": "Ed25519", "kid": format!("k{n}"), "x": x })).collect();
-        let (key_set, snapshot) = (self.cluster.folder.join("jwks.json"), self.cluster.folder.join("saved.snapshot"));
-        std::fs::write(&key_set, json!({ "keys": keys }).to_string()).unwrap();
+    /// The new commands that need no new format. `name` is the key that they create.
+    fn use_new_commands(&self, root: &Tool, name: &str) {
+        let secret = self.cluster.folder.join("secret");
+        std::fs::write(&secret, [200; 32]).unwrap();
+        let import = format!("key import {name} {} --version 5 -a aes_256_gcm --wrapping-key wrapper", path(&secret));
+        self.ask_and_approve(root, &import);
+        must(root, &import);
+        assert!(must(root, &import).contains("Nothing was changed"));
+
         for line in [
-            format!("issuer set ci --iss https://ci.example.org --audience claviger --keys {}", path(&key_set)),
-            format!("credential create {POD} --issuer ci --subject shop --claim {claim}"),
+            "key rotate NAME",
+            "key rotate NAME",
+            "key destroy NAME --version 5-6",
+            "key restore NAME --all --enable",
+            "key alias create shop/NAME NAME",
+            "key get shop/NAME",
+            "key alias delete shop/NAME",
         ] {
-            self.ask_and_approve(root, &line);
-            must(root, &line);
+            must(root, &line.replace("NAME", name));
         }
-        must(root, &format!("operator snapshot save --out {}", path(&snapshot)));
-        std::fs::remove_file(snapshot).unwrap();
-        let listed: Value = serde_json::from_str(&must(root, "issuer list --output json")).unwrap();
-        listed["issuers"][0]["key_ids"].as_array().unwrap().len()
     }
 
-    /// Makes, at the upgraded node `new`, the calls that write new formats at level 8. The node `old` must be able to read their records.
+    /// The node `old` and the old command line must be able to read all that the upgraded node `new` writes.
     async fn assert_new_node_writes_old_formats(&self, new: u64, old: u64) {
         let cluster = &self.cluster;
         assert_eq!(cluster.status_at(new).await.unwrap().feature_level, OLD_LEVEL);
-        let (root, old_root) = (
-            self.at_node(self.new_cli_as(&cluster.administrator), new),
-            self.at_node(cluster.cli_as(&cluster.administrator), old),
-        );
-        for _ in 0..RESTORABLE_MAX {
-            self.create_and_destroy_object(new).await.unwrap();
-        }
-        must(
-            &self.at_node(self.new_cli_as(&self.tina), new),
-            &format!("role grant {POD} --tenant shop orders-*=encrypt"),
-        );
-        let tina = self.at_node(self.new_cli_as(&self.tina), new).with("CLAVIGER_TENANT", "shop");
-        must(&tina, "key create plain");
-        for line in NEED_LEVEL_8 {
-            let refusal = tina.must(&line.split(' ').collect::<Vec<_>>()).expect_err(line).to_string();
-            assert!(refusal.contains("needs a higher feature level"), "{refusal}");
-        }
-        for line in [
-            "key create signer -a ec_sign_ed25519 --protection hsm",
-            "key attach signer -a ec_sign_ed25519 --hsm-id 01",
-        ] {
-            let refusal = root.must(&line.split(' ').collect::<Vec<_>>()).expect_err(line).to_string();
-            assert!(refusal.contains("needs a higher feature level"), "{refusal}");
-        }
-        self.create_and_destroy_object(old).await.unwrap();
+        let refusal = self.reword_key_policy(new).await.unwrap_err();
+        assert!(refusal.contains("feature level"), "{refusal}");
+
+        let root = self.at_node(self.new_cli_as(&cluster.administrator), new);
+        let old_root = self.at_node(cluster.cli_as(&cluster.administrator), old);
+        self.use_new_commands(&root, "early");
+        must(&root, "key update managed --tag team=shop");
+
         let revoke = format!("role revoke {} auditor", identity_uri("operator", "leaver"));
         self.ask_and_approve(&root, &revoke);
         must(&old_root, &revoke);
-        assert_eq!(self.add_subject_and_save_snapshot(&root, "env=release"), 16);
+
         for line in [
             "whoami",
             "operator status",
-            "tenant get shop",
+            "tenant list",
+            "key list",
+            "key get early",
+            "key get managed",
             "approval list",
             "credential list",
-            "issuer list",
             "audit tail --last 5",
         ] {
-            must(&root, line);
-            must(&old_root, line);
+            for tool in [&root, &old_root] {
+                must(&self.at_node(tool.clone(), new), line);
+                must(&self.at_node(tool.clone(), old), line);
+            }
         }
     }
 
-    async fn assert_features_of_level_8_work(&self) {
-        assert_eq!(self.create_and_destroy_object(1).await, Err("too_many".into()), "the objects of level 7 count");
-        let (root, leaver) = (self.cluster.cli_as(&self.cluster.administrator), identity_uri("operator", "leaver"));
-        let approved = format!("role grant {leaver} auditor");
-        self.ask_and_approve(&root, &approved);
-        must(&self.cluster.cli_as(&self.tina), &format!("role grant {leaver} --tenant shop unasked=encrypt"));
-        let rights = must(&root, &approved);
-        assert!(rights.contains("auditor") && rights.contains("unasked"), "{rights}");
-        for line in NEED_LEVEL_8 {
-            must(&self.new_cli_as(&self.tina).with("CLAVIGER_TENANT", "shop"), line);
-        }
-        assert!(must(&root, "key list --tenant shop").contains("KEK-Orders"));
-        let new_root = self.new_cli_as(&self.cluster.administrator);
-        assert_eq!(self.add_subject_and_save_snapshot(&new_root, "/account/uid=7"), 17);
+    /// Add each new feature here, so that the old backup programs meet its records.
+    async fn use_every_new_feature(&self) {
+        self.reword_key_policy(1).await.unwrap();
+        self.use_new_commands(&self.new_cli_as(&self.cluster.administrator), "late");
+    }
+
+    /// Backup hosts are often upgraded last.
+    fn assert_old_programs_back_up(&self, old_programs: &Path) {
+        let folder = Folder::new("old-backups").unwrap();
+        let old_cli = self.cluster.cli_as(&self.cluster.administrator).in_folder(folder.path());
+        assert!(must(&old_cli, "operator snapshot save --out saved").contains("the cluster has recorded that"));
+
+        let backups = folder.join("backups");
+        std::fs::create_dir(&backups).unwrap();
+        let old_backup =
+            old_cli.clone().with_program(old_programs.join("claviger-backup")).with("CLAVIGER_BACKUP_TO", backups);
+        must(&old_backup, "once");
+        must(&old_backup, "fetch latest --out fetched");
+
+        let new_cli = old_cli.with_program(binary("claviger").unwrap());
+        must(&new_cli, "operator snapshot inspect saved");
+        must(&new_cli, "operator snapshot inspect fetched");
     }
 }
 
 #[test]
-#[ignore = "needs the programs of 0.3.0: make test-upgrade"]
+#[ignore = "needs the programs of 0.4.0: make test-upgrade"]
 fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no_right() {
     let old_programs = std::env::var_os("CLAVIGER_TEST_OLD_PROGRAMS").map(PathBuf::from);
     let old_programs =
-        old_programs.expect("CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of 0.3.0");
+        old_programs.expect("CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of 0.4.0");
     block_on_test_with_timeout(async {
         let mut upgrade = Upgrade::start(&old_programs).await;
-        let old_ciphertext = encrypt_as_service(&upgrade.cluster, 3, TEST_KEY, b"from 0.3.0").await.unwrap();
+        let old_ciphertext = encrypt_as_service(&upgrade.cluster, 3, TEST_KEY, b"from 0.4.0").await.unwrap();
         upgrade.restart_with(1, Release::New).await;
         upgrade.restart_with(2, Release::New).await;
         upgrade.assert_new_node_writes_old_formats(2, 3).await;
+        upgrade.assert_old_programs_back_up(&old_programs);
 
         upgrade.restart_with(2, Release::Old).await;
         verify_audit_log_of_node(&upgrade.cluster, 2).unwrap();
@@ -260,9 +243,11 @@ fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no
         let (cluster, auditor) = (&upgrade.cluster, upgrade.new_cli_as(&upgrade.cluster.auditor));
         for node in &cluster.nodes {
             let plaintext = decrypt_as(cluster, node.id(), &upgrade.pod, TEST_KEY, &old_ciphertext).await.unwrap();
-            assert_eq!(plaintext, b"from 0.3.0");
+            assert_eq!(plaintext, b"from 0.4.0");
         }
-        upgrade.assert_features_of_level_8_work().await;
+        upgrade.use_every_new_feature().await;
+        upgrade.assert_old_programs_back_up(&old_programs);
+
         let first_record = auditor.must(&["audit", "search", "--operation", "Initialize"]).unwrap().text();
         assert!(first_record.contains(&identity_uri("operator", "root")), "{first_record}");
 
