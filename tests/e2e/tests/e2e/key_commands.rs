@@ -279,3 +279,18 @@ async fn range_asks_for_all_of_its_approvals_at_once() {
     must(&root, &suggested(&run_and_approve(&undo)));
     assert_eq!(version_states(&root, "k"), ["enabled"; 3]);
 }
+
+#[test]
+fn undo_of_a_deletion_leaves_a_disabled_version_disabled() {
+    let node = DevNode::start_and_run(&["key create orders", "key rotate orders", "key disable orders --version 1"]);
+    let advice = must(&node.admin, "key destroy orders --all");
+    for command in advice.split(", then ") {
+        must(&node.admin, &suggested(command));
+    }
+    assert_eq!(version_states(&node.admin, "orders"), ["disabled", "enabled"]);
+
+    must(&node.admin, "key destroy orders --version 1");
+    let refusal = must_fail(&node.admin, "key enable orders --version 1-2");
+    must(&node.admin, &suggested(&refusal));
+    assert_eq!(version_states(&node.admin, "orders"), ["enabled", "enabled"]);
+}

@@ -87,6 +87,7 @@ pub async fn enable(args: KeyEnableArgs, settings: &CliSettings) -> Result<Comma
     let mut editor = KeyEditor::fetch(&args.chosen.key, settings).await?;
     if let Some(ranges) = &args.chosen.version {
         editor.change_ranges(VersionCall::Enable, ranges).await?;
+        editor.check_none_is_scheduled(ranges)?;
         editor.warn_if_key_is_disabled();
         return editor.report();
     }
@@ -140,10 +141,10 @@ pub async fn destroy(args: KeyDestroyArgs, settings: &CliSettings) -> Result<Com
         true => "--all".to_owned(),
         false => version_option(&editor.find_versions(VersionCall::Destroy, ranges)),
     };
+    let undo = editor.describe_undo(&selection, ranges);
     editor.change_ranges_or_all(VersionCall::Destroy, ranges).await?;
 
     let mut report = editor.report()?;
-    let undo = editor.format_command("restore", &format!("{selection} --enable"));
     report.text += &format!("\n\n{last_use} Until the time above, you can undo this: {undo}");
     if is_in_hsm(&editor.key) {
         report.text += "\nThe private key stays in the HSM until you delete it there. Note its ID now: `claviger key get` shows it.";
@@ -235,6 +236,34 @@ impl KeyEditor {
     /// The selected versions that the call would change. None selects all.
     fn find_versions(&self, call: VersionCall, ranges: Option<&VersionRanges>) -> Vec<u32> {
         self.select(ranges).filter(|version| call.changes(version.state())).map(|version| version.number).collect()
+    }
+
+    fn check_none_is_scheduled(&self, ranges: &VersionRanges) -> Result<(), Failure> {
+        let scheduled = self.find_versions(VersionCall::Restore, Some(ranges));
+        if scheduled.is_empty() {
+            return Ok(());
+        }
+
+        let numbers = VersionRanges::from_ascending(&scheduled);
+        let restore = self.format_command("restore", &format!("--version {numbers} --enable"));
+        Err(Failure::new(format!(
+            "these versions were not enabled, because they are scheduled for destruction: {numbers}"
+        ))
+        .with_reason("destroy_scheduled")
+        .with_next_step(format!("to keep them, run {restore}")))
+    }
+
+    /// The commands that undo the destruction of the selected versions. A version that is disabled now stays disabled.
+    fn describe_undo(&self, selection: &str, ranges: Option<&VersionRanges>) -> String {
+        if self.find_versions(VersionCall::Enable, ranges).is_empty() {
+            return self.format_command("restore", &format!("{selection} --enable"));
+        }
+
+        let restore = self.format_command("restore", selection);
+        match &self.find_versions(VersionCall::Disable, ranges)[..] {
+            [] => restore,
+            enabled => format!("{restore}, then {}", self.format_command("enable", &version_option(enabled))),
+        }
     }
 
     async fn enable_key(&mut self) -> Result<(), Failure> {
