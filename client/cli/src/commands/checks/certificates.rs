@@ -123,11 +123,10 @@ async fn find_expiring_callers(
         findings.push(Note.finding(message, "claviger audit search --by caller --since 24h"));
     }
 
-    // Nodes before 0.5.0 report no lifetimes. With them, a certificate that was renewed today counts as short-lived.
-    let knows_lifetimes = status.seal_statuses().all(|seal| !seal.certificates.is_empty());
     for (caller, (first, last)) in expiries {
-        let is_judged = (knows_lifetimes || first == last) && matches!(caller.parse(), Ok(SpiffeId::Claviger(_)));
+        // A restarted node has forgotten the lifetimes. A certificate that was renewed today then counts as short-lived.
         let start = find_start_of_certificate(status, &caller, last);
+        let is_judged = (start.is_some() || first == last) && matches!(caller.parse(), Ok(SpiffeId::Claviger(_)));
         if is_judged && caller != client.identity() && judge_expiry(start, last, now).is_some() {
             let message = format!("The certificate of {} {}.", short_identity(&caller), describe_expiry(last, now));
             findings.push(Warning.finding(message, RENEW).due_at(last).about(FindingSubject::Caller(caller)));

@@ -1,6 +1,6 @@
 //! Checks that the nodes' clocks agree with each other, and with this machine's clock.
 
-use super::finding::Severity::Warning;
+use super::finding::Severity::{Note, Warning};
 use super::finding::{CheckFinding, CheckResult};
 use super::nodes::on_host;
 use crate::clock;
@@ -23,13 +23,29 @@ pub async fn check_clocks(client: &Client) -> Result<CheckResult, Failure> {
     members.retain(|node| node.wanted() != v1::MemberRole::Retired);
 
     let clocks = members.iter().filter_map(|node| Some((node.node, to_unix_ms(Some(&node.clock_time?))))).collect();
-    let unknown: Vec<u64> = members.iter().filter(|node| node.clock_time.is_none()).map(|node| node.node).collect();
-    let needs = "Each node must be reachable, and run this release.";
+    let mut findings = find_wrong_clocks(&clocks, during_call);
+
+    let list_without_clock = |reachable: bool| -> Vec<u64> {
+        members
+            .iter()
+            .filter(|node| node.clock_time.is_none() && node.reachable == reachable)
+            .map(|node| node.node)
+            .collect()
+    };
+    // Only a note, so that upgrading the command line does not fail the checks of a healthy cluster.
+    let older = list_without_clock(true);
+    if !older.is_empty() {
+        let message =
+            format!("The clock was not checked on {}: nodes report it from 0.5.0 on.", format_nodes(older.iter()));
+        findings.push(Note.finding(message, on_host("timedatectl status", older[0])));
+    }
+
+    let unreachable = list_without_clock(false);
     Ok(CheckResult {
-        findings: find_wrong_clocks(&clocks, during_call),
+        findings,
         all_clear: if clocks.is_empty() { "" } else { "The clocks agree within 30 seconds." }.into(),
-        unchecked: (!unknown.is_empty())
-            .then(|| format!("There is no time from {}. {needs}", format_nodes(unknown.iter()))),
+        unchecked: (!unreachable.is_empty())
+            .then(|| format!("There is no answer from {}.", format_nodes(unreachable.iter()))),
     })
 }
 

@@ -126,6 +126,12 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
         }
         None => failure,
     })?;
+
+    let has_several = answer.key.as_ref().is_some_and(|key| key.versions.len() > 1);
+    let is_numbered = args.version.is_some() || answer.existing_version > 0;
+    if has_several && !is_numbered && client.cluster_status().await.is_ok_and(|status| status.feature_level < 9) {
+        warn("nodes before 0.5.0 add a version even if the key has this secret already; use --version to prevent that");
+    }
     import_report(answer)
 }
 

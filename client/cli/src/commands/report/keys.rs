@@ -136,11 +136,19 @@ fn inventory_evidence(facts: &ClusterFacts) -> EvidenceLine {
         (pluralize_with_is_or_are(facts.keys().count(), "key"), pluralize(facts.tenants.len(), "tenant"));
     let controls = ["3.6.1 3.7.3 12.3.3", "A.5.9 A.8.24", "CC6.1", "164.312(a)(2)(iv)", "32(1)(a)"];
     let except = if facts.keys().any(is_in_hsm) { ", except for the keys in an HSM" } else { "" };
+    // Nodes report their clock from the same release on.
+    let has_older_node = facts.members.iter().any(|node| node.reachable && node.clock_time.is_none());
+    let gap = if has_older_node {
+        " Nodes before 0.5.0 omit tenants that have only objects, so this report may omit them too."
+    } else {
+        ""
+    };
+
     EvidenceLine::new("key_inventory", "All keys are listed, with their algorithms", controls)
         .with_status_and_finding(
             true,
             format!(
-                "There {keys} in {tenants}, stored encrypted under the root key{except}. KMIP objects: {}.",
+                "There {keys} in {tenants}, stored encrypted under the root key{except}. KMIP objects: {}.{gap}",
                 all_objects(&facts.tenants).count()
             ),
         )
