@@ -30,6 +30,7 @@ def test_locate_obeys_conditions_inside_and_beside_a_template(ask: Ask):
     (dict(template_attribute=dict(attribute=named("absent"))), []),
     (dict(attribute=attribute("ObjectType", SYMMETRIC)), []),
     (dict(storage_status_mask=2), []),
+    (dict(attribute=attribute("Application Specific Information", {})), INVALID),
     (dict(attributes=dict(name=ABSENT)), UNSUPPORTED),
     (dict(name=ABSENT), UNSUPPORTED),
     (dict(template_attribute=dict(name=ABSENT)), UNSUPPORTED),

@@ -64,6 +64,11 @@ fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
 
     let conditions = items.into_iter().map(Attribute::parse).collect::<Result<Vec<_>>>()?;
 
+    // Such a condition would match every object that has the attribute.
+    if conditions.iter().any(|one| matches!(&one.value.value, TtlvValue::Structure(fields) if fields.is_empty())) {
+        return Err(ResultReason::InvalidField.with_message("an attribute of this search has no value"));
+    }
+
     // An empty result would deny that such an object exists.
     match conditions.iter().find(|one| NOT_KEPT.contains(&one.name)) {
         Some(Attribute { name, .. }) => Err(ResultReason::FeatureNotSupported
