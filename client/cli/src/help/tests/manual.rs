@@ -82,7 +82,8 @@ fn find_commands(root: &Command, page: &str) -> Vec<Vec<String>> {
     let without_comments = lines.iter().filter_map(|line| line.split(" # ").next());
     let parts = without_comments.flat_map(|line| line.split(['|', ';', '&', '(', ')', '`']));
     let commands = parts.filter_map(|part| part.trim_start_matches([' ', '$', '-']).strip_prefix("claviger "));
-    let commands = commands.filter(|command| !NOT_COMMANDS.contains(command));
+    // `claviger @ URL` is a Python dependency.
+    let commands = commands.filter(|command| !NOT_COMMANDS.contains(command) && !command.starts_with("@ "));
     commands.map(|command| command.split_whitespace().map(str::to_owned).collect()).collect()
 }
 
