@@ -95,6 +95,19 @@ impl Client {
         self.call(rpc::RotateKey, v1::RotateKeyRequest { name: name.into(), ..Default::default() }).await
     }
 
+    /// As [`Client::rotate_key`], but overrides the rule `rotate_after_backup`. Only for cluster administrators.
+    pub async fn force_rotate_key(&self, name: &str) -> Result<v1::RotateKeyResponse, Error> {
+        self.call(rpc::ForceRotateKey, v1::RotateKeyRequest { name: name.into(), ..Default::default() }).await
+    }
+
+    /// Changes the rules for all keys of the cluster. [`Client::backup_status`] returns them.
+    pub async fn update_key_policy(
+        &self,
+        request: v1::UpdateKeyPolicyRequest,
+    ) -> Result<v1::UpdateKeyPolicyResponse, Error> {
+        self.call(rpc::UpdateKeyPolicy, request).await
+    }
+
     /// Gives a signing key a next version, whose public key can be published before a rotation lets it sign.
     pub async fn prepare_key_version(&self, name: &str) -> Result<v1::PrepareKeyVersionResponse, Error> {
         let request = v1::PrepareKeyVersionRequest { name: name.into(), ..Default::default() };

@@ -15,6 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Response, Status, Streaming, transport::Channel};
 
+/// How long the other nodes have after the first answer.
+const OTHER_NODES_WAIT: Duration = Duration::from_secs(2);
+
 /// The pieces of a snapshot as they arrive. Dropping it ends the call.
 pub struct SnapshotPieces(Streaming<v1::SaveSnapshotResponse>);
 
@@ -50,6 +53,37 @@ impl Client {
             Ok(_) => Ok(true),
             Err(Error::Refused { code: Code::Unimplemented | Code::FailedPrecondition, .. }) => Ok(false),
             Err(error) => Err(error),
+        }
+    }
+
+    /// As [`Client::confirm_snapshot`], and also says which state the snapshot holds. That makes its key versions safe.
+    ///
+    /// Returns false below feature level 8. The cluster records `point` from level 9 on, and only while a node is open:
+    /// [`Client::backup_status`] shows whether it has.
+    pub async fn confirm_backup(&self, lineage: &[u8; 32], point: v1::BackupPoint) -> Result<bool, Error> {
+        if self.backup_status().await?.is_none() {
+            return self.confirm_snapshot(lineage).await;
+        }
+
+        let mut request = v1::ConfirmSnapshotRequest::default();
+        request.lineage = Bytes::copy_from_slice(lineage);
+        request.point = Some(point);
+        if !self.call(rpc::ConfirmSnapshot, request.clone()).await?.recorded {
+            // That node is sealed, but another one may be open.
+            self.ask_each(OTHER_NODES_WAIT, |node| {
+                let request = request.clone();
+                async move { node.call(rpc::ConfirmSnapshot, request).await }
+            })
+            .await;
+        }
+        Ok(true)
+    }
+
+    /// The newest confirmed backup, what a backup must hold, and the cluster's key policy. None below feature level 9.
+    pub async fn backup_status(&self) -> Result<Option<v1::GetBackupStatusResponse>, Error> {
+        match self.call_if_implemented(rpc::GetBackupStatus, Default::default()).await {
+            Err(Error::Refused { code: Code::FailedPrecondition, .. }) => Ok(None),
+            answer => answer,
         }
     }
 }

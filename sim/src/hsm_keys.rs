@@ -98,7 +98,7 @@ impl KeyChange {
         let (algorithm, labels) = (TOKEN_ALGORITHM, Labels::new());
         let changed = match (self.operation, self.attached) {
             (_, Some((id, public_key))) => {
-                let key = AttachKeyRequest { algorithm, labels };
+                let key = AttachKeyRequest { version: None, algorithm, labels };
                 service.attach_key(ctx, AttachKeyParams { name, key, id, public_key, idempotency_key }).await
             }
             (Operation::CreateKey, _) => {

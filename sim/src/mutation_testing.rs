@@ -50,6 +50,7 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::SignatureNotVerified | Mutant::SupersededStillSigns => Invariant::NoForgery,
         Mutant::NonceRepeated => Invariant::UniqueNonces,
         Mutant::StreamEndNotFlagged | Mutant::BadItemSpoils => Invariant::Decryptable,
+        Mutant::RotatedBeforeBackup | Mutant::RotatedBeforeSecondRegion => Invariant::Decryptable,
         Mutant::RotatedTwice => Invariant::RotatedOnce,
         Mutant::DestroyedStillOpens => Invariant::Destroyed,
         Mutant::DestroyedByOneClock | Mutant::LeapIgnored => Invariant::DestroyDelay,

@@ -146,6 +146,8 @@ pub enum InvalidRequest {
     RolesExclude,
     /// The ciphertext is damaged, or of another key or context. Never says which.
     Undecryptable,
+    /// The ciphertext names this key, but a version that the cluster has not had since its recovery.
+    VersionLost(u32),
     AlreadyInitialized,
     /// No ceremony with this id is running.
     NoCeremony,
@@ -283,7 +285,7 @@ impl InvalidRequest {
             | InvalidRequest::UnknownField(..)
             | InvalidRequest::NodeIdReused(_) => InvalidRequestKind::BadRequest,
             InvalidRequest::RolesExclude => InvalidRequestKind::RolesExclude,
-            InvalidRequest::Undecryptable => InvalidRequestKind::Undecryptable,
+            InvalidRequest::Undecryptable | InvalidRequest::VersionLost(_) => InvalidRequestKind::Undecryptable,
             InvalidRequest::AlreadyInitialized => InvalidRequestKind::AlreadyInitialized,
             InvalidRequest::NoCeremony => InvalidRequestKind::NoCeremony,
             InvalidRequest::Share(reason) if reason.reason == ShareRefusalReason::Complete => {
@@ -336,6 +338,13 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::RequestReused => "the request id was used for another request; choose a new one",
             InvalidRequest::RolesExclude => "an administrator cannot be a key user as well",
             InvalidRequest::Undecryptable => "the ciphertext cannot be decrypted with this key and context",
+            InvalidRequest::VersionLost(number) => {
+                return write!(
+                    f,
+                    "version {number} of this key was lost when the cluster was recovered, unless the ciphertext is damaged; \
+                     keep the ciphertext, and follow deploy/runbooks/lost-version.md"
+                );
+            }
             InvalidRequest::AlreadyInitialized => "the cluster is initialized already",
             InvalidRequest::NoCeremony => "no such ceremony is running; start one",
             InvalidRequest::TooMany(what) | InvalidRequest::TooManyInRequest(what) => {

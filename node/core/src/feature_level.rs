@@ -49,6 +49,8 @@ impl FeatureLevel {
     pub const HSM_KEYS: FeatureLevel = FeatureLevel(8);
     /// Annotations with the text of an AWS key policy.
     pub const AWS_POLICY_TEXTS: FeatureLevel = FeatureLevel(9);
+    /// The revision of the newest key material, the confirmed backup, the cluster's key policy, and rotations that wait.
+    pub const SAFE_ROTATION: FeatureLevel = FeatureLevel(9);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(9);
 

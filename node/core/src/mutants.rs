@@ -93,6 +93,10 @@ mutants! {
     VersionReused "version-reused";
     /// A rotation by schedule does not begin a new period.
     RotatedTwice "rotated-twice";
+    /// Under the key policy, a version becomes primary although no backup holds it.
+    RotatedBeforeBackup "rotated-before-backup";
+    /// Under the key policy, a version becomes primary although the second region lacks it.
+    RotatedBeforeSecondRegion "rotated-before-second-region";
     /// A destroyed version keeps its material, and still decrypts.
     DestroyedStillOpens "destroyed-still-opens";
     /// A node destroys versions by its own clock.

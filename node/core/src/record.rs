@@ -34,9 +34,9 @@ pub enum Table {
     Genesis = 9,
     /// A resharing in progress: one record.
     Resharing = 10,
-    /// When each share was last proven: one record.
+    /// Record 0 says when each share was last proven. Record 1 describes the newest confirmed backup.
     Proven = 11,
-    /// Which calls need approvals, and how many: one record.
+    /// Record 0 says which calls need approvals, and how many. Record 1 is the cluster's key policy.
     ApprovalPolicy = 12,
     /// Transcripts of unseal ceremonies, by ceremony.
     Transcript = 13,
@@ -56,7 +56,7 @@ pub enum Table {
     Request = 132,
     /// Audit records that travelled in a transaction, by id.
     AuditRecord = 133,
-    /// Join tickets that are not used yet, by digest of their secret.
+    /// Join tickets that are not used yet, by digest of their secret. A second collection holds the rotations that wait.
     Ticket = 134,
     /// Requests that wait for approvals, or were executed with them, by number.
     PendingApproval = 135,
@@ -213,6 +213,10 @@ pub struct Collection {
 
 impl Collection {
     pub const BYTES: usize = 17;
+
+    /// Has no records. Its version is the last revision that added key material. A record with that revision would make
+    /// concurrent creations conflict.
+    pub const NEW_MATERIAL: Collection = Collection { table: Table::WrappingKeys, tenant: TenantTag([1; 16]) };
 
     /// Every key of the collection starts with these bytes.
     pub fn key_prefix_bytes(&self) -> [u8; Self::BYTES] {

@@ -3,7 +3,7 @@
 
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::name::{Digest, Lineage, NodeId, Signature, TxnId, VerifyingKey};
-use crate::record::{Collection, RECORD_BYTES_MAX, RecordKey, Version};
+use crate::record::{Collection, RECORD_BYTES_MAX, RecordKey, Table, Version};
 use crate::time::UnixMs;
 
 pub const BATCH_TXNS_MAX: usize = 1_024;
@@ -185,6 +185,15 @@ impl Txn {
         written.sort_unstable();
         written.dedup();
         written.len() == count && written.into_iter().all(relied)
+    }
+
+    /// Only new material of a key or an object is written to its table on condition that the wrapping keys are unchanged.
+    /// This rule is part of the state machine from feature level 9 on, and must never change.
+    pub fn adds_key_material(&self) -> bool {
+        let is_about_wrapping_keys = |precondition: &Precondition| matches!(precondition, Precondition::Exact(key, _) if key.table == Table::WrappingKeys);
+        self.effect == Effect::Records
+            && self.puts.iter().any(|put| put.key.table == Table::Material)
+            && self.preconditions.iter().any(is_about_wrapping_keys)
     }
 }
 

@@ -56,6 +56,7 @@ pub(crate) fn spawn_periodic_tasks(unsealer: &Arc<Unsealer>, health: GrpcHealth)
     spawn_detached(maintain_barrier_terms_loop(Arc::downgrade(unsealer)));
     spawn_detached(raise_feature_level_loop(Arc::downgrade(&unsealer.membership)));
     spawn_detached(crate::key_schedule::rotate_and_destroy_due_keys_loop(Arc::downgrade(service)));
+    spawn_detached(crate::key_schedule::finish_waiting_rotations_loop(Arc::downgrade(service)));
     spawn_detached(check_hsm_keys_loop(Arc::downgrade(service)));
     spawn_detached(store_last_use_loop(Arc::downgrade(service)));
     spawn_detached(watch_clock_and_cluster_time_loop(Arc::downgrade(service)));

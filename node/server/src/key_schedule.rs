@@ -1,15 +1,20 @@
 //! Scans all keys and destroyed objects, and rotates or destroys those that are due. Every open node does this, because
 //! the leader may be sealed. If several nodes propose the same change, only one proposal is accepted.
 
-use crate::service::{ReadOptions, Service};
+mod waiting_rotations;
+
+pub(crate) use waiting_rotations::finish_waiting_rotations_loop;
+
+use crate::service::{ReadOptions, RequestContext, Service};
 use claviger_core::audit::AuditRecord;
 use claviger_core::codec::Canonical;
-use claviger_core::decide::{self, NEEDS_RSA_KEY, TxnContext, TxnMetadata, VoterClocks, subject};
+use claviger_core::decide::{self, ClusterKeyPolicy, NEEDS_RSA_KEY, TxnContext, TxnMetadata, VoterClocks, subject};
 use claviger_core::error::{Error, UnavailableReason};
-use claviger_core::keys::key::KeyRecord;
+use claviger_core::keys::key::{Algorithm, KeyRecord};
 use claviger_core::mutation;
 use claviger_core::object::ObjectPath;
 use claviger_core::policy::Operation;
+use claviger_core::record::Version;
 use claviger_core::secret::SecretBytes;
 use claviger_core::time::{DAY_MS, UnixMs};
 use claviger_core::txn::Txn;
@@ -32,7 +37,9 @@ pub(crate) async fn rotate_and_destroy_due_keys_loop(service: Weak<Service>) {
         runtime::sleep(pause.min(pause_max)).await;
         let Some(service) = service.upgrade() else { return };
         let result =
-            ScheduleScan { service: &service, may_destroy: was_open, clocks: None }.rotate_and_destroy_all_due().await;
+            ScheduleScan { service: &service, may_destroy: was_open, clocks: None, second_region_revision: None }
+                .rotate_and_destroy_all_due()
+                .await;
         was_open = result.is_ok() || (was_open && service.seal.is_open());
         pause = if result.is_ok() { SCAN_EVERY } else { RETRY_DELAY };
         if let Err(Error::Internal(why)) = result {
@@ -48,6 +55,8 @@ struct ScheduleScan<'a> {
     may_destroy: bool,
     /// The voters' clocks. Fetched once per scan, because each fetch takes a second if a voter is down.
     clocks: Option<VoterClocks>,
+    /// Also fetched once.
+    second_region_revision: Option<Version>,
 }
 
 impl ScheduleScan<'_> {
@@ -176,7 +185,12 @@ impl ScheduleScan<'_> {
         if !key.is_rotation_due(clocks.earliest) {
             return Ok(false);
         }
-        match commit_scheduled_change(service, ScheduledChange::Rotation(key), clocks).await {
+        if self.second_region_revision.is_none() && key.prepared_next_version().is_some() && is_rule_on(service) {
+            self.second_region_revision = Some(service.query_second_region_revision().await);
+        }
+
+        let rotation = ScheduledChange::Rotation(key, self.second_region_revision.unwrap_or(0));
+        match commit_scheduled_change(service, rotation, clocks).await {
             // `Overloaded`: no new RSA key could be generated in time.
             Err(why @ (Error::InvalidRequest(_) | Error::Unavailable(UnavailableReason::Overloaded))) => {
                 tracing::warn!(key = %key.id, %why, "a key cannot be rotated by schedule");
@@ -187,6 +201,11 @@ impl ScheduleScan<'_> {
     }
 }
 
+/// True if rotations wait for a backup, by this node's records.
+fn is_rule_on(service: &Service) -> bool {
+    ClusterKeyPolicy::from_view(&service.ledger.view()).is_ok_and(|policy| policy.rotate_after_backup)
+}
+
 fn mutation_ignores_clock_leaps() -> bool {
     mutation!(LeapIgnored) || mutation!(DestroyedByOneClock)
 }
@@ -194,7 +213,8 @@ fn mutation_ignores_clock_leaps() -> bool {
 /// A change that the schedule makes.
 #[derive(Clone, Copy)]
 enum ScheduledChange<'a> {
-    Rotation(&'a KeyRecord),
+    /// With the revision that the second region has.
+    Rotation(&'a KeyRecord, Version),
     Rescheduling(&'a KeyRecord),
     /// Destroys the version with this number.
     Destruction(&'a KeyRecord, u32),
@@ -209,30 +229,42 @@ async fn commit_scheduled_change(
     due: ScheduledChange<'_>,
     clocks: VoterClocks,
 ) -> Result<(), Error> {
-    if service.audit_log.is_unwritable() {
-        return Err(UnavailableReason::AuditLogFull.into());
-    }
     let (operation, subject) = match due {
-        ScheduledChange::Rotation(key) => (Operation::RotateKey, key.name.to_string()),
+        ScheduledChange::Rotation(key, _) if key.algorithm == Algorithm::Aes256Gcm && is_rule_on(service) => {
+            (Operation::PrepareKeyVersion, key.name.to_string())
+        }
+        ScheduledChange::Rotation(key, _) => (Operation::RotateKey, key.name.to_string()),
         ScheduledChange::Rescheduling(key) => (Operation::UpdateKey, key.name.to_string()),
         ScheduledChange::Destruction(key, _) => (Operation::DestroyKeyVersion, key.name.to_string()),
         ScheduledChange::Object(path) => (Operation::DestroyObject, path.to_string()),
     };
-    let ctx = service.begin_request_for_certificate(None, operation).without_audit_on_drop();
-    ctx.set_audit_subject(subject);
+    let ctx = begin_own_request(service, operation, subject)?;
     if let ScheduledChange::Destruction(_, number) = due {
         ctx.set_audit_details(vec![subject::for_key_version(Some(number))]);
     }
     let intent = ctx.build_intent_audit_record();
     let decided = match (decide_scheduled_change(service, due, clocks, &intent, None).await, due) {
-        (Err(why), ScheduledChange::Rotation(key)) if why == NEEDS_RSA_KEY => {
+        (Err(why), ScheduledChange::Rotation(key, _)) if why == NEEDS_RSA_KEY => {
             let rsa_key = service.workers.generate_rsa(key.algorithm, service.config.request_wait).await?;
             decide_scheduled_change(service, due, clocks, &intent, Some(&rsa_key)).await
         }
         (decided, _) => decided,
     };
     let Some(txn) = decided? else { return Ok(()) };
-    ctx.set_proposed_txn(txn.id, &intent);
+    commit_and_audit(service, ctx, txn, &intent).await
+}
+
+fn begin_own_request(service: &Arc<Service>, operation: Operation, subject: String) -> Result<RequestContext, Error> {
+    if service.audit_log.is_unwritable() {
+        return Err(UnavailableReason::AuditLogFull.into());
+    }
+    let ctx = service.begin_request_for_certificate(None, operation).without_audit_on_drop();
+    ctx.set_audit_subject(subject);
+    Ok(ctx)
+}
+
+async fn commit_and_audit(service: &Service, ctx: RequestContext, txn: Txn, intent: &AuditRecord) -> Result<(), Error> {
+    ctx.set_proposed_txn(txn.id, intent);
     let Some(accepted) = service.try_commit_once_with_revision(txn).await.transpose() else { return Ok(()) };
     let outcome = accepted.map(|revision| ctx.set_answer_revision(revision));
     ctx.audit_answer(outcome).await.into_inner()
@@ -258,7 +290,13 @@ async fn decide_scheduled_change(
         ScheduledChange::Object(path) => {
             return Ok(decide::delete_object_material_if_due(&txn_ctx, path, clocks, metadata, drbg)?);
         }
-        ScheduledChange::Rotation(key) => decide::rotate_key_if_due(&txn_ctx, &key.name, clocks, metadata, drbg)?,
+        ScheduledChange::Rotation(key, second_region_revision) => decide::rotate_key_if_due(
+            &TxnContext { second_region_revision, ..txn_ctx },
+            &key.name,
+            clocks,
+            metadata,
+            drbg,
+        )?,
         ScheduledChange::Rescheduling(key) => {
             decide::reschedule_rotation_if_too_far_ahead(&txn_ctx, &key.name, clocks, metadata, drbg)?
         }

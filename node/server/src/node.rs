@@ -257,6 +257,7 @@ impl Node {
             .uses_waiting
             .set(service.seal.unsealed_keys().map_or(0, |opened| opened.key_cache.unstored_use_count() as i64));
         service.metrics.records_unreadable.set(service.count_unreadable_records() as i64);
+        service.metrics.backups.update(service.read_backup_coverage());
         service.metrics.credentials.update(&service.sample_credential_metrics().unwrap_or_default(), clock.now());
         service.metrics.encode_text(&NodeMetricsSample {
             ledger: service.ledger.metrics(),

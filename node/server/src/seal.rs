@@ -124,6 +124,7 @@ impl UnsealedKeys {
             clock_confirmed: false,
             rsa_key: None,
             hsm_key: None,
+            second_region_revision: 0,
             unreadable_records: &*self.unreadable_records,
         }
     }

@@ -4,9 +4,8 @@
 //! finds the object, has the voters test it, and decides again with [`TxnContext::hsm_key`].
 
 use super::draft::TxnDraft;
-use super::keys::{
-    add_version_with_material, new_empty_key_and_charge_quota, next_version_number, write_key_and_finish,
-};
+use super::keys::{add_version_with_material, new_empty_key_and_charge_quota, write_key_and_finish};
+use super::version_numbers::next_version_number;
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key, read_key_version_material};
 use crate::algorithm::Algorithm;
 use crate::codec::Canonical;
@@ -36,6 +35,8 @@ pub struct TestedHsmKey {
 }
 
 pub struct AttachKeyRequest {
+    /// The number that the object had before a recovery lost its version. None for the next number.
+    pub version: Option<u32>,
     pub algorithm: Algorithm,
     /// Only for a new key.
     pub labels: Labels,
@@ -58,6 +59,7 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     draft: &mut TxnDraft<'_, '_>,
     (permit, key): (&Permit<A>, &mut KeyRecord),
     origin: Origin,
+    number: Option<u32>,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     // A token holds only a few thousand objects.
@@ -68,7 +70,12 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
         .into());
     }
     txn_ctx.require_feature_level(FeatureLevel::HSM_KEYS)?;
-    let (number, primary) = (next_version_number(key)?, key.primary);
+    let number = number.map_or_else(|| next_version_number(txn_ctx, key), Ok)?;
+    if key.find_version(number).is_some() {
+        return Err(InvalidRequest::BadField("version", "is a number that this key has already; choose another").into());
+    }
+    let primary = if key.versions.is_empty() { number } else { key.primary };
+
     let tested = txn_ctx.hsm_key.ok_or(NEEDS_HSM_KEY)?;
     let version = KeyVersion { origin, ..KeyVersion::new(number, tested.material, txn_ctx.display_time()) };
     add_version_with_material(txn_ctx, draft, key, version, &SecretBytes::from_vec(tested.key.to_bytes()), drbg)?;
@@ -113,7 +120,7 @@ pub fn attach_key(
             new_empty_key_and_charge_quota(txn_ctx, &mut draft, &permit, new, drbg)?
         }
     };
-    add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::AttachedInHsm, drbg)?;
+    add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::AttachedInHsm, req.version, drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 

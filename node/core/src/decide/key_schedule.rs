@@ -2,7 +2,8 @@
 //! nodes decide it.
 
 use super::draft::TxnDraft;
-use super::keys::{add_version_and_advance_primary, write_key_and_finish};
+use super::keys::write_key_and_finish;
+use super::rotation::rotate_by_schedule;
 use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError};
@@ -57,21 +58,11 @@ pub fn rotate_key_if_due(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Option<Decision<KeyRecord>>, Error> {
-    let Some((mut key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| key.is_rotation_due(clocks.earliest)) else {
+    let Some((key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| key.is_rotation_due(clocks.earliest)) else {
         return Ok(None);
     };
-    let (mut draft, before) = (TxnDraft::for_scheduled_change(txn_ctx, Operation::RotateKey), key.policy);
-    add_version_and_advance_primary(
-        txn_ctx,
-        &mut draft,
-        &mut key,
-        txn_ctx.display_time().clamp(clocks.earliest, clocks.latest),
-        drbg,
-    )?;
-    if mutation!(RotatedTwice) {
-        key.policy = before;
-    }
-    write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
+    let now = txn_ctx.display_time().clamp(clocks.earliest, clocks.latest);
+    rotate_by_schedule(txn_ctx, key, now, metadata, drbg)
 }
 
 /// Begins a new period now. None unless the key's next rotation is more than a period away.

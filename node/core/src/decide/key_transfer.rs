@@ -1,10 +1,8 @@
 //! Imports and exports versions of keys.
 
 use super::draft::TxnDraft;
-use super::keys::{
-    add_version_with_material, new_empty_key_and_charge_quota, next_version_number, read_existing_key,
-    write_key_and_finish,
-};
+use super::keys::{add_version_with_material, new_empty_key_and_charge_quota, read_existing_key, write_key_and_finish};
+use super::version_numbers::next_version_number;
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key, read_key_version_material};
 use crate::algorithm::{Algorithm, Purpose};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
@@ -123,7 +121,7 @@ pub fn import_key(
 
     let (number, material) = match req.version_id {
         Some(id) => (id.number, id.material),
-        None => (next_version_number(&key)?, MaterialId(drbg.fresh().into_bytes())),
+        None => (next_version_number(txn_ctx, &key)?, MaterialId(drbg.fresh().into_bytes())),
     };
     if let Some(taken) = key.find_version(number) {
         let problem = match taken.state.is_destroyed() {

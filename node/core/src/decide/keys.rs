@@ -1,9 +1,11 @@
-//! Operations on keys: create, rotate, enable, disable, update, list.
+//! Operations on keys: create, prepare, enable, disable, update.
 
 use super::aliases::reserve_name_for_key;
 use super::draft::TxnDraft;
-use super::hsm_keys::{NO_SCHEDULE, add_hsm_version, check_new_hsm_key, promote_next_hsm_version};
+use super::hsm_keys::{NO_SCHEDULE, add_hsm_version, check_new_hsm_key};
+use super::pending_rotations::PendingRotation;
 use super::tenants::charge_key_quota;
+use super::version_numbers::next_version_number;
 use super::{Decision, TxnContext, TxnMetadata};
 use crate::algorithm::Purpose;
 use crate::codec::Canonical;
@@ -20,7 +22,7 @@ use crate::keys::key::{
 use crate::keys::material::{Material, MaterialContext, Origin, UsageMask, WrappingKeys};
 use crate::mutation;
 use crate::name::{KeyId, KeyName, MaterialId};
-use crate::policy::{Action, CreateKey, DisableKey, EnableKey, Permit, PrepareKeyVersion, RotateKey, UpdateKey};
+use crate::policy::{Action, CreateKey, DisableKey, EnableKey, Permit, PrepareKeyVersion, UpdateKey};
 use crate::record::{Record, RecordKey, Version};
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
@@ -93,7 +95,7 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     let KeyOptions { next_rotation, in_hsm, .. } = req.options;
     let mut key = new_empty_key_and_charge_quota(txn_ctx, draft, permit, req, drbg)?;
     if in_hsm {
-        return add_hsm_version(txn_ctx, draft, (permit, &mut key), Origin::GeneratedInHsm, drbg).map(|()| key);
+        return add_hsm_version(txn_ctx, draft, (permit, &mut key), Origin::GeneratedInHsm, None, drbg).map(|()| key);
     }
     generate_new_primary_version(txn_ctx, draft, &mut key, txn_ctx.display_time(), drbg)?;
     set_next_rotation(&mut key, next_rotation, txn_ctx.display_time())?;
@@ -178,53 +180,6 @@ fn set_next_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> 
     Ok(())
 }
 
-/// Adds a version, and makes it or the key's next version the primary one. Older versions still decrypt. A key in an HSM
-/// needs a next version, and gets no new one.
-///
-/// # Errors
-/// `NotFound`, `Disabled`, `TooMany`; `FailedPrecondition` if a program would restart a key that was stopped.
-pub fn rotate_key(
-    txn_ctx: &TxnContext<'_>,
-    permit: Permit<RotateKey>,
-    metadata: TxnMetadata,
-    drbg: &mut Drbg,
-) -> Result<Decision<KeyRecord>, Error> {
-    let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
-    key.require_enabled()?;
-    if key.version_for_encryption().is_err() && !permit.is_held_by_administrator_of_scope() {
-        let message = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
-        return Err(InvalidRequest::FailedPrecondition(message).into());
-    }
-    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    if key.is_in_hsm() && !mutation!(HsmKeyRotatedInSoftware) {
-        promote_next_hsm_version(txn_ctx, &mut key)?;
-    } else {
-        add_version_and_advance_primary(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
-    }
-    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
-}
-
-/// If the key has an enabled next version, that version becomes the primary one. A key with a next version always gets
-/// a new next version.
-pub(super) fn add_version_and_advance_primary(
-    txn_ctx: &TxnContext<'_>,
-    draft: &mut TxnDraft<'_, '_>,
-    key: &mut KeyRecord,
-    now: UnixMs,
-    drbg: &mut Drbg,
-) -> Result<(), Error> {
-    let primary = match key.prepared_next_version() {
-        Some(next) if next.state == VersionState::Enabled => Some(next.number),
-        Some(_) => Some(key.primary),
-        // An import has taken the place of the next version. A schedule must not sign with a version that was never published.
-        None if key.algorithm != Algorithm::Aes256Gcm && key.policy.rotation.is_some() => Some(key.primary),
-        None => None,
-    };
-    generate_new_primary_version(txn_ctx, draft, key, now, drbg)?;
-    key.primary = primary.filter(|_| !mutation!(NewVersionSigns)).unwrap_or(key.primary);
-    Ok(())
-}
-
 /// Gives an asymmetric signing key a next version, unless it has an enabled one.
 ///
 /// # Errors
@@ -240,9 +195,14 @@ pub fn prepare_next_signing_key_version(
     key.require_enabled()?;
     txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
     let (mut draft, primary) = (TxnDraft::from_permit(txn_ctx, &permit), key.primary);
+    // A version that waits for a backup becomes the next version, and no longer becomes primary by itself.
+    if PendingRotation::find(txn_ctx, &key.name)?.is_some() {
+        draft.delete(PendingRotation::record_key(txn_ctx, &key.name));
+    }
+
     let needs_version = key.prepared_next_version().is_none_or(|next| next.state != VersionState::Enabled);
     if needs_version && key.is_in_hsm() {
-        add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::GeneratedInHsm, drbg)?;
+        add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::GeneratedInHsm, None, drbg)?;
     } else if needs_version {
         generate_new_primary_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
         key.primary = primary;
@@ -295,7 +255,9 @@ pub fn update_key(
             return Err(NO_SCHEDULE.into());
         }
         let since = key.versions.last().map_or(key.created, |newest| newest.created).min(txn_ctx.display_time());
-        let is_harmless = key.algorithm == Algorithm::Aes256Gcm || key.prepared_next_version().is_some();
+        let is_pending = PendingRotation::find(txn_ctx, &key.name)?.is_some_and(|pending| pending.is_unfinished(&key));
+        let is_harmless =
+            key.algorithm == Algorithm::Aes256Gcm || (key.prepared_next_version().is_some() && !is_pending);
         key.policy.rotation = build_rotation_schedule(is_harmless, since, period_ms)?;
     }
     set_next_rotation(&mut key, req.next_rotation, txn_ctx.display_time())?;
@@ -412,19 +374,14 @@ pub(super) fn generate_new_primary_version(
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     let reused = key.versions.len() > 2 && mutation!(VersionReused);
-    let version =
-        KeyVersion::new(next_version_number(key)? - u32::from(reused), MaterialId(drbg.fresh().into_bytes()), now);
+    let version = KeyVersion::new(
+        next_version_number(txn_ctx, key)? - u32::from(reused),
+        MaterialId(drbg.fresh().into_bytes()),
+        now,
+    );
     let generated = private::generate_non_rsa_secret(key.algorithm, drbg);
     let secret = generated.as_ref().or(txn_ctx.rsa_key).ok_or(NEEDS_RSA_KEY)?;
     add_version_with_material(txn_ctx, draft, key, version, secret, drbg)
-}
-
-pub(super) fn next_version_number(key: &KeyRecord) -> Result<u32, InvalidRequest> {
-    key.versions
-        .last()
-        .map_or(0, |last| last.number)
-        .checked_add(1)
-        .ok_or(InvalidRequest::TooMany(VERSION_LIMIT_MESSAGE))
 }
 
 /// Stores a version with its material. The highest version is the primary one. A full key forgets its oldest destroyed version.
@@ -437,10 +394,11 @@ pub(super) fn add_version_with_material(
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     if key.versions.len() >= VERSIONS_MAX {
-        // The primary version of a signing key may stay the primary one, and must then be in the record.
-        let kept_from = if key.algorithm.check_purpose(Purpose::Sign).is_ok() { key.primary } else { u32::MAX };
-        let destroyed =
-            key.versions.iter().position(|old| old.state.is_destroyed() && old.number < version.number.min(kept_from));
+        // The primary version may stay the primary one, and must then be in the record.
+        let destroyed = key
+            .versions
+            .iter()
+            .position(|old| old.state.is_destroyed() && old.number < version.number.min(key.primary));
         key.versions.remove(destroyed.ok_or(InvalidRequest::TooMany(VERSION_LIMIT_MESSAGE))?);
     }
     let material = Material::new(

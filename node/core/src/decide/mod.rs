@@ -8,6 +8,7 @@ mod aliases;
 mod annotations;
 pub(crate) mod approvals;
 mod audit;
+mod backups;
 mod credentials;
 pub(crate) mod custody;
 pub(crate) mod draft;
@@ -16,6 +17,7 @@ mod grants;
 mod hsm_keys;
 mod issuers;
 mod key_list;
+mod key_policy;
 mod key_schedule;
 mod key_transfer;
 mod key_versions;
@@ -24,13 +26,16 @@ mod last_use;
 pub(crate) mod members;
 mod names;
 mod objects;
+mod pending_rotations;
 mod requests;
 mod restorable_objects;
 pub(crate) mod roles;
+mod rotation;
 mod security_keys;
 pub mod subject;
 mod tenant_list;
 mod tenants;
+mod version_numbers;
 
 pub use aliases::{AliasList, AliasQuery, create_alias, delete_alias, list_aliases, read_alias, update_alias};
 pub use annotations::{create_annotated_key, read_annotations, update_annotations};
@@ -40,6 +45,7 @@ pub use approvals::{
     list_approvals, set_approval_policy, withdraw_pending_approval,
 };
 pub use audit::{CLOSED_MAX, read_audit_records_in_ledger, store_head_and_delete_closed_records};
+pub use backups::{BackupCoverage, BackupPoint, record_confirmed_backup};
 pub use credentials::{
     CredentialList, CredentialUses, NewCredential, create_credential, delete_credential, list_credentials,
     read_credential, store_credential_uses,
@@ -75,6 +81,7 @@ pub use grants::{
 pub use hsm_keys::{AttachKeyRequest, NEEDS_HSM_KEY, TestedHsmKey, attach_key, next_hsm_version, read_hsm_key};
 pub use issuers::{delete_issuer, issuer_of_refresher, read_issuers, set_issuer, set_issuer_keys};
 pub use key_list::{KeyList, list_keys};
+pub use key_policy::{ClusterKeyPolicy, update_key_policy};
 pub use key_schedule::{
     VoterClocks, destroy_version_if_due, reschedule_rotation_if_too_far_ahead, rotate_key_if_due,
     scan_keys_of_all_tenants,
@@ -86,7 +93,7 @@ pub use key_versions::{VersionChange, change_version_states};
 pub(crate) use keys::fetch_and_decrypt_material;
 pub use keys::{
     CreateKeyRequest, KeyOptions, NEEDS_RSA_KEY, UpdateKeyRequest, create_key, disable_key, enable_key,
-    prepare_next_signing_key_version, read_key, read_key_version_material, rotate_key, update_key,
+    prepare_next_signing_key_version, read_key, read_key_version_material, update_key,
 };
 pub use last_use::{KeyUses, read_last_use, store_last_use_days};
 pub use members::{
@@ -100,6 +107,7 @@ pub use objects::{
     read_live_or_destroyed_object, read_object_with_material, revoke_object, store_object_with_given_material,
     update_object_metadata,
 };
+pub use pending_rotations::{PendingRotation, has_waiting_rotation, scan_pending_rotations};
 pub use requests::{
     REQUEST_KEPT_MS, RequestRecord, StoredOutcome, delete_expired_request_records, find_expired_requests,
     find_stored_outcome,
@@ -111,6 +119,10 @@ pub use restorable_objects::{
 pub use roles::{
     CallerRoles, DENIED_MAX, RoleCursor, RoleDeletion, RoleList, delete_role, deny_certificate, digest_rights_change,
     lift_certificate_denial, list_denied_certificates, list_roles, read_roles_and_grants, set_role,
+};
+pub use rotation::{
+    NEEDS_PREPARED_VERSION, WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION, check_next_version_is_safe, continue_rotation,
+    delete_obsolete_rotation, finish_waiting_rotation, force_rotation, prepare_rotation, rotate_key,
 };
 pub use security_keys::{
     SECURITY_KEY_NEEDS_REQUEST_ID, add_security_key, read_security_keys, remove_security_key, replace_security_keys,
@@ -154,6 +166,8 @@ pub struct TxnContext<'a> {
     pub rsa_key: Option<&'a SecretBytes>,
     /// For a decision that has failed with [`NEEDS_HSM_KEY`].
     pub hsm_key: Option<&'a TestedHsmKey>,
+    /// The revision that the second region is known to have: 0 until it was asked, and the maximum if there is no such region.
+    pub second_region_revision: Version,
     pub unreadable_records: &'a dyn UnreadableRecordObserver,
 }
 

@@ -10,7 +10,7 @@ use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::keys::alias::AliasRecord;
-use crate::keys::key::KeyRecord;
+use crate::keys::key::{KeyRecord, VERSIONS_MAX};
 use crate::name::{AliasName, KeyHash, KeyName, Segment};
 use crate::object::{ObjectPath, ObjectRecord};
 use crate::policy::{DeniedRecord, GrantRecord, GrantUse, KeyGrant, RoleBinding, UseSet};
@@ -39,6 +39,8 @@ pub(super) const GRANTED_NAMES_MAX: u32 = 65_536;
 
 pub enum AuditableName {
     Key(KeyName),
+    /// A version number above [`VERSIONS_MAX`]. Lower numbers are always tried.
+    Version(u32),
     Alias(AliasName),
     Object(ObjectPath),
     /// A present or former holder of roles or grants.
@@ -148,9 +150,12 @@ fn collect_names_in_record(
 ) -> Result<(), InternalError> {
     const UNREADABLE: InternalError = InternalError("a record of a role cannot be read");
     match record_key.table {
-        Table::Key => names.push(AuditableName::Key(
-            txn_ctx.encrypted_records().decrypt_and_parse::<KeyRecord>(record_key, record)?.name,
-        )),
+        Table::Key => {
+            let key: KeyRecord = txn_ctx.encrypted_records().decrypt_and_parse(record_key, record)?;
+            let high = key.versions.iter().filter(|version| version.number as usize > VERSIONS_MAX);
+            names.extend(high.map(|version| AuditableName::Version(version.number)));
+            names.push(AuditableName::Key(key.name));
+        }
         Table::Material => names.push(AuditableName::Object(
             txn_ctx.encrypted_records().decrypt_and_parse::<ObjectRecord>(record_key, record)?.path,
         )),

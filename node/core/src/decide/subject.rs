@@ -2,7 +2,7 @@
 //! these texts: a search in old logs looks for their tags.
 
 use crate::credential::CredentialId;
-use crate::decide::{CallerRoles, UpdateKeyRequest, UpdateTenantRequest};
+use crate::decide::{CallerRoles, ClusterKeyPolicy, UpdateKeyRequest, UpdateTenantRequest};
 use crate::error::TokenRefused;
 use crate::keys::key::VERSIONS_MAX;
 use crate::name::{KeyHash, KeyName, NodeId, Segment};
@@ -94,7 +94,12 @@ pub fn all_setting_texts() -> impl Iterator<Item = String> {
         .map(str::to_owned);
     let numbers = |field| (0..=NUMBER_MAX).map(Some).chain([None]).map(move |number| setting_text(field, number));
     let fields = ["min_decrypt_version", "rotation_period_days", "destroy_scheduled_duration_days", "keys_max"];
-    plain.into_iter().chain(fields.into_iter().flat_map(numbers))
+    let rules = [true, false].map(|rotate_after_backup| for_key_policy(ClusterKeyPolicy { rotate_after_backup }));
+    plain.into_iter().chain(rules).chain(fields.into_iter().flat_map(numbers))
+}
+
+pub fn for_key_policy(policy: ClusterKeyPolicy) -> String {
+    format!("set rotate_after_backup {}", policy.rotate_after_backup)
 }
 
 fn days_setting_text(field: &str, ms: u64) -> String {

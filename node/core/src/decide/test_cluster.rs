@@ -223,6 +223,7 @@ impl TestCluster {
             clock_confirmed: false,
             rsa_key: None,
             hsm_key: None,
+            second_region_revision: 0,
             unreadable_records: &(),
         }
     }

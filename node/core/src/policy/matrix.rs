@@ -84,6 +84,7 @@ const CEREMONY: AllowedCallers = AllowedCallers::ClusterRoles(&[Operator, Custod
 pub const MATRIX: &[AccessRule] = &[
     new_rule(GetSealStatus, AllowedStates::Always, AllowedCallers::Anyone),
     new_rule(GetClusterStatus, AllowedStates::Always, AllowedCallers::Anyone),
+    new_rule(GetBackupStatus, AllowedStates::Initialized, AllowedCallers::Anyone),
     new_rule(Initialize, AllowedStates::Uninitialized, AllowedCallers::Founders),
     new_rule(AbandonInitialize, AllowedStates::Uninitialized, AllowedCallers::Founders),
     new_rule(BeginUnseal, AllowedStates::Initialized, CEREMONY),
@@ -166,6 +167,8 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(ImportKey, AllowedStates::Open, ADMINISTRATOR),
     new_rule(AttachKey, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ExportKeyVersion, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(UpdateKeyPolicy, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ForceRotateKey, AllowedStates::Open, ADMINISTRATOR),
     new_rule(UpdateTenant, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ListTenants, AllowedStates::Open, READER),
     new_rule(GetTenant, AllowedStates::Open, TENANT_READER),

@@ -309,6 +309,9 @@ operations! {
     127 Crypto       SignWithOptions        KeyName,    8 SignVersion,         Unguarded      Other;
     128 Crypto       VerifyWithOptions      KeyName,    8 Verify,              Unguarded      Other;
     129 Keys         AttachKey              KeyName,    8 ImportKey,           SecurityKey    KeyCreation;
+    130 Cluster      GetBackupStatus        Cluster,    9 GetClusterStatus,    Unguarded      Other;
+    131 Keys         UpdateKeyPolicy        Cluster,    9 UpdateTenant,        Approvable     Other;
+    132 Keys         ForceRotateKey         KeyName,    9 RotateKey,           SecurityKey    Other;
 }
 
 /// The highest number that 0.1.0 reads.

@@ -153,6 +153,13 @@ pub struct VerifiedSnapshotFile {
     pub node: NodeId,
 }
 
+impl VerifiedSnapshotFile {
+    /// The epoch of the shares that open the snapshot; 0 if a key file does.
+    pub fn share_epoch(&self) -> u32 {
+        self.custodians.as_ref().map_or(0, |custodians| custodians.epoch)
+    }
+}
+
 /// Reads a file in pieces of any length. Keeps in memory at most one part, and the records that [`SnapshotFileReader::finish_and_verify`]
 /// needs.
 #[derive(Default)]

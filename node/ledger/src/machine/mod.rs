@@ -134,10 +134,16 @@ impl StateMachine {
             signer: signed.batch.signer,
             writes,
             applied: EntryEffects::default(),
+            new_material: None,
         };
         for txn in &signed.batch.txns {
             applier.apply_txn(txn)?;
         }
+        // Once for each entry, because updating the state hash for each new key would slow down their creation.
+        if let Some(revision) = applier.new_material {
+            applier.machine.update_collection_version(applier.writes, Collection::NEW_MATERIAL, revision);
+        }
+
         let mut applied = applier.applied;
         applied.changed.sort_unstable();
         applied.changed.dedup();
@@ -271,6 +277,8 @@ struct EntryApplier<'a> {
     signer: u32,
     writes: &'a mut disk::Batch,
     applied: EntryEffects,
+    /// The last revision in this entry that added key material.
+    new_material: Option<Version>,
 }
 
 impl EntryApplier<'_> {
@@ -402,6 +410,9 @@ impl EntryApplier<'_> {
             self.put_record(put, kept.unwrap_or(version));
         }
         txn.deletes.iter().for_each(|key| self.delete_record(*key, version));
+        if self.machine.feature_level >= FeatureLevel::SAFE_ROTATION && txn.adds_key_material() {
+            self.new_material = Some(version);
+        }
         Ok(version)
     }
 

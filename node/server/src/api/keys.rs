@@ -20,6 +20,9 @@ implement_service! {
         EnableKey enable_key: parse_enable_key => service.enable_key => enable_key_response;
         DisableKey disable_key: parse_disable_key => service.disable_key => disable_key_response;
         RotateKey rotate_key: parse_rotate_key => service.rotate_key => rotate_key_response;
+        ForceRotateKey force_rotate_key: parse_rotate_key => service.force_rotate_key => rotate_key_response;
+        UpdateKeyPolicy update_key_policy:
+            parse_update_key_policy => service.update_key_policy => update_key_policy_response;
         PrepareKeyVersion prepare_key_version:
             parse_prepare_key_version => service.prepare_key_version => prepare_key_version_response;
         GetPublicKey get_public_key: parse_get_public_key => service.get_public_key => get_public_key_response;

@@ -173,7 +173,7 @@ impl UnresolvedTags {
         let may_be_rights = records.iter().any(|record| changes.contains(&record.operation));
         let may_be_versions =
             records.iter().filter_map(|record| record.operation).any(|call| call.as_str().ends_with("KeyVersion"));
-        let updates = [Some(Operation::UpdateKey), Some(Operation::UpdateTenant)];
+        let updates = [Some(Operation::UpdateKey), Some(Operation::UpdateTenant), Some(Operation::UpdateKeyPolicy)];
         let may_be_settings =
             records.iter().any(|record| updates.contains(&record.operation) && record.destination.is_some());
         UnresolvedTags {
@@ -197,6 +197,9 @@ impl UnresolvedTags {
     fn resolve_tags_of_auditable_name(&mut self, keyring: &Keyring, entity: &AuditableName, names: &mut TagNames) {
         match entity {
             AuditableName::Alias(name) => self.resolve_tags_matching_text(keyring, name.to_string(), names),
+            AuditableName::Version(number) => {
+                self.resolve_tags_matching_text(keyring, subject::for_key_version(Some(*number)), names)
+            }
             AuditableName::Key(key) => {
                 let target = Some(key).filter(|_| self.may_be_alias_targets);
                 for text in subject::for_alias_change(target, target) {

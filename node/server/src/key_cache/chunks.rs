@@ -217,10 +217,7 @@ impl KeyAccess<'_> {
 
     fn material_for_stream_header(&self, name: &KeyName, header: &CiphertextHeader) -> Result<Arc<Material>, Error> {
         let key: Arc<CachedKey> = self.key_for_purpose(name, Purpose::Envelope)?;
-        let known = key.record.find_version(header.version);
-        if header.key != key.record.id || known.is_none_or(|version| version.material != header.material) {
-            return Err(InvalidRequest::Undecryptable.into());
-        }
+        self.check_key_has_version(&key, header)?;
         key.load_material_and_record_use(self, key.record.version_for_decryption(header.version)?.number)
     }
 }

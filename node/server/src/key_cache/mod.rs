@@ -25,7 +25,7 @@ use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::drbg::Fresh;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_core::keys::ciphertext::{Ciphertext, EncryptionContext, MessageKey, Suite};
+use claviger_core::keys::ciphertext::{Ciphertext, CiphertextHeader, EncryptionContext, MessageKey, Suite};
 use claviger_core::name::KeyName;
 use claviger_core::policy::Permit;
 use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
@@ -239,15 +239,24 @@ impl<'a> KeyAccess<'a> {
         }
         let parsed = Ciphertext::parse(ciphertext).map_err(|_| InvalidRequest::Undecryptable)?;
         let header = parsed.header();
-        let known = key.record.find_version(header.version);
-        if header.key != key.record.id || known.is_none_or(|v| v.material != header.material) {
-            return Err(InvalidRequest::Undecryptable.into());
-        }
+        self.check_key_has_version(&key, header)?;
         let version = key.record.version_for_decryption(header.version)?.number;
         let material = key.load_material_and_record_use(self, version)?;
         let message_key = MessageKey::for_decryption(&material, header).map_err(|_| InvalidRequest::Undecryptable)?;
         let plaintext = message_key.open(&parsed, context).map_err(|_| InvalidRequest::Undecryptable)?;
         Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
+    }
+
+    fn check_key_has_version(&self, key: &CachedKey, header: &CiphertextHeader) -> Result<(), InvalidRequest> {
+        if header.key != key.record.id {
+            return Err(InvalidRequest::Undecryptable);
+        }
+        if key.record.find_version(header.version).is_some_and(|version| version.material == header.material) {
+            return Ok(());
+        }
+
+        let was_recovered = self.view.newest_config().is_some_and(|newest| newest.config.generation > 1);
+        Err(if was_recovered { InvalidRequest::VersionLost(header.version) } else { InvalidRequest::Undecryptable })
     }
 }
 

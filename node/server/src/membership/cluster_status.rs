@@ -1,7 +1,7 @@
 //! The cluster's status, as an operator sees it, and leader transfer.
 
 use super::Membership;
-use crate::service::{NodeStatusView, ReadOptions, RequestContext, to_unavailable_error};
+use crate::service::{NodeStatusView, ReadOptions, RequestContext, SecondRegion, to_unavailable_error};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Lineage, NodeId};
@@ -28,6 +28,7 @@ pub struct ClusterView {
     pub member_list_epoch: u64,
     /// Which replicated formats the nodes may write.
     pub feature_level: FeatureLevel,
+    pub second_region: Option<SecondRegion>,
     /// False for workloads, and for callers without any role: they see no addresses, process ids, disks and key hashes.
     pub shows_hosts: bool,
 }
@@ -56,6 +57,7 @@ impl Membership {
         Ok(ClusterView {
             lineage: self.service.ledger.lineage(),
             raft_status: self.service.ledger.status(),
+            second_region: self.service.find_second_region(&nodes),
             nodes,
             member_list_epoch,
             feature_level,

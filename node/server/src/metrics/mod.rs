@@ -1,5 +1,6 @@
 //! The node's metrics for Prometheus: names begin with `claviger_`, units are base units.
 
+mod backups;
 mod credentials;
 mod durations;
 mod raft;
@@ -41,11 +42,13 @@ pub struct Metrics {
     /// Peers that this node has given the root key at their request.
     pub peers_reopened: Counter,
     pub rotation_overdue: Gauge,
+    pub rotations_waiting: Gauge,
     pub keys_unreadable: Gauge,
     pub records_unreadable: Gauge,
     pub uses_waiting: Gauge,
     pub objects_exported: Counter,
     pub(crate) credentials: CredentialMetrics,
+    pub(crate) backups: backups::CoverageMetrics,
     raft: RaftMetrics,
     state: StateMetrics,
 }
@@ -123,6 +126,9 @@ impl Metrics {
         );
         let (raft, state) = (RaftMetrics::register(registry), StateMetrics::register(registry));
         let credentials = CredentialMetrics::register(registry);
+        let backups = backups::CoverageMetrics::register(registry);
+        let help = "Keys whose new version waits for a backup or for the second region";
+        let rotations_waiting = register_gauge(registry, "keys_rotation_waiting", help);
         let ok_counters = std::array::from_fn(|_| OnceLock::new());
         Metrics {
             registry: Mutex::new(all),
@@ -131,6 +137,8 @@ impl Metrics {
             durations,
             peers_reopened,
             rotation_overdue,
+            rotations_waiting,
+            backups,
             keys_unreadable,
             records_unreadable,
             uses_waiting,

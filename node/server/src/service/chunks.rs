@@ -158,7 +158,7 @@ impl Service {
             if self.is_still_fresh(read_view.age_limit()) {
                 ctx.bind_output_to_read_view(&read_view, [processor.header().header().version, 0]);
                 return Ok(self.new_chunk_stream(
-                    ctx.begin_chunk_stream_request(A::Processor::CHUNK_OPERATION),
+                    ctx.begin_part(A::Processor::CHUNK_OPERATION),
                     (caller.clone(), req.name().clone()),
                     processor,
                     &read_view,

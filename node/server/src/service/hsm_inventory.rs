@@ -246,7 +246,7 @@ impl Service {
         })
     }
 
-    pub(super) fn inspect_local_records<T>(
+    pub(crate) fn inspect_local_records<T>(
         &self,
         read: impl FnOnce(&TxnContext<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {

@@ -1,4 +1,4 @@
-//! Creates, lists, changes and rotates keys.
+//! Creates, lists, reads and changes keys.
 
 use super::change::OptionalIdempotencyKey;
 use super::hsm_versions::PendingChange;
@@ -10,11 +10,11 @@ use claviger_core::decide::{
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
-use claviger_core::keys::key::{Algorithm, KeyRecord, Labels, LastUse, VERSIONS_MANY, VERSIONS_MAX};
+use claviger_core::keys::key::{Algorithm, KeyRecord, Labels, LastUse};
 use claviger_core::keys::material::Origin;
 use claviger_core::name::{KeyName, Segment};
 use claviger_core::policy::action::{
-    CreateKey, DisableKey, EnableKey, Encrypt, GetKey, ListKeys, PrepareKeyVersion, RotateKey, UpdateKey,
+    CreateKey, DisableKey, EnableKey, Encrypt, GetKey, ListKeys, PrepareKeyVersion, UpdateKey,
 };
 use claviger_core::policy::{Action, Caller, Operation, Permit};
 use claviger_core::record::Version;
@@ -71,6 +71,7 @@ pub struct KeyPage {
     pub next: Option<[u8; 32]>,
     /// Keys that are left out, because their records cannot be read.
     pub unreadable: u32,
+    pub waiting_rotations: Vec<KeyName>,
     /// The revision that it reflects.
     pub revision: u64,
 }
@@ -147,23 +148,6 @@ impl Service {
         self.commit_change::<DisableKey, _>(ctx, req.name, req.idempotency_key, decide::disable_key).await
     }
 
-    /// Adds a version, which encrypts from now on.
-    pub async fn rotate_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
-        ctx.set_audited_key(&req.name);
-        let (key, version) = self
-            .commit_new_key_version::<RotateKey>(ctx, req.name, None, req.idempotency_key, decide::rotate_key)
-            .await?;
-        let versions = key.versions.iter().filter(|version| !version.state.is_destroyed()).count();
-        if versions >= VERSIONS_MANY {
-            tracing::warn!(
-                key = %key.id,
-                versions,
-                "a key has almost all versions that it may have, {VERSIONS_MAX}: destroy old ones"
-            );
-        }
-        Ok((key, version))
-    }
-
     /// Adds the next version to a signing key, without making it the primary one.
     pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
@@ -179,7 +163,7 @@ impl Service {
 
     /// Commits a change that generates a key version. An RSA key, or a key in the HSM, is generated only once the change has
     /// passed all other checks. `algorithm` is set for a new key.
-    async fn commit_new_key_version<A: Action<On = KeyName>>(
+    pub(super) async fn commit_new_key_version<A: Action<On = KeyName>>(
         &self,
         ctx: &RequestContext,
         name: KeyName,
@@ -197,7 +181,9 @@ impl Service {
             let change = PendingChange { ctx, name, idempotency_key, decide };
             let commit = async {
                 let result = match A::OPERATION {
-                    Operation::RotateKey => self.test_next_hsm_version_and_commit(&change).await,
+                    Operation::RotateKey | Operation::ForceRotateKey => {
+                        self.test_next_hsm_version_and_commit(&change).await
+                    }
                     _ => self.generate_hsm_key_and_commit(&change, algorithm).await,
                 };
                 self.prefer_earlier_result(&change, result).await
@@ -314,13 +300,18 @@ impl Service {
             self.admit_long_call_with_read_view(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
         let permit = self.authorize::<ListKeys>(ctx.caller()?, req.tenant, &read_view)?;
         ctx.bind_answer_to_read_view(&read_view);
-        let list = decide::list_keys(
-            &read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()),
-            &permit,
-            req.after,
-            req.limit,
-        )?;
-        Ok(KeyPage { keys: list.keys, next: list.next, unreadable: list.unreadable, revision: read_view.revision() })
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let list = decide::list_keys(&txn_ctx, &permit, req.after, req.limit)?;
+
+        let waiting = list.keys.iter().filter(|(key, _)| decide::has_waiting_rotation(&txn_ctx, key));
+        let waiting_rotations = waiting.map(|(key, _)| key.name.clone()).collect();
+        Ok(KeyPage {
+            keys: list.keys,
+            next: list.next,
+            unreadable: list.unreadable,
+            waiting_rotations,
+            revision: read_view.revision(),
+        })
     }
 }
 

@@ -10,6 +10,7 @@ mod audit_items;
 mod audit_record;
 mod audit_versions;
 mod authentication;
+mod backups;
 mod batch;
 mod caller_access;
 mod caller_limit;
@@ -41,6 +42,8 @@ mod pipeline;
 mod priority;
 mod request_context;
 mod roles;
+mod rotation;
+mod second_region;
 mod security_keys;
 mod signatures;
 mod snapshot;
@@ -48,6 +51,7 @@ mod stale_reads;
 mod tenants;
 mod workers;
 
+pub use backups::{BackupStatus, SnapshotConfirmation};
 pub(crate) use caller_limit::{Admission, CallLimits, CallerLimit, PerCaller};
 pub(crate) use certificates::CertificateStatus;
 pub use certificates::ValidityPeriod;
@@ -59,6 +63,8 @@ pub(crate) use hsm_inventory::{HsmInventory, check_hsm_keys_loop};
 pub(crate) use hsm_signing::HsmSigning;
 pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
 pub(crate) use node_status::DiskUsage;
+pub use rotation::UpdateKeyPolicyParams;
+pub use second_region::SecondRegion;
 
 pub use crate::send_tracker::STREAM_IDLE_MS_MAX;
 pub use aliases::AliasRequest;
@@ -275,7 +281,7 @@ impl Service {
         limit.is_fresh_at(self.boottime())
     }
 
-    fn elapsed_since(&self, since: Duration) -> Duration {
+    pub(crate) fn elapsed_since(&self, since: Duration) -> Duration {
         self.env.clock.boottime().saturating_sub(since)
     }
 

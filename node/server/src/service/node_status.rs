@@ -19,7 +19,7 @@ pub(super) const STATUS_WAIT: Duration = Duration::from_secs(1);
 /// Longest wait for other nodes to confirm that they have the same state.
 const STATE_CONFIRMATION_WAIT: Duration = Duration::from_secs(2);
 /// Replaces a member's own claim that it serves.
-const DIVERGED: &str = "diverged";
+pub(super) const DIVERGED: &str = "diverged";
 
 /// The status of one node, as it reports itself, or as unreachable.
 #[derive(Clone, Debug)]

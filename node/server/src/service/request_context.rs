@@ -210,9 +210,8 @@ impl RequestContext {
         }
     }
 
-    /// Begins the request that stands for all chunks of the stream that this request opens. Its duration depends on the caller, so it
-    /// is not measured.
-    pub(super) fn begin_chunk_stream_request(&self, operation: Operation) -> RequestContext {
+    /// Begins a part of this request that has its own audit record, such as all chunks of a stream. Its duration is not measured.
+    pub(super) fn begin_part(&self, operation: Operation) -> RequestContext {
         let ctx = RequestContext::new(self.service.clone(), self.origin.clone(), operation, None);
         ctx.set_audited_key_use(self.state.lock().keys.clone());
         ctx
@@ -266,7 +265,10 @@ impl RequestContext {
 
     /// How long one step of the request may wait.
     pub(super) fn time_left(&self) -> Duration {
-        let wait_max = self.service.config.request_wait;
+        self.time_left_up_to(self.service.config.request_wait)
+    }
+
+    pub(super) fn time_left_up_to(&self, wait_max: Duration) -> Duration {
         self.deadline.map_or(wait_max, |deadline| deadline.remaining().min(wait_max))
     }
 

@@ -2,9 +2,9 @@
 
 use super::{ReadOptions, RequestContext, Service};
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
-use claviger_core::name::{Digest, Lineage};
+use claviger_core::name::Digest;
 use claviger_core::policy::Cluster;
-use claviger_core::policy::action::{ConfirmSnapshot, SaveSnapshot};
+use claviger_core::policy::action::SaveSnapshot;
 use claviger_core::snapshot::file;
 use claviger_env::{runtime, watch};
 use claviger_ledger::SnapshotExport;
@@ -62,17 +62,6 @@ impl Service {
         let pinned = Arc::new(Mutex::new(Some((export, export_guard))));
         runtime::spawn(release_export_on_timeout_or_stop(Arc::downgrade(&pinned), self.stopping.subscribe()));
         Ok(SnapshotFile { service: self.clone(), pinned, stage: SnapshotFileStage::Head })
-    }
-
-    /// Accepts the caller's word that a snapshot was stored and read back. The audit record of the call is its only effect, so
-    /// backups of a sealed cluster count too.
-    pub async fn confirm_snapshot(&self, ctx: &RequestContext, lineage: Lineage) -> Result<(), Error> {
-        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
-        let _permit = self.authorize::<ConfirmSnapshot>(ctx.caller()?, Cluster, &read_view)?;
-        if self.ledger.lineage() != Some(lineage) {
-            return Err(InvalidRequest::BadRequest("the lineage of this cluster").into());
-        }
-        Ok(())
     }
 }
 

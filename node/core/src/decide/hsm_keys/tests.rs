@@ -51,7 +51,7 @@ fn create(
 }
 
 fn attach(cluster: &mut TestCluster, algorithm: Algorithm, tested: u8) -> Result<KeyRecord, Error> {
-    let req = AttachKeyRequest { algorithm, labels: Labels::new() };
+    let req = AttachKeyRequest { version: None, algorithm, labels: Labels::new() };
     change(cluster, Some(tested), |txn_ctx, permit, metadata, drbg| attach_key(txn_ctx, permit, &req, metadata, drbg))
 }
 

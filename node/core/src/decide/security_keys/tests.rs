@@ -84,7 +84,8 @@ fn only_dangerous_administrator_calls_need_security_key() {
         unconfirmed(&mut cluster_requiring_security_keys(), ADMIN),
         "UpdateKey EnableKey SetRole DeleteRole AllowCertificate CreateJoinTicket SetMemberRole RetireMember RotateRoot AddSlot \
          RemoveSlot SetApprovalPolicy RequireSlots RotateBarrier EnableKeyVersion DestroyKeyVersion ImportKey ExportKeyVersion UpdateTenant \
-         AddSecurityKey RemoveSecurityKey RestoreObject AddGrants CreateCredential SetIssuer UpdateAlias DeleteAlias AttachKey"
+         AddSecurityKey RemoveSecurityKey RestoreObject AddGrants CreateCredential SetIssuer UpdateAlias DeleteAlias AttachKey \
+         UpdateKeyPolicy ForceRotateKey"
     );
 }
 

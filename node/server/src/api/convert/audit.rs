@@ -26,7 +26,8 @@ const REPEATS_IN_MESSAGE_MAX: usize = 16_384;
 
 /// A search for the first operation also finds the second. The server adds it, because the command line must not send
 /// the second to a node of 0.2.0.
-const ALSO_FOUND: [(Operation, Operation); 7] = [
+const ALSO_FOUND: [(Operation, Operation); 8] = [
+    (Operation::RotateKey, Operation::ForceRotateKey),
     (Operation::SignVersion, Operation::SignWithOptions),
     (Operation::Sign, Operation::SignWithOptions),
     (Operation::Verify, Operation::VerifyWithOptions),

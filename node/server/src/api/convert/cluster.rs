@@ -2,19 +2,19 @@
 
 use super::{ConvertResult, bad_request, take_idempotency_key};
 use crate::membership::ClusterView;
-use crate::service::{NodeStatusView, OptionalIdempotencyKey};
+use crate::service::{BackupStatus, NodeStatusView, OptionalIdempotencyKey, SnapshotConfirmation};
 use crate::unsealer::RetireOutcome;
 use bytes::Bytes;
 use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::cluster::ticket::JoinTicket;
 use claviger_core::crypto::sha256;
-use claviger_core::decide::{JoinTicketRequest, MemberRoleRequest};
+use claviger_core::decide::{BackupPoint, JoinTicketRequest, MemberRoleRequest};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Lineage, NodeId};
 use claviger_core::time::UnixMs;
 use claviger_ledger::RestoredSnapshot;
 use claviger_proto::peer::v1::{PeerSeal, StatusResponse};
-use claviger_proto::v1;
+use claviger_proto::{message, v1};
 
 pub(in crate::api) fn get_cluster_status_response(cluster: ClusterView) -> v1::GetClusterStatusResponse {
     let without_host = |node| v1::NodeStatus {
@@ -38,6 +38,10 @@ pub(in crate::api) fn get_cluster_status_response(cluster: ClusterView) -> v1::G
         roster_epoch: cluster.member_list_epoch,
         moving: cluster.raft_status.in_joint_consensus,
         feature_level: cluster.feature_level.0,
+        second_region: cluster.second_region.map(|region| v1::SecondRegion {
+            nodes: region.nodes.iter().map(|node| node.0).collect(),
+            revision: region.revision,
+        }),
     }
 }
 
@@ -45,12 +49,32 @@ pub(in crate::api) fn save_snapshot_response(data: Vec<u8>) -> v1::SaveSnapshotR
     v1::SaveSnapshotResponse { data: data.into() }
 }
 
-pub(in crate::api) fn parse_confirm_snapshot(req: v1::ConfirmSnapshotRequest) -> ConvertResult<Lineage> {
-    req.lineage[..].try_into().map(Lineage).map_err(|_| bad_request("a lineage of 32 bytes"))
+pub(in crate::api) fn parse_confirm_snapshot(req: v1::ConfirmSnapshotRequest) -> ConvertResult<SnapshotConfirmation> {
+    let lineage = req.lineage[..].try_into().map(Lineage).map_err(|_| bad_request("a lineage of 32 bytes"))?;
+    let point = req.point.map(|point| BackupPoint {
+        generation: point.generation,
+        revision: point.revision,
+        share_epoch: point.share_epoch,
+    });
+    Ok(SnapshotConfirmation { lineage, point })
 }
 
-pub(in crate::api) fn confirm_snapshot_response((): ()) -> v1::ConfirmSnapshotResponse {
-    v1::ConfirmSnapshotResponse::default()
+pub(in crate::api) fn confirm_snapshot_response(recorded: bool) -> v1::ConfirmSnapshotResponse {
+    v1::ConfirmSnapshotResponse { recorded }
+}
+
+pub(in crate::api) fn get_backup_status_response(status: BackupStatus) -> v1::GetBackupStatusResponse {
+    let to_proto = |BackupPoint { generation, revision, share_epoch }| {
+        message!(v1::BackupPoint { generation, revision, share_epoch })
+    };
+    v1::GetBackupStatusResponse {
+        confirmed: status.coverage.confirmed.map(to_proto),
+        material_revision: status.coverage.material_revision,
+        share_epoch: status.coverage.share_epoch,
+        generation: status.generation,
+        key_policy: Some(super::keys::key_policy_to_proto(status.key_policy)),
+        revision: status.revision,
+    }
 }
 
 pub(in crate::api) fn snapshot_frame_data(frame: v1::RestoreSnapshotRequest) -> bytes::Bytes {

@@ -129,7 +129,11 @@ pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> Convert
     }
     Ok(AttachKeyParams {
         name: parse_key_name(&req.name)?,
-        key: AttachKeyRequest { algorithm, labels: parse_labels(req.labels)? },
+        key: AttachKeyRequest {
+            version: (req.version > 0).then_some(req.version),
+            algorithm,
+            labels: parse_labels(req.labels)?,
+        },
         id: parse_bounded_bytes("hsm_id", req.hsm_id, HSM_ID_BYTES_MAX)?,
         public_key,
         idempotency_key,

@@ -1,0 +1,124 @@
+//! What the cluster knows about its backups: the newest one that a caller has confirmed, and what that backup lacks.
+
+use super::TxnContext;
+use super::draft::build_background_txn;
+use super::newest_config;
+use crate::cluster::member_list::Custodians;
+use crate::codec::{Canonical, Malformed, Reader, Writer};
+use crate::drbg::Drbg;
+use crate::encrypted_records::read_clear;
+use crate::error::InvalidRequest::BadField;
+use crate::error::{Error, InternalError};
+use crate::feature_level::FeatureLevel;
+use crate::policy::{ConfirmSnapshot, Permit};
+use crate::record::{Collection, RecordKey, RecordView, Table, Version, generation_base_revision};
+use crate::txn::{Put, Txn};
+
+const FORMAT: u16 = 1;
+
+/// The state that a backup holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackupPoint {
+    pub generation: u64,
+    pub revision: Version,
+    /// 0 in a cluster without custodians.
+    pub share_epoch: u32,
+}
+
+impl BackupPoint {
+    fn record_key() -> RecordKey {
+        RecordKey::from_number(Table::Proven, 1)
+    }
+
+    /// Refuses a state that this generation cannot have had. `revision` is the revision of `view`.
+    pub fn check_against_history(&self, view: &dyn RecordView, revision: Version) -> Result<(), Error> {
+        // A backup of an earlier generation may hold changes that a recovery has discarded.
+        if newest_config(view)?.is_none_or(|(newest, _)| newest.config.generation != self.generation) {
+            return Err(BadField("generation", "is not the cluster's current generation; make a new backup").into());
+        }
+        if self.revision <= generation_base_revision(self.generation) || self.revision > revision {
+            return Err(
+                BadField("revision", "was never reached in this generation; send the snapshot's own revision").into()
+            );
+        }
+
+        let (epoch, since) = read_share_epoch(view)?;
+        let is_possible = if self.revision >= since { self.share_epoch == epoch } else { self.share_epoch < epoch };
+        if !is_possible {
+            return Err(
+                BadField("share_epoch", "was not in force at this revision; send the snapshot's own epoch").into()
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Canonical for BackupPoint {
+    fn write(&self, w: &mut Writer) {
+        w.u16(FORMAT).u64(self.generation).u64(self.revision).u32(self.share_epoch);
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+        if r.u16()? != FORMAT {
+            return Err(Malformed::Unknown);
+        }
+        Ok(BackupPoint { generation: r.u64()?, revision: r.u64()?, share_epoch: r.u32()? })
+    }
+}
+
+/// The current epoch, and the revision at which it began.
+fn read_share_epoch(view: &dyn RecordView) -> Result<(u32, Version), InternalError> {
+    let custodians = read_clear::<Custodians>(view, &RecordKey::singleton(Table::Custodians))?;
+    Ok(custodians.map_or((0, 0), |(custodians, version)| (custodians.epoch, version)))
+}
+
+/// Needs no key, so a sealed node can read it too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackupCoverage {
+    pub confirmed: Option<BackupPoint>,
+    /// The last revision that added material of a key or an object. 0 if there is none.
+    pub material_revision: Version,
+    pub share_epoch: u32,
+}
+
+impl BackupCoverage {
+    pub fn from_view(view: &dyn RecordView) -> Result<BackupCoverage, InternalError> {
+        let material_revision = match view.collection_version(&Collection::NEW_MATERIAL) {
+            // All material is older than feature level 9, and no newer than the last change of its collection.
+            0 => {
+                let last_change = view.collection_version(&RecordKey::singleton(Table::Material).collection());
+                last_change.min(view.version(&FeatureLevel::record_key()))
+            }
+            revision => revision,
+        };
+        Ok(BackupCoverage {
+            confirmed: read_clear(view, &BackupPoint::record_key())?.map(|(point, _)| point),
+            material_revision,
+            share_epoch: read_share_epoch(view)?.0,
+        })
+    }
+
+    pub fn lacks_material(&self) -> bool {
+        self.confirmed.map_or(0, |backup| backup.revision) < self.material_revision
+    }
+
+    /// The revision up to which the current shares can restore the state. 0 if they open no confirmed backup.
+    pub fn restorable_revision(&self) -> Version {
+        self.confirmed.filter(|backup| backup.share_epoch == self.share_epoch).map_or(0, |backup| backup.revision)
+    }
+}
+
+/// Records a backup that has passed [`BackupPoint::check_against_history`]. None if one of the same or a later state is recorded.
+pub fn record_confirmed_backup(
+    txn_ctx: &TxnContext<'_>,
+    permit: &Permit<ConfirmSnapshot>,
+    backup: BackupPoint,
+    drbg: &mut Drbg,
+) -> Result<Option<Txn>, Error> {
+    txn_ctx.require_feature_level(FeatureLevel::SAFE_ROTATION)?;
+    if BackupCoverage::from_view(txn_ctx.view)?.confirmed.is_some_and(|known| known.revision >= backup.revision) {
+        return Ok(None);
+    }
+
+    let put = Put { key: BackupPoint::record_key(), value: backup.to_bytes() };
+    Ok(Some(build_background_txn(txn_ctx, permit.preconditions().to_vec(), vec![put], Vec::new(), drbg)))
+}

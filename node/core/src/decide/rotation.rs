@@ -1,0 +1,291 @@
+//! Rotates keys.
+//!
+//! Under the rule `rotate_after_backup`, a rotation takes two transactions. The first prepares a version, which decrypts but does not
+//! encrypt. The second makes that version primary, once a backup and the second region hold it. Neither a restore nor a takeover can
+//! then lose a version to which data was re-encrypted.
+
+use super::backups::BackupCoverage;
+use super::draft::{TxnDraft, build_background_txn};
+use super::hsm_keys::promote_next_hsm_version;
+use super::key_policy::ClusterKeyPolicy;
+use super::keys::{generate_new_primary_version, read_existing_key, write_key_and_finish};
+use super::pending_rotations::PendingRotation;
+use super::{Decision, TxnContext, TxnMetadata, read_key};
+use crate::codec::Canonical;
+use crate::drbg::Drbg;
+use crate::error::{Error, InternalError, InvalidRequest};
+use crate::keys::key::{Algorithm, KeyRecord, KeyVersion, VersionState};
+use crate::mutation;
+use crate::name::KeyName;
+use crate::policy::{Action, ForceRotateKey, Operation, Permit, RotateKey};
+use crate::spiffe::SpiffeId;
+use crate::time::UnixMs;
+use crate::txn::Txn;
+
+/// The request is valid. Commit [`prepare_rotation`], and then [`continue_rotation`].
+pub const NEEDS_PREPARED_VERSION: Error = Error::Internal(InternalError("a key version was not prepared beforehand"));
+pub const WAITS_FOR_BACKUP: Error = Error::InvalidRequest(InvalidRequest::FailedPrecondition(
+    "the key is not rotated yet, because the rule rotate_after_backup waits for a verified backup of the new version; check \
+     claviger-backup with `claviger doctor`, and then repeat the call, which adds no further version",
+));
+/// Decide again with a newer [`TxnContext::second_region_revision`].
+pub const WAITS_FOR_SECOND_REGION: Error = Error::InvalidRequest(InvalidRequest::FailedPrecondition(
+    "the key is not rotated yet, because the rule rotate_after_backup waits until the second region has the new version; check \
+     its nodes with `claviger doctor`, and then repeat the call, which adds no further version",
+));
+
+/// Makes a new version, or the key's next version, the primary one. Older versions still decrypt. A key in an HSM needs a next
+/// version, and gets no new one.
+///
+/// # Errors
+/// `NotFound`, `Disabled`, `TooMany`; `FailedPrecondition` if a program would restart a key that was stopped; the three constants above.
+pub fn rotate_key(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<RotateKey>,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let rotation = Rotation::for_caller(txn_ctx, &permit)?;
+    let own = rotation.pending.as_ref().filter(|pending| pending.requester.as_ref() == Some(permit.caller().id()));
+    if own.is_some_and(|pending| pending.has_just_finished(&rotation.key, txn_ctx.now)) {
+        return rotation.finish(metadata, drbg);
+    }
+    if own.is_none() && rotation.is_pending() && rotation.must_wait {
+        return Err(NEEDS_PREPARED_VERSION);
+    }
+    rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
+}
+
+/// A later attempt of a call that had to wait. `old_primary` was the primary version when the call began.
+pub fn continue_rotation(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<RotateKey>,
+    old_primary: u32,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let rotation = Rotation::for_caller(txn_ctx, &permit)?;
+    if rotation.key.primary > old_primary {
+        return rotation.finish(metadata, drbg);
+    }
+    rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
+}
+
+/// Adds the version for which the caller then waits, unless the key has one already.
+pub fn prepare_rotation(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<RotateKey>,
+    old_primary: u32,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let rotation = Rotation::for_caller(txn_ctx, &permit)?;
+    // Another call came first.
+    if rotation.key.primary != old_primary || rotation.keeps_next_version() {
+        return Ok(rotation.draft.finish_into_decision(metadata, &[], rotation.key, drbg));
+    }
+    rotation.prepare(Some(permit.caller().id()), txn_ctx.display_time(), metadata, drbg)
+}
+
+/// Rotates without waiting for a copy.
+pub fn force_rotation(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<ForceRotateKey>,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let rotation = Rotation { must_wait: false, ..Rotation::for_caller(txn_ctx, &permit)? };
+    rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
+}
+
+/// Rotates a key that is due, or prepares its rotation. None if a rotation waits already.
+pub(super) fn rotate_by_schedule(
+    txn_ctx: &TxnContext<'_>,
+    key: KeyRecord,
+    now: UnixMs,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Option<Decision<KeyRecord>>, Error> {
+    let rotation = Rotation::begin(txn_ctx, TxnDraft::for_scheduled_change(txn_ctx, Operation::RotateKey), key)?;
+    if rotation.is_pending() && rotation.enabled_next_version().is_some() {
+        Ok(None)
+    } else if rotation.must_wait && !rotation.keeps_next_version() {
+        rotation.prepare(None, now, metadata, drbg).map(Some)
+    } else {
+        rotation.advance_primary(now, metadata, drbg).map(Some)
+    }
+}
+
+/// Finishes a waiting rotation without its caller. None if the key has no such rotation.
+pub fn finish_waiting_rotation(
+    txn_ctx: &TxnContext<'_>,
+    name: &KeyName,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Option<Decision<KeyRecord>>, Error> {
+    let Some((key, _)) = read_key(txn_ctx, name)? else { return Ok(None) };
+    let mut rotation = Rotation::begin(txn_ctx, TxnDraft::for_scheduled_change(txn_ctx, Operation::RotateKey), key)?;
+    let Some(pending) = rotation.pending.clone().filter(|pending| pending.is_waiting(&rotation.key)) else {
+        return Ok(None);
+    };
+
+    check_next_version_is_safe(txn_ctx, &rotation.key)?;
+    rotation.key.primary = pending.version;
+    if pending.requester.is_none() {
+        return rotation.finish(metadata, drbg).map(Some);
+    }
+    let finished = PendingRotation { finished_at: Some(txn_ctx.now), ..pending };
+    rotation.store_pending(&finished, metadata, drbg).map(Some)
+}
+
+/// Deletes the record of a rotation that is over, once its requester has had time to repeat the call.
+pub fn delete_obsolete_rotation(
+    txn_ctx: &TxnContext<'_>,
+    key: &KeyRecord,
+    drbg: &mut Drbg,
+) -> Result<Option<Txn>, InternalError> {
+    let is_needed =
+        |pending: PendingRotation| pending.is_unfinished(key) || pending.has_just_finished(key, txn_ctx.now);
+    if PendingRotation::find(txn_ctx, &key.name)?.is_none_or(is_needed) {
+        return Ok(None);
+    }
+    let deletes = vec![PendingRotation::record_key(txn_ctx, &key.name)];
+    Ok(Some(build_background_txn(txn_ctx, Vec::new(), Vec::new(), deletes, drbg)))
+}
+
+/// Passes if the rule is off.
+///
+/// # Errors
+/// [`WAITS_FOR_BACKUP`], [`WAITS_FOR_SECOND_REGION`].
+pub fn check_next_version_is_safe(txn_ctx: &TxnContext<'_>, key: &KeyRecord) -> Result<(), Error> {
+    let Some(next) = key.prepared_next_version() else { return Ok(()) };
+    if !ClusterKeyPolicy::from_view(txn_ctx.view)?.rotate_after_backup {
+        return Ok(());
+    }
+
+    let added = txn_ctx.view.version(&txn_ctx.keyring.material_record_key(&key.id, next.number, &next.material));
+    if added > BackupCoverage::from_view(txn_ctx.view)?.restorable_revision() && !mutation!(RotatedBeforeBackup) {
+        return Err(WAITS_FOR_BACKUP);
+    }
+    if added > txn_ctx.second_region_revision && !mutation!(RotatedBeforeSecondRegion) {
+        return Err(WAITS_FOR_SECOND_REGION);
+    }
+    Ok(())
+}
+
+/// One key while its rotation is decided.
+struct Rotation<'d, 'a> {
+    txn_ctx: &'d TxnContext<'a>,
+    draft: TxnDraft<'d, 'a>,
+    key: KeyRecord,
+    pending: Option<PendingRotation>,
+    /// True if the rule is on, and not overridden.
+    must_wait: bool,
+}
+
+impl<'d, 'a> Rotation<'d, 'a> {
+    fn begin(txn_ctx: &'d TxnContext<'a>, mut draft: TxnDraft<'d, 'a>, key: KeyRecord) -> Result<Self, Error> {
+        draft.require_unchanged(&ClusterKeyPolicy::record_key());
+        let must_wait = ClusterKeyPolicy::from_view(txn_ctx.view)?.rotate_after_backup;
+        let pending = PendingRotation::find(txn_ctx, &key.name)?;
+        Ok(Rotation { txn_ctx, draft, key, pending, must_wait })
+    }
+
+    fn for_caller<A: Action<On = KeyName>>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Result<Self, Error> {
+        let (key, _) = read_existing_key(txn_ctx, permit)?;
+        key.require_enabled()?;
+        if key.version_for_encryption().is_err() && !permit.is_held_by_administrator_of_scope() {
+            let message = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
+            return Err(InvalidRequest::FailedPrecondition(message).into());
+        }
+        Rotation::begin(txn_ctx, TxnDraft::from_permit(txn_ctx, permit), key)
+    }
+
+    /// True if the key's next version belongs to a rotation, and does not come from `PrepareKeyVersion`.
+    fn is_pending(&self) -> bool {
+        self.pending.as_ref().is_some_and(|pending| pending.is_unfinished(&self.key))
+    }
+
+    /// True for a signing key that publishes each version one rotation ahead. An import may have taken the place of its next
+    /// version, but a schedule must still not sign with a version that was never published.
+    fn keeps_next_version(&self) -> bool {
+        let has_schedule = self.key.algorithm != Algorithm::Aes256Gcm && self.key.policy.rotation.is_some();
+        !self.is_pending() && (self.key.prepared_next_version().is_some() || has_schedule)
+    }
+
+    fn enabled_next_version(&self) -> Option<&KeyVersion> {
+        self.key.prepared_next_version().filter(|next| next.state == VersionState::Enabled)
+    }
+
+    fn advance_primary(
+        mut self,
+        now: UnixMs,
+        metadata: TxnMetadata,
+        drbg: &mut Drbg,
+    ) -> Result<Decision<KeyRecord>, Error> {
+        let policy_before = self.key.policy;
+        let next = self.enabled_next_version().map(|next| next.number);
+        if self.must_wait && next.is_some() {
+            check_next_version_is_safe(self.txn_ctx, &self.key)?;
+        }
+
+        if self.key.is_in_hsm() && !mutation!(HsmKeyRotatedInSoftware) {
+            promote_next_hsm_version(self.txn_ctx, &mut self.key)?;
+        } else if self.keeps_next_version() && !mutation!(NewVersionSigns) {
+            self.add_next_version(now, drbg)?;
+            self.key.primary = next.unwrap_or(self.key.primary);
+        } else if let Some(next) = next.filter(|_| self.is_pending()) {
+            self.key.primary = next;
+        } else if self.must_wait {
+            return Err(NEEDS_PREPARED_VERSION);
+        } else {
+            generate_new_primary_version(self.txn_ctx, &mut self.draft, &mut self.key, now, drbg)?;
+        }
+
+        if mutation!(RotatedTwice) {
+            self.key.policy = policy_before;
+        }
+        self.finish(metadata, drbg)
+    }
+
+    /// Returns its number.
+    fn add_next_version(&mut self, now: UnixMs, drbg: &mut Drbg) -> Result<u32, Error> {
+        let primary = self.key.primary;
+        generate_new_primary_version(self.txn_ctx, &mut self.draft, &mut self.key, now, drbg)?;
+        Ok(std::mem::replace(&mut self.key.primary, primary))
+    }
+
+    fn prepare(
+        mut self,
+        requester: Option<&SpiffeId>,
+        now: UnixMs,
+        metadata: TxnMetadata,
+        drbg: &mut Drbg,
+    ) -> Result<Decision<KeyRecord>, Error> {
+        let version = match self.enabled_next_version() {
+            Some(next) => next.number,
+            None => self.add_next_version(now, drbg)?,
+        };
+        let pending =
+            PendingRotation { key: self.key.name.clone(), version, requester: requester.cloned(), finished_at: None };
+        self.store_pending(&pending, metadata, drbg)
+    }
+
+    fn store_pending(
+        mut self,
+        pending: &PendingRotation,
+        metadata: TxnMetadata,
+        drbg: &mut Drbg,
+    ) -> Result<Decision<KeyRecord>, Error> {
+        self.draft.put_sealed(PendingRotation::record_key(self.txn_ctx, &self.key.name), &pending.to_bytes(), drbg);
+        write_key_and_finish(self.draft, self.txn_ctx, self.key, metadata, drbg)
+    }
+
+    fn finish(mut self, metadata: TxnMetadata, drbg: &mut Drbg) -> Result<Decision<KeyRecord>, Error> {
+        // A record that is still pending belongs to a later rotation.
+        if self.pending.is_some() && !self.is_pending() {
+            self.draft.delete(PendingRotation::record_key(self.txn_ctx, &self.key.name));
+        }
+        write_key_and_finish(self.draft, self.txn_ctx, self.key, metadata, drbg)
+    }
+}
