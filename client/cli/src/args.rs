@@ -130,6 +130,7 @@ impl Verb {
             | Verb::Issuer(_)
             | Verb::Plan(_)
             | Verb::Doctor(_) => true,
+            Verb::Key(verb) => matches!(verb, key::KeyVerb::Policy(_)),
             Verb::Credential(verb) => matches!(verb, credential::CredentialVerb::Delete { .. }),
             Verb::SecurityKey(verb) => !matches!(verb, security_key::SecurityKeyVerb::Test),
             Verb::Role(verb) => {

@@ -217,13 +217,14 @@ fn refusal_with_next_step(message: String, reason: &str) -> Failure {
             "an administrator can enable it: `claviger key enable KEY --version N`, or --all for every version"
         }
         "destroy_scheduled" => {
-            "to keep it, an administrator runs `claviger key restore KEY --all --enable`, or names the version with --version N"
+            "to keep it, an administrator runs `claviger key restore KEY --version N --enable`, or for a deleted key `claviger key restore KEY --all --enable`"
         }
         "protected" => "remove the protection first: `claviger key update KEY --protected=false`",
         "bad_signature" => {
             "if the key was rotated since the signature was made, name the version that signed: --version N"
         }
         "disabled" => "an administrator can enable it: `claviger key enable`",
+        "undecryptable" if message.contains("was lost") => return Failure::new(message),
         "undecryptable" => "check the key's name, the --context pairs and that the file is whole",
         "stale" => "read the key again, and repeat the command with its new revision",
         "unapproved" => {

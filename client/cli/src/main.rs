@@ -5,6 +5,7 @@
 
 mod alias_arguments;
 mod args;
+mod backup_status;
 mod base64;
 mod ciphertext;
 mod clock;

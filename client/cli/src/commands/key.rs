@@ -9,6 +9,7 @@ mod jwk;
 mod key_file;
 mod list;
 mod openssh;
+mod policy;
 mod public;
 mod rotation;
 mod secret_file;
@@ -96,7 +97,10 @@ pub enum KeyVerb {
     Update(KeyUpdateArgs),
     /// Add a new version, and make it the primary version.
     #[command(after_help = rotation::ROTATE_EXAMPLES)]
-    Rotate(KeyNameArgs),
+    Rotate(rotation::KeyRotateArgs),
+    /// Show or change the rules for all keys of the cluster.
+    #[command(after_help = policy::EXAMPLES)]
+    Policy(policy::KeyPolicyArgs),
     /// Add a next version to a signing key, so that you can publish it before it signs.
     #[command(after_help = rotation::PREPARE_EXAMPLES)]
     Prepare(KeyNameArgs),
@@ -252,6 +256,7 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
         }
         KeyVerb::Update(args) => update(args, settings).await,
         KeyVerb::Rotate(args) => rotation::rotate(&args, settings).await,
+        KeyVerb::Policy(args) => policy::run(&args, settings).await,
         KeyVerb::Prepare(args) => rotation::prepare_next_signing_version(&args, settings).await,
         KeyVerb::Enable(args) => version_states::enable(args, settings).await,
         KeyVerb::Disable(args) => version_states::disable(args, settings).await,

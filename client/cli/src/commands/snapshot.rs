@@ -121,7 +121,14 @@ async fn save(args: &OutputFileArgs, settings: &CliSettings) -> Result<CommandRe
     if read_and_verify(&args.out)?.progress.digest != inspected.progress.digest {
         return Err(files::file_error(&args.out, "read back, it holds another snapshot"));
     }
-    let confirmed = client.confirm_snapshot(&inspected.header.lineage.0).await;
+
+    let header = &inspected.header;
+    let point = claviger_client::message!(v1::BackupPoint {
+        generation: header.generation,
+        revision: header.revision,
+        share_epoch: inspected.share_epoch()
+    });
+    let confirmed = client.confirm_backup(&header.lineage.0, point).await;
     let mut saved = snapshot_report(&args.out, &inspected);
     saved.json["confirmed"] = json!(matches!(confirmed, Ok(true)));
     saved.text += &match confirmed {

@@ -1,6 +1,8 @@
-//! Checks that a backup is recent. A snapshot counts once its caller has confirmed that it stored the snapshot and read it back.
+//! Checks that a backup is recent, holds every key, and opens with the current shares.
+//! A snapshot counts once its caller has confirmed that it stored the snapshot and read it back.
 
-use super::finding::{CheckResult, Severity};
+use super::finding::{CheckFinding, CheckResult, Severity};
+use crate::backup_status::{BackupGap, is_second_region_behind, rotates_after_backup};
 use crate::commands::audit::scan::{fetch_newest, scan};
 use crate::commands::snapshot::{can_confirm_snapshots, why_snapshot_is_unconfirmed};
 use crate::display::{format_relative, short_identity, to_timestamp, to_unix_ms};
@@ -11,6 +13,8 @@ use claviger_core::time::{DAY_MS, UnixMs};
 use std::time::{Duration, Instant};
 
 const BACKUP_AGE_MS_MAX: u64 = 2 * DAY_MS;
+/// `claviger-backup run` copies new material within this time.
+const COPY_WAIT: Duration = Duration::from_secs(10);
 /// Hourly backups are found without reading a week of records.
 const SEARCH_PERIODS_MS: [u64; 3] = [DAY_MS / 20, BACKUP_AGE_MS_MAX, 7 * DAY_MS];
 
@@ -76,7 +80,34 @@ pub async fn check_backups(
             break;
         }
     }
-    Ok(judge_backups(&history, gap, members, now))
+
+    let mut result = judge_backups(&history, gap, members, now);
+    let Some(status) = client.backup_status().await? else { return Ok(result) };
+    let gap = BackupGap::find_after_waiting(client, status, COPY_WAIT.min(time_limit / 2)).await?;
+    // A cluster without any backup has its finding already.
+    if gap != Some(BackupGap::NoBackup) || result.findings.is_empty() {
+        result.findings.extend(gap.map(describe_gap));
+    }
+
+    if is_second_region_behind(client, status.material_revision).await? {
+        let message =
+            "No node of the second region is known to have the newest key material. A takeover could lose it.";
+        result.findings.push(Severity::Warning.finding(message, "claviger operator status"));
+    }
+    if !rotates_after_backup(&status) {
+        let message = "Rotations do not wait for a backup, so a restore can lose data that was just re-encrypted.";
+        result.findings.push(Severity::Note.finding(message, "claviger key policy --rotate-after-backup"));
+    }
+    Ok(result)
+}
+
+fn describe_gap(gap: BackupGap) -> CheckFinding {
+    let save = "claviger operator snapshot save --out FILE  # then start or fix `claviger-backup run`";
+    match gap {
+BackupGap::NoBackup => Severity::Warning.finding("Key material may be in no backup: no backup has reported its revision. Upgrade claviger-backup if it is older than 0.5.0.", save),
+BackupGap::OldShares(epoch) => Severity::Critical.finding(format!("The current shares open no backup. Custodians must keep their shares of epoch {epoch}."), save),
+BackupGap::NewMaterial => Severity::Warning.finding("The newest key material is in no backup. A restore would lose it, and all data that it has encrypted.", save),
+}
 }
 
 /// `gap` says why some audit records were not read.

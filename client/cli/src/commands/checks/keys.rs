@@ -27,11 +27,13 @@ pub struct RotationAge {
 /// None for a key that is not in use.
 pub fn rotation_age(key: &v1::Key, now: UnixMs) -> Option<RotationAge> {
     let works = crate::display::primary_version(key).is_some_and(|primary| version_state_label(primary) == "enabled");
-    let newest = key.versions.last().filter(|_| works && key.state() == v1::KeyState::Enabled)?;
+    let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
+    // A later version of an AES key still waits for its backup.
+    let newest = if is_aes { crate::display::primary_version(key) } else { key.versions.last() };
+    let newest = newest.filter(|_| works && key.state() == v1::KeyState::Enabled)?;
     let ms = now.ms_since(to_unix_ms(newest.create_time.as_ref()));
     // A schedule may be a little late, for example while the cluster is sealed.
     // With other algorithms than AES, a rotation breaks verifiers and senders that were not told: their owner decides when.
-    let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
     let unscheduled_ms = if is_aes { UNSCHEDULED_MS } else { u64::MAX };
     let allowed_ms =
         key.rotation_period.map_or(unscheduled_ms, |period| period.seconds.unsigned_abs() * 1_000 + DAY_MS);
@@ -88,6 +90,9 @@ impl KeyScan {
         loop {
             let page = client.list_keys(request.clone()).await?;
             self.findings.extend(page.keys.iter().flat_map(|key| find_key_risks(key, aliases.of_key(&key.name), now)));
+            self.findings.extend(
+                page.waiting_rotations.iter().map(|name| describe_waiting_rotation(name, aliases.of_key(name))),
+            );
             self.keys += page.keys.len();
             unreadable += u64::from(page.unreadable_keys);
             if page.next_page_token.is_empty() {
@@ -134,8 +139,21 @@ pub(super) fn describe_due_time(due: UnixMs, now: UnixMs) -> String {
     if due > now { format_relative(due, now) } else { "any time now".into() }
 }
 
+fn describe_key(name: &str, aliases: &[String]) -> String {
+    name_with_aliases(&name.trim_start_matches("tenants/").replace("/keys/", "/"), aliases)
+}
+
+/// Only a note, because each rotation waits for some seconds. The check `backups` warns if the copy does not come.
+fn describe_waiting_rotation(name: &str, aliases: &[String]) -> CheckFinding {
+    let message = format!(
+        "The rotation of {} waits until a backup and any second region hold the new version.",
+        describe_key(name, aliases)
+    );
+    Note.finding(message, "claviger operator snapshot save --out FILE").about(FindingSubject::Key(name.to_owned()))
+}
+
 fn find_key_risks(key: &v1::Key, aliases: &[String], now: UnixMs) -> impl Iterator<Item = CheckFinding> {
-    let short = name_with_aliases(&key.name.trim_start_matches("tenants/").replace("/keys/", "/"), aliases);
+    let short = describe_key(&key.name, aliases);
     let quoted = shell_quote(&key.name);
 
     let mut findings = Vec::new();

@@ -1,9 +1,11 @@
 //! `claviger custodian`: commands for the holder of a share.
 
+use crate::backup_status::BackupGap;
 use crate::commands::custody::custodian_files::{self, DecryptedShare};
 use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::commands::custody::{offer_share, openpgp, paper_backup, prove_share, recovery, reshare, transcripts};
 use crate::commands::status::{self, CallerShareStatus};
+use crate::confirm::confirm_only_if_interactive;
 use crate::display::parse_spoken_id;
 use crate::failure::Failure;
 use crate::file_modes;
@@ -291,10 +293,36 @@ async fn verify_share_file(
         check_holder_has_role(&client, &bring.share).await?;
         json["counts"] = json!(true);
         text += "it is the one that opens the cluster now\n";
+
+        let opens_backup = check_shares_open_backup(&client).await;
+        json["opens_backup"] = json!(opens_backup.is_ok());
+        match opens_backup {
+            Ok(()) => text += "it also opens the newest verified backup\n",
+            Err(cause) if opened.file.context.epoch() > 1 => {
+                let warning = format!("KEEP YOUR OLD SHARE: {cause}. Ask an operator for a new backup.");
+                // The runbook overwrites the old share if this command succeeds.
+                confirm_only_if_interactive(&warning, "continue anyway")?;
+                text += &format!("{warning}\n");
+            }
+            Err(cause) => text += &format!("{cause}\n"),
+        }
     } else {
         text += "This does not say whether it opens the cluster now. Ask the cluster, with --online, before you destroy any other share file.\n";
     }
     Ok(CommandReport::new(json, text))
+}
+
+/// The error says why the current shares are not known to open a backup.
+async fn check_shares_open_backup(client: &Client) -> Result<(), String> {
+    let status = client.backup_status().await.map_err(|error| format!("the backups were not checked: {error}"))?;
+    let status = status.ok_or("below feature level 9, the cluster does not know which shares open its backups")?;
+    match BackupGap::find(&status) {
+        None | Some(BackupGap::NewMaterial) => Ok(()),
+        Some(BackupGap::OldShares(epoch)) => {
+            Err(format!("this share opens no backup yet, and the newest backup needs the shares of epoch {epoch}"))
+        }
+        Some(BackupGap::NoBackup) => Err("the cluster knows no backup that this share opens".to_owned()),
+    }
 }
 
 /// Nodes refuse even a current share if its holder has lost the custodian's role.

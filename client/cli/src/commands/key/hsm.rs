@@ -33,6 +33,7 @@ pub enum ProtectionLevel {
 
 /// An object in the HSM, and its name in the cluster.
 #[derive(Args)]
+#[command(disable_version_flag = true)]
 pub struct KeyAttachArgs {
     #[command(flatten)]
     key: KeyNameArgs,
@@ -45,6 +46,9 @@ pub struct KeyAttachArgs {
     /// The public key or certificate that the object must match [default: the public key in the token].
     #[arg(long, value_name = "FILE")]
     public_key: Option<PathBuf>,
+    /// The number that this version had before a recovery lost it [default: the next number].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: Option<u32>,
     /// A label for the key. Can be used up to 32 times.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
@@ -64,6 +68,7 @@ pub async fn attach(args: KeyAttachArgs, settings: &CliSettings) -> Result<Comma
         algorithm: args.algorithm as i32,
         labels: collect_unique_labels(args.labels)?,
         hsm_id: args.hsm_id.into(),
+        version: args.version.unwrap_or(0),
         public_key: public_key.unwrap_or_default(),
     });
     let answer = client.attach_key(request).await?;
@@ -72,8 +77,9 @@ pub async fn attach(args: KeyAttachArgs, settings: &CliSettings) -> Result<Comma
         tenant_typo::warn_if_first_key_of_tenant(&client, &name).await;
     }
     warn_to_back_up(answer.key.as_ref());
+    let has_next = answer.key.as_ref().is_some_and(|key| newest > key.primary_version);
     let mut report = key_report(answer.key, answer.revision)?;
-    if newest > 1 {
+    if has_next {
         report.json["next_version"] = newest.into();
         report.text += &format!("\nversion {newest} signs after the next `claviger key rotate`");
     }

@@ -1,18 +1,23 @@
 //! `claviger key rotate` and `key prepare`, and what each means for the users of the key.
 
 use super::{KeyNameArgs, full_key_name, key_report, version_limit_warning};
+use crate::backup_status::{BackupGap, is_second_region_behind, rotates_after_backup};
 use crate::clock;
 use crate::display::{primary_version, to_unix_ms};
 use crate::failure::Failure;
 use crate::output::{CommandReport, warn};
 use crate::settings::CliSettings;
-use claviger_client::v1;
+use clap::Args;
+use claviger_client::{Client, Error, v1};
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::time::UnixMs;
+use std::time::Duration;
 
 pub const ROTATE_EXAMPLES: &str = "\
 Adds a new primary version, which encrypts and signs from now on. Older versions still decrypt and verify. To sign \
 with an older version, use `claviger sign --version`.
+
+Under the rule of `claviger key policy`, the command first waits until a backup holds the new version.
 
 If a signing key has a next version from `claviger key prepare`, that version becomes the primary version. The cluster \
 then prepares another next version. A key in an HSM needs `claviger key prepare` before each rotation.
@@ -34,15 +39,81 @@ Examples:
 /// Verifiers commonly keep a key set for up to this long, in milliseconds.
 const KEY_SET_CACHED_MS: u64 = 3_600_000;
 
-pub async fn rotate(args: &KeyNameArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
-    let answer = settings.client_for_slow_calls()?.rotate_key(&full_key_name(args, settings)?).await?;
-    if let Some(key) = &answer.key {
-        [version_limit_warning(key), signing_key_rotation_warning(key, clock::now())]
-            .into_iter()
-            .flatten()
-            .for_each(|line| warn(&line));
+/// How long a running backup program gets, before a rotation is reported as being in no backup.
+const BACKUP_WAIT: Duration = Duration::from_secs(5);
+
+/// What to rotate.
+#[derive(Args)]
+pub struct KeyRotateArgs {
+    #[command(flatten)]
+    key: KeyNameArgs,
+    /// Override the key policy after a leak: do not wait for a backup or the second region. Only for cluster administrators.
+    #[arg(long)]
+    force: bool,
+}
+
+pub async fn rotate(args: &KeyRotateArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let client = settings.client_for_slow_calls()?;
+    let name = full_key_name(&args.key, settings)?;
+    let status = client.backup_status().await?;
+    let has_rule = status.as_ref().is_some_and(rotates_after_backup);
+    let before = if has_rule { client.get_key(&name).await.ok().and_then(|found| found.key) } else { None };
+
+    let answer = match args.force && status.is_some() {
+        true => client.force_rotate_key(&name).await?,
+        false => client.rotate_key(&name).await.map_err(|error| suggest_override(error.into(), &name))?,
+    };
+    let key = answer.key.clone().unwrap_or_default();
+
+    let mut warnings = vec![version_limit_warning(&key), signing_key_rotation_warning(&key, clock::now())];
+    if before.is_some_and(|before| {
+        before.primary_version == key.primary_version && before.versions.len() == key.versions.len()
+    }) {
+        warnings.push(Some(format!(
+            "your earlier call has already made version {} primary; to rotate once more, run the command again",
+            key.primary_version
+        )));
+    }
+    if let Some(status) = status.filter(|_| args.force || !has_rule) {
+        let missing = find_missing_copies(&client, status, answer.revision).await;
+        warnings.push(
+            missing
+                .unwrap_or_else(|error| Some(format!("the key is rotated, but its backup was not checked: {error}"))),
+        );
+    }
+    for warning in warnings.into_iter().flatten() {
+        warn(&warning);
     }
     key_report(answer.key, answer.revision)
+}
+
+fn suggest_override(failure: Failure, name: &str) -> Failure {
+    if !failure.message.contains("rotate_after_backup") {
+        return failure;
+    }
+    failure.with_next_step(format!(
+        "if the key has leaked, a cluster administrator can run `claviger key rotate {name} --force`"
+    ))
+}
+
+/// A warning if a restore or a takeover would lose the rotation at `revision`. `status` is from before that rotation.
+async fn find_missing_copies(
+    client: &Client,
+    status: v1::GetBackupStatusResponse,
+    revision: u64,
+) -> Result<Option<String>, Error> {
+    // Waiting for backups that were behind already would slow down each rotation of a script.
+    let wait = if BackupGap::find(&status).is_none() { BACKUP_WAIT } else { Duration::ZERO };
+    let status = v1::GetBackupStatusResponse { material_revision: revision, ..status };
+    let lacks_backup = BackupGap::find_after_waiting(client, status, wait).await?.is_some();
+
+    let missing = match (lacks_backup, is_second_region_behind(client, revision).await?) {
+        (false, false) => return Ok(None),
+        (true, false) => "is in no verified backup yet, so a restore",
+        (false, true) => "has not reached the second region, so a takeover",
+        (true, true) => "is neither in a verified backup nor in the second region, so a recovery",
+    };
+    Ok(Some(format!("the new version {missing} would lose it; check `claviger doctor` before you re-encrypt data")))
 }
 
 pub async fn prepare_next_signing_version(
@@ -63,7 +134,7 @@ pub async fn prepare_next_signing_version(
 fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
     Algorithm::from_number(key.algorithm)?.check_purpose(Purpose::Sign).ok()?;
     let (primary, newest) = (primary_version(key)?, key.versions.last()?.number);
-    if newest > primary.number.saturating_add(1) {
+    if key.versions.iter().filter(|version| version.number > primary.number).count() > 1 {
         return Some(format!(
             "version {} is still the primary one, because the next version was not enabled. Version {newest} is the next one now: \
              publish it, then rotate again",

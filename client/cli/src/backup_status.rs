@@ -1,0 +1,56 @@
+//! What the confirmed backups and the second region lack.
+
+use claviger_client::{Client, Error, v1};
+use std::time::{Duration, Instant};
+
+const POLL_EVERY: Duration = Duration::from_millis(250);
+
+/// Why the current shares could not restore every key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupGap {
+    /// No backup was confirmed with its revision.
+    NoBackup,
+    /// The newest backup needs the shares of this epoch.
+    OldShares(u32),
+    NewMaterial,
+}
+
+impl BackupGap {
+    pub fn find(status: &v1::GetBackupStatusResponse) -> Option<BackupGap> {
+        match status.confirmed {
+            None => Some(BackupGap::NoBackup),
+            Some(backup) if backup.share_epoch != status.share_epoch => Some(BackupGap::OldShares(backup.share_epoch)),
+            Some(backup) => (backup.revision < status.material_revision).then_some(BackupGap::NewMaterial),
+        }
+    }
+
+    /// Gives a running backup program time to close the gap. Material that is added meanwhile does not count.
+    pub async fn find_after_waiting(
+        client: &Client,
+        mut status: v1::GetBackupStatusResponse,
+        wait: Duration,
+    ) -> Result<Option<BackupGap>, Error> {
+        let started = Instant::now();
+        while BackupGap::find(&status).is_some_and(|gap| gap != BackupGap::NoBackup) && started.elapsed() < wait {
+            tokio::time::sleep(POLL_EVERY).await;
+            status.confirmed = client.backup_status().await?.and_then(|newer| newer.confirmed);
+        }
+        Ok(BackupGap::find(&status))
+    }
+}
+
+pub fn rotates_after_backup(status: &v1::GetBackupStatusResponse) -> bool {
+    status.key_policy.is_some_and(|policy| policy.rotate_after_backup)
+}
+
+/// True if there is a second region, and none of its nodes is known to have `revision`.
+pub async fn is_second_region_behind(client: &Client, revision: u64) -> Result<bool, Error> {
+    let is_behind =
+        async || Ok(client.cluster_status().await?.second_region.is_some_and(|region| region.revision < revision));
+    if !is_behind().await? {
+        return Ok(false);
+    }
+    // A healthy region needs a round trip or two.
+    tokio::time::sleep(2 * POLL_EVERY).await;
+    is_behind().await
+}
