@@ -202,6 +202,24 @@ tests:
           - labels: '{instance="node-1"}'
             value: 2
 
+  - name: stopped backups fire, and backups that follow a busy cluster do not
+    interval: 1m
+    input_series:
+      - { series: 'claviger_key_material_without_backup{cluster="stopped"}', values: "1+0x20" }
+      - { series: 'claviger_confirmed_backup_revision{cluster="stopped"}', values: "70+0x20" }
+      - { series: 'claviger_shares_without_backup{cluster="stopped"}', values: "1+0x20" }
+      - { series: 'claviger_keys_rotation_waiting{cluster="stopped"}', values: "2+0x20" }
+      - { series: 'claviger_key_material_without_backup{cluster="busy"}', values: "1+0x20" }
+      - { series: 'claviger_confirmed_backup_revision{cluster="busy"}', values: "70+100x20" }
+      - { series: 'claviger_shares_without_backup{cluster="busy"}', values: "0+0x19 1" }
+      - { series: 'claviger_keys_rotation_waiting{cluster="busy"}', values: "0+0x19 2" }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname=~"Claviger.*WithoutBackup|ClavigerRotationWaiting", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{cluster="stopped"}'
+            value: 3
+
   - name: a clock that is seven minutes behind fires, and a small offset does not
     interval: 1m
     input_series:

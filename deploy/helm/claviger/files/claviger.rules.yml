@@ -288,6 +288,40 @@ groups:
             Check the clocks of all nodes. Cluster time never goes back: if it is ahead, it stands still until the clocks reach it.
             Until then join tickets, waiting approvals and request ids do not expire.
 
+      # A busy cluster always has some new material, so the alert also needs backups that have stopped.
+      - alert: ClavigerKeysWithoutBackup
+        expr: max by (cluster) (claviger_key_material_without_backup == 1 and changes(claviger_confirmed_backup_revision[5m]) == 0)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Claviger cluster {{ $labels.cluster }} has key material that is in no backup"
+          description: >-
+            A restore would lose that material, and all data that it has encrypted. Start or fix `claviger-backup run`, or upgrade
+            it if it is older than 0.5.0. Until then, run `claviger operator snapshot save`.
+
+      - alert: ClavigerSharesWithoutBackup
+        expr: max by (cluster) (claviger_shares_without_backup) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The current shares of Claviger cluster {{ $labels.cluster }} open no backup"
+          description: >-
+            Tell the custodians to keep their old shares. Then start or fix `claviger-backup run`, or run
+            `claviger operator snapshot save`.
+
+      - alert: ClavigerRotationWaiting
+        expr: max by (cluster) (claviger_keys_rotation_waiting) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} rotations in Claviger cluster {{ $labels.cluster }} wait for a copy of their new version"
+          description: >-
+            The old versions still encrypt. `claviger doctor` names the keys, and says whether the backups or the second region
+            are behind.
+
       - alert: ClavigerRotationOverdue
         expr: claviger_keys_rotation_overdue > 0
         labels:
@@ -295,8 +329,8 @@ groups:
         annotations:
           summary: "Claviger node {{ $labels.instance }} sees {{ $value }} keys whose rotation is more than a day late"
           description: >-
-            If a key has 4,096 versions, the node's log names its id: destroy old versions. Otherwise the clocks of most voters are
-            a day behind that of this node: set the wrong ones.
+            If a key has 4,096 versions, the node's log names its id: destroy old versions. Otherwise run `claviger doctor`:
+            the rotation waits for a backup, or the clocks of most voters are a day behind.
 
       # The counter appears with the first refusal, which increase() alone would miss.
       - alert: ClavigerKeyPendingDestructionUsed
