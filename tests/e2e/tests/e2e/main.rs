@@ -39,6 +39,7 @@ mod report;
 mod roles;
 mod rolling_restart;
 mod runbooks;
+mod safe_rotation;
 mod seals;
 mod security_keys;
 mod snapshots;

@@ -371,6 +371,13 @@ fn new_node_recovers_the_cluster_from_a_snapshot() {
         shell = shell.with_variable("LINEAGE", lineage).with_variable("NEW", 9);
         shell.follow_runbook("keep-a-snapshot").await;
         ensure_key(&shell.cluster, "tenants/default/keys/after").await.unwrap();
+
+        let root = shell.tool_for_person("administrator").in_folder(shell.cluster.folder.path());
+        root.must(&["key", "rotate", TEST_KEY]).unwrap();
+        root.must_line("operator snapshot save --out newer.snapshot").unwrap();
+        let lost = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"after").await.unwrap();
+        std::fs::write(shell.cluster.folder.join("lost.clav"), lost).unwrap();
+
         shell.follow_runbook("new-shares").await;
         shell.restore_old_share_files();
         shell.cluster.nodes.iter_mut().for_each(|node| _ = node.kill().unwrap());
@@ -385,6 +392,9 @@ fn new_node_recovers_the_cluster_from_a_snapshot() {
             encrypt_as_service(&shell.cluster, 9, "tenants/default/keys/after", b"x").await.is_err(),
             "what came after is lost"
         );
+        shell.follow_runbook("lost-version").await;
+        assert_eq!(std::fs::read(shell.cluster.folder.join("recovered/lost")).unwrap(), b"after");
+
         shell.cluster.node_mut(9).unwrap().kill().unwrap();
         shell.cluster.start_stopped_node(9).await.unwrap();
         let (ada, newer) = (shell.cluster.custodians[0].clone(), shell.cluster.folder.join("ada.newer"));
