@@ -34,7 +34,7 @@ type ApprovalPolicy struct {
 	//
 	// You can list these RPCs: UpdateKey, EnableKey, EnableKeyVersion, DestroyKeyVersion, ImportKey, ExportKeyVersion, UpdateTenant,
 	// SetRole, DeleteRole, AddGrants, AllowCertificate, CreateCredential, SetIssuer, CreateJoinTicket, SetMemberRole, RetireMember,
-	// RotateRoot, AddSlot, RemoveSlot, RequireSlots and RotateBarrier.
+	// RotateRoot, AddSlot, RemoveSlot, RequireSlots, RotateBarrier, UpdateAlias and UpdateKeyPolicy.
 	//
 	// Some entries also cover other RPCs. EnableKey covers EnableKeyVersion. SetRole covers ImportKey, CreateCredential, SetIssuer
 	// and AddSecurityKey, and also AddGrants when a cluster administrator calls it. DeleteRole covers RemoveSecurityKey. AttachKey

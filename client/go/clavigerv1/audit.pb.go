@@ -354,6 +354,8 @@ type AuditSearched struct {
 	Pages uint64 `protobuf:"varint,2,opt,name=pages,proto3" json:"pages,omitempty"`
 	// Pass this as `page_token` to continue the search. Empty at the end of the log.
 	NextPageToken []byte `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// Set in the first and the last call of a search. Nodes before 0.5.0 do not set it.
+	LogStart      *AuditLogStart `protobuf:"bytes,4,opt,name=log_start,json=logStart,proto3" json:"log_start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -409,6 +411,67 @@ func (x *AuditSearched) GetNextPageToken() []byte {
 	return nil
 }
 
+func (x *AuditSearched) GetLogStart() *AuditLogStart {
+	if x != nil {
+		return x.LogStart
+	}
+	return nil
+}
+
+// The oldest record that the node still has. A search says nothing about earlier times.
+type AuditLogStart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 if the log is whole. Otherwise, older files were deleted, moved or compressed.
+	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuditLogStart) Reset() {
+	*x = AuditLogStart{}
+	mi := &file_claviger_v1_audit_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuditLogStart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuditLogStart) ProtoMessage() {}
+
+func (x *AuditLogStart) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_audit_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuditLogStart.ProtoReflect.Descriptor instead.
+func (*AuditLogStart) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *AuditLogStart) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *AuditLogStart) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 type AuditPage struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
@@ -460,7 +523,7 @@ type AuditPage struct {
 
 func (x *AuditPage) Reset() {
 	*x = AuditPage{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[5]
+	mi := &file_claviger_v1_audit_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -472,7 +535,7 @@ func (x *AuditPage) String() string {
 func (*AuditPage) ProtoMessage() {}
 
 func (x *AuditPage) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[5]
+	mi := &file_claviger_v1_audit_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -485,7 +548,7 @@ func (x *AuditPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditPage.ProtoReflect.Descriptor instead.
 func (*AuditPage) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{5}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AuditPage) GetNumber() uint64 {
@@ -649,7 +712,7 @@ type ReadAuditRequest struct {
 
 func (x *ReadAuditRequest) Reset() {
 	*x = ReadAuditRequest{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[6]
+	mi := &file_claviger_v1_audit_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -661,7 +724,7 @@ func (x *ReadAuditRequest) String() string {
 func (*ReadAuditRequest) ProtoMessage() {}
 
 func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[6]
+	mi := &file_claviger_v1_audit_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -674,7 +737,7 @@ func (x *ReadAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditRequest.ProtoReflect.Descriptor instead.
 func (*ReadAuditRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{6}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReadAuditRequest) GetFilter() *AuditSearch {
@@ -716,7 +779,7 @@ type ReadAuditResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node that owns this audit log.
 	Node uint64 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Set if records are missing between the previous cursor and `records`, because the retention setting has deleted them.
+	// Set if records are missing between the previous cursor and `records`, because their files were deleted or moved.
 	Gap *AuditGap `protobuf:"bytes,2,opt,name=gap,proto3" json:"gap,omitempty"`
 	// The records, sorted by number. The list may be empty.
 	Records []*AuditPage `protobuf:"bytes,3,rep,name=records,proto3" json:"records,omitempty"`
@@ -727,14 +790,18 @@ type ReadAuditResponse struct {
 	// True if `cursor` is at the end of the log. If you did not set `follow`, this is the last message.
 	AtEnd bool `protobuf:"varint,6,opt,name=at_end,json=atEnd,proto3" json:"at_end,omitempty"`
 	// The nodes of the cluster. Each node has its own audit log.
-	Members       []uint64 `protobuf:"varint,7,rep,packed,name=members,proto3" json:"members,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Members []uint64 `protobuf:"varint,7,rep,packed,name=members,proto3" json:"members,omitempty"`
+	// Where the log began when the call started. Nodes before 0.5.0 set neither this field nor the next.
+	LogStart *AuditLogStart `protobuf:"bytes,8,opt,name=log_start,json=logStart,proto3" json:"log_start,omitempty"`
+	// The nodes that have left the cluster. No member has their audit logs.
+	RetiredMembers []uint64 `protobuf:"varint,9,rep,packed,name=retired_members,json=retiredMembers,proto3" json:"retired_members,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReadAuditResponse) Reset() {
 	*x = ReadAuditResponse{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[7]
+	mi := &file_claviger_v1_audit_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +813,7 @@ func (x *ReadAuditResponse) String() string {
 func (*ReadAuditResponse) ProtoMessage() {}
 
 func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[7]
+	mi := &file_claviger_v1_audit_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +826,7 @@ func (x *ReadAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAuditResponse.ProtoReflect.Descriptor instead.
 func (*ReadAuditResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{7}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReadAuditResponse) GetNode() uint64 {
@@ -811,6 +878,20 @@ func (x *ReadAuditResponse) GetMembers() []uint64 {
 	return nil
 }
 
+func (x *ReadAuditResponse) GetLogStart() *AuditLogStart {
+	if x != nil {
+		return x.LogStart
+	}
+	return nil
+}
+
+func (x *ReadAuditResponse) GetRetiredMembers() []uint64 {
+	if x != nil {
+		return x.RetiredMembers
+	}
+	return nil
+}
+
 // The numbers of the first and the last deleted record.
 type AuditGap struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -822,7 +903,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[8]
+	mi := &file_claviger_v1_audit_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +915,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[8]
+	mi := &file_claviger_v1_audit_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +928,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{8}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AuditGap) GetFirst() uint64 {
@@ -872,7 +953,7 @@ type GetAuditHeadRequest struct {
 
 func (x *GetAuditHeadRequest) Reset() {
 	*x = GetAuditHeadRequest{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[9]
+	mi := &file_claviger_v1_audit_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +965,7 @@ func (x *GetAuditHeadRequest) String() string {
 func (*GetAuditHeadRequest) ProtoMessage() {}
 
 func (x *GetAuditHeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[9]
+	mi := &file_claviger_v1_audit_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +978,7 @@ func (x *GetAuditHeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuditHeadRequest.ProtoReflect.Descriptor instead.
 func (*GetAuditHeadRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{9}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{10}
 }
 
 type GetAuditHeadResponse struct {
@@ -911,7 +992,7 @@ type GetAuditHeadResponse struct {
 
 func (x *GetAuditHeadResponse) Reset() {
 	*x = GetAuditHeadResponse{}
-	mi := &file_claviger_v1_audit_proto_msgTypes[10]
+	mi := &file_claviger_v1_audit_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1004,7 @@ func (x *GetAuditHeadResponse) String() string {
 func (*GetAuditHeadResponse) ProtoMessage() {}
 
 func (x *GetAuditHeadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_audit_proto_msgTypes[10]
+	mi := &file_claviger_v1_audit_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1017,7 @@ func (x *GetAuditHeadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuditHeadResponse.ProtoReflect.Descriptor instead.
 func (*GetAuditHeadResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{10}
+	return file_claviger_v1_audit_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetAuditHeadResponse) GetNode() uint64 {
@@ -992,11 +1073,15 @@ const file_claviger_v1_audit_proto_rawDesc = "" +
 	"\x06counts\x18\x04 \x03(\x04R\x06counts\x12\x1c\n" +
 	"\trevisions\x18\x05 \x03(\x04R\trevisions\x12\x1f\n" +
 	"\vrequest_ids\x18\x06 \x03(\tR\n" +
-	"requestIds\"a\n" +
+	"requestIds\"\x9a\x01\n" +
 	"\rAuditSearched\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
 	"\x05pages\x18\x02 \x01(\x04R\x05pages\x12&\n" +
-	"\x0fnext_page_token\x18\x03 \x01(\fR\rnextPageToken\"\xc4\x05\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\fR\rnextPageToken\x127\n" +
+	"\tlog_start\x18\x04 \x01(\v2\x1a.claviger.v1.AuditLogStartR\blogStart\"W\n" +
+	"\rAuditLogStart\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc4\x05\n" +
 	"\tAuditPage\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
@@ -1027,7 +1112,7 @@ const file_claviger_v1_audit_proto_rawDesc = "" +
 	"\x06follow\x18\x03 \x01(\bR\x06follow\x12\x16\n" +
 	"\x06cursor\x18\x04 \x01(\fR\x06cursor\x12\x17\n" +
 	"\x04last\x18\x05 \x01(\rH\x00R\x04last\x88\x01\x01B\a\n" +
-	"\x05_last\"\xe5\x01\n" +
+	"\x05_last\"\xc7\x02\n" +
 	"\x11ReadAuditResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12'\n" +
 	"\x03gap\x18\x02 \x01(\v2\x15.claviger.v1.AuditGapR\x03gap\x120\n" +
@@ -1035,7 +1120,9 @@ const file_claviger_v1_audit_proto_rawDesc = "" +
 	"\x06cursor\x18\x04 \x01(\fR\x06cursor\x12\x18\n" +
 	"\ascanned\x18\x05 \x01(\x04R\ascanned\x12\x15\n" +
 	"\x06at_end\x18\x06 \x01(\bR\x05atEnd\x12\x18\n" +
-	"\amembers\x18\a \x03(\x04R\amembers\"4\n" +
+	"\amembers\x18\a \x03(\x04R\amembers\x127\n" +
+	"\tlog_start\x18\b \x01(\v2\x1a.claviger.v1.AuditLogStartR\blogStart\x12'\n" +
+	"\x0fretired_members\x18\t \x03(\x04R\x0eretiredMembers\"4\n" +
 	"\bAuditGap\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x04R\x04last\"\x15\n" +
@@ -1061,46 +1148,50 @@ func file_claviger_v1_audit_proto_rawDescGZIP() []byte {
 	return file_claviger_v1_audit_proto_rawDescData
 }
 
-var file_claviger_v1_audit_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_claviger_v1_audit_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_claviger_v1_audit_proto_goTypes = []any{
 	(*TailAuditRequest)(nil),      // 0: claviger.v1.TailAuditRequest
 	(*AuditSearch)(nil),           // 1: claviger.v1.AuditSearch
 	(*TailAuditResponse)(nil),     // 2: claviger.v1.TailAuditResponse
 	(*AuditRepeats)(nil),          // 3: claviger.v1.AuditRepeats
 	(*AuditSearched)(nil),         // 4: claviger.v1.AuditSearched
-	(*AuditPage)(nil),             // 5: claviger.v1.AuditPage
-	(*ReadAuditRequest)(nil),      // 6: claviger.v1.ReadAuditRequest
-	(*ReadAuditResponse)(nil),     // 7: claviger.v1.ReadAuditResponse
-	(*AuditGap)(nil),              // 8: claviger.v1.AuditGap
-	(*GetAuditHeadRequest)(nil),   // 9: claviger.v1.GetAuditHeadRequest
-	(*GetAuditHeadResponse)(nil),  // 10: claviger.v1.GetAuditHeadResponse
-	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
-	(*ContextPair)(nil),           // 12: claviger.v1.ContextPair
+	(*AuditLogStart)(nil),         // 5: claviger.v1.AuditLogStart
+	(*AuditPage)(nil),             // 6: claviger.v1.AuditPage
+	(*ReadAuditRequest)(nil),      // 7: claviger.v1.ReadAuditRequest
+	(*ReadAuditResponse)(nil),     // 8: claviger.v1.ReadAuditResponse
+	(*AuditGap)(nil),              // 9: claviger.v1.AuditGap
+	(*GetAuditHeadRequest)(nil),   // 10: claviger.v1.GetAuditHeadRequest
+	(*GetAuditHeadResponse)(nil),  // 11: claviger.v1.GetAuditHeadResponse
+	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
+	(*ContextPair)(nil),           // 13: claviger.v1.ContextPair
 }
 var file_claviger_v1_audit_proto_depIdxs = []int32{
 	1,  // 0: claviger.v1.TailAuditRequest.search:type_name -> claviger.v1.AuditSearch
-	11, // 1: claviger.v1.AuditSearch.since:type_name -> google.protobuf.Timestamp
-	11, // 2: claviger.v1.AuditSearch.until:type_name -> google.protobuf.Timestamp
-	5,  // 3: claviger.v1.TailAuditResponse.page:type_name -> claviger.v1.AuditPage
+	12, // 1: claviger.v1.AuditSearch.since:type_name -> google.protobuf.Timestamp
+	12, // 2: claviger.v1.AuditSearch.until:type_name -> google.protobuf.Timestamp
+	6,  // 3: claviger.v1.TailAuditResponse.page:type_name -> claviger.v1.AuditPage
 	4,  // 4: claviger.v1.TailAuditResponse.searched:type_name -> claviger.v1.AuditSearched
 	3,  // 5: claviger.v1.TailAuditResponse.repeats:type_name -> claviger.v1.AuditRepeats
-	11, // 6: claviger.v1.AuditPage.time:type_name -> google.protobuf.Timestamp
-	11, // 7: claviger.v1.AuditPage.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	12, // 8: claviger.v1.AuditPage.context:type_name -> claviger.v1.ContextPair
-	1,  // 9: claviger.v1.ReadAuditRequest.filter:type_name -> claviger.v1.AuditSearch
-	8,  // 10: claviger.v1.ReadAuditResponse.gap:type_name -> claviger.v1.AuditGap
-	5,  // 11: claviger.v1.ReadAuditResponse.records:type_name -> claviger.v1.AuditPage
-	0,  // 12: claviger.v1.Audit.TailAudit:input_type -> claviger.v1.TailAuditRequest
-	6,  // 13: claviger.v1.Audit.ReadAudit:input_type -> claviger.v1.ReadAuditRequest
-	9,  // 14: claviger.v1.Audit.GetAuditHead:input_type -> claviger.v1.GetAuditHeadRequest
-	2,  // 15: claviger.v1.Audit.TailAudit:output_type -> claviger.v1.TailAuditResponse
-	7,  // 16: claviger.v1.Audit.ReadAudit:output_type -> claviger.v1.ReadAuditResponse
-	10, // 17: claviger.v1.Audit.GetAuditHead:output_type -> claviger.v1.GetAuditHeadResponse
-	15, // [15:18] is the sub-list for method output_type
-	12, // [12:15] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	5,  // 6: claviger.v1.AuditSearched.log_start:type_name -> claviger.v1.AuditLogStart
+	12, // 7: claviger.v1.AuditLogStart.time:type_name -> google.protobuf.Timestamp
+	12, // 8: claviger.v1.AuditPage.time:type_name -> google.protobuf.Timestamp
+	12, // 9: claviger.v1.AuditPage.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	13, // 10: claviger.v1.AuditPage.context:type_name -> claviger.v1.ContextPair
+	1,  // 11: claviger.v1.ReadAuditRequest.filter:type_name -> claviger.v1.AuditSearch
+	9,  // 12: claviger.v1.ReadAuditResponse.gap:type_name -> claviger.v1.AuditGap
+	6,  // 13: claviger.v1.ReadAuditResponse.records:type_name -> claviger.v1.AuditPage
+	5,  // 14: claviger.v1.ReadAuditResponse.log_start:type_name -> claviger.v1.AuditLogStart
+	0,  // 15: claviger.v1.Audit.TailAudit:input_type -> claviger.v1.TailAuditRequest
+	7,  // 16: claviger.v1.Audit.ReadAudit:input_type -> claviger.v1.ReadAuditRequest
+	10, // 17: claviger.v1.Audit.GetAuditHead:input_type -> claviger.v1.GetAuditHeadRequest
+	2,  // 18: claviger.v1.Audit.TailAudit:output_type -> claviger.v1.TailAuditResponse
+	8,  // 19: claviger.v1.Audit.ReadAudit:output_type -> claviger.v1.ReadAuditResponse
+	11, // 20: claviger.v1.Audit.GetAuditHead:output_type -> claviger.v1.GetAuditHeadResponse
+	18, // [18:21] is the sub-list for method output_type
+	15, // [15:18] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_audit_proto_init() }
@@ -1109,14 +1200,14 @@ func file_claviger_v1_audit_proto_init() {
 		return
 	}
 	file_claviger_v1_common_proto_init()
-	file_claviger_v1_audit_proto_msgTypes[6].OneofWrappers = []any{}
+	file_claviger_v1_audit_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_audit_proto_rawDesc), len(file_claviger_v1_audit_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

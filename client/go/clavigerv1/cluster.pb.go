@@ -11,6 +11,7 @@ package clavigerv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -130,7 +131,9 @@ type GetClusterStatusResponse struct {
 	Moving bool `protobuf:"varint,8,opt,name=moving,proto3" json:"moving,omitempty"`
 	// The cluster's feature level, which determines the data formats that nodes may write. It increases automatically when all
 	// members run a release that supports the next level.
-	FeatureLevel  uint32 `protobuf:"varint,9,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	FeatureLevel uint32 `protobuf:"varint,9,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// Unset if the cluster has only one region.
+	SecondRegion  *SecondRegion `protobuf:"bytes,10,opt,name=second_region,json=secondRegion,proto3" json:"second_region,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -228,6 +231,67 @@ func (x *GetClusterStatusResponse) GetFeatureLevel() uint32 {
 	return 0
 }
 
+func (x *GetClusterStatusResponse) GetSecondRegion() *SecondRegion {
+	if x != nil {
+		return x.SecondRegion
+	}
+	return nil
+}
+
+// The members that would take over if most voters were lost.
+type SecondRegion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Nodes []uint64               `protobuf:"varint,1,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	// The highest revision that one of them has applied. 0 if none responds.
+	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SecondRegion) Reset() {
+	*x = SecondRegion{}
+	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SecondRegion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SecondRegion) ProtoMessage() {}
+
+func (x *SecondRegion) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SecondRegion.ProtoReflect.Descriptor instead.
+func (*SecondRegion) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SecondRegion) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *SecondRegion) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 // The status of one node. The fields `address`, `pid`, `key_hash` and `disk` are empty if the caller is a workload or has no role.
 type NodeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -285,13 +349,19 @@ type NodeStatus struct {
 	// Has the same meaning as in GetSealStatusResponse, with one more reason. "diverged" means that the node has missed a change that
 	// the responding node has applied. This reason overrides the node's own report.
 	NotServingReason string `protobuf:"bytes,25,opt,name=not_serving_reason,json=notServingReason,proto3" json:"not_serving_reason,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The time on the node's clock when it responded. Unset if the node is unreachable.
+	ClockTime *timestamppb.Timestamp `protobuf:"bytes,34,opt,name=clock_time,json=clockTime,proto3" json:"clock_time,omitempty"`
+	// The number of records that the node has skipped since it was opened, because it cannot decrypt them.
+	UnreadableRecords uint64 `protobuf:"varint,35,opt,name=unreadable_records,json=unreadableRecords,proto3" json:"unreadable_records,omitempty"`
+	// The node's setting `[node] feature_level_max`, above which the cluster's feature level does not rise. 0 if it is not set.
+	FeatureLevelMax uint32 `protobuf:"varint,36,opt,name=feature_level_max,json=featureLevelMax,proto3" json:"feature_level_max,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -303,7 +373,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -316,7 +386,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -522,6 +592,27 @@ func (x *NodeStatus) GetNotServingReason() string {
 	return ""
 }
 
+func (x *NodeStatus) GetClockTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ClockTime
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetUnreadableRecords() uint64 {
+	if x != nil {
+		return x.UnreadableRecords
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetFeatureLevelMax() uint32 {
+	if x != nil {
+		return x.FeatureLevelMax
+	}
+	return 0
+}
+
 type TransferLeaderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -530,7 +621,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +633,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,18 +646,20 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 type TransferLeaderResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node that was the leader. Nodes before 0.5.0 send 0.
+	Node          uint64 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -578,7 +671,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -591,7 +684,14 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *TransferLeaderResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
 }
 
 type CreateJoinTicketRequest struct {
@@ -607,7 +707,7 @@ type CreateJoinTicketRequest struct {
 
 func (x *CreateJoinTicketRequest) Reset() {
 	*x = CreateJoinTicketRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -619,7 +719,7 @@ func (x *CreateJoinTicketRequest) String() string {
 func (*CreateJoinTicketRequest) ProtoMessage() {}
 
 func (x *CreateJoinTicketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -632,7 +732,7 @@ func (x *CreateJoinTicketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTicketRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTicketRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CreateJoinTicketRequest) GetNode() uint64 {
@@ -669,7 +769,7 @@ type CreateJoinTicketResponse struct {
 
 func (x *CreateJoinTicketResponse) Reset() {
 	*x = CreateJoinTicketResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -681,7 +781,7 @@ func (x *CreateJoinTicketResponse) String() string {
 func (*CreateJoinTicketResponse) ProtoMessage() {}
 
 func (x *CreateJoinTicketResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -694,7 +794,7 @@ func (x *CreateJoinTicketResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTicketResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTicketResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CreateJoinTicketResponse) GetTicket() string {
@@ -737,7 +837,7 @@ type SetMemberRoleRequest struct {
 
 func (x *SetMemberRoleRequest) Reset() {
 	*x = SetMemberRoleRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +849,7 @@ func (x *SetMemberRoleRequest) String() string {
 func (*SetMemberRoleRequest) ProtoMessage() {}
 
 func (x *SetMemberRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +862,7 @@ func (x *SetMemberRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberRoleRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SetMemberRoleRequest) GetNode() uint64 {
@@ -817,7 +917,7 @@ type SetMemberRoleResponse struct {
 
 func (x *SetMemberRoleResponse) Reset() {
 	*x = SetMemberRoleResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +929,7 @@ func (x *SetMemberRoleResponse) String() string {
 func (*SetMemberRoleResponse) ProtoMessage() {}
 
 func (x *SetMemberRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +942,7 @@ func (x *SetMemberRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetMemberRoleResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetMemberRoleResponse) GetRosterEpoch() uint64 {
@@ -869,7 +969,7 @@ type RetireMemberRequest struct {
 
 func (x *RetireMemberRequest) Reset() {
 	*x = RetireMemberRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +981,7 @@ func (x *RetireMemberRequest) String() string {
 func (*RetireMemberRequest) ProtoMessage() {}
 
 func (x *RetireMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +994,7 @@ func (x *RetireMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireMemberRequest.ProtoReflect.Descriptor instead.
 func (*RetireMemberRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RetireMemberRequest) GetNode() uint64 {
@@ -924,7 +1024,7 @@ type RetireMemberResponse struct {
 
 func (x *RetireMemberResponse) Reset() {
 	*x = RetireMemberResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +1036,7 @@ func (x *RetireMemberResponse) String() string {
 func (*RetireMemberResponse) ProtoMessage() {}
 
 func (x *RetireMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -949,7 +1049,7 @@ func (x *RetireMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireMemberResponse.ProtoReflect.Descriptor instead.
 func (*RetireMemberResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RetireMemberResponse) GetRosterEpoch() uint64 {
@@ -981,7 +1081,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -993,7 +1093,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1006,7 +1106,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 type SaveSnapshotResponse struct {
@@ -1019,7 +1119,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1131,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1144,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SaveSnapshotResponse) GetData() []byte {
@@ -1057,14 +1157,17 @@ func (x *SaveSnapshotResponse) GetData() []byte {
 type ConfirmSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The 32-byte lineage from the stored snapshot's header. The call fails with INVALID_ARGUMENT if it belongs to another cluster.
-	Lineage       []byte `protobuf:"bytes,1,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	Lineage []byte `protobuf:"bytes,1,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	// The state in the snapshot. Without it, the backup makes no key version safe. The call fails with INVALID_ARGUMENT if the
+	// cluster's current generation cannot have had this state. Nodes of 0.4.0 refuse this field.
+	Point         *BackupPoint `protobuf:"bytes,2,opt,name=point,proto3" json:"point,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ConfirmSnapshotRequest) Reset() {
 	*x = ConfirmSnapshotRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1179,7 @@ func (x *ConfirmSnapshotRequest) String() string {
 func (*ConfirmSnapshotRequest) ProtoMessage() {}
 
 func (x *ConfirmSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1192,7 @@ func (x *ConfirmSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ConfirmSnapshotRequest) GetLineage() []byte {
@@ -1099,15 +1202,24 @@ func (x *ConfirmSnapshotRequest) GetLineage() []byte {
 	return nil
 }
 
+func (x *ConfirmSnapshotRequest) GetPoint() *BackupPoint {
+	if x != nil {
+		return x.Point
+	}
+	return nil
+}
+
 type ConfirmSnapshotResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the cluster has recorded this point, or a later one. False on a sealed node, and below feature level 9.
+	Recorded      bool `protobuf:"varint,1,opt,name=recorded,proto3" json:"recorded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ConfirmSnapshotResponse) Reset() {
 	*x = ConfirmSnapshotResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +1231,7 @@ func (x *ConfirmSnapshotResponse) String() string {
 func (*ConfirmSnapshotResponse) ProtoMessage() {}
 
 func (x *ConfirmSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +1244,199 @@ func (x *ConfirmSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ConfirmSnapshotResponse) GetRecorded() bool {
+	if x != nil {
+		return x.Recorded
+	}
+	return false
+}
+
+// The state that a backup holds.
+type BackupPoint struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Generation uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	Revision   uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The epoch of the shares that open the backup. 0 in a cluster without custodians.
+	ShareEpoch    uint32 `protobuf:"varint,3,opt,name=share_epoch,json=shareEpoch,proto3" json:"share_epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupPoint) Reset() {
+	*x = BackupPoint{}
+	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupPoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupPoint) ProtoMessage() {}
+
+func (x *BackupPoint) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupPoint.ProtoReflect.Descriptor instead.
+func (*BackupPoint) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *BackupPoint) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *BackupPoint) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *BackupPoint) GetShareEpoch() uint32 {
+	if x != nil {
+		return x.ShareEpoch
+	}
+	return 0
+}
+
+type GetBackupStatusRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetBackupStatusRequest) Reset() {
+	*x = GetBackupStatusRequest{}
+	mi := &file_claviger_v1_cluster_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetBackupStatusRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetBackupStatusRequest) ProtoMessage() {}
+
+func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_cluster_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetBackupStatusRequest.ProtoReflect.Descriptor instead.
+func (*GetBackupStatusRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{17}
+}
+
+type GetBackupStatusResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The confirmed backup with the highest revision. Unset if there is none.
+	Confirmed *BackupPoint `protobuf:"bytes,1,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// The last revision that added material of a key or an object. A backup with a lower revision lacks that material.
+	MaterialRevision uint64 `protobuf:"varint,2,opt,name=material_revision,json=materialRevision,proto3" json:"material_revision,omitempty"`
+	// The epoch of the current shares.
+	ShareEpoch    uint32     `protobuf:"varint,3,opt,name=share_epoch,json=shareEpoch,proto3" json:"share_epoch,omitempty"`
+	Generation    uint64     `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"`
+	KeyPolicy     *KeyPolicy `protobuf:"bytes,5,opt,name=key_policy,json=keyPolicy,proto3" json:"key_policy,omitempty"`
+	Revision      uint64     `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetBackupStatusResponse) Reset() {
+	*x = GetBackupStatusResponse{}
+	mi := &file_claviger_v1_cluster_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetBackupStatusResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetBackupStatusResponse) ProtoMessage() {}
+
+func (x *GetBackupStatusResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_cluster_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetBackupStatusResponse.ProtoReflect.Descriptor instead.
+func (*GetBackupStatusResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *GetBackupStatusResponse) GetConfirmed() *BackupPoint {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *GetBackupStatusResponse) GetMaterialRevision() uint64 {
+	if x != nil {
+		return x.MaterialRevision
+	}
+	return 0
+}
+
+func (x *GetBackupStatusResponse) GetShareEpoch() uint32 {
+	if x != nil {
+		return x.ShareEpoch
+	}
+	return 0
+}
+
+func (x *GetBackupStatusResponse) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *GetBackupStatusResponse) GetKeyPolicy() *KeyPolicy {
+	if x != nil {
+		return x.KeyPolicy
+	}
+	return nil
+}
+
+func (x *GetBackupStatusResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 type RestoreSnapshotRequest struct {
@@ -1145,7 +1449,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1461,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1474,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RestoreSnapshotRequest) GetData() []byte {
@@ -1188,14 +1492,16 @@ type RestoreSnapshotResponse struct {
 	// The revision of the last change in the snapshot.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The SHA-256 hash of the snapshot's header. The mandate contains this hash.
-	Image         []byte `protobuf:"bytes,4,opt,name=image,proto3" json:"image,omitempty"`
+	Image []byte `protobuf:"bytes,4,opt,name=image,proto3" json:"image,omitempty"`
+	// The node that holds the snapshot. Nodes before 0.5.0 send 0.
+	Node          uint64 `protobuf:"varint,5,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1207,7 +1513,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1220,7 +1526,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestoreSnapshotResponse) GetLineage() []byte {
@@ -1251,12 +1557,19 @@ func (x *RestoreSnapshotResponse) GetImage() []byte {
 	return nil
 }
 
+func (x *RestoreSnapshotResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
 var File_claviger_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19claviger/v1/cluster.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x16claviger/v1/seal.proto\"\x19\n" +
-	"\x17GetClusterStatusRequest\"\x9f\x02\n" +
+	"\x19claviger/v1/cluster.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x16claviger/v1/keys.proto\x1a\x16claviger/v1/seal.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n" +
+	"\x17GetClusterStatusRequest\"\xdf\x02\n" +
 	"\x18GetClusterStatusResponse\x12\x18\n" +
 	"\alineage\x18\x01 \x01(\fR\alineage\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +
@@ -1266,7 +1579,12 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x06 \x01(\x04R\brevision\x12!\n" +
 	"\froster_epoch\x18\a \x01(\x04R\vrosterEpoch\x12\x16\n" +
 	"\x06moving\x18\b \x01(\bR\x06moving\x12#\n" +
-	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\"\xad\a\n" +
+	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\x12>\n" +
+	"\rsecond_region\x18\n" +
+	" \x01(\v2\x19.claviger.v1.SecondRegionR\fsecondRegion\"@\n" +
+	"\fSecondRegion\x12\x14\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc3\b\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
@@ -1299,12 +1617,17 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x06commit\x18\x16 \x01(\tR\x06commit\x12#\n" +
 	"\rreload_failed\x18\x17 \x01(\bR\freloadFailed\x12\x1d\n" +
 	"\aserving\x18\x18 \x01(\bH\x01R\aserving\x88\x01\x01\x12,\n" +
-	"\x12not_serving_reason\x18\x19 \x01(\tR\x10notServingReasonB\x13\n" +
+	"\x12not_serving_reason\x18\x19 \x01(\tR\x10notServingReason\x129\n" +
+	"\n" +
+	"clock_time\x18\" \x01(\v2\x1a.google.protobuf.TimestampR\tclockTime\x12-\n" +
+	"\x12unreadable_records\x18# \x01(\x04R\x11unreadableRecords\x12*\n" +
+	"\x11feature_level_max\x18$ \x01(\rR\x0ffeatureLevelMaxB\x13\n" +
 	"\x11_hsm_keys_missingB\n" +
 	"\n" +
 	"\b_serving\"\x17\n" +
-	"\x15TransferLeaderRequest\"\x18\n" +
-	"\x16TransferLeaderResponse\"v\n" +
+	"\x15TransferLeaderRequest\",\n" +
+	"\x16TransferLeaderResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\"v\n" +
 	"\x17CreateJoinTicketRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12(\n" +
 	"\x10good_for_seconds\x18\x02 \x01(\rR\x0egoodForSeconds\x12\x1d\n" +
@@ -1336,25 +1659,47 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\"\x15\n" +
 	"\x13SaveSnapshotRequest\"*\n" +
 	"\x14SaveSnapshotResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"2\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"b\n" +
 	"\x16ConfirmSnapshotRequest\x12\x18\n" +
-	"\alineage\x18\x01 \x01(\fR\alineage\"\x19\n" +
-	"\x17ConfirmSnapshotResponse\",\n" +
+	"\alineage\x18\x01 \x01(\fR\alineage\x12.\n" +
+	"\x05point\x18\x02 \x01(\v2\x18.claviger.v1.BackupPointR\x05point\"5\n" +
+	"\x17ConfirmSnapshotResponse\x12\x1a\n" +
+	"\brecorded\x18\x01 \x01(\bR\brecorded\"j\n" +
+	"\vBackupPoint\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1f\n" +
+	"\vshare_epoch\x18\x03 \x01(\rR\n" +
+	"shareEpoch\"\x18\n" +
+	"\x16GetBackupStatusRequest\"\x92\x02\n" +
+	"\x17GetBackupStatusResponse\x126\n" +
+	"\tconfirmed\x18\x01 \x01(\v2\x18.claviger.v1.BackupPointR\tconfirmed\x12+\n" +
+	"\x11material_revision\x18\x02 \x01(\x04R\x10materialRevision\x12\x1f\n" +
+	"\vshare_epoch\x18\x03 \x01(\rR\n" +
+	"shareEpoch\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x04 \x01(\x04R\n" +
+	"generation\x125\n" +
+	"\n" +
+	"key_policy\x18\x05 \x01(\v2\x16.claviger.v1.KeyPolicyR\tkeyPolicy\x12\x1a\n" +
+	"\brevision\x18\x06 \x01(\x04R\brevision\",\n" +
 	"\x16RestoreSnapshotRequest\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"\x85\x01\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\x99\x01\n" +
 	"\x17RestoreSnapshotResponse\x12\x18\n" +
 	"\alineage\x18\x01 \x01(\fR\alineage\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x14\n" +
-	"\x05image\x18\x04 \x01(\fR\x05image*r\n" +
+	"\x05image\x18\x04 \x01(\fR\x05image\x12\x12\n" +
+	"\x04node\x18\x05 \x01(\x04R\x04node*r\n" +
 	"\n" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_VOTER\x10\x01\x12\x17\n" +
 	"\x13MEMBER_ROLE_LEARNER\x10\x02\x12\x17\n" +
-	"\x13MEMBER_ROLE_RETIRED\x10\x032\x98\x06\n" +
+	"\x13MEMBER_ROLE_RETIRED\x10\x032\xfc\x06\n" +
 	"\aCluster\x12e\n" +
 	"\x10GetClusterStatus\x12$.claviger.v1.GetClusterStatusRequest\x1a%.claviger.v1.GetClusterStatusResponse\"\x04\x88\xc3\x1c\x01\x12_\n" +
 	"\x0eTransferLeader\x12\".claviger.v1.TransferLeaderRequest\x1a#.claviger.v1.TransferLeaderResponse\"\x04\x88\xc3\x1c\x03\x12e\n" +
@@ -1362,7 +1707,8 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\rSetMemberRole\x12!.claviger.v1.SetMemberRoleRequest\x1a\".claviger.v1.SetMemberRoleResponse\"\x04\x88\xc3\x1c\x02\x12Y\n" +
 	"\fRetireMember\x12 .claviger.v1.RetireMemberRequest\x1a!.claviger.v1.RetireMemberResponse\"\x04\x88\xc3\x1c\x02\x12[\n" +
 	"\fSaveSnapshot\x12 .claviger.v1.SaveSnapshotRequest\x1a!.claviger.v1.SaveSnapshotResponse\"\x04\x88\xc3\x1c\x010\x01\x12b\n" +
-	"\x0fConfirmSnapshot\x12#.claviger.v1.ConfirmSnapshotRequest\x1a$.claviger.v1.ConfirmSnapshotResponse\"\x04\x88\xc3\x1c\x02\x12d\n" +
+	"\x0fConfirmSnapshot\x12#.claviger.v1.ConfirmSnapshotRequest\x1a$.claviger.v1.ConfirmSnapshotResponse\"\x04\x88\xc3\x1c\x02\x12b\n" +
+	"\x0fGetBackupStatus\x12#.claviger.v1.GetBackupStatusRequest\x1a$.claviger.v1.GetBackupStatusResponse\"\x04\x88\xc3\x1c\x01\x12d\n" +
 	"\x0fRestoreSnapshot\x12#.claviger.v1.RestoreSnapshotRequest\x1a$.claviger.v1.RestoreSnapshotResponse\"\x04\x88\xc3\x1c\x03(\x01B\x18Z\x16claviger/v1;clavigerv1b\x06proto3"
 
 var (
@@ -1378,54 +1724,67 @@ func file_claviger_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_claviger_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_claviger_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_claviger_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                  // 0: claviger.v1.MemberRole
 	(*GetClusterStatusRequest)(nil),  // 1: claviger.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil), // 2: claviger.v1.GetClusterStatusResponse
-	(*NodeStatus)(nil),               // 3: claviger.v1.NodeStatus
-	(*TransferLeaderRequest)(nil),    // 4: claviger.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),   // 5: claviger.v1.TransferLeaderResponse
-	(*CreateJoinTicketRequest)(nil),  // 6: claviger.v1.CreateJoinTicketRequest
-	(*CreateJoinTicketResponse)(nil), // 7: claviger.v1.CreateJoinTicketResponse
-	(*SetMemberRoleRequest)(nil),     // 8: claviger.v1.SetMemberRoleRequest
-	(*SetMemberRoleResponse)(nil),    // 9: claviger.v1.SetMemberRoleResponse
-	(*RetireMemberRequest)(nil),      // 10: claviger.v1.RetireMemberRequest
-	(*RetireMemberResponse)(nil),     // 11: claviger.v1.RetireMemberResponse
-	(*SaveSnapshotRequest)(nil),      // 12: claviger.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),     // 13: claviger.v1.SaveSnapshotResponse
-	(*ConfirmSnapshotRequest)(nil),   // 14: claviger.v1.ConfirmSnapshotRequest
-	(*ConfirmSnapshotResponse)(nil),  // 15: claviger.v1.ConfirmSnapshotResponse
-	(*RestoreSnapshotRequest)(nil),   // 16: claviger.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),  // 17: claviger.v1.RestoreSnapshotResponse
-	(SealState)(0),                   // 18: claviger.v1.SealState
+	(*SecondRegion)(nil),             // 3: claviger.v1.SecondRegion
+	(*NodeStatus)(nil),               // 4: claviger.v1.NodeStatus
+	(*TransferLeaderRequest)(nil),    // 5: claviger.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),   // 6: claviger.v1.TransferLeaderResponse
+	(*CreateJoinTicketRequest)(nil),  // 7: claviger.v1.CreateJoinTicketRequest
+	(*CreateJoinTicketResponse)(nil), // 8: claviger.v1.CreateJoinTicketResponse
+	(*SetMemberRoleRequest)(nil),     // 9: claviger.v1.SetMemberRoleRequest
+	(*SetMemberRoleResponse)(nil),    // 10: claviger.v1.SetMemberRoleResponse
+	(*RetireMemberRequest)(nil),      // 11: claviger.v1.RetireMemberRequest
+	(*RetireMemberResponse)(nil),     // 12: claviger.v1.RetireMemberResponse
+	(*SaveSnapshotRequest)(nil),      // 13: claviger.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),     // 14: claviger.v1.SaveSnapshotResponse
+	(*ConfirmSnapshotRequest)(nil),   // 15: claviger.v1.ConfirmSnapshotRequest
+	(*ConfirmSnapshotResponse)(nil),  // 16: claviger.v1.ConfirmSnapshotResponse
+	(*BackupPoint)(nil),              // 17: claviger.v1.BackupPoint
+	(*GetBackupStatusRequest)(nil),   // 18: claviger.v1.GetBackupStatusRequest
+	(*GetBackupStatusResponse)(nil),  // 19: claviger.v1.GetBackupStatusResponse
+	(*RestoreSnapshotRequest)(nil),   // 20: claviger.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),  // 21: claviger.v1.RestoreSnapshotResponse
+	(SealState)(0),                   // 22: claviger.v1.SealState
+	(*timestamppb.Timestamp)(nil),    // 23: google.protobuf.Timestamp
+	(*KeyPolicy)(nil),                // 24: claviger.v1.KeyPolicy
 }
 var file_claviger_v1_cluster_proto_depIdxs = []int32{
-	3,  // 0: claviger.v1.GetClusterStatusResponse.nodes:type_name -> claviger.v1.NodeStatus
-	18, // 1: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
-	0,  // 2: claviger.v1.NodeStatus.wanted:type_name -> claviger.v1.MemberRole
-	0,  // 3: claviger.v1.SetMemberRoleRequest.role:type_name -> claviger.v1.MemberRole
-	1,  // 4: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
-	4,  // 5: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
-	6,  // 6: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
-	8,  // 7: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
-	10, // 8: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
-	12, // 9: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
-	14, // 10: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
-	16, // 11: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
-	2,  // 12: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
-	5,  // 13: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
-	7,  // 14: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
-	9,  // 15: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
-	11, // 16: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
-	13, // 17: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
-	15, // 18: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
-	17, // 19: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
-	12, // [12:20] is the sub-list for method output_type
-	4,  // [4:12] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	4,  // 0: claviger.v1.GetClusterStatusResponse.nodes:type_name -> claviger.v1.NodeStatus
+	3,  // 1: claviger.v1.GetClusterStatusResponse.second_region:type_name -> claviger.v1.SecondRegion
+	22, // 2: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
+	0,  // 3: claviger.v1.NodeStatus.wanted:type_name -> claviger.v1.MemberRole
+	23, // 4: claviger.v1.NodeStatus.clock_time:type_name -> google.protobuf.Timestamp
+	0,  // 5: claviger.v1.SetMemberRoleRequest.role:type_name -> claviger.v1.MemberRole
+	17, // 6: claviger.v1.ConfirmSnapshotRequest.point:type_name -> claviger.v1.BackupPoint
+	17, // 7: claviger.v1.GetBackupStatusResponse.confirmed:type_name -> claviger.v1.BackupPoint
+	24, // 8: claviger.v1.GetBackupStatusResponse.key_policy:type_name -> claviger.v1.KeyPolicy
+	1,  // 9: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
+	5,  // 10: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
+	7,  // 11: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
+	9,  // 12: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
+	11, // 13: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
+	13, // 14: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
+	15, // 15: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
+	18, // 16: claviger.v1.Cluster.GetBackupStatus:input_type -> claviger.v1.GetBackupStatusRequest
+	20, // 17: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
+	2,  // 18: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
+	6,  // 19: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
+	8,  // 20: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
+	10, // 21: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
+	12, // 22: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
+	14, // 23: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
+	16, // 24: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
+	19, // 25: claviger.v1.Cluster.GetBackupStatus:output_type -> claviger.v1.GetBackupStatusResponse
+	21, // 26: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
+	18, // [18:27] is the sub-list for method output_type
+	9,  // [9:18] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_cluster_proto_init() }
@@ -1434,15 +1793,16 @@ func file_claviger_v1_cluster_proto_init() {
 		return
 	}
 	file_claviger_v1_common_proto_init()
+	file_claviger_v1_keys_proto_init()
 	file_claviger_v1_seal_proto_init()
-	file_claviger_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
+	file_claviger_v1_cluster_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_cluster_proto_rawDesc), len(file_claviger_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   17,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

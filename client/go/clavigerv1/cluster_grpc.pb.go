@@ -28,6 +28,7 @@ const (
 	Cluster_RetireMember_FullMethodName     = "/claviger.v1.Cluster/RetireMember"
 	Cluster_SaveSnapshot_FullMethodName     = "/claviger.v1.Cluster/SaveSnapshot"
 	Cluster_ConfirmSnapshot_FullMethodName  = "/claviger.v1.Cluster/ConfirmSnapshot"
+	Cluster_GetBackupStatus_FullMethodName  = "/claviger.v1.Cluster/GetBackupStatus"
 	Cluster_RestoreSnapshot_FullMethodName  = "/claviger.v1.Cluster/RestoreSnapshot"
 )
 
@@ -52,10 +53,12 @@ type ClusterClient interface {
 	// both. The call fails with UNAVAILABLE if this node is already sending two snapshots. You must start again if the download is
 	// interrupted or takes more than an hour.
 	SaveSnapshot(ctx context.Context, in *SaveSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SaveSnapshotResponse], error)
-	// Reports that the caller has stored a snapshot, read it back and verified it. The node only writes an audit record, which
-	// `claviger report` and the console use. The call also works while the cluster is sealed. It fails with FAILED_PRECONDITION below
-	// feature level 8.
+	// Reports that the caller has stored a snapshot, read it back and verified it. The node writes an audit record, also while it is
+	// sealed. An open node also records `point`. The call fails with FAILED_PRECONDITION below feature level 8.
 	ConfirmSnapshot(ctx context.Context, in *ConfirmSnapshotRequest, opts ...grpc.CallOption) (*ConfirmSnapshotResponse, error)
+	// Returns the newest confirmed backup, and what a backup must hold. Backup programs poll this call, so a successful call leaves no
+	// audit record. Needs feature level 9.
+	GetBackupStatus(ctx context.Context, in *GetBackupStatusRequest, opts ...grpc.CallOption) (*GetBackupStatusResponse, error)
 	// Uploads a snapshot file to a node that does not belong to a cluster. The node verifies the whole file before it responds. It
 	// uses the snapshot only after the custodians have signed a mandate (see BeginRecovery). If the node exits before then, you must
 	// upload the snapshot again.
@@ -149,6 +152,16 @@ func (c *clusterClient) ConfirmSnapshot(ctx context.Context, in *ConfirmSnapshot
 	return out, nil
 }
 
+func (c *clusterClient) GetBackupStatus(ctx context.Context, in *GetBackupStatusRequest, opts ...grpc.CallOption) (*GetBackupStatusResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetBackupStatusResponse)
+	err := c.cc.Invoke(ctx, Cluster_GetBackupStatus_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterClient) RestoreSnapshot(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[RestoreSnapshotRequest, RestoreSnapshotResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Cluster_ServiceDesc.Streams[1], Cluster_RestoreSnapshot_FullMethodName, cOpts...)
@@ -183,10 +196,12 @@ type ClusterServer interface {
 	// both. The call fails with UNAVAILABLE if this node is already sending two snapshots. You must start again if the download is
 	// interrupted or takes more than an hour.
 	SaveSnapshot(*SaveSnapshotRequest, grpc.ServerStreamingServer[SaveSnapshotResponse]) error
-	// Reports that the caller has stored a snapshot, read it back and verified it. The node only writes an audit record, which
-	// `claviger report` and the console use. The call also works while the cluster is sealed. It fails with FAILED_PRECONDITION below
-	// feature level 8.
+	// Reports that the caller has stored a snapshot, read it back and verified it. The node writes an audit record, also while it is
+	// sealed. An open node also records `point`. The call fails with FAILED_PRECONDITION below feature level 8.
 	ConfirmSnapshot(context.Context, *ConfirmSnapshotRequest) (*ConfirmSnapshotResponse, error)
+	// Returns the newest confirmed backup, and what a backup must hold. Backup programs poll this call, so a successful call leaves no
+	// audit record. Needs feature level 9.
+	GetBackupStatus(context.Context, *GetBackupStatusRequest) (*GetBackupStatusResponse, error)
 	// Uploads a snapshot file to a node that does not belong to a cluster. The node verifies the whole file before it responds. It
 	// uses the snapshot only after the custodians have signed a mandate (see BeginRecovery). If the node exits before then, you must
 	// upload the snapshot again.
@@ -221,6 +236,9 @@ func (UnimplementedClusterServer) SaveSnapshot(*SaveSnapshotRequest, grpc.Server
 }
 func (UnimplementedClusterServer) ConfirmSnapshot(context.Context, *ConfirmSnapshotRequest) (*ConfirmSnapshotResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmSnapshot not implemented")
+}
+func (UnimplementedClusterServer) GetBackupStatus(context.Context, *GetBackupStatusRequest) (*GetBackupStatusResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetBackupStatus not implemented")
 }
 func (UnimplementedClusterServer) RestoreSnapshot(grpc.ClientStreamingServer[RestoreSnapshotRequest, RestoreSnapshotResponse]) error {
 	return status.Error(codes.Unimplemented, "method RestoreSnapshot not implemented")
@@ -365,6 +383,24 @@ func _Cluster_ConfirmSnapshot_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_GetBackupStatus_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetBackupStatusRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).GetBackupStatus(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_GetBackupStatus_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).GetBackupStatus(ctx, req.(*GetBackupStatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cluster_RestoreSnapshot_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(ClusterServer).RestoreSnapshot(&grpc.GenericServerStream[RestoreSnapshotRequest, RestoreSnapshotResponse]{ServerStream: stream})
 }
@@ -402,6 +438,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfirmSnapshot",
 			Handler:    _Cluster_ConfirmSnapshot_Handler,
+		},
+		{
+			MethodName: "GetBackupStatus",
+			Handler:    _Cluster_GetBackupStatus_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

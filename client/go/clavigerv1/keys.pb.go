@@ -72,7 +72,7 @@ const (
 	Algorithm_ALGORITHM_RSA_DECRYPT_OAEP_3072 Algorithm = 34
 	Algorithm_ALGORITHM_RSA_DECRYPT_OAEP_4096 Algorithm = 35
 	Algorithm_ALGORITHM_EC_SIGN_P521_SHA512   Algorithm = 36
-	// Signatures are not normalized to a low s.
+	// New signatures have a low s. Verify also accepts a high s.
 	Algorithm_ALGORITHM_EC_SIGN_SECP256K1_SHA256 Algorithm = 37
 )
 
@@ -1045,8 +1045,10 @@ type ListKeysResponse struct {
 	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The number of keys that are missing from this page because the node cannot decrypt their records.
 	UnreadableKeys uint32 `protobuf:"varint,4,opt,name=unreadable_keys,json=unreadableKeys,proto3" json:"unreadable_keys,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The names of the keys on this page whose rotation waits for a backup or for the second region.
+	WaitingRotations []string `protobuf:"bytes,5,rep,name=waiting_rotations,json=waitingRotations,proto3" json:"waiting_rotations,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ListKeysResponse) Reset() {
@@ -1105,6 +1107,13 @@ func (x *ListKeysResponse) GetUnreadableKeys() uint32 {
 		return x.UnreadableKeys
 	}
 	return 0
+}
+
+func (x *ListKeysResponse) GetWaitingRotations() []string {
+	if x != nil {
+		return x.WaitingRotations
+	}
+	return nil
 }
 
 type UpdateKeyRequest struct {
@@ -2526,11 +2535,13 @@ func (x *ImportKeyRequest) GetRequestId() []byte {
 }
 
 type ImportKeyResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           *Key                   `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Key      *Key                   `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Revision uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The version that already held this material. 0 if the call added a version.
+	ExistingVersion uint32 `protobuf:"varint,3,opt,name=existing_version,json=existingVersion,proto3" json:"existing_version,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ImportKeyResponse) Reset() {
@@ -2577,6 +2588,13 @@ func (x *ImportKeyResponse) GetRevision() uint64 {
 	return 0
 }
 
+func (x *ImportKeyResponse) GetExistingVersion() uint32 {
+	if x != nil {
+		return x.ExistingVersion
+	}
+	return 0
+}
+
 type AttachKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2586,8 +2604,10 @@ type AttachKeyRequest struct {
 	// The CKA_ID of the private key, up to 255 bytes. The object must be sensitive and not extractable.
 	HsmId []byte `protobuf:"bytes,4,opt,name=hsm_id,json=hsmId,proto3" json:"hsm_id,omitempty"`
 	// Optional: the PEM-encoded public key that the object must match. Without it, the node reads the public key from the token.
-	PublicKey     string `protobuf:"bytes,5,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
-	RequestId     []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	PublicKey string `protobuf:"bytes,5,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
+	RequestId []byte `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// Optional: the version's number, for an object whose version was lost in a recovery. 0 means the next number.
+	Version       uint32 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2662,6 +2682,13 @@ func (x *AttachKeyRequest) GetRequestId() []byte {
 		return x.RequestId
 	}
 	return nil
+}
+
+func (x *AttachKeyRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 type AttachKeyResponse struct {
@@ -3006,8 +3033,10 @@ type ListTenantsResponse struct {
 	// Empty on the last page.
 	NextPageToken []byte `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The tenants that have no keys, but have objects. Destroyed objects count while they can be restored.
+	NamesWithOnlyObjects []string `protobuf:"bytes,4,rep,name=names_with_only_objects,json=namesWithOnlyObjects,proto3" json:"names_with_only_objects,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *ListTenantsResponse) Reset() {
@@ -3059,6 +3088,13 @@ func (x *ListTenantsResponse) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *ListTenantsResponse) GetNamesWithOnlyObjects() []string {
+	if x != nil {
+		return x.NamesWithOnlyObjects
+	}
+	return nil
 }
 
 type GetTenantRequest struct {
@@ -3295,6 +3331,157 @@ func (x *UpdateTenantResponse) GetRevision() uint64 {
 	return 0
 }
 
+// The rules for all keys of the cluster.
+type KeyPolicy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A new key version becomes primary only after a confirmed backup holds it, and also the second region if there is one.
+	RotateAfterBackup bool `protobuf:"varint,1,opt,name=rotate_after_backup,json=rotateAfterBackup,proto3" json:"rotate_after_backup,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *KeyPolicy) Reset() {
+	*x = KeyPolicy{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyPolicy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyPolicy) ProtoMessage() {}
+
+func (x *KeyPolicy) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyPolicy.ProtoReflect.Descriptor instead.
+func (*KeyPolicy) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *KeyPolicy) GetRotateAfterBackup() bool {
+	if x != nil {
+		return x.RotateAfterBackup
+	}
+	return false
+}
+
+// Set at least one rule. KeyPolicy describes the rules.
+type UpdateKeyPolicyRequest struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	RotateAfterBackup *bool                  `protobuf:"varint,1,opt,name=rotate_after_backup,json=rotateAfterBackup,proto3,oneof" json:"rotate_after_backup,omitempty"`
+	RequestId         []byte                 `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *UpdateKeyPolicyRequest) Reset() {
+	*x = UpdateKeyPolicyRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateKeyPolicyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateKeyPolicyRequest) ProtoMessage() {}
+
+func (x *UpdateKeyPolicyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateKeyPolicyRequest.ProtoReflect.Descriptor instead.
+func (*UpdateKeyPolicyRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *UpdateKeyPolicyRequest) GetRotateAfterBackup() bool {
+	if x != nil && x.RotateAfterBackup != nil {
+		return *x.RotateAfterBackup
+	}
+	return false
+}
+
+func (x *UpdateKeyPolicyRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type UpdateKeyPolicyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Policy        *KeyPolicy             `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateKeyPolicyResponse) Reset() {
+	*x = UpdateKeyPolicyResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateKeyPolicyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateKeyPolicyResponse) ProtoMessage() {}
+
+func (x *UpdateKeyPolicyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateKeyPolicyResponse.ProtoReflect.Descriptor instead.
+func (*UpdateKeyPolicyResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *UpdateKeyPolicyResponse) GetPolicy() *KeyPolicy {
+	if x != nil {
+		return x.Policy
+	}
+	return nil
+}
+
+func (x *UpdateKeyPolicyResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 // Information about a key for people and tools. It does not affect rights, or how the key works.
 type KeyAnnotations struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3310,7 +3497,7 @@ type KeyAnnotations struct {
 
 func (x *KeyAnnotations) Reset() {
 	*x = KeyAnnotations{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3322,7 +3509,7 @@ func (x *KeyAnnotations) String() string {
 func (*KeyAnnotations) ProtoMessage() {}
 
 func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3335,7 +3522,7 @@ func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyAnnotations.ProtoReflect.Descriptor instead.
 func (*KeyAnnotations) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *KeyAnnotations) GetDescription() string {
@@ -3376,7 +3563,7 @@ type CreateKeyWithOptionsRequest struct {
 
 func (x *CreateKeyWithOptionsRequest) Reset() {
 	*x = CreateKeyWithOptionsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3388,7 +3575,7 @@ func (x *CreateKeyWithOptionsRequest) String() string {
 func (*CreateKeyWithOptionsRequest) ProtoMessage() {}
 
 func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3401,7 +3588,7 @@ func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyWithOptionsRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyWithOptionsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CreateKeyWithOptionsRequest) GetKey() *CreateKeyRequest {
@@ -3455,7 +3642,7 @@ type UpdateKeyAnnotationsRequest struct {
 
 func (x *UpdateKeyAnnotationsRequest) Reset() {
 	*x = UpdateKeyAnnotationsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3654,7 @@ func (x *UpdateKeyAnnotationsRequest) String() string {
 func (*UpdateKeyAnnotationsRequest) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3667,7 @@ func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *UpdateKeyAnnotationsRequest) GetName() string {
@@ -3527,7 +3714,7 @@ type UpdateKeyAnnotationsResponse struct {
 
 func (x *UpdateKeyAnnotationsResponse) Reset() {
 	*x = UpdateKeyAnnotationsResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3539,7 +3726,7 @@ func (x *UpdateKeyAnnotationsResponse) String() string {
 func (*UpdateKeyAnnotationsResponse) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3552,7 +3739,7 @@ func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *UpdateKeyAnnotationsResponse) GetRevision() uint64 {
@@ -3576,7 +3763,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3775,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3788,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Alias) GetName() string {
@@ -3645,7 +3832,7 @@ type CreateAliasRequest struct {
 
 func (x *CreateAliasRequest) Reset() {
 	*x = CreateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3657,7 +3844,7 @@ func (x *CreateAliasRequest) String() string {
 func (*CreateAliasRequest) ProtoMessage() {}
 
 func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3670,7 +3857,7 @@ func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasRequest.ProtoReflect.Descriptor instead.
 func (*CreateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CreateAliasRequest) GetName() string {
@@ -3704,7 +3891,7 @@ type CreateAliasResponse struct {
 
 func (x *CreateAliasResponse) Reset() {
 	*x = CreateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3716,7 +3903,7 @@ func (x *CreateAliasResponse) String() string {
 func (*CreateAliasResponse) ProtoMessage() {}
 
 func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3729,7 +3916,7 @@ func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasResponse.ProtoReflect.Descriptor instead.
 func (*CreateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CreateAliasResponse) GetAlias() *Alias {
@@ -3759,7 +3946,7 @@ type UpdateAliasRequest struct {
 
 func (x *UpdateAliasRequest) Reset() {
 	*x = UpdateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3771,7 +3958,7 @@ func (x *UpdateAliasRequest) String() string {
 func (*UpdateAliasRequest) ProtoMessage() {}
 
 func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3784,7 +3971,7 @@ func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UpdateAliasRequest) GetName() string {
@@ -3818,7 +4005,7 @@ type UpdateAliasResponse struct {
 
 func (x *UpdateAliasResponse) Reset() {
 	*x = UpdateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +4017,7 @@ func (x *UpdateAliasResponse) String() string {
 func (*UpdateAliasResponse) ProtoMessage() {}
 
 func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +4030,7 @@ func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasResponse.ProtoReflect.Descriptor instead.
 func (*UpdateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UpdateAliasResponse) GetAlias() *Alias {
@@ -3871,7 +4058,7 @@ type DeleteAliasRequest struct {
 
 func (x *DeleteAliasRequest) Reset() {
 	*x = DeleteAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3883,7 +4070,7 @@ func (x *DeleteAliasRequest) String() string {
 func (*DeleteAliasRequest) ProtoMessage() {}
 
 func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3896,7 +4083,7 @@ func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasRequest.ProtoReflect.Descriptor instead.
 func (*DeleteAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DeleteAliasRequest) GetName() string {
@@ -3924,7 +4111,7 @@ type DeleteAliasResponse struct {
 
 func (x *DeleteAliasResponse) Reset() {
 	*x = DeleteAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[55]
+	mi := &file_claviger_v1_keys_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4123,7 @@ func (x *DeleteAliasResponse) String() string {
 func (*DeleteAliasResponse) ProtoMessage() {}
 
 func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[55]
+	mi := &file_claviger_v1_keys_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4136,7 @@ func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasResponse.ProtoReflect.Descriptor instead.
 func (*DeleteAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{55}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteAliasResponse) GetAlias() *Alias {
@@ -3980,7 +4167,7 @@ type ListAliasesRequest struct {
 
 func (x *ListAliasesRequest) Reset() {
 	*x = ListAliasesRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[56]
+	mi := &file_claviger_v1_keys_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4179,7 @@ func (x *ListAliasesRequest) String() string {
 func (*ListAliasesRequest) ProtoMessage() {}
 
 func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[56]
+	mi := &file_claviger_v1_keys_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4192,7 @@ func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesRequest.ProtoReflect.Descriptor instead.
 func (*ListAliasesRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{56}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListAliasesRequest) GetParent() string {
@@ -4041,7 +4228,7 @@ type ListAliasesResponse struct {
 
 func (x *ListAliasesResponse) Reset() {
 	*x = ListAliasesResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[57]
+	mi := &file_claviger_v1_keys_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4053,7 +4240,7 @@ func (x *ListAliasesResponse) String() string {
 func (*ListAliasesResponse) ProtoMessage() {}
 
 func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[57]
+	mi := &file_claviger_v1_keys_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4066,7 +4253,7 @@ func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesResponse.ProtoReflect.Descriptor instead.
 func (*ListAliasesResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{57}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListAliasesResponse) GetAliases() []*Alias {
@@ -4167,12 +4354,13 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x03 \x01(\fR\tpageToken\x12,\n" +
-	"\x04read\x18\x04 \x01(\v2\x18.claviger.v1.ReadOptionsR\x04read\"\xa5\x01\n" +
+	"\x04read\x18\x04 \x01(\v2\x18.claviger.v1.ReadOptionsR\x04read\"\xd2\x01\n" +
 	"\x10ListKeysResponse\x12$\n" +
 	"\x04keys\x18\x01 \x03(\v2\x10.claviger.v1.KeyR\x04keys\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\fR\rnextPageToken\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12'\n" +
-	"\x0funreadable_keys\x18\x04 \x01(\rR\x0eunreadableKeys\"\xfb\x02\n" +
+	"\x0funreadable_keys\x18\x04 \x01(\rR\x0eunreadableKeys\x12+\n" +
+	"\x11waiting_rotations\x18\x05 \x03(\tR\x10waitingRotations\"\xfb\x02\n" +
 	"\x10UpdateKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x06labels\x18\x02 \x01(\v2\x13.claviger.v1.LabelsR\x06labels\x123\n" +
@@ -4283,10 +4471,11 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"request_id\x18\a \x01(\fR\trequestId\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"~\n" +
 	"\x11ImportKeyResponse\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xaf\x02\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
+	"\x10existing_version\x18\x03 \x01(\rR\x0fexistingVersion\"\xc9\x02\n" +
 	"\x10AttachKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12A\n" +
@@ -4295,7 +4484,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\n" +
 	"public_key\x18\x05 \x01(\tR\tpublicKey\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x06 \x01(\fR\trequestId\x1a9\n" +
+	"request_id\x18\x06 \x01(\fR\trequestId\x12\x18\n" +
+	"\aversion\x18\a \x01(\rR\aversion\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
@@ -4327,11 +4517,12 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\aobjects\x18\a \x01(\rR\aobjects\"3\n" +
 	"\x12ListTenantsRequest\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x01 \x01(\fR\tpageToken\"o\n" +
+	"page_token\x18\x01 \x01(\fR\tpageToken\"\xa6\x01\n" +
 	"\x13ListTenantsResponse\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\fR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"T\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x125\n" +
+	"\x17names_with_only_objects\x18\x04 \x03(\tR\x14namesWithOnlyObjects\"T\n" +
 	"\x10GetTenantRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x04read\x18\x02 \x01(\v2\x18.claviger.v1.ReadOptionsR\x04read\"\\\n" +
@@ -4348,6 +4539,16 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\t_keys_max\"_\n" +
 	"\x14UpdateTenantResponse\x12+\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x13.claviger.v1.TenantR\x06tenant\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\";\n" +
+	"\tKeyPolicy\x12.\n" +
+	"\x13rotate_after_backup\x18\x01 \x01(\bR\x11rotateAfterBackup\"\x84\x01\n" +
+	"\x16UpdateKeyPolicyRequest\x123\n" +
+	"\x13rotate_after_backup\x18\x01 \x01(\bH\x00R\x11rotateAfterBackup\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x02 \x01(\fR\trequestIdB\x16\n" +
+	"\x14_rotate_after_backup\"e\n" +
+	"\x17UpdateKeyPolicyResponse\x12.\n" +
+	"\x06policy\x18\x01 \x01(\v2\x16.claviger.v1.KeyPolicyR\x06policy\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc0\x01\n" +
 	"\x0eKeyAnnotations\x12 \n" +
 	"\vdescription\x18\x01 \x01(\tR\vdescription\x129\n" +
@@ -4473,7 +4674,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x19KEY_VERSION_STATE_ENABLED\x10\x01\x12\x1e\n" +
 	"\x1aKEY_VERSION_STATE_DISABLED\x10\x02\x12'\n" +
 	"#KEY_VERSION_STATE_DESTROY_SCHEDULED\x10\x03\x12\x1f\n" +
-	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\xd4\x12\n" +
+	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\x8f\x14\n" +
 	"\x04Keys\x12P\n" +
 	"\tCreateKey\x12\x1d.claviger.v1.CreateKeyRequest\x1a\x1e.claviger.v1.CreateKeyResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
 	"\x06GetKey\x12\x1a.claviger.v1.GetKeyRequest\x1a\x1b.claviger.v1.GetKeyResponse\"\x04\x88\xc3\x1c\x01\x12M\n" +
@@ -4482,7 +4683,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\tEnableKey\x12\x1d.claviger.v1.EnableKeyRequest\x1a\x1e.claviger.v1.EnableKeyResponse\"\x04\x88\xc3\x1c\x01\x12S\n" +
 	"\n" +
 	"DisableKey\x12\x1e.claviger.v1.DisableKeyRequest\x1a\x1f.claviger.v1.DisableKeyResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
-	"\tRotateKey\x12\x1d.claviger.v1.RotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
+	"\tRotateKey\x12\x1d.claviger.v1.RotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12U\n" +
+	"\x0eForceRotateKey\x12\x1d.claviger.v1.RotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
 	"\x11PrepareKeyVersion\x12%.claviger.v1.PrepareKeyVersionRequest\x1a&.claviger.v1.PrepareKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12b\n" +
 	"\x0fGetPublicKeySet\x12#.claviger.v1.GetPublicKeySetRequest\x1a$.claviger.v1.GetPublicKeySetResponse\"\x04\x88\xc3\x1c\x01\x12Y\n" +
 	"\fGetPublicKey\x12 .claviger.v1.GetPublicKeyRequest\x1a!.claviger.v1.GetPublicKeyResponse\"\x04\x88\xc3\x1c\x01\x12f\n" +
@@ -4501,7 +4703,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x10ExportKeyVersion\x12$.claviger.v1.ExportKeyVersionRequest\x1a%.claviger.v1.ExportKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
 	"\vListTenants\x12\x1f.claviger.v1.ListTenantsRequest\x1a .claviger.v1.ListTenantsResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
 	"\tGetTenant\x12\x1d.claviger.v1.GetTenantRequest\x1a\x1e.claviger.v1.GetTenantResponse\"\x04\x88\xc3\x1c\x01\x12Y\n" +
-	"\fUpdateTenant\x12 .claviger.v1.UpdateTenantRequest\x1a!.claviger.v1.UpdateTenantResponse\"\x04\x88\xc3\x1c\x01B\x18Z\x16claviger/v1;clavigerv1b\x06proto3"
+	"\fUpdateTenant\x12 .claviger.v1.UpdateTenantRequest\x1a!.claviger.v1.UpdateTenantResponse\"\x04\x88\xc3\x1c\x01\x12b\n" +
+	"\x0fUpdateKeyPolicy\x12#.claviger.v1.UpdateKeyPolicyRequest\x1a$.claviger.v1.UpdateKeyPolicyResponse\"\x04\x88\xc3\x1c\x01B\x18Z\x16claviger/v1;clavigerv1b\x06proto3"
 
 var (
 	file_claviger_v1_keys_proto_rawDescOnce sync.Once
@@ -4516,7 +4719,7 @@ func file_claviger_v1_keys_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_claviger_v1_keys_proto_goTypes = []any{
 	(Algorithm)(0),                       // 0: claviger.v1.Algorithm
 	(ProtectionLevel)(0),                 // 1: claviger.v1.ProtectionLevel
@@ -4567,154 +4770,162 @@ var file_claviger_v1_keys_proto_goTypes = []any{
 	(*GetTenantResponse)(nil),            // 46: claviger.v1.GetTenantResponse
 	(*UpdateTenantRequest)(nil),          // 47: claviger.v1.UpdateTenantRequest
 	(*UpdateTenantResponse)(nil),         // 48: claviger.v1.UpdateTenantResponse
-	(*KeyAnnotations)(nil),               // 49: claviger.v1.KeyAnnotations
-	(*CreateKeyWithOptionsRequest)(nil),  // 50: claviger.v1.CreateKeyWithOptionsRequest
-	(*UpdateKeyAnnotationsRequest)(nil),  // 51: claviger.v1.UpdateKeyAnnotationsRequest
-	(*UpdateKeyAnnotationsResponse)(nil), // 52: claviger.v1.UpdateKeyAnnotationsResponse
-	(*Alias)(nil),                        // 53: claviger.v1.Alias
-	(*CreateAliasRequest)(nil),           // 54: claviger.v1.CreateAliasRequest
-	(*CreateAliasResponse)(nil),          // 55: claviger.v1.CreateAliasResponse
-	(*UpdateAliasRequest)(nil),           // 56: claviger.v1.UpdateAliasRequest
-	(*UpdateAliasResponse)(nil),          // 57: claviger.v1.UpdateAliasResponse
-	(*DeleteAliasRequest)(nil),           // 58: claviger.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),          // 59: claviger.v1.DeleteAliasResponse
-	(*ListAliasesRequest)(nil),           // 60: claviger.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),          // 61: claviger.v1.ListAliasesResponse
-	nil,                                  // 62: claviger.v1.Key.LabelsEntry
-	nil,                                  // 63: claviger.v1.CreateKeyRequest.LabelsEntry
-	nil,                                  // 64: claviger.v1.Labels.LabelsEntry
-	nil,                                  // 65: claviger.v1.ImportKeyRequest.LabelsEntry
-	nil,                                  // 66: claviger.v1.AttachKeyRequest.LabelsEntry
-	nil,                                  // 67: claviger.v1.KeyAnnotations.TagsEntry
-	nil,                                  // 68: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	nil,                                  // 69: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	(*timestamppb.Timestamp)(nil),        // 70: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),          // 71: google.protobuf.Duration
-	(*ReadOptions)(nil),                  // 72: claviger.v1.ReadOptions
+	(*KeyPolicy)(nil),                    // 49: claviger.v1.KeyPolicy
+	(*UpdateKeyPolicyRequest)(nil),       // 50: claviger.v1.UpdateKeyPolicyRequest
+	(*UpdateKeyPolicyResponse)(nil),      // 51: claviger.v1.UpdateKeyPolicyResponse
+	(*KeyAnnotations)(nil),               // 52: claviger.v1.KeyAnnotations
+	(*CreateKeyWithOptionsRequest)(nil),  // 53: claviger.v1.CreateKeyWithOptionsRequest
+	(*UpdateKeyAnnotationsRequest)(nil),  // 54: claviger.v1.UpdateKeyAnnotationsRequest
+	(*UpdateKeyAnnotationsResponse)(nil), // 55: claviger.v1.UpdateKeyAnnotationsResponse
+	(*Alias)(nil),                        // 56: claviger.v1.Alias
+	(*CreateAliasRequest)(nil),           // 57: claviger.v1.CreateAliasRequest
+	(*CreateAliasResponse)(nil),          // 58: claviger.v1.CreateAliasResponse
+	(*UpdateAliasRequest)(nil),           // 59: claviger.v1.UpdateAliasRequest
+	(*UpdateAliasResponse)(nil),          // 60: claviger.v1.UpdateAliasResponse
+	(*DeleteAliasRequest)(nil),           // 61: claviger.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),          // 62: claviger.v1.DeleteAliasResponse
+	(*ListAliasesRequest)(nil),           // 63: claviger.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),          // 64: claviger.v1.ListAliasesResponse
+	nil,                                  // 65: claviger.v1.Key.LabelsEntry
+	nil,                                  // 66: claviger.v1.CreateKeyRequest.LabelsEntry
+	nil,                                  // 67: claviger.v1.Labels.LabelsEntry
+	nil,                                  // 68: claviger.v1.ImportKeyRequest.LabelsEntry
+	nil,                                  // 69: claviger.v1.AttachKeyRequest.LabelsEntry
+	nil,                                  // 70: claviger.v1.KeyAnnotations.TagsEntry
+	nil,                                  // 71: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	nil,                                  // 72: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	(*timestamppb.Timestamp)(nil),        // 73: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),          // 74: google.protobuf.Duration
+	(*ReadOptions)(nil),                  // 75: claviger.v1.ReadOptions
 }
 var file_claviger_v1_keys_proto_depIdxs = []int32{
 	0,  // 0: claviger.v1.Key.algorithm:type_name -> claviger.v1.Algorithm
 	2,  // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
 	5,  // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
-	62, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
-	70, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	70, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
-	71, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	70, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	71, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	65, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
+	73, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	73, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
+	74, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	73, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	74, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	1,  // 9: claviger.v1.Key.protection_level:type_name -> claviger.v1.ProtectionLevel
 	6,  // 10: claviger.v1.Key.hsm_objects:type_name -> claviger.v1.HsmObject
-	70, // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	73, // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
 	3,  // 12: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
-	70, // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
-	70, // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
+	73, // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
+	73, // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
 	0,  // 15: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	63, // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
-	71, // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	71, // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	66, // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
+	74, // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	74, // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	4,  // 19: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
-	72, // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	75, // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	4,  // 21: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
-	49, // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
-	72, // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
+	52, // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
+	75, // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
 	4,  // 24: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
 	14, // 25: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
-	71, // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	64, // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
+	74, // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	67, // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
 	4,  // 28: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 29: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 30: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 31: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 32: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
-	72, // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
-	72, // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	75, // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
+	75, // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	0,  // 35: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
 	4,  // 36: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,  // 37: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,  // 38: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,  // 39: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
 	0,  // 40: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	65, // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
+	68, // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
 	4,  // 42: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
 	0,  // 43: claviger.v1.AttachKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	66, // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
+	69, // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
 	4,  // 45: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
 	0,  // 46: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
-	71, // 47: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
-	71, // 48: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	72, // 49: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
+	74, // 47: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
+	74, // 48: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	75, // 49: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
 	42, // 50: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	71, // 51: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
-	71, // 52: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	74, // 51: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
+	74, // 52: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	42, // 53: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	67, // 54: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
-	7,  // 55: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
-	68, // 56: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	1,  // 57: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
-	69, // 58: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	70, // 59: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	70, // 60: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	53, // 61: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
-	53, // 62: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
-	53, // 63: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
-	53, // 64: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
-	7,  // 65: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
-	9,  // 66: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
-	11, // 67: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
-	13, // 68: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
-	16, // 69: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
-	18, // 70: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
-	20, // 71: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	22, // 72: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	24, // 73: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	26, // 74: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	50, // 75: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
-	51, // 76: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
-	54, // 77: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
-	56, // 78: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
-	58, // 79: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
-	60, // 80: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
-	28, // 81: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	30, // 82: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	32, // 83: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	34, // 84: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	36, // 85: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	38, // 86: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
-	40, // 87: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	43, // 88: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	45, // 89: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	47, // 90: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	8,  // 91: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
-	10, // 92: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
-	12, // 93: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
-	15, // 94: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
-	17, // 95: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
-	19, // 96: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	21, // 97: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	23, // 98: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	25, // 99: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	27, // 100: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
-	8,  // 101: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
-	52, // 102: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
-	55, // 103: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
-	57, // 104: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
-	59, // 105: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
-	61, // 106: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
-	29, // 107: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	31, // 108: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	33, // 109: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	35, // 110: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	37, // 111: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	39, // 112: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
-	41, // 113: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	44, // 114: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	46, // 115: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	48, // 116: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	91, // [91:117] is the sub-list for method output_type
-	65, // [65:91] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	49, // 54: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
+	70, // 55: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	7,  // 56: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
+	71, // 57: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	1,  // 58: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
+	72, // 59: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	73, // 60: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	73, // 61: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	56, // 62: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	56, // 63: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	56, // 64: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	56, // 65: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	7,  // 66: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
+	9,  // 67: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
+	11, // 68: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
+	13, // 69: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
+	16, // 70: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
+	18, // 71: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
+	20, // 72: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
+	20, // 73: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.RotateKeyRequest
+	22, // 74: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	24, // 75: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	26, // 76: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	53, // 77: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	54, // 78: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	57, // 79: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	59, // 80: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	61, // 81: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	63, // 82: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	28, // 83: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	30, // 84: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	32, // 85: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	34, // 86: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	36, // 87: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	38, // 88: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
+	40, // 89: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	43, // 90: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	45, // 91: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	47, // 92: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	50, // 93: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
+	8,  // 94: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
+	10, // 95: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
+	12, // 96: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
+	15, // 97: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
+	17, // 98: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
+	19, // 99: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
+	21, // 100: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	21, // 101: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
+	23, // 102: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	25, // 103: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	27, // 104: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	8,  // 105: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
+	55, // 106: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	58, // 107: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	60, // 108: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	62, // 109: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	64, // 110: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	29, // 111: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	31, // 112: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	33, // 113: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	35, // 114: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	37, // 115: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	39, // 116: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
+	41, // 117: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	44, // 118: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	46, // 119: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	48, // 120: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	51, // 121: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
+	94, // [94:122] is the sub-list for method output_type
+	66, // [66:94] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_keys_proto_init() }
@@ -4725,14 +4936,15 @@ func file_claviger_v1_keys_proto_init() {
 	file_claviger_v1_common_proto_init()
 	file_claviger_v1_keys_proto_msgTypes[9].OneofWrappers = []any{}
 	file_claviger_v1_keys_proto_msgTypes[43].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[47].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[46].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[50].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_keys_proto_rawDesc), len(file_claviger_v1_keys_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   66,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

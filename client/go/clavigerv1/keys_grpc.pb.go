@@ -28,6 +28,7 @@ const (
 	Keys_EnableKey_FullMethodName            = "/claviger.v1.Keys/EnableKey"
 	Keys_DisableKey_FullMethodName           = "/claviger.v1.Keys/DisableKey"
 	Keys_RotateKey_FullMethodName            = "/claviger.v1.Keys/RotateKey"
+	Keys_ForceRotateKey_FullMethodName       = "/claviger.v1.Keys/ForceRotateKey"
 	Keys_PrepareKeyVersion_FullMethodName    = "/claviger.v1.Keys/PrepareKeyVersion"
 	Keys_GetPublicKeySet_FullMethodName      = "/claviger.v1.Keys/GetPublicKeySet"
 	Keys_GetPublicKey_FullMethodName         = "/claviger.v1.Keys/GetPublicKey"
@@ -47,6 +48,7 @@ const (
 	Keys_ListTenants_FullMethodName          = "/claviger.v1.Keys/ListTenants"
 	Keys_GetTenant_FullMethodName            = "/claviger.v1.Keys/GetTenant"
 	Keys_UpdateTenant_FullMethodName         = "/claviger.v1.Keys/UpdateTenant"
+	Keys_UpdateKeyPolicy_FullMethodName      = "/claviger.v1.Keys/UpdateKeyPolicy"
 )
 
 // KeysClient is the client API for Keys service.
@@ -72,7 +74,12 @@ type KeysClient interface {
 	// primary version does not change.
 	//
 	// A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
+	//
+	// Under the rule `rotate_after_backup`, the call waits up to 15 seconds until the new version is safe, so give it a long deadline.
+	// It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
 	RotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
+	// Works like RotateKey, but overrides the rule `rotate_after_backup`. Use it after a leak. Needs feature level 9.
+	ForceRotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
 	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
 	PrepareKeyVersion(ctx context.Context, in *PrepareKeyVersionRequest, opts ...grpc.CallOption) (*PrepareKeyVersionResponse, error)
@@ -106,6 +113,7 @@ type KeysClient interface {
 	// Cancels the scheduled destruction of one or all versions of a key. The restored versions are disabled.
 	RestoreKeyVersion(ctx context.Context, in *RestoreKeyVersionRequest, opts ...grpc.CallOption) (*RestoreKeyVersionResponse, error)
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
+	// If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
 	ImportKey(ctx context.Context, in *ImportKeyRequest, opts ...grpc.CallOption) (*ImportKeyResponse, error)
 	// Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
 	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.
@@ -113,12 +121,14 @@ type KeysClient interface {
 	// Exports one version of an exportable key, wrapped with an RSA public key that you provide. If the cluster has custodians, they
 	// must approve each export.
 	ExportKeyVersion(ctx context.Context, in *ExportKeyVersionRequest, opts ...grpc.CallOption) (*ExportKeyVersionResponse, error)
-	// Lists the tenants that have keys. The list is paginated. Only administrators and auditors can call it. Needs feature level 6.
+	// Lists the tenants that have keys or objects. The list is paginated. Only administrators and auditors can call it. Needs feature level 6.
 	ListTenants(ctx context.Context, in *ListTenantsRequest, opts ...grpc.CallOption) (*ListTenantsResponse, error)
 	// Returns a tenant's policy. Every tenant has a policy, which is empty at first.
 	GetTenant(ctx context.Context, in *GetTenantRequest, opts ...grpc.CallOption) (*GetTenantResponse, error)
 	// Changes a tenant's policy. Only the fields that you set are changed.
 	UpdateTenant(ctx context.Context, in *UpdateTenantRequest, opts ...grpc.CallOption) (*UpdateTenantResponse, error)
+	// Changes the rules for all keys of the cluster. GetBackupStatus returns them. Needs feature level 9.
+	UpdateKeyPolicy(ctx context.Context, in *UpdateKeyPolicyRequest, opts ...grpc.CallOption) (*UpdateKeyPolicyResponse, error)
 }
 
 type keysClient struct {
@@ -193,6 +203,16 @@ func (c *keysClient) RotateKey(ctx context.Context, in *RotateKeyRequest, opts .
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RotateKeyResponse)
 	err := c.cc.Invoke(ctx, Keys_RotateKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *keysClient) ForceRotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RotateKeyResponse)
+	err := c.cc.Invoke(ctx, Keys_ForceRotateKey_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -389,6 +409,16 @@ func (c *keysClient) UpdateTenant(ctx context.Context, in *UpdateTenantRequest, 
 	return out, nil
 }
 
+func (c *keysClient) UpdateKeyPolicy(ctx context.Context, in *UpdateKeyPolicyRequest, opts ...grpc.CallOption) (*UpdateKeyPolicyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateKeyPolicyResponse)
+	err := c.cc.Invoke(ctx, Keys_UpdateKeyPolicy_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // KeysServer is the server API for Keys service.
 // All implementations must embed UnimplementedKeysServer
 // for forward compatibility.
@@ -412,7 +442,12 @@ type KeysServer interface {
 	// primary version does not change.
 	//
 	// A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
+	//
+	// Under the rule `rotate_after_backup`, the call waits up to 15 seconds until the new version is safe, so give it a long deadline.
+	// It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
 	RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error)
+	// Works like RotateKey, but overrides the rule `rotate_after_backup`. Use it after a leak. Needs feature level 9.
+	ForceRotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
 	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
 	PrepareKeyVersion(context.Context, *PrepareKeyVersionRequest) (*PrepareKeyVersionResponse, error)
@@ -446,6 +481,7 @@ type KeysServer interface {
 	// Cancels the scheduled destruction of one or all versions of a key. The restored versions are disabled.
 	RestoreKeyVersion(context.Context, *RestoreKeyVersionRequest) (*RestoreKeyVersionResponse, error)
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
+	// If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
 	ImportKey(context.Context, *ImportKeyRequest) (*ImportKeyResponse, error)
 	// Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
 	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.
@@ -453,12 +489,14 @@ type KeysServer interface {
 	// Exports one version of an exportable key, wrapped with an RSA public key that you provide. If the cluster has custodians, they
 	// must approve each export.
 	ExportKeyVersion(context.Context, *ExportKeyVersionRequest) (*ExportKeyVersionResponse, error)
-	// Lists the tenants that have keys. The list is paginated. Only administrators and auditors can call it. Needs feature level 6.
+	// Lists the tenants that have keys or objects. The list is paginated. Only administrators and auditors can call it. Needs feature level 6.
 	ListTenants(context.Context, *ListTenantsRequest) (*ListTenantsResponse, error)
 	// Returns a tenant's policy. Every tenant has a policy, which is empty at first.
 	GetTenant(context.Context, *GetTenantRequest) (*GetTenantResponse, error)
 	// Changes a tenant's policy. Only the fields that you set are changed.
 	UpdateTenant(context.Context, *UpdateTenantRequest) (*UpdateTenantResponse, error)
+	// Changes the rules for all keys of the cluster. GetBackupStatus returns them. Needs feature level 9.
+	UpdateKeyPolicy(context.Context, *UpdateKeyPolicyRequest) (*UpdateKeyPolicyResponse, error)
 	mustEmbedUnimplementedKeysServer()
 }
 
@@ -489,6 +527,9 @@ func (UnimplementedKeysServer) DisableKey(context.Context, *DisableKeyRequest) (
 }
 func (UnimplementedKeysServer) RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateKey not implemented")
+}
+func (UnimplementedKeysServer) ForceRotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ForceRotateKey not implemented")
 }
 func (UnimplementedKeysServer) PrepareKeyVersion(context.Context, *PrepareKeyVersionRequest) (*PrepareKeyVersionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PrepareKeyVersion not implemented")
@@ -546,6 +587,9 @@ func (UnimplementedKeysServer) GetTenant(context.Context, *GetTenantRequest) (*G
 }
 func (UnimplementedKeysServer) UpdateTenant(context.Context, *UpdateTenantRequest) (*UpdateTenantResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateTenant not implemented")
+}
+func (UnimplementedKeysServer) UpdateKeyPolicy(context.Context, *UpdateKeyPolicyRequest) (*UpdateKeyPolicyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateKeyPolicy not implemented")
 }
 func (UnimplementedKeysServer) mustEmbedUnimplementedKeysServer() {}
 func (UnimplementedKeysServer) testEmbeddedByValue()              {}
@@ -690,6 +734,24 @@ func _Keys_RotateKey_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KeysServer).RotateKey(ctx, req.(*RotateKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Keys_ForceRotateKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RotateKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).ForceRotateKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_ForceRotateKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).ForceRotateKey(ctx, req.(*RotateKeyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1036,6 +1098,24 @@ func _Keys_UpdateTenant_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Keys_UpdateKeyPolicy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateKeyPolicyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).UpdateKeyPolicy(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_UpdateKeyPolicy_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).UpdateKeyPolicy(ctx, req.(*UpdateKeyPolicyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Keys_ServiceDesc is the grpc.ServiceDesc for Keys service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1070,6 +1150,10 @@ var Keys_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RotateKey",
 			Handler:    _Keys_RotateKey_Handler,
+		},
+		{
+			MethodName: "ForceRotateKey",
+			Handler:    _Keys_ForceRotateKey_Handler,
 		},
 		{
 			MethodName: "PrepareKeyVersion",
@@ -1146,6 +1230,10 @@ var Keys_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateTenant",
 			Handler:    _Keys_UpdateTenant_Handler,
+		},
+		{
+			MethodName: "UpdateKeyPolicy",
+			Handler:    _Keys_UpdateKeyPolicy_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

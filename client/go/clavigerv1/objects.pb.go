@@ -1604,8 +1604,10 @@ type ListObjectsResponse struct {
 	Objects       []*Object              `protobuf:"bytes,1,rep,name=objects,proto3" json:"objects,omitempty"`
 	NextPageToken []byte                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The number of objects that are missing from this page because the node cannot decrypt their records.
+	UnreadableObjects uint32 `protobuf:"varint,4,opt,name=unreadable_objects,json=unreadableObjects,proto3" json:"unreadable_objects,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ListObjectsResponse) Reset() {
@@ -1655,6 +1657,13 @@ func (x *ListObjectsResponse) GetNextPageToken() []byte {
 func (x *ListObjectsResponse) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *ListObjectsResponse) GetUnreadableObjects() uint32 {
+	if x != nil {
+		return x.UnreadableObjects
 	}
 	return 0
 }
@@ -2264,11 +2273,12 @@ const file_claviger_v1_objects_proto_rawDesc = "" +
 	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x03 \x01(\fR\tpageToken\x12\x14\n" +
-	"\x05named\x18\x04 \x01(\tR\x05named\"\x88\x01\n" +
+	"\x05named\x18\x04 \x01(\tR\x05named\"\xb7\x01\n" +
 	"\x13ListObjectsResponse\x12-\n" +
 	"\aobjects\x18\x01 \x03(\v2\x13.claviger.v1.ObjectR\aobjects\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\fR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\")\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12-\n" +
+	"\x12unreadable_objects\x18\x04 \x01(\rR\x11unreadableObjects\")\n" +
 	"\x13ExportObjectRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"{\n" +
 	"\x14ExportObjectResponse\x12+\n" +

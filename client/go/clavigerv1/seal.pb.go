@@ -225,9 +225,14 @@ type GetSealStatusResponse struct {
 	// True if this node is collecting signatures for a recovery. See GetRecovery.
 	HasRecovery *bool `protobuf:"varint,28,opt,name=has_recovery,json=hasRecovery,proto3,oneof" json:"has_recovery,omitempty"`
 	// True if new shares are waiting to be proven. See GetResharing. Unset if the node is sealed, or the caller has no cluster role.
-	HasResharing  *bool `protobuf:"varint,29,opt,name=has_resharing,json=hasResharing,proto3,oneof" json:"has_resharing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	HasResharing *bool `protobuf:"varint,29,opt,name=has_resharing,json=hasResharing,proto3,oneof" json:"has_resharing,omitempty"`
+	// The node's own certificates, and the CA that expires first in each CA file.
+	Certificates []*CertificateValidity `protobuf:"bytes,40,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// The newest certificates of up to 1,024 callers that have connected since the node started, if they last less than 12 weeks.
+	// Workloads are left out. Only administrators and auditors get this list.
+	ShortLivedCallers []*CertificateValidity `protobuf:"bytes,41,rep,name=short_lived_callers,json=shortLivedCallers,proto3" json:"short_lived_callers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *GetSealStatusResponse) Reset() {
@@ -449,6 +454,81 @@ func (x *GetSealStatusResponse) GetHasResharing() bool {
 	return false
 }
 
+func (x *GetSealStatusResponse) GetCertificates() []*CertificateValidity {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
+func (x *GetSealStatusResponse) GetShortLivedCallers() []*CertificateValidity {
+	if x != nil {
+		return x.ShortLivedCallers
+	}
+	return nil
+}
+
+type CertificateValidity struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's setting, such as `tls.peers.ca`, or the caller's identity.
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	StartTime     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CertificateValidity) Reset() {
+	*x = CertificateValidity{}
+	mi := &file_claviger_v1_seal_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CertificateValidity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CertificateValidity) ProtoMessage() {}
+
+func (x *CertificateValidity) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_seal_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CertificateValidity.ProtoReflect.Descriptor instead.
+func (*CertificateValidity) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *CertificateValidity) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CertificateValidity) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *CertificateValidity) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
 type HeldShare struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The share's index (its x coordinate).
@@ -461,7 +541,7 @@ type HeldShare struct {
 
 func (x *HeldShare) Reset() {
 	*x = HeldShare{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[2]
+	mi := &file_claviger_v1_seal_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -473,7 +553,7 @@ func (x *HeldShare) String() string {
 func (*HeldShare) ProtoMessage() {}
 
 func (x *HeldShare) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[2]
+	mi := &file_claviger_v1_seal_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -486,7 +566,7 @@ func (x *HeldShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldShare.ProtoReflect.Descriptor instead.
 func (*HeldShare) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{2}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HeldShare) GetIndex() uint32 {
@@ -519,7 +599,7 @@ type CustodianKeys struct {
 
 func (x *CustodianKeys) Reset() {
 	*x = CustodianKeys{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[3]
+	mi := &file_claviger_v1_seal_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -531,7 +611,7 @@ func (x *CustodianKeys) String() string {
 func (*CustodianKeys) ProtoMessage() {}
 
 func (x *CustodianKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[3]
+	mi := &file_claviger_v1_seal_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -544,7 +624,7 @@ func (x *CustodianKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CustodianKeys.ProtoReflect.Descriptor instead.
 func (*CustodianKeys) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{3}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CustodianKeys) GetIdentity() string {
@@ -598,7 +678,7 @@ type InitializeRequest struct {
 
 func (x *InitializeRequest) Reset() {
 	*x = InitializeRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[4]
+	mi := &file_claviger_v1_seal_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -610,7 +690,7 @@ func (x *InitializeRequest) String() string {
 func (*InitializeRequest) ProtoMessage() {}
 
 func (x *InitializeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[4]
+	mi := &file_claviger_v1_seal_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -623,7 +703,7 @@ func (x *InitializeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitializeRequest.ProtoReflect.Descriptor instead.
 func (*InitializeRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{4}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *InitializeRequest) GetThreshold() uint32 {
@@ -680,7 +760,7 @@ type ShareFile struct {
 
 func (x *ShareFile) Reset() {
 	*x = ShareFile{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[5]
+	mi := &file_claviger_v1_seal_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +772,7 @@ func (x *ShareFile) String() string {
 func (*ShareFile) ProtoMessage() {}
 
 func (x *ShareFile) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[5]
+	mi := &file_claviger_v1_seal_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +785,7 @@ func (x *ShareFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareFile.ProtoReflect.Descriptor instead.
 func (*ShareFile) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{5}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ShareFile) GetCustodian() string {
@@ -733,7 +813,7 @@ type InitializeResponse struct {
 
 func (x *InitializeResponse) Reset() {
 	*x = InitializeResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[6]
+	mi := &file_claviger_v1_seal_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -745,7 +825,7 @@ func (x *InitializeResponse) String() string {
 func (*InitializeResponse) ProtoMessage() {}
 
 func (x *InitializeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[6]
+	mi := &file_claviger_v1_seal_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -758,7 +838,7 @@ func (x *InitializeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitializeResponse.ProtoReflect.Descriptor instead.
 func (*InitializeResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{6}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *InitializeResponse) GetLineage() []byte {
@@ -790,7 +870,7 @@ type AbandonInitializeRequest struct {
 
 func (x *AbandonInitializeRequest) Reset() {
 	*x = AbandonInitializeRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[7]
+	mi := &file_claviger_v1_seal_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +882,7 @@ func (x *AbandonInitializeRequest) String() string {
 func (*AbandonInitializeRequest) ProtoMessage() {}
 
 func (x *AbandonInitializeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[7]
+	mi := &file_claviger_v1_seal_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,18 +895,20 @@ func (x *AbandonInitializeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonInitializeRequest.ProtoReflect.Descriptor instead.
 func (*AbandonInitializeRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{7}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{8}
 }
 
 type AbandonInitializeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node that answered. Nodes before 0.5.0 send 0.
+	Node          uint64 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AbandonInitializeResponse) Reset() {
 	*x = AbandonInitializeResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[8]
+	mi := &file_claviger_v1_seal_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -838,7 +920,7 @@ func (x *AbandonInitializeResponse) String() string {
 func (*AbandonInitializeResponse) ProtoMessage() {}
 
 func (x *AbandonInitializeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[8]
+	mi := &file_claviger_v1_seal_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -851,7 +933,14 @@ func (x *AbandonInitializeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonInitializeResponse.ProtoReflect.Descriptor instead.
 func (*AbandonInitializeResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{8}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AbandonInitializeResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
 }
 
 type Ceremony struct {
@@ -875,7 +964,7 @@ type Ceremony struct {
 
 func (x *Ceremony) Reset() {
 	*x = Ceremony{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[9]
+	mi := &file_claviger_v1_seal_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +976,7 @@ func (x *Ceremony) String() string {
 func (*Ceremony) ProtoMessage() {}
 
 func (x *Ceremony) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[9]
+	mi := &file_claviger_v1_seal_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +989,7 @@ func (x *Ceremony) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ceremony.ProtoReflect.Descriptor instead.
 func (*Ceremony) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{9}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Ceremony) GetId() []byte {
@@ -980,7 +1069,7 @@ type AcceptedShare struct {
 
 func (x *AcceptedShare) Reset() {
 	*x = AcceptedShare{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[10]
+	mi := &file_claviger_v1_seal_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1081,7 @@ func (x *AcceptedShare) String() string {
 func (*AcceptedShare) ProtoMessage() {}
 
 func (x *AcceptedShare) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[10]
+	mi := &file_claviger_v1_seal_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1094,7 @@ func (x *AcceptedShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptedShare.ProtoReflect.Descriptor instead.
 func (*AcceptedShare) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{10}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AcceptedShare) GetIndex() uint32 {
@@ -1044,7 +1133,7 @@ type BeginUnsealRequest struct {
 
 func (x *BeginUnsealRequest) Reset() {
 	*x = BeginUnsealRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[11]
+	mi := &file_claviger_v1_seal_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1056,7 +1145,7 @@ func (x *BeginUnsealRequest) String() string {
 func (*BeginUnsealRequest) ProtoMessage() {}
 
 func (x *BeginUnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[11]
+	mi := &file_claviger_v1_seal_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1069,7 +1158,7 @@ func (x *BeginUnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginUnsealRequest.ProtoReflect.Descriptor instead.
 func (*BeginUnsealRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{11}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{12}
 }
 
 type BeginUnsealResponse struct {
@@ -1093,7 +1182,7 @@ type BeginUnsealResponse struct {
 
 func (x *BeginUnsealResponse) Reset() {
 	*x = BeginUnsealResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[12]
+	mi := &file_claviger_v1_seal_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1194,7 @@ func (x *BeginUnsealResponse) String() string {
 func (*BeginUnsealResponse) ProtoMessage() {}
 
 func (x *BeginUnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[12]
+	mi := &file_claviger_v1_seal_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1207,7 @@ func (x *BeginUnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginUnsealResponse.ProtoReflect.Descriptor instead.
 func (*BeginUnsealResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{12}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BeginUnsealResponse) GetCeremony() *Ceremony {
@@ -1182,7 +1271,7 @@ type BeginRecoveryRequest struct {
 
 func (x *BeginRecoveryRequest) Reset() {
 	*x = BeginRecoveryRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[13]
+	mi := &file_claviger_v1_seal_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1283,7 @@ func (x *BeginRecoveryRequest) String() string {
 func (*BeginRecoveryRequest) ProtoMessage() {}
 
 func (x *BeginRecoveryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[13]
+	mi := &file_claviger_v1_seal_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1296,7 @@ func (x *BeginRecoveryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRecoveryRequest.ProtoReflect.Descriptor instead.
 func (*BeginRecoveryRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{13}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *BeginRecoveryRequest) GetUnasked() []uint64 {
@@ -1243,7 +1332,7 @@ type Signer struct {
 
 func (x *Signer) Reset() {
 	*x = Signer{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[14]
+	mi := &file_claviger_v1_seal_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1255,7 +1344,7 @@ func (x *Signer) String() string {
 func (*Signer) ProtoMessage() {}
 
 func (x *Signer) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[14]
+	mi := &file_claviger_v1_seal_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1268,7 +1357,7 @@ func (x *Signer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Signer.ProtoReflect.Descriptor instead.
 func (*Signer) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{14}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Signer) GetIdentity() string {
@@ -1319,7 +1408,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[15]
+	mi := &file_claviger_v1_seal_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1420,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[15]
+	mi := &file_claviger_v1_seal_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1433,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{15}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Recovery) GetMandate() []byte {
@@ -1436,7 +1525,7 @@ type MemberAnswer struct {
 
 func (x *MemberAnswer) Reset() {
 	*x = MemberAnswer{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[16]
+	mi := &file_claviger_v1_seal_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1537,7 @@ func (x *MemberAnswer) String() string {
 func (*MemberAnswer) ProtoMessage() {}
 
 func (x *MemberAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[16]
+	mi := &file_claviger_v1_seal_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1550,7 @@ func (x *MemberAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberAnswer.ProtoReflect.Descriptor instead.
 func (*MemberAnswer) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{16}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MemberAnswer) GetNode() uint64 {
@@ -1495,7 +1584,7 @@ type BeginRecoveryResponse struct {
 
 func (x *BeginRecoveryResponse) Reset() {
 	*x = BeginRecoveryResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[17]
+	mi := &file_claviger_v1_seal_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1507,7 +1596,7 @@ func (x *BeginRecoveryResponse) String() string {
 func (*BeginRecoveryResponse) ProtoMessage() {}
 
 func (x *BeginRecoveryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[17]
+	mi := &file_claviger_v1_seal_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1520,7 +1609,7 @@ func (x *BeginRecoveryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRecoveryResponse.ProtoReflect.Descriptor instead.
 func (*BeginRecoveryResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{17}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BeginRecoveryResponse) GetRecovery() *Recovery {
@@ -1545,7 +1634,7 @@ type GetRecoveryRequest struct {
 
 func (x *GetRecoveryRequest) Reset() {
 	*x = GetRecoveryRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[18]
+	mi := &file_claviger_v1_seal_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1646,7 @@ func (x *GetRecoveryRequest) String() string {
 func (*GetRecoveryRequest) ProtoMessage() {}
 
 func (x *GetRecoveryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[18]
+	mi := &file_claviger_v1_seal_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1659,7 @@ func (x *GetRecoveryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecoveryRequest.ProtoReflect.Descriptor instead.
 func (*GetRecoveryRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{18}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{19}
 }
 
 type GetRecoveryResponse struct {
@@ -1583,7 +1672,7 @@ type GetRecoveryResponse struct {
 
 func (x *GetRecoveryResponse) Reset() {
 	*x = GetRecoveryResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[19]
+	mi := &file_claviger_v1_seal_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1684,7 @@ func (x *GetRecoveryResponse) String() string {
 func (*GetRecoveryResponse) ProtoMessage() {}
 
 func (x *GetRecoveryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[19]
+	mi := &file_claviger_v1_seal_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1697,7 @@ func (x *GetRecoveryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecoveryResponse.ProtoReflect.Descriptor instead.
 func (*GetRecoveryResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{19}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetRecoveryResponse) GetRecovery() *Recovery {
@@ -1636,7 +1725,7 @@ type ConsentToRecoveryRequest struct {
 
 func (x *ConsentToRecoveryRequest) Reset() {
 	*x = ConsentToRecoveryRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[20]
+	mi := &file_claviger_v1_seal_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1737,7 @@ func (x *ConsentToRecoveryRequest) String() string {
 func (*ConsentToRecoveryRequest) ProtoMessage() {}
 
 func (x *ConsentToRecoveryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[20]
+	mi := &file_claviger_v1_seal_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1750,7 @@ func (x *ConsentToRecoveryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsentToRecoveryRequest.ProtoReflect.Descriptor instead.
 func (*ConsentToRecoveryRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{20}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ConsentToRecoveryRequest) GetMandate() []byte {
@@ -1687,7 +1776,7 @@ type ConsentToRecoveryResponse struct {
 
 func (x *ConsentToRecoveryResponse) Reset() {
 	*x = ConsentToRecoveryResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[21]
+	mi := &file_claviger_v1_seal_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1699,7 +1788,7 @@ func (x *ConsentToRecoveryResponse) String() string {
 func (*ConsentToRecoveryResponse) ProtoMessage() {}
 
 func (x *ConsentToRecoveryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[21]
+	mi := &file_claviger_v1_seal_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1712,7 +1801,7 @@ func (x *ConsentToRecoveryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsentToRecoveryResponse.ProtoReflect.Descriptor instead.
 func (*ConsentToRecoveryResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{21}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ConsentToRecoveryResponse) GetRecovery() *Recovery {
@@ -1731,7 +1820,7 @@ type GetCeremonyRequest struct {
 
 func (x *GetCeremonyRequest) Reset() {
 	*x = GetCeremonyRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[22]
+	mi := &file_claviger_v1_seal_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1832,7 @@ func (x *GetCeremonyRequest) String() string {
 func (*GetCeremonyRequest) ProtoMessage() {}
 
 func (x *GetCeremonyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[22]
+	mi := &file_claviger_v1_seal_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1845,7 @@ func (x *GetCeremonyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCeremonyRequest.ProtoReflect.Descriptor instead.
 func (*GetCeremonyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{22}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetCeremonyRequest) GetId() []byte {
@@ -1775,7 +1864,7 @@ type GetCeremonyResponse struct {
 
 func (x *GetCeremonyResponse) Reset() {
 	*x = GetCeremonyResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[23]
+	mi := &file_claviger_v1_seal_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +1876,7 @@ func (x *GetCeremonyResponse) String() string {
 func (*GetCeremonyResponse) ProtoMessage() {}
 
 func (x *GetCeremonyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[23]
+	mi := &file_claviger_v1_seal_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +1889,7 @@ func (x *GetCeremonyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCeremonyResponse.ProtoReflect.Descriptor instead.
 func (*GetCeremonyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{23}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetCeremonyResponse) GetCeremony() *Ceremony {
@@ -1832,7 +1921,7 @@ type OfferShareRequest struct {
 
 func (x *OfferShareRequest) Reset() {
 	*x = OfferShareRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[24]
+	mi := &file_claviger_v1_seal_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +1933,7 @@ func (x *OfferShareRequest) String() string {
 func (*OfferShareRequest) ProtoMessage() {}
 
 func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[24]
+	mi := &file_claviger_v1_seal_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +1946,7 @@ func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareRequest.ProtoReflect.Descriptor instead.
 func (*OfferShareRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{24}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *OfferShareRequest) GetCeremony() []byte {
@@ -1915,7 +2004,7 @@ type OfferShareResponse struct {
 
 func (x *OfferShareResponse) Reset() {
 	*x = OfferShareResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[25]
+	mi := &file_claviger_v1_seal_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1927,7 +2016,7 @@ func (x *OfferShareResponse) String() string {
 func (*OfferShareResponse) ProtoMessage() {}
 
 func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[25]
+	mi := &file_claviger_v1_seal_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1940,7 +2029,7 @@ func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareResponse.ProtoReflect.Descriptor instead.
 func (*OfferShareResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{25}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *OfferShareResponse) GetCeremony() *Ceremony {
@@ -1972,7 +2061,7 @@ type SealNodeRequest struct {
 
 func (x *SealNodeRequest) Reset() {
 	*x = SealNodeRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[26]
+	mi := &file_claviger_v1_seal_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1984,7 +2073,7 @@ func (x *SealNodeRequest) String() string {
 func (*SealNodeRequest) ProtoMessage() {}
 
 func (x *SealNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[26]
+	mi := &file_claviger_v1_seal_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1997,18 +2086,20 @@ func (x *SealNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealNodeRequest.ProtoReflect.Descriptor instead.
 func (*SealNodeRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{26}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{27}
 }
 
 type SealNodeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node that is now sealed. Nodes before 0.5.0 send 0.
+	Node          uint64 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SealNodeResponse) Reset() {
 	*x = SealNodeResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[27]
+	mi := &file_claviger_v1_seal_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2020,7 +2111,7 @@ func (x *SealNodeResponse) String() string {
 func (*SealNodeResponse) ProtoMessage() {}
 
 func (x *SealNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[27]
+	mi := &file_claviger_v1_seal_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2033,7 +2124,14 @@ func (x *SealNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealNodeResponse.ProtoReflect.Descriptor instead.
 func (*SealNodeResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{27}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *SealNodeResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
 }
 
 type RotateRootRequest struct {
@@ -2045,7 +2143,7 @@ type RotateRootRequest struct {
 
 func (x *RotateRootRequest) Reset() {
 	*x = RotateRootRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[28]
+	mi := &file_claviger_v1_seal_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2057,7 +2155,7 @@ func (x *RotateRootRequest) String() string {
 func (*RotateRootRequest) ProtoMessage() {}
 
 func (x *RotateRootRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[28]
+	mi := &file_claviger_v1_seal_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2070,7 +2168,7 @@ func (x *RotateRootRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateRootRequest.ProtoReflect.Descriptor instead.
 func (*RotateRootRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{28}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RotateRootRequest) GetRequestId() []byte {
@@ -2091,7 +2189,7 @@ type RotateRootResponse struct {
 
 func (x *RotateRootResponse) Reset() {
 	*x = RotateRootResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[29]
+	mi := &file_claviger_v1_seal_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +2201,7 @@ func (x *RotateRootResponse) String() string {
 func (*RotateRootResponse) ProtoMessage() {}
 
 func (x *RotateRootResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[29]
+	mi := &file_claviger_v1_seal_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +2214,7 @@ func (x *RotateRootResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateRootResponse.ProtoReflect.Descriptor instead.
 func (*RotateRootResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{29}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RotateRootResponse) GetRoot() uint32 {
@@ -2153,7 +2251,7 @@ type Slot struct {
 
 func (x *Slot) Reset() {
 	*x = Slot{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[30]
+	mi := &file_claviger_v1_seal_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2165,7 +2263,7 @@ func (x *Slot) String() string {
 func (*Slot) ProtoMessage() {}
 
 func (x *Slot) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[30]
+	mi := &file_claviger_v1_seal_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2178,7 +2276,7 @@ func (x *Slot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Slot.ProtoReflect.Descriptor instead.
 func (*Slot) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{30}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Slot) GetNumber() uint32 {
@@ -2234,7 +2332,7 @@ type AddSlotRequest struct {
 
 func (x *AddSlotRequest) Reset() {
 	*x = AddSlotRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[31]
+	mi := &file_claviger_v1_seal_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2246,7 +2344,7 @@ func (x *AddSlotRequest) String() string {
 func (*AddSlotRequest) ProtoMessage() {}
 
 func (x *AddSlotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[31]
+	mi := &file_claviger_v1_seal_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2259,7 +2357,7 @@ func (x *AddSlotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddSlotRequest.ProtoReflect.Descriptor instead.
 func (*AddSlotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{31}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AddSlotRequest) GetRequestId() []byte {
@@ -2287,7 +2385,7 @@ type AddSlotResponse struct {
 
 func (x *AddSlotResponse) Reset() {
 	*x = AddSlotResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[32]
+	mi := &file_claviger_v1_seal_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2299,7 +2397,7 @@ func (x *AddSlotResponse) String() string {
 func (*AddSlotResponse) ProtoMessage() {}
 
 func (x *AddSlotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[32]
+	mi := &file_claviger_v1_seal_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2312,7 +2410,7 @@ func (x *AddSlotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddSlotResponse.ProtoReflect.Descriptor instead.
 func (*AddSlotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{32}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AddSlotResponse) GetSlot() uint32 {
@@ -2337,7 +2435,7 @@ type ListSlotsRequest struct {
 
 func (x *ListSlotsRequest) Reset() {
 	*x = ListSlotsRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[33]
+	mi := &file_claviger_v1_seal_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2349,7 +2447,7 @@ func (x *ListSlotsRequest) String() string {
 func (*ListSlotsRequest) ProtoMessage() {}
 
 func (x *ListSlotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[33]
+	mi := &file_claviger_v1_seal_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2362,7 +2460,7 @@ func (x *ListSlotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSlotsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{33}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{34}
 }
 
 type ListSlotsResponse struct {
@@ -2375,7 +2473,7 @@ type ListSlotsResponse struct {
 
 func (x *ListSlotsResponse) Reset() {
 	*x = ListSlotsResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[34]
+	mi := &file_claviger_v1_seal_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2485,7 @@ func (x *ListSlotsResponse) String() string {
 func (*ListSlotsResponse) ProtoMessage() {}
 
 func (x *ListSlotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[34]
+	mi := &file_claviger_v1_seal_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2498,7 @@ func (x *ListSlotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSlotsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{34}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListSlotsResponse) GetSlots() []*Slot {
@@ -2423,7 +2521,7 @@ type RemoveSlotRequest struct {
 
 func (x *RemoveSlotRequest) Reset() {
 	*x = RemoveSlotRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[35]
+	mi := &file_claviger_v1_seal_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2533,7 @@ func (x *RemoveSlotRequest) String() string {
 func (*RemoveSlotRequest) ProtoMessage() {}
 
 func (x *RemoveSlotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[35]
+	mi := &file_claviger_v1_seal_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2546,7 @@ func (x *RemoveSlotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveSlotRequest.ProtoReflect.Descriptor instead.
 func (*RemoveSlotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{35}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RemoveSlotRequest) GetSlot() uint32 {
@@ -2481,7 +2579,7 @@ type RemoveSlotResponse struct {
 
 func (x *RemoveSlotResponse) Reset() {
 	*x = RemoveSlotResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[36]
+	mi := &file_claviger_v1_seal_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2493,7 +2591,7 @@ func (x *RemoveSlotResponse) String() string {
 func (*RemoveSlotResponse) ProtoMessage() {}
 
 func (x *RemoveSlotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[36]
+	mi := &file_claviger_v1_seal_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2506,7 +2604,7 @@ func (x *RemoveSlotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveSlotResponse.ProtoReflect.Descriptor instead.
 func (*RemoveSlotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{36}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RemoveSlotResponse) GetRevision() uint64 {
@@ -2526,7 +2624,7 @@ type RequireSlotsRequest struct {
 
 func (x *RequireSlotsRequest) Reset() {
 	*x = RequireSlotsRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[37]
+	mi := &file_claviger_v1_seal_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2636,7 @@ func (x *RequireSlotsRequest) String() string {
 func (*RequireSlotsRequest) ProtoMessage() {}
 
 func (x *RequireSlotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[37]
+	mi := &file_claviger_v1_seal_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2649,7 @@ func (x *RequireSlotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequireSlotsRequest.ProtoReflect.Descriptor instead.
 func (*RequireSlotsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{37}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RequireSlotsRequest) GetRequired() SlotsRequired {
@@ -2579,7 +2677,7 @@ type RequireSlotsResponse struct {
 
 func (x *RequireSlotsResponse) Reset() {
 	*x = RequireSlotsResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[38]
+	mi := &file_claviger_v1_seal_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2689,7 @@ func (x *RequireSlotsResponse) String() string {
 func (*RequireSlotsResponse) ProtoMessage() {}
 
 func (x *RequireSlotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[38]
+	mi := &file_claviger_v1_seal_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2702,7 @@ func (x *RequireSlotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequireSlotsResponse.ProtoReflect.Descriptor instead.
 func (*RequireSlotsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{38}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RequireSlotsResponse) GetRoot() uint32 {
@@ -2630,7 +2728,7 @@ type RotateBarrierRequest struct {
 
 func (x *RotateBarrierRequest) Reset() {
 	*x = RotateBarrierRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[39]
+	mi := &file_claviger_v1_seal_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2740,7 @@ func (x *RotateBarrierRequest) String() string {
 func (*RotateBarrierRequest) ProtoMessage() {}
 
 func (x *RotateBarrierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[39]
+	mi := &file_claviger_v1_seal_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2753,7 @@ func (x *RotateBarrierRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateBarrierRequest.ProtoReflect.Descriptor instead.
 func (*RotateBarrierRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{39}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RotateBarrierRequest) GetRequestId() []byte {
@@ -2676,7 +2774,7 @@ type RotateBarrierResponse struct {
 
 func (x *RotateBarrierResponse) Reset() {
 	*x = RotateBarrierResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[40]
+	mi := &file_claviger_v1_seal_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +2786,7 @@ func (x *RotateBarrierResponse) String() string {
 func (*RotateBarrierResponse) ProtoMessage() {}
 
 func (x *RotateBarrierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[40]
+	mi := &file_claviger_v1_seal_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +2799,7 @@ func (x *RotateBarrierResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateBarrierResponse.ProtoReflect.Descriptor instead.
 func (*RotateBarrierResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{40}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RotateBarrierResponse) GetTerm() uint32 {
@@ -2735,7 +2833,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[41]
+	mi := &file_claviger_v1_seal_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +2845,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[41]
+	mi := &file_claviger_v1_seal_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +2858,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{41}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Share) GetIndex() uint32 {
@@ -2799,7 +2897,7 @@ type ListTranscriptsRequest struct {
 
 func (x *ListTranscriptsRequest) Reset() {
 	*x = ListTranscriptsRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[42]
+	mi := &file_claviger_v1_seal_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2811,7 +2909,7 @@ func (x *ListTranscriptsRequest) String() string {
 func (*ListTranscriptsRequest) ProtoMessage() {}
 
 func (x *ListTranscriptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[42]
+	mi := &file_claviger_v1_seal_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2824,7 +2922,7 @@ func (x *ListTranscriptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTranscriptsRequest.ProtoReflect.Descriptor instead.
 func (*ListTranscriptsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{42}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{43}
 }
 
 type ListTranscriptsResponse struct {
@@ -2837,7 +2935,7 @@ type ListTranscriptsResponse struct {
 
 func (x *ListTranscriptsResponse) Reset() {
 	*x = ListTranscriptsResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[43]
+	mi := &file_claviger_v1_seal_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2849,7 +2947,7 @@ func (x *ListTranscriptsResponse) String() string {
 func (*ListTranscriptsResponse) ProtoMessage() {}
 
 func (x *ListTranscriptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[43]
+	mi := &file_claviger_v1_seal_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2862,7 +2960,7 @@ func (x *ListTranscriptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTranscriptsResponse.ProtoReflect.Descriptor instead.
 func (*ListTranscriptsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{43}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListTranscriptsResponse) GetTranscripts() []byte {
@@ -2880,7 +2978,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[44]
+	mi := &file_claviger_v1_seal_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2892,7 +2990,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[44]
+	mi := &file_claviger_v1_seal_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2905,7 +3003,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{44}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{45}
 }
 
 type ListSharesResponse struct {
@@ -2925,7 +3023,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[45]
+	mi := &file_claviger_v1_seal_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3035,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[45]
+	mi := &file_claviger_v1_seal_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3048,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{45}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -3001,7 +3099,7 @@ type ProveShareRequest struct {
 
 func (x *ProveShareRequest) Reset() {
 	*x = ProveShareRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[46]
+	mi := &file_claviger_v1_seal_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3111,7 @@ func (x *ProveShareRequest) String() string {
 func (*ProveShareRequest) ProtoMessage() {}
 
 func (x *ProveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[46]
+	mi := &file_claviger_v1_seal_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3124,7 @@ func (x *ProveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveShareRequest.ProtoReflect.Descriptor instead.
 func (*ProveShareRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{46}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ProveShareRequest) GetTimeMs() uint64 {
@@ -3055,7 +3153,7 @@ type ProveShareResponse struct {
 
 func (x *ProveShareResponse) Reset() {
 	*x = ProveShareResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[47]
+	mi := &file_claviger_v1_seal_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3067,7 +3165,7 @@ func (x *ProveShareResponse) String() string {
 func (*ProveShareResponse) ProtoMessage() {}
 
 func (x *ProveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[47]
+	mi := &file_claviger_v1_seal_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3080,7 +3178,7 @@ func (x *ProveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveShareResponse.ProtoReflect.Descriptor instead.
 func (*ProveShareResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{47}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ProveShareResponse) GetShares() []*Share {
@@ -3118,7 +3216,7 @@ type BeginResharingRequest struct {
 
 func (x *BeginResharingRequest) Reset() {
 	*x = BeginResharingRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[48]
+	mi := &file_claviger_v1_seal_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3228,7 @@ func (x *BeginResharingRequest) String() string {
 func (*BeginResharingRequest) ProtoMessage() {}
 
 func (x *BeginResharingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[48]
+	mi := &file_claviger_v1_seal_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3241,7 @@ func (x *BeginResharingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginResharingRequest.ProtoReflect.Descriptor instead.
 func (*BeginResharingRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{48}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *BeginResharingRequest) GetThreshold() uint32 {
@@ -3191,7 +3289,7 @@ type Resharing struct {
 
 func (x *Resharing) Reset() {
 	*x = Resharing{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[49]
+	mi := &file_claviger_v1_seal_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3203,7 +3301,7 @@ func (x *Resharing) String() string {
 func (*Resharing) ProtoMessage() {}
 
 func (x *Resharing) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[49]
+	mi := &file_claviger_v1_seal_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3216,7 +3314,7 @@ func (x *Resharing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resharing.ProtoReflect.Descriptor instead.
 func (*Resharing) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{49}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Resharing) GetResharing() []byte {
@@ -3279,7 +3377,7 @@ type BeginResharingResponse struct {
 
 func (x *BeginResharingResponse) Reset() {
 	*x = BeginResharingResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[50]
+	mi := &file_claviger_v1_seal_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3291,7 +3389,7 @@ func (x *BeginResharingResponse) String() string {
 func (*BeginResharingResponse) ProtoMessage() {}
 
 func (x *BeginResharingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[50]
+	mi := &file_claviger_v1_seal_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3304,7 +3402,7 @@ func (x *BeginResharingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginResharingResponse.ProtoReflect.Descriptor instead.
 func (*BeginResharingResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{50}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *BeginResharingResponse) GetResharing() *Resharing {
@@ -3336,7 +3434,7 @@ type GetResharingRequest struct {
 
 func (x *GetResharingRequest) Reset() {
 	*x = GetResharingRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[51]
+	mi := &file_claviger_v1_seal_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3348,7 +3446,7 @@ func (x *GetResharingRequest) String() string {
 func (*GetResharingRequest) ProtoMessage() {}
 
 func (x *GetResharingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[51]
+	mi := &file_claviger_v1_seal_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3361,7 +3459,7 @@ func (x *GetResharingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResharingRequest.ProtoReflect.Descriptor instead.
 func (*GetResharingRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{51}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{52}
 }
 
 type GetResharingResponse struct {
@@ -3376,7 +3474,7 @@ type GetResharingResponse struct {
 
 func (x *GetResharingResponse) Reset() {
 	*x = GetResharingResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[52]
+	mi := &file_claviger_v1_seal_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3388,7 +3486,7 @@ func (x *GetResharingResponse) String() string {
 func (*GetResharingResponse) ProtoMessage() {}
 
 func (x *GetResharingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[52]
+	mi := &file_claviger_v1_seal_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3401,7 +3499,7 @@ func (x *GetResharingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResharingResponse.ProtoReflect.Descriptor instead.
 func (*GetResharingResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{52}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetResharingResponse) GetResharing() *Resharing {
@@ -3442,7 +3540,7 @@ type ShareSignature struct {
 
 func (x *ShareSignature) Reset() {
 	*x = ShareSignature{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[53]
+	mi := &file_claviger_v1_seal_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3454,7 +3552,7 @@ func (x *ShareSignature) String() string {
 func (*ShareSignature) ProtoMessage() {}
 
 func (x *ShareSignature) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[53]
+	mi := &file_claviger_v1_seal_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3467,7 +3565,7 @@ func (x *ShareSignature) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareSignature.ProtoReflect.Descriptor instead.
 func (*ShareSignature) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{53}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ShareSignature) GetIndex() uint32 {
@@ -3514,7 +3612,7 @@ type ConsentToResharingRequest struct {
 
 func (x *ConsentToResharingRequest) Reset() {
 	*x = ConsentToResharingRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[54]
+	mi := &file_claviger_v1_seal_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3526,7 +3624,7 @@ func (x *ConsentToResharingRequest) String() string {
 func (*ConsentToResharingRequest) ProtoMessage() {}
 
 func (x *ConsentToResharingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[54]
+	mi := &file_claviger_v1_seal_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3539,7 +3637,7 @@ func (x *ConsentToResharingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsentToResharingRequest.ProtoReflect.Descriptor instead.
 func (*ConsentToResharingRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{54}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ConsentToResharingRequest) GetResharing() []byte {
@@ -3587,7 +3685,7 @@ type ConsentToResharingResponse struct {
 
 func (x *ConsentToResharingResponse) Reset() {
 	*x = ConsentToResharingResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[55]
+	mi := &file_claviger_v1_seal_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3697,7 @@ func (x *ConsentToResharingResponse) String() string {
 func (*ConsentToResharingResponse) ProtoMessage() {}
 
 func (x *ConsentToResharingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[55]
+	mi := &file_claviger_v1_seal_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3710,7 @@ func (x *ConsentToResharingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsentToResharingResponse.ProtoReflect.Descriptor instead.
 func (*ConsentToResharingResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{55}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ConsentToResharingResponse) GetResharing() *Resharing {
@@ -3637,7 +3735,7 @@ type SealAllRequest struct {
 
 func (x *SealAllRequest) Reset() {
 	*x = SealAllRequest{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[56]
+	mi := &file_claviger_v1_seal_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3747,7 @@ func (x *SealAllRequest) String() string {
 func (*SealAllRequest) ProtoMessage() {}
 
 func (x *SealAllRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[56]
+	mi := &file_claviger_v1_seal_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3760,7 @@ func (x *SealAllRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealAllRequest.ProtoReflect.Descriptor instead.
 func (*SealAllRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{56}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{57}
 }
 
 type SealAllResponse struct {
@@ -3675,7 +3773,7 @@ type SealAllResponse struct {
 
 func (x *SealAllResponse) Reset() {
 	*x = SealAllResponse{}
-	mi := &file_claviger_v1_seal_proto_msgTypes[57]
+	mi := &file_claviger_v1_seal_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3687,7 +3785,7 @@ func (x *SealAllResponse) String() string {
 func (*SealAllResponse) ProtoMessage() {}
 
 func (x *SealAllResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_seal_proto_msgTypes[57]
+	mi := &file_claviger_v1_seal_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3700,7 +3798,7 @@ func (x *SealAllResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealAllResponse.ProtoReflect.Descriptor instead.
 func (*SealAllResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{57}
+	return file_claviger_v1_seal_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SealAllResponse) GetSealEpoch() uint64 {
@@ -3722,7 +3820,7 @@ var File_claviger_v1_seal_proto protoreflect.FileDescriptor
 const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\n" +
 	"\x16claviger/v1/seal.proto\x12\vclaviger.v1\x1a\x1bclaviger/v1/approvals.proto\x1a\x18claviger/v1/common.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x16\n" +
-	"\x14GetSealStatusRequest\"\x9c\b\n" +
+	"\x14GetSealStatusRequest\"\xb4\t\n" +
 	"\x15GetSealStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.claviger.v1.SealStateR\x05state\x12\x18\n" +
@@ -3756,13 +3854,21 @@ const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\x0fdisk_free_bytes\x18\x1a \x01(\x04H\x01R\rdiskFreeBytes\x88\x01\x01\x12*\n" +
 	"\x0edatabase_bytes\x18\x1b \x01(\x04H\x02R\rdatabaseBytes\x88\x01\x01\x12&\n" +
 	"\fhas_recovery\x18\x1c \x01(\bH\x03R\vhasRecovery\x88\x01\x01\x12(\n" +
-	"\rhas_resharing\x18\x1d \x01(\bH\x04R\fhasResharing\x88\x01\x01B\n" +
+	"\rhas_resharing\x18\x1d \x01(\bH\x04R\fhasResharing\x88\x01\x01\x12D\n" +
+	"\fcertificates\x18( \x03(\v2 .claviger.v1.CertificateValidityR\fcertificates\x12P\n" +
+	"\x13short_lived_callers\x18) \x03(\v2 .claviger.v1.CertificateValidityR\x11shortLivedCallersB\n" +
 	"\n" +
 	"\b_servingB\x12\n" +
 	"\x10_disk_free_bytesB\x11\n" +
 	"\x0f_database_bytesB\x0f\n" +
 	"\r_has_recoveryB\x10\n" +
-	"\x0e_has_resharing\"=\n" +
+	"\x0e_has_resharing\"\xa1\x01\n" +
+	"\x13CertificateValidity\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x129\n" +
+	"\n" +
+	"start_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12;\n" +
+	"\vexpire_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\"=\n" +
 	"\tHeldShare\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x1a\n" +
 	"\bchecksum\x18\x02 \x01(\fR\bchecksum\"\x82\x01\n" +
@@ -3789,8 +3895,9 @@ const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\alineage\x18\x01 \x01(\fR\alineage\x12.\n" +
 	"\x06shares\x18\x02 \x03(\v2\x16.claviger.v1.ShareFileR\x06shares\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\"\x1a\n" +
-	"\x18AbandonInitializeRequest\"\x1b\n" +
-	"\x19AbandonInitializeResponse\"\xc8\x02\n" +
+	"\x18AbandonInitializeRequest\"/\n" +
+	"\x19AbandonInitializeResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\"\xc8\x02\n" +
 	"\bCeremony\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\x04R\x04host\x12\x1c\n" +
@@ -3866,8 +3973,9 @@ const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\bceremony\x18\x01 \x01(\v2\x15.claviger.v1.CeremonyR\bceremony\x12\x16\n" +
 	"\x06opened\x18\x02 \x01(\bR\x06opened\x12!\n" +
 	"\fopened_nodes\x18\x03 \x03(\x04R\vopenedNodes\"\x11\n" +
-	"\x0fSealNodeRequest\"\x12\n" +
-	"\x10SealNodeResponse\"2\n" +
+	"\x0fSealNodeRequest\"&\n" +
+	"\x10SealNodeResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\"2\n" +
 	"\x11RotateRootRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\"D\n" +
@@ -4035,166 +4143,171 @@ func file_claviger_v1_seal_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_seal_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_claviger_v1_seal_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_claviger_v1_seal_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_claviger_v1_seal_proto_goTypes = []any{
 	(SealState)(0),                     // 0: claviger.v1.SealState
 	(SlotsRequired)(0),                 // 1: claviger.v1.SlotsRequired
 	(*GetSealStatusRequest)(nil),       // 2: claviger.v1.GetSealStatusRequest
 	(*GetSealStatusResponse)(nil),      // 3: claviger.v1.GetSealStatusResponse
-	(*HeldShare)(nil),                  // 4: claviger.v1.HeldShare
-	(*CustodianKeys)(nil),              // 5: claviger.v1.CustodianKeys
-	(*InitializeRequest)(nil),          // 6: claviger.v1.InitializeRequest
-	(*ShareFile)(nil),                  // 7: claviger.v1.ShareFile
-	(*InitializeResponse)(nil),         // 8: claviger.v1.InitializeResponse
-	(*AbandonInitializeRequest)(nil),   // 9: claviger.v1.AbandonInitializeRequest
-	(*AbandonInitializeResponse)(nil),  // 10: claviger.v1.AbandonInitializeResponse
-	(*Ceremony)(nil),                   // 11: claviger.v1.Ceremony
-	(*AcceptedShare)(nil),              // 12: claviger.v1.AcceptedShare
-	(*BeginUnsealRequest)(nil),         // 13: claviger.v1.BeginUnsealRequest
-	(*BeginUnsealResponse)(nil),        // 14: claviger.v1.BeginUnsealResponse
-	(*BeginRecoveryRequest)(nil),       // 15: claviger.v1.BeginRecoveryRequest
-	(*Signer)(nil),                     // 16: claviger.v1.Signer
-	(*Recovery)(nil),                   // 17: claviger.v1.Recovery
-	(*MemberAnswer)(nil),               // 18: claviger.v1.MemberAnswer
-	(*BeginRecoveryResponse)(nil),      // 19: claviger.v1.BeginRecoveryResponse
-	(*GetRecoveryRequest)(nil),         // 20: claviger.v1.GetRecoveryRequest
-	(*GetRecoveryResponse)(nil),        // 21: claviger.v1.GetRecoveryResponse
-	(*ConsentToRecoveryRequest)(nil),   // 22: claviger.v1.ConsentToRecoveryRequest
-	(*ConsentToRecoveryResponse)(nil),  // 23: claviger.v1.ConsentToRecoveryResponse
-	(*GetCeremonyRequest)(nil),         // 24: claviger.v1.GetCeremonyRequest
-	(*GetCeremonyResponse)(nil),        // 25: claviger.v1.GetCeremonyResponse
-	(*OfferShareRequest)(nil),          // 26: claviger.v1.OfferShareRequest
-	(*OfferShareResponse)(nil),         // 27: claviger.v1.OfferShareResponse
-	(*SealNodeRequest)(nil),            // 28: claviger.v1.SealNodeRequest
-	(*SealNodeResponse)(nil),           // 29: claviger.v1.SealNodeResponse
-	(*RotateRootRequest)(nil),          // 30: claviger.v1.RotateRootRequest
-	(*RotateRootResponse)(nil),         // 31: claviger.v1.RotateRootResponse
-	(*Slot)(nil),                       // 32: claviger.v1.Slot
-	(*AddSlotRequest)(nil),             // 33: claviger.v1.AddSlotRequest
-	(*AddSlotResponse)(nil),            // 34: claviger.v1.AddSlotResponse
-	(*ListSlotsRequest)(nil),           // 35: claviger.v1.ListSlotsRequest
-	(*ListSlotsResponse)(nil),          // 36: claviger.v1.ListSlotsResponse
-	(*RemoveSlotRequest)(nil),          // 37: claviger.v1.RemoveSlotRequest
-	(*RemoveSlotResponse)(nil),         // 38: claviger.v1.RemoveSlotResponse
-	(*RequireSlotsRequest)(nil),        // 39: claviger.v1.RequireSlotsRequest
-	(*RequireSlotsResponse)(nil),       // 40: claviger.v1.RequireSlotsResponse
-	(*RotateBarrierRequest)(nil),       // 41: claviger.v1.RotateBarrierRequest
-	(*RotateBarrierResponse)(nil),      // 42: claviger.v1.RotateBarrierResponse
-	(*Share)(nil),                      // 43: claviger.v1.Share
-	(*ListTranscriptsRequest)(nil),     // 44: claviger.v1.ListTranscriptsRequest
-	(*ListTranscriptsResponse)(nil),    // 45: claviger.v1.ListTranscriptsResponse
-	(*ListSharesRequest)(nil),          // 46: claviger.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),         // 47: claviger.v1.ListSharesResponse
-	(*ProveShareRequest)(nil),          // 48: claviger.v1.ProveShareRequest
-	(*ProveShareResponse)(nil),         // 49: claviger.v1.ProveShareResponse
-	(*BeginResharingRequest)(nil),      // 50: claviger.v1.BeginResharingRequest
-	(*Resharing)(nil),                  // 51: claviger.v1.Resharing
-	(*BeginResharingResponse)(nil),     // 52: claviger.v1.BeginResharingResponse
-	(*GetResharingRequest)(nil),        // 53: claviger.v1.GetResharingRequest
-	(*GetResharingResponse)(nil),       // 54: claviger.v1.GetResharingResponse
-	(*ShareSignature)(nil),             // 55: claviger.v1.ShareSignature
-	(*ConsentToResharingRequest)(nil),  // 56: claviger.v1.ConsentToResharingRequest
-	(*ConsentToResharingResponse)(nil), // 57: claviger.v1.ConsentToResharingResponse
-	(*SealAllRequest)(nil),             // 58: claviger.v1.SealAllRequest
-	(*SealAllResponse)(nil),            // 59: claviger.v1.SealAllResponse
-	(*timestamppb.Timestamp)(nil),      // 60: google.protobuf.Timestamp
-	(*ApprovalPolicy)(nil),             // 61: claviger.v1.ApprovalPolicy
-	(*ClusterProof)(nil),               // 62: claviger.v1.ClusterProof
+	(*CertificateValidity)(nil),        // 4: claviger.v1.CertificateValidity
+	(*HeldShare)(nil),                  // 5: claviger.v1.HeldShare
+	(*CustodianKeys)(nil),              // 6: claviger.v1.CustodianKeys
+	(*InitializeRequest)(nil),          // 7: claviger.v1.InitializeRequest
+	(*ShareFile)(nil),                  // 8: claviger.v1.ShareFile
+	(*InitializeResponse)(nil),         // 9: claviger.v1.InitializeResponse
+	(*AbandonInitializeRequest)(nil),   // 10: claviger.v1.AbandonInitializeRequest
+	(*AbandonInitializeResponse)(nil),  // 11: claviger.v1.AbandonInitializeResponse
+	(*Ceremony)(nil),                   // 12: claviger.v1.Ceremony
+	(*AcceptedShare)(nil),              // 13: claviger.v1.AcceptedShare
+	(*BeginUnsealRequest)(nil),         // 14: claviger.v1.BeginUnsealRequest
+	(*BeginUnsealResponse)(nil),        // 15: claviger.v1.BeginUnsealResponse
+	(*BeginRecoveryRequest)(nil),       // 16: claviger.v1.BeginRecoveryRequest
+	(*Signer)(nil),                     // 17: claviger.v1.Signer
+	(*Recovery)(nil),                   // 18: claviger.v1.Recovery
+	(*MemberAnswer)(nil),               // 19: claviger.v1.MemberAnswer
+	(*BeginRecoveryResponse)(nil),      // 20: claviger.v1.BeginRecoveryResponse
+	(*GetRecoveryRequest)(nil),         // 21: claviger.v1.GetRecoveryRequest
+	(*GetRecoveryResponse)(nil),        // 22: claviger.v1.GetRecoveryResponse
+	(*ConsentToRecoveryRequest)(nil),   // 23: claviger.v1.ConsentToRecoveryRequest
+	(*ConsentToRecoveryResponse)(nil),  // 24: claviger.v1.ConsentToRecoveryResponse
+	(*GetCeremonyRequest)(nil),         // 25: claviger.v1.GetCeremonyRequest
+	(*GetCeremonyResponse)(nil),        // 26: claviger.v1.GetCeremonyResponse
+	(*OfferShareRequest)(nil),          // 27: claviger.v1.OfferShareRequest
+	(*OfferShareResponse)(nil),         // 28: claviger.v1.OfferShareResponse
+	(*SealNodeRequest)(nil),            // 29: claviger.v1.SealNodeRequest
+	(*SealNodeResponse)(nil),           // 30: claviger.v1.SealNodeResponse
+	(*RotateRootRequest)(nil),          // 31: claviger.v1.RotateRootRequest
+	(*RotateRootResponse)(nil),         // 32: claviger.v1.RotateRootResponse
+	(*Slot)(nil),                       // 33: claviger.v1.Slot
+	(*AddSlotRequest)(nil),             // 34: claviger.v1.AddSlotRequest
+	(*AddSlotResponse)(nil),            // 35: claviger.v1.AddSlotResponse
+	(*ListSlotsRequest)(nil),           // 36: claviger.v1.ListSlotsRequest
+	(*ListSlotsResponse)(nil),          // 37: claviger.v1.ListSlotsResponse
+	(*RemoveSlotRequest)(nil),          // 38: claviger.v1.RemoveSlotRequest
+	(*RemoveSlotResponse)(nil),         // 39: claviger.v1.RemoveSlotResponse
+	(*RequireSlotsRequest)(nil),        // 40: claviger.v1.RequireSlotsRequest
+	(*RequireSlotsResponse)(nil),       // 41: claviger.v1.RequireSlotsResponse
+	(*RotateBarrierRequest)(nil),       // 42: claviger.v1.RotateBarrierRequest
+	(*RotateBarrierResponse)(nil),      // 43: claviger.v1.RotateBarrierResponse
+	(*Share)(nil),                      // 44: claviger.v1.Share
+	(*ListTranscriptsRequest)(nil),     // 45: claviger.v1.ListTranscriptsRequest
+	(*ListTranscriptsResponse)(nil),    // 46: claviger.v1.ListTranscriptsResponse
+	(*ListSharesRequest)(nil),          // 47: claviger.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),         // 48: claviger.v1.ListSharesResponse
+	(*ProveShareRequest)(nil),          // 49: claviger.v1.ProveShareRequest
+	(*ProveShareResponse)(nil),         // 50: claviger.v1.ProveShareResponse
+	(*BeginResharingRequest)(nil),      // 51: claviger.v1.BeginResharingRequest
+	(*Resharing)(nil),                  // 52: claviger.v1.Resharing
+	(*BeginResharingResponse)(nil),     // 53: claviger.v1.BeginResharingResponse
+	(*GetResharingRequest)(nil),        // 54: claviger.v1.GetResharingRequest
+	(*GetResharingResponse)(nil),       // 55: claviger.v1.GetResharingResponse
+	(*ShareSignature)(nil),             // 56: claviger.v1.ShareSignature
+	(*ConsentToResharingRequest)(nil),  // 57: claviger.v1.ConsentToResharingRequest
+	(*ConsentToResharingResponse)(nil), // 58: claviger.v1.ConsentToResharingResponse
+	(*SealAllRequest)(nil),             // 59: claviger.v1.SealAllRequest
+	(*SealAllResponse)(nil),            // 60: claviger.v1.SealAllResponse
+	(*timestamppb.Timestamp)(nil),      // 61: google.protobuf.Timestamp
+	(*ApprovalPolicy)(nil),             // 62: claviger.v1.ApprovalPolicy
+	(*ClusterProof)(nil),               // 63: claviger.v1.ClusterProof
 }
 var file_claviger_v1_seal_proto_depIdxs = []int32{
 	0,  // 0: claviger.v1.GetSealStatusResponse.state:type_name -> claviger.v1.SealState
-	11, // 1: claviger.v1.GetSealStatusResponse.ceremony:type_name -> claviger.v1.Ceremony
-	4,  // 2: claviger.v1.GetSealStatusResponse.held:type_name -> claviger.v1.HeldShare
-	60, // 3: claviger.v1.GetSealStatusResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
-	5,  // 4: claviger.v1.InitializeRequest.custodians:type_name -> claviger.v1.CustodianKeys
-	61, // 5: claviger.v1.InitializeRequest.approvals:type_name -> claviger.v1.ApprovalPolicy
-	7,  // 6: claviger.v1.InitializeResponse.shares:type_name -> claviger.v1.ShareFile
-	60, // 7: claviger.v1.Ceremony.open_time:type_name -> google.protobuf.Timestamp
-	60, // 8: claviger.v1.Ceremony.expire_time:type_name -> google.protobuf.Timestamp
-	12, // 9: claviger.v1.Ceremony.accepted:type_name -> claviger.v1.AcceptedShare
-	60, // 10: claviger.v1.AcceptedShare.time:type_name -> google.protobuf.Timestamp
-	11, // 11: claviger.v1.BeginUnsealResponse.ceremony:type_name -> claviger.v1.Ceremony
-	62, // 12: claviger.v1.BeginUnsealResponse.proof:type_name -> claviger.v1.ClusterProof
-	60, // 13: claviger.v1.Signer.time:type_name -> google.protobuf.Timestamp
-	16, // 14: claviger.v1.Recovery.signed:type_name -> claviger.v1.Signer
-	60, // 15: claviger.v1.Recovery.time:type_name -> google.protobuf.Timestamp
-	18, // 16: claviger.v1.Recovery.answers:type_name -> claviger.v1.MemberAnswer
-	17, // 17: claviger.v1.BeginRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
-	62, // 18: claviger.v1.BeginRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
-	17, // 19: claviger.v1.GetRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
-	62, // 20: claviger.v1.GetRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
-	55, // 21: claviger.v1.ConsentToRecoveryRequest.consent:type_name -> claviger.v1.ShareSignature
-	17, // 22: claviger.v1.ConsentToRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
-	11, // 23: claviger.v1.GetCeremonyResponse.ceremony:type_name -> claviger.v1.Ceremony
-	11, // 24: claviger.v1.OfferShareResponse.ceremony:type_name -> claviger.v1.Ceremony
-	32, // 25: claviger.v1.ListSlotsResponse.slots:type_name -> claviger.v1.Slot
-	1,  // 26: claviger.v1.RequireSlotsRequest.required:type_name -> claviger.v1.SlotsRequired
-	60, // 27: claviger.v1.Share.proven_time:type_name -> google.protobuf.Timestamp
-	43, // 28: claviger.v1.ListSharesResponse.shares:type_name -> claviger.v1.Share
-	62, // 29: claviger.v1.ListSharesResponse.proof:type_name -> claviger.v1.ClusterProof
-	55, // 30: claviger.v1.ProveShareRequest.proof:type_name -> claviger.v1.ShareSignature
-	43, // 31: claviger.v1.ProveShareResponse.shares:type_name -> claviger.v1.Share
-	5,  // 32: claviger.v1.BeginResharingRequest.custodians:type_name -> claviger.v1.CustodianKeys
-	16, // 33: claviger.v1.Resharing.proven:type_name -> claviger.v1.Signer
-	16, // 34: claviger.v1.Resharing.agreed:type_name -> claviger.v1.Signer
-	51, // 35: claviger.v1.BeginResharingResponse.resharing:type_name -> claviger.v1.Resharing
-	7,  // 36: claviger.v1.BeginResharingResponse.shares:type_name -> claviger.v1.ShareFile
-	51, // 37: claviger.v1.GetResharingResponse.resharing:type_name -> claviger.v1.Resharing
-	62, // 38: claviger.v1.GetResharingResponse.proof:type_name -> claviger.v1.ClusterProof
-	55, // 39: claviger.v1.ConsentToResharingRequest.proof:type_name -> claviger.v1.ShareSignature
-	55, // 40: claviger.v1.ConsentToResharingRequest.consent:type_name -> claviger.v1.ShareSignature
-	51, // 41: claviger.v1.ConsentToResharingResponse.resharing:type_name -> claviger.v1.Resharing
-	2,  // 42: claviger.v1.Seal.GetSealStatus:input_type -> claviger.v1.GetSealStatusRequest
-	6,  // 43: claviger.v1.Seal.Initialize:input_type -> claviger.v1.InitializeRequest
-	9,  // 44: claviger.v1.Seal.AbandonInitialize:input_type -> claviger.v1.AbandonInitializeRequest
-	13, // 45: claviger.v1.Seal.BeginUnseal:input_type -> claviger.v1.BeginUnsealRequest
-	24, // 46: claviger.v1.Seal.GetCeremony:input_type -> claviger.v1.GetCeremonyRequest
-	26, // 47: claviger.v1.Seal.OfferShare:input_type -> claviger.v1.OfferShareRequest
-	15, // 48: claviger.v1.Seal.BeginRecovery:input_type -> claviger.v1.BeginRecoveryRequest
-	20, // 49: claviger.v1.Seal.GetRecovery:input_type -> claviger.v1.GetRecoveryRequest
-	22, // 50: claviger.v1.Seal.ConsentToRecovery:input_type -> claviger.v1.ConsentToRecoveryRequest
-	30, // 51: claviger.v1.Seal.RotateRoot:input_type -> claviger.v1.RotateRootRequest
-	33, // 52: claviger.v1.Seal.AddSlot:input_type -> claviger.v1.AddSlotRequest
-	35, // 53: claviger.v1.Seal.ListSlots:input_type -> claviger.v1.ListSlotsRequest
-	37, // 54: claviger.v1.Seal.RemoveSlot:input_type -> claviger.v1.RemoveSlotRequest
-	39, // 55: claviger.v1.Seal.RequireSlots:input_type -> claviger.v1.RequireSlotsRequest
-	41, // 56: claviger.v1.Seal.RotateBarrier:input_type -> claviger.v1.RotateBarrierRequest
-	46, // 57: claviger.v1.Seal.ListShares:input_type -> claviger.v1.ListSharesRequest
-	48, // 58: claviger.v1.Seal.ProveShare:input_type -> claviger.v1.ProveShareRequest
-	44, // 59: claviger.v1.Seal.ListTranscripts:input_type -> claviger.v1.ListTranscriptsRequest
-	50, // 60: claviger.v1.Seal.BeginResharing:input_type -> claviger.v1.BeginResharingRequest
-	53, // 61: claviger.v1.Seal.GetResharing:input_type -> claviger.v1.GetResharingRequest
-	56, // 62: claviger.v1.Seal.ConsentToResharing:input_type -> claviger.v1.ConsentToResharingRequest
-	28, // 63: claviger.v1.Seal.SealNode:input_type -> claviger.v1.SealNodeRequest
-	58, // 64: claviger.v1.Seal.SealAll:input_type -> claviger.v1.SealAllRequest
-	3,  // 65: claviger.v1.Seal.GetSealStatus:output_type -> claviger.v1.GetSealStatusResponse
-	8,  // 66: claviger.v1.Seal.Initialize:output_type -> claviger.v1.InitializeResponse
-	10, // 67: claviger.v1.Seal.AbandonInitialize:output_type -> claviger.v1.AbandonInitializeResponse
-	14, // 68: claviger.v1.Seal.BeginUnseal:output_type -> claviger.v1.BeginUnsealResponse
-	25, // 69: claviger.v1.Seal.GetCeremony:output_type -> claviger.v1.GetCeremonyResponse
-	27, // 70: claviger.v1.Seal.OfferShare:output_type -> claviger.v1.OfferShareResponse
-	19, // 71: claviger.v1.Seal.BeginRecovery:output_type -> claviger.v1.BeginRecoveryResponse
-	21, // 72: claviger.v1.Seal.GetRecovery:output_type -> claviger.v1.GetRecoveryResponse
-	23, // 73: claviger.v1.Seal.ConsentToRecovery:output_type -> claviger.v1.ConsentToRecoveryResponse
-	31, // 74: claviger.v1.Seal.RotateRoot:output_type -> claviger.v1.RotateRootResponse
-	34, // 75: claviger.v1.Seal.AddSlot:output_type -> claviger.v1.AddSlotResponse
-	36, // 76: claviger.v1.Seal.ListSlots:output_type -> claviger.v1.ListSlotsResponse
-	38, // 77: claviger.v1.Seal.RemoveSlot:output_type -> claviger.v1.RemoveSlotResponse
-	40, // 78: claviger.v1.Seal.RequireSlots:output_type -> claviger.v1.RequireSlotsResponse
-	42, // 79: claviger.v1.Seal.RotateBarrier:output_type -> claviger.v1.RotateBarrierResponse
-	47, // 80: claviger.v1.Seal.ListShares:output_type -> claviger.v1.ListSharesResponse
-	49, // 81: claviger.v1.Seal.ProveShare:output_type -> claviger.v1.ProveShareResponse
-	45, // 82: claviger.v1.Seal.ListTranscripts:output_type -> claviger.v1.ListTranscriptsResponse
-	52, // 83: claviger.v1.Seal.BeginResharing:output_type -> claviger.v1.BeginResharingResponse
-	54, // 84: claviger.v1.Seal.GetResharing:output_type -> claviger.v1.GetResharingResponse
-	57, // 85: claviger.v1.Seal.ConsentToResharing:output_type -> claviger.v1.ConsentToResharingResponse
-	29, // 86: claviger.v1.Seal.SealNode:output_type -> claviger.v1.SealNodeResponse
-	59, // 87: claviger.v1.Seal.SealAll:output_type -> claviger.v1.SealAllResponse
-	65, // [65:88] is the sub-list for method output_type
-	42, // [42:65] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	12, // 1: claviger.v1.GetSealStatusResponse.ceremony:type_name -> claviger.v1.Ceremony
+	5,  // 2: claviger.v1.GetSealStatusResponse.held:type_name -> claviger.v1.HeldShare
+	61, // 3: claviger.v1.GetSealStatusResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
+	4,  // 4: claviger.v1.GetSealStatusResponse.certificates:type_name -> claviger.v1.CertificateValidity
+	4,  // 5: claviger.v1.GetSealStatusResponse.short_lived_callers:type_name -> claviger.v1.CertificateValidity
+	61, // 6: claviger.v1.CertificateValidity.start_time:type_name -> google.protobuf.Timestamp
+	61, // 7: claviger.v1.CertificateValidity.expire_time:type_name -> google.protobuf.Timestamp
+	6,  // 8: claviger.v1.InitializeRequest.custodians:type_name -> claviger.v1.CustodianKeys
+	62, // 9: claviger.v1.InitializeRequest.approvals:type_name -> claviger.v1.ApprovalPolicy
+	8,  // 10: claviger.v1.InitializeResponse.shares:type_name -> claviger.v1.ShareFile
+	61, // 11: claviger.v1.Ceremony.open_time:type_name -> google.protobuf.Timestamp
+	61, // 12: claviger.v1.Ceremony.expire_time:type_name -> google.protobuf.Timestamp
+	13, // 13: claviger.v1.Ceremony.accepted:type_name -> claviger.v1.AcceptedShare
+	61, // 14: claviger.v1.AcceptedShare.time:type_name -> google.protobuf.Timestamp
+	12, // 15: claviger.v1.BeginUnsealResponse.ceremony:type_name -> claviger.v1.Ceremony
+	63, // 16: claviger.v1.BeginUnsealResponse.proof:type_name -> claviger.v1.ClusterProof
+	61, // 17: claviger.v1.Signer.time:type_name -> google.protobuf.Timestamp
+	17, // 18: claviger.v1.Recovery.signed:type_name -> claviger.v1.Signer
+	61, // 19: claviger.v1.Recovery.time:type_name -> google.protobuf.Timestamp
+	19, // 20: claviger.v1.Recovery.answers:type_name -> claviger.v1.MemberAnswer
+	18, // 21: claviger.v1.BeginRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
+	63, // 22: claviger.v1.BeginRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
+	18, // 23: claviger.v1.GetRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
+	63, // 24: claviger.v1.GetRecoveryResponse.proof:type_name -> claviger.v1.ClusterProof
+	56, // 25: claviger.v1.ConsentToRecoveryRequest.consent:type_name -> claviger.v1.ShareSignature
+	18, // 26: claviger.v1.ConsentToRecoveryResponse.recovery:type_name -> claviger.v1.Recovery
+	12, // 27: claviger.v1.GetCeremonyResponse.ceremony:type_name -> claviger.v1.Ceremony
+	12, // 28: claviger.v1.OfferShareResponse.ceremony:type_name -> claviger.v1.Ceremony
+	33, // 29: claviger.v1.ListSlotsResponse.slots:type_name -> claviger.v1.Slot
+	1,  // 30: claviger.v1.RequireSlotsRequest.required:type_name -> claviger.v1.SlotsRequired
+	61, // 31: claviger.v1.Share.proven_time:type_name -> google.protobuf.Timestamp
+	44, // 32: claviger.v1.ListSharesResponse.shares:type_name -> claviger.v1.Share
+	63, // 33: claviger.v1.ListSharesResponse.proof:type_name -> claviger.v1.ClusterProof
+	56, // 34: claviger.v1.ProveShareRequest.proof:type_name -> claviger.v1.ShareSignature
+	44, // 35: claviger.v1.ProveShareResponse.shares:type_name -> claviger.v1.Share
+	6,  // 36: claviger.v1.BeginResharingRequest.custodians:type_name -> claviger.v1.CustodianKeys
+	17, // 37: claviger.v1.Resharing.proven:type_name -> claviger.v1.Signer
+	17, // 38: claviger.v1.Resharing.agreed:type_name -> claviger.v1.Signer
+	52, // 39: claviger.v1.BeginResharingResponse.resharing:type_name -> claviger.v1.Resharing
+	8,  // 40: claviger.v1.BeginResharingResponse.shares:type_name -> claviger.v1.ShareFile
+	52, // 41: claviger.v1.GetResharingResponse.resharing:type_name -> claviger.v1.Resharing
+	63, // 42: claviger.v1.GetResharingResponse.proof:type_name -> claviger.v1.ClusterProof
+	56, // 43: claviger.v1.ConsentToResharingRequest.proof:type_name -> claviger.v1.ShareSignature
+	56, // 44: claviger.v1.ConsentToResharingRequest.consent:type_name -> claviger.v1.ShareSignature
+	52, // 45: claviger.v1.ConsentToResharingResponse.resharing:type_name -> claviger.v1.Resharing
+	2,  // 46: claviger.v1.Seal.GetSealStatus:input_type -> claviger.v1.GetSealStatusRequest
+	7,  // 47: claviger.v1.Seal.Initialize:input_type -> claviger.v1.InitializeRequest
+	10, // 48: claviger.v1.Seal.AbandonInitialize:input_type -> claviger.v1.AbandonInitializeRequest
+	14, // 49: claviger.v1.Seal.BeginUnseal:input_type -> claviger.v1.BeginUnsealRequest
+	25, // 50: claviger.v1.Seal.GetCeremony:input_type -> claviger.v1.GetCeremonyRequest
+	27, // 51: claviger.v1.Seal.OfferShare:input_type -> claviger.v1.OfferShareRequest
+	16, // 52: claviger.v1.Seal.BeginRecovery:input_type -> claviger.v1.BeginRecoveryRequest
+	21, // 53: claviger.v1.Seal.GetRecovery:input_type -> claviger.v1.GetRecoveryRequest
+	23, // 54: claviger.v1.Seal.ConsentToRecovery:input_type -> claviger.v1.ConsentToRecoveryRequest
+	31, // 55: claviger.v1.Seal.RotateRoot:input_type -> claviger.v1.RotateRootRequest
+	34, // 56: claviger.v1.Seal.AddSlot:input_type -> claviger.v1.AddSlotRequest
+	36, // 57: claviger.v1.Seal.ListSlots:input_type -> claviger.v1.ListSlotsRequest
+	38, // 58: claviger.v1.Seal.RemoveSlot:input_type -> claviger.v1.RemoveSlotRequest
+	40, // 59: claviger.v1.Seal.RequireSlots:input_type -> claviger.v1.RequireSlotsRequest
+	42, // 60: claviger.v1.Seal.RotateBarrier:input_type -> claviger.v1.RotateBarrierRequest
+	47, // 61: claviger.v1.Seal.ListShares:input_type -> claviger.v1.ListSharesRequest
+	49, // 62: claviger.v1.Seal.ProveShare:input_type -> claviger.v1.ProveShareRequest
+	45, // 63: claviger.v1.Seal.ListTranscripts:input_type -> claviger.v1.ListTranscriptsRequest
+	51, // 64: claviger.v1.Seal.BeginResharing:input_type -> claviger.v1.BeginResharingRequest
+	54, // 65: claviger.v1.Seal.GetResharing:input_type -> claviger.v1.GetResharingRequest
+	57, // 66: claviger.v1.Seal.ConsentToResharing:input_type -> claviger.v1.ConsentToResharingRequest
+	29, // 67: claviger.v1.Seal.SealNode:input_type -> claviger.v1.SealNodeRequest
+	59, // 68: claviger.v1.Seal.SealAll:input_type -> claviger.v1.SealAllRequest
+	3,  // 69: claviger.v1.Seal.GetSealStatus:output_type -> claviger.v1.GetSealStatusResponse
+	9,  // 70: claviger.v1.Seal.Initialize:output_type -> claviger.v1.InitializeResponse
+	11, // 71: claviger.v1.Seal.AbandonInitialize:output_type -> claviger.v1.AbandonInitializeResponse
+	15, // 72: claviger.v1.Seal.BeginUnseal:output_type -> claviger.v1.BeginUnsealResponse
+	26, // 73: claviger.v1.Seal.GetCeremony:output_type -> claviger.v1.GetCeremonyResponse
+	28, // 74: claviger.v1.Seal.OfferShare:output_type -> claviger.v1.OfferShareResponse
+	20, // 75: claviger.v1.Seal.BeginRecovery:output_type -> claviger.v1.BeginRecoveryResponse
+	22, // 76: claviger.v1.Seal.GetRecovery:output_type -> claviger.v1.GetRecoveryResponse
+	24, // 77: claviger.v1.Seal.ConsentToRecovery:output_type -> claviger.v1.ConsentToRecoveryResponse
+	32, // 78: claviger.v1.Seal.RotateRoot:output_type -> claviger.v1.RotateRootResponse
+	35, // 79: claviger.v1.Seal.AddSlot:output_type -> claviger.v1.AddSlotResponse
+	37, // 80: claviger.v1.Seal.ListSlots:output_type -> claviger.v1.ListSlotsResponse
+	39, // 81: claviger.v1.Seal.RemoveSlot:output_type -> claviger.v1.RemoveSlotResponse
+	41, // 82: claviger.v1.Seal.RequireSlots:output_type -> claviger.v1.RequireSlotsResponse
+	43, // 83: claviger.v1.Seal.RotateBarrier:output_type -> claviger.v1.RotateBarrierResponse
+	48, // 84: claviger.v1.Seal.ListShares:output_type -> claviger.v1.ListSharesResponse
+	50, // 85: claviger.v1.Seal.ProveShare:output_type -> claviger.v1.ProveShareResponse
+	46, // 86: claviger.v1.Seal.ListTranscripts:output_type -> claviger.v1.ListTranscriptsResponse
+	53, // 87: claviger.v1.Seal.BeginResharing:output_type -> claviger.v1.BeginResharingResponse
+	55, // 88: claviger.v1.Seal.GetResharing:output_type -> claviger.v1.GetResharingResponse
+	58, // 89: claviger.v1.Seal.ConsentToResharing:output_type -> claviger.v1.ConsentToResharingResponse
+	30, // 90: claviger.v1.Seal.SealNode:output_type -> claviger.v1.SealNodeResponse
+	60, // 91: claviger.v1.Seal.SealAll:output_type -> claviger.v1.SealAllResponse
+	69, // [69:92] is the sub-list for method output_type
+	46, // [46:69] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_seal_proto_init() }
@@ -4211,7 +4324,7 @@ func file_claviger_v1_seal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_seal_proto_rawDesc), len(file_claviger_v1_seal_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   58,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

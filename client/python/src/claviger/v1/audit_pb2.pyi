@@ -15,6 +15,14 @@ class AuditGap(_message.Message):
     last: int
     def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
 
+class AuditLogStart(_message.Message):
+    __slots__ = ["number", "time"]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    TIME_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    time: _timestamp_pb2.Timestamp
+    def __init__(self, number: _Optional[int] = ..., time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
 class AuditPage(_message.Message):
     __slots__ = ["address", "caller", "certificate_expire_time", "context", "count", "destination", "destination_key_version", "destination_name", "key_hash", "key_version", "node", "number", "operation", "outcome", "request_id", "resource", "resource_name", "revision", "tenant", "time"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -96,14 +104,16 @@ class AuditSearch(_message.Message):
     def __init__(self, since: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., key: _Optional[str] = ..., role: _Optional[str] = ..., caller: _Optional[str] = ..., operations: _Optional[_Iterable[str]] = ..., refused: bool = ..., page_token: _Optional[bytes] = ...) -> None: ...
 
 class AuditSearched(_message.Message):
-    __slots__ = ["next_page_token", "node", "pages"]
+    __slots__ = ["log_start", "next_page_token", "node", "pages"]
+    LOG_START_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     PAGES_FIELD_NUMBER: _ClassVar[int]
+    log_start: AuditLogStart
     next_page_token: bytes
     node: int
     pages: int
-    def __init__(self, node: _Optional[int] = ..., pages: _Optional[int] = ..., next_page_token: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., pages: _Optional[int] = ..., next_page_token: _Optional[bytes] = ..., log_start: _Optional[_Union[AuditLogStart, _Mapping]] = ...) -> None: ...
 
 class GetAuditHeadRequest(_message.Message):
     __slots__ = []
@@ -134,22 +144,26 @@ class ReadAuditRequest(_message.Message):
     def __init__(self, filter: _Optional[_Union[AuditSearch, _Mapping]] = ..., tenant: _Optional[str] = ..., follow: bool = ..., cursor: _Optional[bytes] = ..., last: _Optional[int] = ...) -> None: ...
 
 class ReadAuditResponse(_message.Message):
-    __slots__ = ["at_end", "cursor", "gap", "members", "node", "records", "scanned"]
+    __slots__ = ["at_end", "cursor", "gap", "log_start", "members", "node", "records", "retired_members", "scanned"]
     AT_END_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     GAP_FIELD_NUMBER: _ClassVar[int]
+    LOG_START_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
+    RETIRED_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     SCANNED_FIELD_NUMBER: _ClassVar[int]
     at_end: bool
     cursor: bytes
     gap: AuditGap
+    log_start: AuditLogStart
     members: _containers.RepeatedScalarFieldContainer[int]
     node: int
     records: _containers.RepeatedCompositeFieldContainer[AuditPage]
+    retired_members: _containers.RepeatedScalarFieldContainer[int]
     scanned: int
-    def __init__(self, node: _Optional[int] = ..., gap: _Optional[_Union[AuditGap, _Mapping]] = ..., records: _Optional[_Iterable[_Union[AuditPage, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., scanned: _Optional[int] = ..., at_end: bool = ..., members: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., gap: _Optional[_Union[AuditGap, _Mapping]] = ..., records: _Optional[_Iterable[_Union[AuditPage, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., scanned: _Optional[int] = ..., at_end: bool = ..., members: _Optional[_Iterable[int]] = ..., log_start: _Optional[_Union[AuditLogStart, _Mapping]] = ..., retired_members: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class TailAuditRequest(_message.Message):
     __slots__ = ["follow", "last", "search"]

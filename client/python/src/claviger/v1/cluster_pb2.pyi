@@ -1,5 +1,7 @@
 from claviger.v1 import common_pb2 as _common_pb2
+from claviger.v1 import keys_pb2 as _keys_pb2
 from claviger.v1 import seal_pb2 as _seal_pb2
+from google.protobuf import timestamp_pb2 as _timestamp_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -12,15 +14,29 @@ MEMBER_ROLE_RETIRED: MemberRole
 MEMBER_ROLE_UNSPECIFIED: MemberRole
 MEMBER_ROLE_VOTER: MemberRole
 
+class BackupPoint(_message.Message):
+    __slots__ = ["generation", "revision", "share_epoch"]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    SHARE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    generation: int
+    revision: int
+    share_epoch: int
+    def __init__(self, generation: _Optional[int] = ..., revision: _Optional[int] = ..., share_epoch: _Optional[int] = ...) -> None: ...
+
 class ConfirmSnapshotRequest(_message.Message):
-    __slots__ = ["lineage"]
+    __slots__ = ["lineage", "point"]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
+    POINT_FIELD_NUMBER: _ClassVar[int]
     lineage: bytes
-    def __init__(self, lineage: _Optional[bytes] = ...) -> None: ...
+    point: BackupPoint
+    def __init__(self, lineage: _Optional[bytes] = ..., point: _Optional[_Union[BackupPoint, _Mapping]] = ...) -> None: ...
 
 class ConfirmSnapshotResponse(_message.Message):
-    __slots__ = []
-    def __init__(self) -> None: ...
+    __slots__ = ["recorded"]
+    RECORDED_FIELD_NUMBER: _ClassVar[int]
+    recorded: bool
+    def __init__(self, recorded: bool = ...) -> None: ...
 
 class CreateJoinTicketRequest(_message.Message):
     __slots__ = ["good_for_seconds", "node", "request_id"]
@@ -42,12 +58,32 @@ class CreateJoinTicketResponse(_message.Message):
     ticket: str
     def __init__(self, ticket: _Optional[str] = ..., expires_ms: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
+class GetBackupStatusRequest(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
+
+class GetBackupStatusResponse(_message.Message):
+    __slots__ = ["confirmed", "generation", "key_policy", "material_revision", "revision", "share_epoch"]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    GENERATION_FIELD_NUMBER: _ClassVar[int]
+    KEY_POLICY_FIELD_NUMBER: _ClassVar[int]
+    MATERIAL_REVISION_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    SHARE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    confirmed: BackupPoint
+    generation: int
+    key_policy: _keys_pb2.KeyPolicy
+    material_revision: int
+    revision: int
+    share_epoch: int
+    def __init__(self, confirmed: _Optional[_Union[BackupPoint, _Mapping]] = ..., material_revision: _Optional[int] = ..., share_epoch: _Optional[int] = ..., generation: _Optional[int] = ..., key_policy: _Optional[_Union[_keys_pb2.KeyPolicy, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+
 class GetClusterStatusRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
 
 class GetClusterStatusResponse(_message.Message):
-    __slots__ = ["feature_level", "leader", "lineage", "moving", "node", "nodes", "revision", "roster_epoch", "term"]
+    __slots__ = ["feature_level", "leader", "lineage", "moving", "node", "nodes", "revision", "roster_epoch", "second_region", "term"]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
@@ -56,6 +92,7 @@ class GetClusterStatusResponse(_message.Message):
     NODE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     ROSTER_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SECOND_REGION_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     feature_level: int
     leader: int
@@ -65,18 +102,21 @@ class GetClusterStatusResponse(_message.Message):
     nodes: _containers.RepeatedCompositeFieldContainer[NodeStatus]
     revision: int
     roster_epoch: int
+    second_region: SecondRegion
     term: int
-    def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ...) -> None: ...
+    def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ..., second_region: _Optional[_Union[SecondRegion, _Mapping]] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ["address", "allow_stale_ms", "applied_index", "auto_unseal", "commit", "disk", "feature_level", "hsm_keys_missing", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "unlocked_slots", "version", "votes", "wanted"]
+    __slots__ = ["address", "allow_stale_ms", "applied_index", "auto_unseal", "clock_time", "commit", "disk", "feature_level", "feature_level_max", "hsm_keys_missing", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "unlocked_slots", "unreadable_records", "version", "votes", "wanted"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     ALLOW_STALE_MS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
     AUTO_UNSEAL_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_TIME_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_MAX_FIELD_NUMBER: _ClassVar[int]
     HSM_KEYS_MISSING_FIELD_NUMBER: _ClassVar[int]
     KEY_HASH_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +136,7 @@ class NodeStatus(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     UNLOCKED_SLOTS_FIELD_NUMBER: _ClassVar[int]
+    UNREADABLE_RECORDS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     VOTES_FIELD_NUMBER: _ClassVar[int]
     WANTED_FIELD_NUMBER: _ClassVar[int]
@@ -103,9 +144,11 @@ class NodeStatus(_message.Message):
     allow_stale_ms: int
     applied_index: int
     auto_unseal: str
+    clock_time: _timestamp_pb2.Timestamp
     commit: str
     disk: bytes
     feature_level: int
+    feature_level_max: int
     hsm_keys_missing: int
     key_hash: bytes
     last_log_index: int
@@ -125,10 +168,11 @@ class NodeStatus(_message.Message):
     state: _seal_pb2.SealState
     term: int
     unlocked_slots: _containers.RepeatedScalarFieldContainer[int]
+    unreadable_records: int
     version: str
     votes: bool
     wanted: MemberRole
-    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., reachable: bool = ..., state: _Optional[_Union[_seal_pb2.SealState, str]] = ..., auto_unseal: _Optional[str] = ..., unlocked_slots: _Optional[_Iterable[int]] = ..., hsm_keys_missing: _Optional[int] = ..., allow_stale_ms: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., version: _Optional[str] = ..., pid: _Optional[int] = ..., wanted: _Optional[_Union[MemberRole, str]] = ..., seated: bool = ..., votes: bool = ..., matched_index: _Optional[int] = ..., key_hash: _Optional[bytes] = ..., disk: _Optional[bytes] = ..., links: _Optional[int] = ..., feature_level: _Optional[int] = ..., location: _Optional[str] = ..., refuses: bool = ..., commit: _Optional[str] = ..., reload_failed: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., address: _Optional[str] = ..., reachable: bool = ..., state: _Optional[_Union[_seal_pb2.SealState, str]] = ..., auto_unseal: _Optional[str] = ..., unlocked_slots: _Optional[_Iterable[int]] = ..., hsm_keys_missing: _Optional[int] = ..., allow_stale_ms: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., last_log_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., revision: _Optional[int] = ..., version: _Optional[str] = ..., pid: _Optional[int] = ..., wanted: _Optional[_Union[MemberRole, str]] = ..., seated: bool = ..., votes: bool = ..., matched_index: _Optional[int] = ..., key_hash: _Optional[bytes] = ..., disk: _Optional[bytes] = ..., links: _Optional[int] = ..., feature_level: _Optional[int] = ..., location: _Optional[str] = ..., refuses: bool = ..., commit: _Optional[str] = ..., reload_failed: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., clock_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., unreadable_records: _Optional[int] = ..., feature_level_max: _Optional[int] = ...) -> None: ...
 
 class RestoreSnapshotRequest(_message.Message):
     __slots__ = ["data"]
@@ -137,16 +181,18 @@ class RestoreSnapshotRequest(_message.Message):
     def __init__(self, data: _Optional[bytes] = ...) -> None: ...
 
 class RestoreSnapshotResponse(_message.Message):
-    __slots__ = ["generation", "image", "lineage", "revision"]
+    __slots__ = ["generation", "image", "lineage", "node", "revision"]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     IMAGE_FIELD_NUMBER: _ClassVar[int]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     generation: int
     image: bytes
     lineage: bytes
+    node: int
     revision: int
-    def __init__(self, lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., revision: _Optional[int] = ..., image: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., revision: _Optional[int] = ..., image: _Optional[bytes] = ..., node: _Optional[int] = ...) -> None: ...
 
 class RetireMemberRequest(_message.Message):
     __slots__ = ["node", "request_id"]
@@ -175,6 +221,14 @@ class SaveSnapshotResponse(_message.Message):
     DATA_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     def __init__(self, data: _Optional[bytes] = ...) -> None: ...
+
+class SecondRegion(_message.Message):
+    __slots__ = ["nodes", "revision"]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    nodes: _containers.RepeatedScalarFieldContainer[int]
+    revision: int
+    def __init__(self, nodes: _Optional[_Iterable[int]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class SetMemberRoleRequest(_message.Message):
     __slots__ = ["in_place_of", "in_place_of_nodes", "node", "nodes", "request_id", "role"]
@@ -205,8 +259,10 @@ class TransferLeaderRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class TransferLeaderResponse(_message.Message):
-    __slots__ = []
-    def __init__(self) -> None: ...
+    __slots__ = ["node"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    def __init__(self, node: _Optional[int] = ...) -> None: ...
 
 class MemberRole(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

@@ -49,6 +49,11 @@ class ClusterStub(object):
                 request_serializer=claviger_dot_v1_dot_cluster__pb2.ConfirmSnapshotRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_cluster__pb2.ConfirmSnapshotResponse.FromString,
                 )
+        self.GetBackupStatus = channel.unary_unary(
+                '/claviger.v1.Cluster/GetBackupStatus',
+                request_serializer=claviger_dot_v1_dot_cluster__pb2.GetBackupStatusRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_cluster__pb2.GetBackupStatusResponse.FromString,
+                )
         self.RestoreSnapshot = channel.stream_unary(
                 '/claviger.v1.Cluster/RestoreSnapshot',
                 request_serializer=claviger_dot_v1_dot_cluster__pb2.RestoreSnapshotRequest.SerializeToString,
@@ -107,9 +112,16 @@ class ClusterServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ConfirmSnapshot(self, request, context):
-        """Reports that the caller has stored a snapshot, read it back and verified it. The node only writes an audit record, which
-        `claviger report` and the console use. The call also works while the cluster is sealed. It fails with FAILED_PRECONDITION below
-        feature level 8.
+        """Reports that the caller has stored a snapshot, read it back and verified it. The node writes an audit record, also while it is
+        sealed. An open node also records `point`. The call fails with FAILED_PRECONDITION below feature level 8.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetBackupStatus(self, request, context):
+        """Returns the newest confirmed backup, and what a backup must hold. Backup programs poll this call, so a successful call leaves no
+        audit record. Needs feature level 9.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -161,6 +173,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.ConfirmSnapshot,
                     request_deserializer=claviger_dot_v1_dot_cluster__pb2.ConfirmSnapshotRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_cluster__pb2.ConfirmSnapshotResponse.SerializeToString,
+            ),
+            'GetBackupStatus': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetBackupStatus,
+                    request_deserializer=claviger_dot_v1_dot_cluster__pb2.GetBackupStatusRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_cluster__pb2.GetBackupStatusResponse.SerializeToString,
             ),
             'RestoreSnapshot': grpc.stream_unary_rpc_method_handler(
                     servicer.RestoreSnapshot,
@@ -293,6 +310,23 @@ class Cluster(object):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Cluster/ConfirmSnapshot',
             claviger_dot_v1_dot_cluster__pb2.ConfirmSnapshotRequest.SerializeToString,
             claviger_dot_v1_dot_cluster__pb2.ConfirmSnapshotResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetBackupStatus(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Cluster/GetBackupStatus',
+            claviger_dot_v1_dot_cluster__pb2.GetBackupStatusRequest.SerializeToString,
+            claviger_dot_v1_dot_cluster__pb2.GetBackupStatusResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

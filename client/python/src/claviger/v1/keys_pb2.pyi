@@ -71,7 +71,7 @@ class Alias(_message.Message):
     def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., create_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class AttachKeyRequest(_message.Message):
-    __slots__ = ["algorithm", "hsm_id", "labels", "name", "public_key", "request_id"]
+    __slots__ = ["algorithm", "hsm_id", "labels", "name", "public_key", "request_id", "version"]
     class LabelsEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -85,13 +85,15 @@ class AttachKeyRequest(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     PUBLIC_KEY_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     algorithm: Algorithm
     hsm_id: bytes
     labels: _containers.ScalarMap[str, str]
     name: str
     public_key: str
     request_id: bytes
-    def __init__(self, name: _Optional[str] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., hsm_id: _Optional[bytes] = ..., public_key: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+    version: int
+    def __init__(self, name: _Optional[str] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., hsm_id: _Optional[bytes] = ..., public_key: _Optional[str] = ..., request_id: _Optional[bytes] = ..., version: _Optional[int] = ...) -> None: ...
 
 class AttachKeyResponse(_message.Message):
     __slots__ = ["key", "revision"]
@@ -415,12 +417,14 @@ class ImportKeyRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., wrapping_key: _Optional[str] = ..., wrapped_key: _Optional[bytes] = ..., version_id: _Optional[bytes] = ..., request_id: _Optional[bytes] = ...) -> None: ...
 
 class ImportKeyResponse(_message.Message):
-    __slots__ = ["key", "revision"]
+    __slots__ = ["existing_version", "key", "revision"]
+    EXISTING_VERSION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    existing_version: int
     key: Key
     revision: int
-    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ..., existing_version: _Optional[int] = ...) -> None: ...
 
 class Key(_message.Message):
     __slots__ = ["algorithm", "create_time", "deletion_protected", "destroy_scheduled_duration", "exportable", "hsm_objects", "id", "labels", "min_decrypt_version", "name", "next_rotation_time", "primary_version", "protection_level", "revision", "rotation_period", "state", "update_time", "versions"]
@@ -486,6 +490,12 @@ class KeyAnnotations(_message.Message):
     tags: _containers.ScalarMap[str, str]
     def __init__(self, description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., aliases: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class KeyPolicy(_message.Message):
+    __slots__ = ["rotate_after_backup"]
+    ROTATE_AFTER_BACKUP_FIELD_NUMBER: _ClassVar[int]
+    rotate_after_backup: bool
+    def __init__(self, rotate_after_backup: bool = ...) -> None: ...
+
 class KeyVersion(_message.Message):
     __slots__ = ["create_time", "destroy_time", "imported", "last_use_time", "number", "state"]
     CREATE_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -548,16 +558,18 @@ class ListKeysRequest(_message.Message):
     def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ...) -> None: ...
 
 class ListKeysResponse(_message.Message):
-    __slots__ = ["keys", "next_page_token", "revision", "unreadable_keys"]
+    __slots__ = ["keys", "next_page_token", "revision", "unreadable_keys", "waiting_rotations"]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     UNREADABLE_KEYS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_ROTATIONS_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedCompositeFieldContainer[Key]
     next_page_token: bytes
     revision: int
     unreadable_keys: int
-    def __init__(self, keys: _Optional[_Iterable[_Union[Key, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., revision: _Optional[int] = ..., unreadable_keys: _Optional[int] = ...) -> None: ...
+    waiting_rotations: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, keys: _Optional[_Iterable[_Union[Key, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., revision: _Optional[int] = ..., unreadable_keys: _Optional[int] = ..., waiting_rotations: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListTenantsRequest(_message.Message):
     __slots__ = ["page_token"]
@@ -566,14 +578,16 @@ class ListTenantsRequest(_message.Message):
     def __init__(self, page_token: _Optional[bytes] = ...) -> None: ...
 
 class ListTenantsResponse(_message.Message):
-    __slots__ = ["names", "next_page_token", "revision"]
+    __slots__ = ["names", "names_with_only_objects", "next_page_token", "revision"]
     NAMES_FIELD_NUMBER: _ClassVar[int]
+    NAMES_WITH_ONLY_OBJECTS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     names: _containers.RepeatedScalarFieldContainer[str]
+    names_with_only_objects: _containers.RepeatedScalarFieldContainer[str]
     next_page_token: bytes
     revision: int
-    def __init__(self, names: _Optional[_Iterable[str]] = ..., next_page_token: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
+    def __init__(self, names: _Optional[_Iterable[str]] = ..., next_page_token: _Optional[bytes] = ..., revision: _Optional[int] = ..., names_with_only_objects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PrepareKeyVersionRequest(_message.Message):
     __slots__ = ["name", "request_id"]
@@ -689,6 +703,22 @@ class UpdateKeyAnnotationsResponse(_message.Message):
     REVISION_FIELD_NUMBER: _ClassVar[int]
     revision: int
     def __init__(self, revision: _Optional[int] = ...) -> None: ...
+
+class UpdateKeyPolicyRequest(_message.Message):
+    __slots__ = ["request_id", "rotate_after_backup"]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    ROTATE_AFTER_BACKUP_FIELD_NUMBER: _ClassVar[int]
+    request_id: bytes
+    rotate_after_backup: bool
+    def __init__(self, rotate_after_backup: bool = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class UpdateKeyPolicyResponse(_message.Message):
+    __slots__ = ["policy", "revision"]
+    POLICY_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    policy: KeyPolicy
+    revision: int
+    def __init__(self, policy: _Optional[_Union[KeyPolicy, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class UpdateKeyRequest(_message.Message):
     __slots__ = ["deletion_protected", "expected_revision", "labels", "min_decrypt_version", "name", "request_id", "rotation_period"]

@@ -49,6 +49,11 @@ class KeysStub(object):
                 request_serializer=claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.FromString,
                 )
+        self.ForceRotateKey = channel.unary_unary(
+                '/claviger.v1.Keys/ForceRotateKey',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.FromString,
+                )
         self.PrepareKeyVersion = channel.unary_unary(
                 '/claviger.v1.Keys/PrepareKeyVersion',
                 request_serializer=claviger_dot_v1_dot_keys__pb2.PrepareKeyVersionRequest.SerializeToString,
@@ -144,6 +149,11 @@ class KeysStub(object):
                 request_serializer=claviger_dot_v1_dot_keys__pb2.UpdateTenantRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateTenantResponse.FromString,
                 )
+        self.UpdateKeyPolicy = channel.unary_unary(
+                '/claviger.v1.Keys/UpdateKeyPolicy',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyPolicyRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyPolicyResponse.FromString,
+                )
 
 
 class KeysServicer(object):
@@ -199,6 +209,16 @@ class KeysServicer(object):
         primary version does not change.
 
         A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
+
+        Under the rule `rotate_after_backup`, the call waits up to 15 seconds until the new version is safe, so give it a long deadline.
+        It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ForceRotateKey(self, request, context):
+        """Works like RotateKey, but overrides the rule `rotate_after_backup`. Use it after a leak. Needs feature level 9.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -303,6 +323,7 @@ class KeysServicer(object):
 
     def ImportKey(self, request, context):
         """Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
+        If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -325,7 +346,7 @@ class KeysServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListTenants(self, request, context):
-        """Lists the tenants that have keys. The list is paginated. Only administrators and auditors can call it. Needs feature level 6.
+        """Lists the tenants that have keys or objects. The list is paginated. Only administrators and auditors can call it. Needs feature level 6.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -340,6 +361,13 @@ class KeysServicer(object):
 
     def UpdateTenant(self, request, context):
         """Changes a tenant's policy. Only the fields that you set are changed.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateKeyPolicy(self, request, context):
+        """Changes the rules for all keys of the cluster. GetBackupStatus returns them. Needs feature level 9.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -380,6 +408,11 @@ def add_KeysServicer_to_server(servicer, server):
             ),
             'RotateKey': grpc.unary_unary_rpc_method_handler(
                     servicer.RotateKey,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.SerializeToString,
+            ),
+            'ForceRotateKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.ForceRotateKey,
                     request_deserializer=claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.SerializeToString,
             ),
@@ -477,6 +510,11 @@ def add_KeysServicer_to_server(servicer, server):
                     servicer.UpdateTenant,
                     request_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateTenantRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_keys__pb2.UpdateTenantResponse.SerializeToString,
+            ),
+            'UpdateKeyPolicy': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateKeyPolicy,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyPolicyRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.UpdateKeyPolicyResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -602,6 +640,23 @@ class Keys(object):
             timeout=None,
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/RotateKey',
+            claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ForceRotateKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/ForceRotateKey',
             claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.SerializeToString,
             claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.FromString,
             options, channel_credentials,
@@ -927,5 +982,22 @@ class Keys(object):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/UpdateTenant',
             claviger_dot_v1_dot_keys__pb2.UpdateTenantRequest.SerializeToString,
             claviger_dot_v1_dot_keys__pb2.UpdateTenantResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def UpdateKeyPolicy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/UpdateKeyPolicy',
+            claviger_dot_v1_dot_keys__pb2.UpdateKeyPolicyRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.UpdateKeyPolicyResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

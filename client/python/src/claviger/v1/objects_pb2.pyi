@@ -166,14 +166,16 @@ class ListObjectsRequest(_message.Message):
     def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[bytes] = ..., named: _Optional[str] = ...) -> None: ...
 
 class ListObjectsResponse(_message.Message):
-    __slots__ = ["next_page_token", "objects", "revision"]
+    __slots__ = ["next_page_token", "objects", "revision", "unreadable_objects"]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     OBJECTS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    UNREADABLE_OBJECTS_FIELD_NUMBER: _ClassVar[int]
     next_page_token: bytes
     objects: _containers.RepeatedCompositeFieldContainer[Object]
     revision: int
-    def __init__(self, objects: _Optional[_Iterable[_Union[Object, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
+    unreadable_objects: int
+    def __init__(self, objects: _Optional[_Iterable[_Union[Object, _Mapping]]] = ..., next_page_token: _Optional[bytes] = ..., revision: _Optional[int] = ..., unreadable_objects: _Optional[int] = ...) -> None: ...
 
 class ListRestorableObjectsRequest(_message.Message):
     __slots__ = ["page_token", "parent"]

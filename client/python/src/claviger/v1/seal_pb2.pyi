@@ -21,8 +21,10 @@ class AbandonInitializeRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class AbandonInitializeResponse(_message.Message):
-    __slots__ = []
-    def __init__(self) -> None: ...
+    __slots__ = ["node"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    def __init__(self, node: _Optional[int] = ...) -> None: ...
 
 class AcceptedShare(_message.Message):
     __slots__ = ["bearer", "holder", "index", "time"]
@@ -132,6 +134,16 @@ class Ceremony(_message.Message):
     threshold: int
     def __init__(self, id: _Optional[bytes] = ..., host: _Optional[int] = ..., threshold: _Optional[int] = ..., opener: _Optional[str] = ..., open_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., accepted: _Optional[_Iterable[_Union[AcceptedShare, _Mapping]]] = ..., complete: bool = ..., missing: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class CertificateValidity(_message.Message):
+    __slots__ = ["expire_time", "name", "start_time"]
+    EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    START_TIME_FIELD_NUMBER: _ClassVar[int]
+    expire_time: _timestamp_pb2.Timestamp
+    name: str
+    start_time: _timestamp_pb2.Timestamp
+    def __init__(self, name: _Optional[str] = ..., start_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+
 class ConsentToRecoveryRequest(_message.Message):
     __slots__ = ["consent", "mandate"]
     CONSENT_FIELD_NUMBER: _ClassVar[int]
@@ -223,9 +235,10 @@ class GetSealStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetSealStatusResponse(_message.Message):
-    __slots__ = ["auto_unseal", "ceremony", "certificate_expire_time", "cluster", "commit", "database_bytes", "disk_free_bytes", "generation", "has_recovery", "has_resharing", "held", "hsm", "lineage", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "serving", "share_epoch", "shares", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for"]
+    __slots__ = ["auto_unseal", "ceremony", "certificate_expire_time", "certificates", "cluster", "commit", "database_bytes", "disk_free_bytes", "generation", "has_recovery", "has_resharing", "held", "hsm", "lineage", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "serving", "share_epoch", "shares", "short_lived_callers", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for"]
     AUTO_UNSEAL_FIELD_NUMBER: _ClassVar[int]
     CEREMONY_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
@@ -245,6 +258,7 @@ class GetSealStatusResponse(_message.Message):
     SERVING_FIELD_NUMBER: _ClassVar[int]
     SHARES_FIELD_NUMBER: _ClassVar[int]
     SHARE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SHORT_LIVED_CALLERS_FIELD_NUMBER: _ClassVar[int]
     SLOT_KIND_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     STAYS_SEALED_FIELD_NUMBER: _ClassVar[int]
@@ -254,6 +268,7 @@ class GetSealStatusResponse(_message.Message):
     auto_unseal: str
     ceremony: Ceremony
     certificate_expire_time: _timestamp_pb2.Timestamp
+    certificates: _containers.RepeatedCompositeFieldContainer[CertificateValidity]
     cluster: str
     commit: str
     database_bytes: int
@@ -272,13 +287,14 @@ class GetSealStatusResponse(_message.Message):
     serving: bool
     share_epoch: int
     shares: int
+    short_lived_callers: _containers.RepeatedCompositeFieldContainer[CertificateValidity]
     slot_kind: str
     state: SealState
     stays_sealed: str
     threshold: int
     version: str
     waits_for: str
-    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., disk_free_bytes: _Optional[int] = ..., database_bytes: _Optional[int] = ..., has_recovery: bool = ..., has_resharing: bool = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., disk_free_bytes: _Optional[int] = ..., database_bytes: _Optional[int] = ..., has_recovery: bool = ..., has_resharing: bool = ..., certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ..., short_lived_callers: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ...) -> None: ...
 
 class HeldShare(_message.Message):
     __slots__ = ["checksum", "index"]
@@ -527,8 +543,10 @@ class SealNodeRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class SealNodeResponse(_message.Message):
-    __slots__ = []
-    def __init__(self) -> None: ...
+    __slots__ = ["node"]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    def __init__(self, node: _Optional[int] = ...) -> None: ...
 
 class Share(_message.Message):
     __slots__ = ["barred", "holder", "index", "proven_time"]
