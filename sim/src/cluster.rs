@@ -516,6 +516,7 @@ impl SimCluster {
             request_wait: self.plan.request_wait,
             leader_wait: self.plan.request_wait,
             feature_level: FeatureLevel::SUPPORTED,
+            feature_level_max: None,
             period_min: crate::key_lifecycle::SCHEDULE_SCAN_INTERVAL,
             ticket: ticket.and_then(|text| JoinTicket::from_text(text).ok()),
         }

@@ -319,7 +319,7 @@ impl fmt::Display for InvalidRequest {
             InvalidRequest::Unconfirmed => "this call must be confirmed with your security key",
             InvalidRequest::BadConfirmation(reason) => reason.message(),
             InvalidRequest::NeedsUpgrade => {
-                "this needs a higher feature level: install this release on every member, and start those that are down"
+                "this needs a higher feature level: finish the upgrade; `claviger operator status` says what the level waits for"
             }
             InvalidRequest::BadField(field, reason) => return write!(f, "{field} {reason}"),
             InvalidRequest::FieldTooLong(field, most) => return write!(f, "{field} is too long: {most} bytes at most"),

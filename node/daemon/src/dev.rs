@@ -237,6 +237,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
             cluster: name(DOMAIN)?,
             region: name("dev")?,
             location: None,
+            feature_level_max: None,
         },
         listen: ListenSection { clients: listen, peers: any, metrics: any, reflection: true },
         protocols: Protocols::default(),

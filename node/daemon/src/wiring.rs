@@ -190,6 +190,7 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
         version: claviger_version::VERSION,
         commit: claviger_version::COMMIT,
         feature_level: FeatureLevel::SUPPORTED,
+        feature_level_max: config.node.feature_level_max.map(FeatureLevel),
         ticket,
     })
 }

@@ -78,6 +78,8 @@ pub struct NodeConfig {
     pub leader_wait: Duration,
     /// The feature level that this node reports to support: [`FeatureLevel::SUPPORTED`], or less in tests of an upgrade.
     pub feature_level: FeatureLevel,
+    /// Keeps the cluster from rising above this level. It never lowers the level, and does not limit what this node reads.
+    pub feature_level_max: Option<FeatureLevel>,
     /// The shortest rotation period and destruction delay that the node accepts: [`NodeConfig::PERIOD_MIN`], or less
     /// for tests and trials.
     pub period_min: Duration,

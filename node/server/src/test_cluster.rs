@@ -272,6 +272,7 @@ impl TestCluster {
             request_wait: Duration::from_secs(5),
             leader_wait: NodeConfig::LEADER_WAIT,
             feature_level: self.feature_levels.lock().get(&n).copied().unwrap_or(FeatureLevel::SUPPORTED),
+            feature_level_max: None,
             period_min: NodeConfig::PERIOD_MIN,
             ticket: None,
         }

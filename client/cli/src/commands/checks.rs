@@ -48,7 +48,7 @@ pub async fn run_checks(
         CheckKind::Nodes => Ok(nodes::check_nodes(status, &members)),
         CheckKind::Disks => Ok(nodes::check_disks(status)),
         CheckKind::Clocks => clocks::check_clocks(client).await,
-        CheckKind::Versions => Ok(nodes::check_versions(&members)),
+        CheckKind::Versions => Ok(nodes::check_versions(&members, status.newest_cluster_status())),
         CheckKind::Restarts => {
             // Nodes hide `auto_unseal` from callers without a role.
             if rights.is_ok() {

@@ -15,12 +15,14 @@ use std::time::{Duration, Instant};
 
 mod auto_unseal;
 mod availability;
+mod feature_level;
 #[cfg(test)]
 mod tests;
 
 pub use auto_unseal::describe_auto_unseal_problem;
 use auto_unseal::{describe_auto_unseal, opens_itself};
 use availability::{not_serving_reason_in_words, self_reported_not_serving_reason};
+pub use feature_level::describe_feature_level_wait;
 
 /// Pause between two reads of a status that is watched or awaited, in milliseconds.
 const WATCH_MS: u64 = 500;
@@ -388,23 +390,6 @@ fn describe_leader(cluster: &v1::GetClusterStatusResponse) -> String {
     }
 }
 
-/// Names the members that keep the cluster at its present feature level. None if no member supports a higher one.
-fn describe_feature_level_wait(cluster: &v1::GetClusterStatusResponse) -> Option<String> {
-    let members = || cluster.nodes.iter().filter(|node| node.wanted() != v1::MemberRole::Retired);
-    let next = members().map(|node| node.feature_level).max().filter(|next| *next > cluster.feature_level)?;
-    let behind = members().filter(|node| node.feature_level < next);
-    let condition = |node: &v1::NodeStatus| match node.feature_level {
-        0 => format!("node {} answers", node.node),
-        _ => format!("node {} runs a newer release", node.node),
-    };
-    let behind: Vec<String> = behind.map(condition).collect();
-    if behind.is_empty() {
-        return Some(format!("feature level {next} begins when a node is open"));
-    }
-    let until = behind.join(" and ");
-    Some(format!("feature level {}: it becomes {next} when {until}", cluster.feature_level))
-}
-
 const NODE_COLUMNS: [&str; 8] = ["node", "address", "state", "role", "term", "log", "applied", "version"];
 
 fn node_row(node: &v1::NodeStatus) -> Vec<String> {
@@ -441,7 +426,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "state": seal_state_label(n.state), "role": n.role,
             "auto_unseal": n.auto_unseal, "opens_itself": opens_itself(&n.auto_unseal), "hsm_keys_missing": n.hsm_keys_missing,
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
-            "version": n.version, "pid": n.pid, "feature_level": n.feature_level,
+            "version": n.version, "pid": n.pid, "feature_level": n.feature_level, "feature_level_max": n.feature_level_max,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,
             "serving": n.serving, "not_serving_reason": n.not_serving_reason, "allow_stale_ms": n.allow_stale_ms,
         })

@@ -74,6 +74,8 @@ pub struct NodeSection {
     pub region: Segment,
     /// Where the machine is. Shown in lists of nodes.
     pub location: Option<Segment>,
+    /// Holds the cluster's feature level, so that an upgrade can be undone.
+    pub feature_level_max: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -303,7 +305,16 @@ fn read_node_section(r: &mut ConfigReader) -> Option<NodeSection> {
     let id = r.read_number("node", "id", None, 1..=u64::from(u32::MAX));
     let (data_dir, cluster) = (r.read_path("node", "data_dir"), r.read_name("node", "cluster"));
     let (region, location) = (r.read_name("node", "region"), r.read_optional_name("node", "location"));
-    Some(NodeSection { id: NodeId(id?), data_dir: data_dir?, cluster: cluster?, region: region?, location: location? })
+    let level_max = r.read_number("node", "feature_level_max", Some(0), 1..=u64::from(u32::MAX));
+
+    Some(NodeSection {
+        id: NodeId(id?),
+        data_dir: data_dir?,
+        cluster: cluster?,
+        region: region?,
+        location: location?,
+        feature_level_max: Some(level_max? as u32).filter(|level| *level > 0),
+    })
 }
 
 fn read_listen_section(r: &mut ConfigReader) -> Option<ListenSection> {

@@ -1,15 +1,17 @@
-//! Raises the cluster's feature level once all members support the next one.
+//! Raises the cluster's feature level once all members support and allow the next one, and all voters are open.
 
 use super::Membership;
 use crate::service::NodeStatusView;
+use claviger_core::cluster::member_list::MemberRole;
 use claviger_core::decide;
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
 use claviger_env::entropy;
+use claviger_proto::peer::v1::PeerSeal;
 use futures_util::future::join_all;
 
 impl Membership {
-    /// Asks every member now, and raises the cluster's feature level to the highest that all support. Every open node does this, because
+    /// Asks every member now, and raises the cluster's feature level to the highest that all accept. Every open node does this, because
     /// the leader may be sealed; one of the concurrent changes is accepted.
     pub(crate) async fn raise_feature_level_if_all_support_it(&self) -> Result<(), Error> {
         let level = FeatureLevel::from_view(&self.service.ledger.view());
@@ -24,10 +26,8 @@ impl Membership {
         let members =
             join_all(member_list.voters_and_learners().into_iter().map(|node| self.service.query_node_status(node)))
                 .await;
-        let supported_level =
-            |node: NodeStatusView| node.report.map(|status| FeatureLevel::from_reported(status.feature_level));
-        let all: Option<Vec<_>> = members.into_iter().map(supported_level).collect();
-        let Some(to) = all.and_then(|all| all.into_iter().min()) else { return Ok(()) };
+        let to = members.iter().map(|member| highest_accepted_level(member, level)).min().unwrap_or(level);
+
         let txn = {
             let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
@@ -45,6 +45,21 @@ impl Membership {
         }
         Ok(())
     }
+}
+
+/// The level up to which this member lets the cluster rise from `current`.
+fn highest_accepted_level(status: &NodeStatusView, current: FeatureLevel) -> FeatureLevel {
+    let Some(report) = &status.report else { return current };
+
+    // A release that cannot open a voter must be replaceable. A new cluster has no release to go back to, and learners may stay
+    // sealed for good.
+    let is_voter = status.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter);
+    if is_voter && report.seal() != PeerSeal::Open && current > FeatureLevel::FIRST {
+        return current;
+    }
+
+    let supported = FeatureLevel::from_reported(report.feature_level);
+    report.feature_level_max.map_or(supported, |max| supported.min(FeatureLevel(max)))
 }
 
 #[cfg(test)]

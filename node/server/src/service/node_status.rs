@@ -154,6 +154,7 @@ impl Service {
             last_log_term: end.map_or(0, |end| end.term),
             last_log_leader: end.map_or(0, |end| end.leader),
             feature_level: self.config.feature_level.0,
+            feature_level_max: self.config.feature_level_max.map(|level| level.0),
             clock_ms: clock.now.0,
             clock_leapt: clock.since_jump.is_some(),
             serving: Some(health.is_ok()),

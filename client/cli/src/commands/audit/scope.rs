@@ -4,7 +4,6 @@ use crate::failure::Failure;
 use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
 use claviger_client::{Client, Error};
-use claviger_core::error::InvalidRequest;
 use claviger_core::name::Segment;
 
 /// None for the whole log. An auditor gets fewer records only with a typed `--tenant`: the variable and the
@@ -23,14 +22,14 @@ pub async fn tenant_to_read(client: &Client, settings: &CliSettings) -> Result<O
 pub fn read_audit_failure(error: Error) -> Failure {
     match &error {
         // A node of an earlier release does not know the call, and gives no reason.
-        Error::Refused { reason, message, .. } if reason.is_empty() || *message == InvalidRequest::NeedsUpgrade.to_string() => Failure::new(
-            "--cursor and --tenant need feature level 7, which this cluster does not have yet",
-        )
-        .with_reason("bad_request")
-        .with_next_step(
-            "install this release on every member, and start those that are down; until then `audit search` and \
+        Error::Refused { reason, message, .. } if reason.is_empty() || message.contains("higher feature level") => {
+            Failure::new("--cursor and --tenant need feature level 7, which this cluster does not have yet")
+                .with_reason("bad_request")
+                .with_next_step(
+                    "`claviger operator status` says what the level waits for; until then `audit search` and \
                      `audit tail --follow` work without these options",
-        ),
+                )
+        }
         _ => error.into(),
     }
 }

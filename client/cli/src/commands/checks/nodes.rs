@@ -3,9 +3,11 @@
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, Severity};
 use crate::commands::audit::logs::format_nodes;
-use crate::commands::status::{GatheredStatus, describe_auto_unseal_problem, describe_missing_hsm_keys};
+use crate::commands::status::{
+    GatheredStatus, describe_auto_unseal_problem, describe_feature_level_wait, describe_missing_hsm_keys,
+};
 use crate::display::{pluralize, shell_quote};
-use claviger_client::v1::{GetSealStatusResponse, NodeStatus, SealState};
+use claviger_client::v1::{GetClusterStatusResponse, GetSealStatusResponse, NodeStatus, SealState};
 use indicatif::HumanBytes;
 use std::collections::BTreeMap;
 
@@ -210,7 +212,7 @@ pub(super) fn find_full_disk(seal: &GetSealStatusResponse) -> Option<CheckFindin
     (free < needed).then(|| Severity::critical_when(free < for_rewrite).finding(message, fix))
 }
 
-pub fn check_versions(members: &[NodeStatus]) -> CheckResult {
+pub fn check_versions(members: &[NodeStatus], cluster: Option<&GetClusterStatusResponse>) -> CheckResult {
     let mut by_version = BTreeMap::<&str, Vec<u64>>::new();
     for node in members.iter().filter(|node| node.reachable) {
         by_version.entry(&node.version).or_default().push(node.node);
@@ -222,8 +224,33 @@ pub fn check_versions(members: &[NodeStatus]) -> CheckResult {
         "sudo dpkg -i PACKAGE && sudo systemctl restart clavigerd  # then open that node",
     );
     CheckResult {
-        findings: Vec::from_iter((by_version.len() > 1).then_some(mixed)),
+        findings: Vec::from_iter(
+            (by_version.len() > 1).then_some(mixed).into_iter().chain(cluster.and_then(find_held_level)),
+        ),
         all_clear: format!("Version {each}."),
         unchecked: describe_unreachable(members),
     }
+}
+
+fn find_held_level(cluster: &GetClusterStatusResponse) -> Option<CheckFinding> {
+    let holder = cluster.nodes.iter().find(|node| (1..node.feature_level).contains(&node.feature_level_max));
+    let fix = match holder {
+        Some(holder) => on_host("sudoedit /etc/claviger/clavigerd.toml", holder.node),
+        None => "claviger operator status".into(),
+    };
+
+    let message = match describe_feature_level_wait(cluster) {
+        Some(wait) => {
+            format!("The newest features are off ({wait}). After the level rises, no node can be downgraded.")
+        }
+        None => {
+            let NodeStatus { node, feature_level_max, .. } = holder?;
+            format!(
+                "Node {node} sets [node] feature_level_max = {feature_level_max}, but the cluster has level {}, and a level \
+                 never falls. Remove the setting.",
+                cluster.feature_level
+            )
+        }
+    };
+    Some(Note.finding(message, fix))
 }

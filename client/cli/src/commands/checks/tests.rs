@@ -68,8 +68,8 @@ fn versions_of_unreachable_nodes_do_not_count() {
         reachable: !version.is_empty(),
         ..Default::default()
     };
-    assert_eq!(severities(nodes::check_versions(&["0.4.0", "0.4.0", ""].map(node)).findings), []);
-    assert_eq!(severities(nodes::check_versions(&["0.4.0", "0.3.0"].map(node)).findings), [Warning]);
+    assert_eq!(severities(nodes::check_versions(&["0.4.0", "0.4.0", ""].map(node), None).findings), []);
+    assert_eq!(severities(nodes::check_versions(&["0.4.0", "0.3.0"].map(node), None).findings), [Warning]);
 }
 
 #[test]

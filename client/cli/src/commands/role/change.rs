@@ -165,7 +165,7 @@ pub fn check_feature_level(caller: &OwnRights, grantee: &Grantee, rights: &Right
 fn needs_upgrade_error(what: &str) -> Failure {
     Failure::new(format!("{what} needs feature level 7, which this cluster has not reached"))
         .with_reason("bad_request")
-        .with_next_step("install this release on every member, and start those that are down")
+        .with_next_step("`claviger operator status` says what the level waits for")
 }
 
 /// A change of one grantee's rights, after they were read.
