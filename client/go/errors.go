@@ -40,6 +40,8 @@ const (
 	ErrDeadline      Reason = "deadline"    // a change may have been made
 	ErrUnreachable   Reason = "unreachable" // no node could be reached, or none could prove that it is one
 
+	ErrRotationWaiting Reason = "rotation_waiting" // see [Client.RotateKey]
+
 	reasonBadRequest Reason = "bad_request"
 	reasonLeaving    Reason = "leaving"
 	reasonNotFounded Reason = "not_founded"

@@ -5,10 +5,19 @@ package claviger
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
+	"errors"
 	"iter"
+	"time"
 
 	pb "example.org/claviger.git/client/go/clavigerv1"
 	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// With less time left, a further call might end with the deadline instead of the node's reason.
+	rotationTimeLeftMin = 1500 * time.Millisecond
+	rotationPause       = 250 * time.Millisecond
 )
 
 // CreateKey creates a key with its first version; AES-256-GCM unless the request names an algorithm. It fails with
@@ -28,9 +37,29 @@ func (c *Client) GetKey(ctx context.Context, key string) (*pb.Key, error) {
 }
 
 // RotateKey adds a version, which encrypts or signs from now on. Older versions still decrypt and verify.
+//
+// Under the rule rotate_after_backup, the call waits for a copy of the new version. If none comes within the deadline, it fails
+// with [ErrRotationWaiting]. Repeating it then adds no further version.
 func (c *Client) RotateKey(ctx context.Context, key string) (*pb.Key, error) {
-	response, err := c.keys.RotateKey(ctx, &pb.RotateKeyRequest{Name: c.fullKeyName(key)})
-	return response.GetKey(), err
+	request := &pb.RotateKeyRequest{Name: c.fullKeyName(key), RequestId: make([]byte, 16)}
+	rand.Read(request.RequestId)
+
+	ctx, cancel := context.WithTimeout(ctx, c.deadline)
+	defer cancel()
+	deadline, _ := ctx.Deadline()
+
+	// One node gets only a part of the deadline, and a backup may take longer.
+	for {
+		response, err := c.keys.RotateKey(ctx, request)
+		if !errors.Is(err, ErrRotationWaiting) || time.Until(deadline) < rotationTimeLeftMin {
+			return response.GetKey(), err
+		}
+
+		select {
+		case <-ctx.Done():
+		case <-time.After(rotationPause):
+		}
+	}
 }
 
 // ListKeys yields the keys of a tenant that the caller may see, and ends after an error. An empty tenant means the configured one.

@@ -6,6 +6,14 @@ use crate::message;
 use claviger_proto::rpc::{self, Rpc};
 use claviger_proto::v1;
 use claviger_proto::v1::RetryPolicy;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A node waits this long for the copy of a new version, if the attempt's deadline allows it.
+const ROTATION_WAIT_MAX: Duration = Duration::from_secs(15);
+/// With less time left, a further call might end with the deadline instead of the node's reason.
+const ROTATION_TIME_LEFT_MIN: Duration = Duration::from_millis(1_500);
+const ROTATION_PAUSE: Duration = Duration::from_millis(250);
 
 fn is_rsa(algorithm: v1::Algorithm) -> bool {
     algorithm.as_str_name().contains("RSA")
@@ -91,8 +99,27 @@ impl Client {
     }
 
     /// Adds a version, which encrypts from now on. Older versions still decrypt. For RSA, see [`Client::create_key`].
+    ///
+    /// Under the rule `rotate_after_backup`, the call waits for a copy of the new version. If none comes within the deadline, it
+    /// is refused with `rotation_waiting`. Repeating it then adds no further version.
     pub async fn rotate_key(&self, name: &str) -> Result<v1::RotateKeyResponse, Error> {
-        self.call(rpc::RotateKey, v1::RotateKeyRequest { name: name.into(), ..Default::default() }).await
+        let request = v1::RotateKeyRequest { name: name.into(), ..Default::default() };
+        let request = self.complete_request::<rpc::RotateKey>(request);
+        let started = Instant::now();
+        let repeat_for = self.deadline().min(ROTATION_WAIT_MAX).saturating_sub(ROTATION_TIME_LEFT_MIN);
+
+        // One node gets only a part of the deadline, and a backup may take longer.
+        loop {
+            let time_left = self.deadline().saturating_sub(started.elapsed());
+            match self.call_unchanged::<rpc::RotateKey>(time_left, rpc::RotateKey::RETRY, request.clone()).await {
+                Err(Error::Refused { reason, .. })
+                    if reason == "rotation_waiting" && started.elapsed() < repeat_for =>
+                {
+                    sleep(ROTATION_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// As [`Client::rotate_key`], but overrides the rule `rotate_after_backup`. Only for cluster administrators.

@@ -34,6 +34,10 @@ from .v1 import keys_pb2 as keys
 Response = TypeVar("Response", bound=Message)
 Self = TypeVar("Self", bound="AsyncClient")
 
+# With less time left, a further call might end with the deadline instead of the node's reason.
+_ROTATION_SECONDS_LEFT_MIN = 1.5
+_ROTATION_PAUSE_SECONDS = 0.25
+
 
 @dataclass(frozen=True)
 class DataKey:
@@ -262,9 +266,24 @@ class AsyncClient:
             request.page_token = page.next_page_token
 
     async def rotate_key(self, name: str, *, request_id: bytes = b"") -> keys.Key:
-        """Adds a version, which encrypts or signs from now on. Older versions still decrypt and verify."""
-        request = keys.RotateKeyRequest(name=self._full_name(name), request_id=request_id)
-        return (await self._call(request, keys.RotateKeyResponse)).key
+        """Adds a version, which encrypts or signs from now on. Older versions still decrypt and verify.
+
+        Under the rule `rotate_after_backup`, the call waits for a copy of the new version. If none comes within the
+        deadline, it is refused with `rotation_waiting`. Repeating it then adds no further version.
+        """
+        request = keys.RotateKeyRequest(name=self._full_name(name), request_id=request_id or os.urandom(16))
+        timeout = self._cluster.deadline if self._options.timeout is None else self._options.timeout
+        timed = self.with_options(timeout=timeout)._start_timeout()
+        repeat_until = monotonic() + timeout - _ROTATION_SECONDS_LEFT_MIN
+
+        # One node gets only a part of the deadline, and a backup may take longer.
+        while True:
+            try:
+                return (await timed._call(request, keys.RotateKeyResponse)).key
+            except RefusedError as error:
+                if error.reason != "rotation_waiting" or monotonic() >= repeat_until:
+                    raise
+            await self._transport.wait([], _ROTATION_PAUSE_SECONDS)
 
     async def encrypt_stream(self, name: str, source: Source, destination: Destination, context: Context = None) -> int:
         """Encrypts a blocking binary file of any size in this process, and returns the key's version."""

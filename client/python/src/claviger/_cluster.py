@@ -65,6 +65,10 @@ class Cluster:
         self._is_closed = False
         self.revision = 0
 
+    @property
+    def deadline(self) -> float:
+        return self._config.deadline
+
     def observe(self, revision: int) -> None:
         if revision > self.revision:
             with self._pool.lock:

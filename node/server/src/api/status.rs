@@ -1,6 +1,7 @@
 //! Converts errors to gRPC statuses, with their reason in `google.rpc.ErrorInfo`.
 
 use crate::service_error::ServiceError;
+use claviger_core::decide::{WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION};
 use claviger_core::error::{Error, InvalidRequest, InvalidRequestKind, UnavailableKind};
 use claviger_core::policy::{Operation, describe_required_right};
 use claviger_proto::v1;
@@ -66,6 +67,10 @@ fn code_and_reason(error: &Error) -> (Code, &'static str) {
     match error {
         Error::Unauthenticated(_) => (Code::Unauthenticated, "unauthenticated"),
         Error::Denied => (Code::PermissionDenied, "denied"),
+        // Not an `InvalidRequestKind`, because those are stored in audit records, which 0.4.0 must read.
+        _ if [WAITS_FOR_BACKUP, WAITS_FOR_SECOND_REGION].contains(error) => {
+            (Code::FailedPrecondition, "rotation_waiting")
+        }
         Error::InvalidRequest(invalid) => (invalid_request_code(invalid), invalid.kind().as_str()),
         Error::Unavailable(reason) => (unavailable_code(reason.kind()), reason.kind().as_str()),
         Error::Internal(_) => (Code::Internal, "broken"),
@@ -185,7 +190,8 @@ mod tests {
         let manual = include_str!("../../../../docs/errors.md");
         let refused = InvalidRequestKind::ALL.iter().map(|kind| (invalid_request_kind_code(*kind), kind.as_str()));
         let unavailable = UnavailableKind::ALL.iter().map(|kind| (unavailable_code(*kind), kind.as_str()));
-        let others = [Error::Denied, Error::Internal(InternalError(""))].map(|error| code_and_reason(&error));
+        let others =
+            [Error::Denied, Error::Internal(InternalError("")), WAITS_FOR_BACKUP].map(|error| code_and_reason(&error));
         for (code, reason) in refused.chain(unavailable).chain(others) {
             let line = manual.lines().find(|line| line.starts_with(&format!("| `{reason}` |")));
             let line = line.unwrap_or_else(|| panic!("docs/errors.md says nothing of {reason}"));
