@@ -42,17 +42,6 @@ def test_a_second_region_signs_after_the_token_was_copied(cluster: HsmCluster):
     assert far.check_signature(key["name"]) == 2
 
 
-def restore(node: Member, snapshot: Path, peers: list[Member], *flags: str) -> None:
-    node.start(peers=peers)
-    node.admin("operator", "snapshot", "restore", snapshot)
-    mandate = node.admin("operator", "recover", *flags)["mandate"]["digest"]
-    node.run_as_custodians("custodian", "consent", "shares/NAME.share", "--mandate", mandate)
-    node.process.wait(60)
-    node.kill()
-    node.start(peers=peers)
-    node.open()
-
-
 def test_a_restored_cluster_signs_and_attaches_a_newer_key(cluster: HsmCluster):
     old, *_ = cluster.start()
     key, snapshot, public_key = old.create_key(), cluster.folder / "saved.snapshot", cluster.folder / "newer.pem"
@@ -68,7 +57,7 @@ def test_a_restored_cluster_signs_and_attaches_a_newer_key(cluster: HsmCluster):
         node.kill()
 
     survivor = Member(cluster, 4, stale_backup)
-    restore(survivor, snapshot, [*cluster.nodes, survivor])
+    survivor.restore(snapshot, [*cluster.nodes, survivor])
     survivor.check_signature(key["name"])
     survivor.wait_for_missing_versions(1)
     assert survivor.try_sign(late["name"]) == HSM_AWAY
@@ -82,7 +71,7 @@ def test_a_restored_cluster_signs_and_attaches_a_newer_key(cluster: HsmCluster):
         survivor.check_signature(name)
         assert survivor.app("key", "public", name)["pem"] == pem
 
-    survivor.manage_key("attach", key["name"], "--hsm-id", next_id, "--algorithm", P256)
+    survivor.manage_key("attach", key["name"], "--hsm-id", next_id, "--algorithm", P256, "--version", 2)
     survivor.manage_key("rotate", key["name"])
     assert survivor.check_signature(key["name"]) == 2
     cluster.verify(rotated_public_key, (cluster.folder / "signature").read_bytes())
@@ -95,7 +84,7 @@ def test_a_rehearsal_signs_with_a_copy_of_the_token(cluster: HsmCluster):
     copy = Member(cluster, 9, Token(cluster.folder / "backup", copy_of=cluster.token))
     copy.peer_ca = "rehearsal"
     run("claviger", "cert", "create-ca", "--out", cluster.folder / copy.peer_ca)
-    restore(copy, snapshot, [copy], "--rehearsal")
+    copy.restore(snapshot, [copy], "--rehearsal")
     copy.wait_for_missing_versions(0)
     copy.check_signature(name)
     cluster.verify(real.app("key", "public", name)["pem"], (cluster.folder / "signature").read_bytes())

@@ -126,6 +126,16 @@ class Member(Node):
         self.start()
         self.open()
 
+    def restore(self, snapshot: Path, peers: list["Member"], *flags: str) -> None:
+        self.start(peers=peers)
+        self.admin("operator", "snapshot", "restore", snapshot)
+        mandate = self.admin("operator", "recover", *flags)["mandate"]["digest"]
+        self.run_as_custodians("custodian", "consent", "shares/NAME.share", "--mandate", mandate)
+        self.process.wait(60)
+        self.kill()
+        self.start(peers=peers)
+        self.open()
+
     def wait_until_serving(self) -> None:
         wait_until(f"node {self.number} serves", lambda: self.is_serving("claviger.v1.Crypto"))
 

@@ -244,7 +244,7 @@ def test_a_key_version_beside_a_batch_holds_for_its_items(send: Send):
     send("keys/k/rotate")
 
     for path, item in ("encrypt/k", dict(plaintext="")), ("rewrap/k", dict(ciphertext=old)):
-        assert "must be the newest version" in send(path, dict(key_version=1, batch_input=[item])).text
+        assert "must be the key's latest_version" in send(path, dict(key_version=1, batch_input=[item])).text
         assert send(path, dict(key_version=1, batch_input=[dict(item, key_version=2)])).ok
         assert send(path, dict(key_version=2, batch_input=[item])).json()["warnings"] is None
 

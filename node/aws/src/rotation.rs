@@ -68,7 +68,11 @@ pub async fn list(scope: &CallScope<'_>, mut fields: RequestFields) -> Result<St
         return Err(Refusal::invalid_field("IncludeKeyMaterial", "must be ROTATIONS_ONLY"));
     }
     let key = AwsKey::fetch_to_read(scope, fields).await?;
-    let rotations = key.record.versions.iter().filter(|version| version.number > 1 && is_symmetric(&key));
+    let rotations = key
+        .record
+        .versions
+        .iter()
+        .filter(|version| (2..=key.record.primary).contains(&version.number) && is_symmetric(&key));
     page.cut(
         "Rotations",
         rotations

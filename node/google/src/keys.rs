@@ -30,8 +30,9 @@ const TIMESTAMP_SECONDS_MAX: i64 = 253_402_300_799;
 
 pub const NOT_SYMMETRIC: InvalidRequest =
     InvalidRequest::FailedPrecondition("only AES keys are served through Google's API");
-pub const ONLY_NEWEST: InvalidRequest =
-    InvalidRequest::FailedPrecondition("the newest version is always the primary one, and only it encrypts");
+pub const ONLY_NEWEST: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "only the primary version encrypts, and only a finished rotation makes a version primary; use the key's primary version",
+);
 const KEY_DISABLED: InvalidRequest =
     InvalidRequest::FailedPrecondition("the whole key is disabled: an administrator runs `claviger key enable` first");
 const RETIRED: InvalidRequest = InvalidRequest::FailedPrecondition(

@@ -179,7 +179,11 @@ fn encrypted_to_json(
     fields: &mut RequestFields,
 ) -> Result<Value, Error> {
     if fields.take_number("key_version")?.is_some_and(|asked| asked != 0 && asked != version) {
-        return Err(BadField("key_version", "must be the newest version, or left out: older ones only decrypt").into());
+        return Err(BadField(
+            "key_version",
+            "must be the key's latest_version, or left out: other versions only decrypt",
+        )
+        .into());
     }
     // `decrypt` could not read the ciphertext of an RSA key.
     Ciphertext::parse(&ciphertext).map_err(|_| BadField("the key", "must be an AES key"))?;

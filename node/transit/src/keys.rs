@@ -163,7 +163,7 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
     let labels =
         match fields.take_number("min_encryption_version")?.filter(|new| *new != min_encryption_version(&key.labels)) {
             Some(new) if new > key.primary => {
-                return Err(BadField("min_encryption_version", "is above the newest version").into());
+                return Err(BadField("min_encryption_version", "is above the key's latest_version").into());
             }
             new => new.map(|new| with_min_encryption_version(key.labels.clone(), new)),
         };
@@ -237,8 +237,10 @@ async fn changed_key_reply(session: &Session, key: &KeyRecord) -> TransitReply {
 }
 
 async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
+    // Clients take the highest entry for the latest version, so a version that waits for a backup is left out.
+    let listed = key.min_decrypt..=key.primary;
     let usable =
-        key.versions.iter().filter(|version| is_undeleted_version(version) && version.number >= key.min_decrypt);
+        key.versions.iter().filter(|version| is_undeleted_version(version) && listed.contains(&version.number));
     let versions: Map<String, Value> = match is_asymmetric_signing_key(key.algorithm) {
         true => public_keys::describe_versions(session, key).await?,
         false => usable.map(|version| (version.number.to_string(), (version.created.0 / 1_000).into())).collect(),

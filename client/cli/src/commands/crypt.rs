@@ -275,7 +275,7 @@ pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<Comman
         })
         .await;
     if !has_header
-        && matches!(&answer, Err(Error::Refused { reason, .. }) if reason == "undecryptable")
+        && matches!(&answer, Err(Error::Refused { reason, message, .. }) if reason == "undecryptable" && !message.contains("was lost"))
         && let Some((_, hash)) = oaep_parameters(&client, &key).await
     {
         return Err(rsa_decryption_error(args.version, hash));

@@ -220,7 +220,7 @@ impl<'a> KeyAccess<'a> {
         let key = self.key_for_purpose(name, Purpose::Encrypt)?;
         if key.record.algorithm != Algorithm::Aes256Gcm {
             require_empty_context(context)?;
-            let version = key.usable_version(version)?.number;
+            let version = self.version_for_bare_ciphertext(&key, version)?;
             return Ok(DecryptOutput {
                 plaintext: key.load_private_key_and_record_use(self, version)?.decrypt(ciphertext, oaep)?,
                 version,
@@ -255,8 +255,23 @@ impl<'a> KeyAccess<'a> {
             return Ok(());
         }
 
-        let was_recovered = self.view.newest_config().is_some_and(|newest| newest.config.generation > 1);
-        Err(if was_recovered { InvalidRequest::VersionLost(header.version) } else { InvalidRequest::Undecryptable })
+        Err(if self.was_recovered() {
+            InvalidRequest::VersionLost(header.version)
+        } else {
+            InvalidRequest::Undecryptable
+        })
+    }
+
+    /// For a ciphertext without a header, whose version the caller names. 0 is the primary version.
+    fn version_for_bare_ciphertext(&self, key: &CachedKey, number: u32) -> Result<u32, InvalidRequest> {
+        match key.usable_version(number) {
+            Err(InvalidRequest::BadVersion) if self.was_recovered() => Err(InvalidRequest::VersionLost(number)),
+            found => Ok(found?.number),
+        }
+    }
+
+    fn was_recovered(&self) -> bool {
+        self.view.newest_config().is_some_and(|newest| newest.config.generation > 1)
     }
 }
 

@@ -125,7 +125,7 @@ pub fn decapsulate(
     version: u32,
 ) -> Result<DecryptOutput, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::Decapsulate)?;
-    let version = key.usable_version(version)?.number;
+    let version = access.version_for_bare_ciphertext(&key, version)?;
     Ok(DecryptOutput {
         plaintext: key.load_private_key_and_record_use(access, version)?.decapsulate(ciphertext)?,
         version,

@@ -112,7 +112,7 @@ pub async fn render_key_page(client: &Client, query: &Query) -> Markup {
             .find(|(of, _)| *of == state);
         let used = last_use_date(version).unwrap_or_else(|| "not recorded".into());
         let texts = [
-            version.number.to_string(),
+            format!("{}{}", version.number, if version.number > key.primary_version { " (next)" } else { "" }),
             state.into(),
             format_timestamp_seconds(version.create_time.as_ref()),
             used,

@@ -284,9 +284,11 @@ impl KeyEditor {
     async fn change_ranges(&mut self, call: VersionCall, ranges: &VersionRanges) -> Result<(), Failure> {
         let numbers = self.find_versions(call, Some(ranges));
         let newest = self.key.versions.last().map_or(0, |version| version.number);
+        let last_selected = self.select(Some(ranges)).last().map(|version| version.number);
         if ranges.as_single().is_some() || numbers.is_empty() || ranges.highest() > newest {
-            // The node says what is wrong, if anything.
-            return Ok(self.send(call, Some(ranges.highest())).await?);
+            // The node says what is wrong, if anything. A range may end in the gap that a recovery has left.
+            let number = last_selected.filter(|_| ranges.highest() <= newest).unwrap_or(ranges.highest());
+            return Ok(self.send(call, Some(number)).await?);
         }
         self.change_each(call, &numbers).await
     }
