@@ -432,6 +432,10 @@ impl keys_server::Keys for FakeService {
         let revision = self.record_call_and_run_script("ListKeys", &[], None)?;
         Ok(Response::new(v1::ListKeysResponse { unreadable_keys: 1, revision, ..Default::default() }))
     }
+    /// Answers as a node before 0.4.0 does.
+    async fn list_aliases(&self, _: Request<v1::ListAliasesRequest>) -> RpcResult<v1::ListAliasesResponse> {
+        Err(Status::unimplemented(""))
+    }
     async fn rotate_key(&self, request: Request<v1::RotateKeyRequest>) -> RpcResult<v1::RotateKeyResponse> {
         let request = request.into_inner();
         let (key, revision) = self.run_script_and_build_key("RotateKey", request.name, &request.request_id)?;
