@@ -4,6 +4,7 @@ import base64
 import contextlib
 import json
 import os
+import random
 import shutil
 import socket
 import ssl
@@ -25,10 +26,13 @@ _given_ports: set[int] = set()
 
 
 def free_port() -> int:
+    """Below the ephemeral range, so that no outgoing connection takes the port before its server starts."""
     while True:
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            port = listener.getsockname()[1]
-        if port not in _given_ports:
+        port = random.randrange(20_000, 32_000)
+        if port in _given_ports:
+            continue
+
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
             _given_ports.add(port)
             return port
 
