@@ -323,6 +323,23 @@ fn aliases_annotations_and_wide_names_still_open() {
 }
 
 #[test]
+fn stored_waiting_rotation_finishes_after_a_backup() {
+    let folder = Folder::new("format-5-rotation").unwrap();
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-5/waiting-rotation.tar.gz""#);
+    let _node = start_dev_node_with_short_periods(&folder);
+    let script = r#"
+        admin key policy --output json | jq --exit-status .policy.rotate_after_backup
+        admin doctor > doctor.txt || true
+        for text in 'newest key material is in no backup' 'rotation of default/orders waits'; do grep "$text" doctor.txt; done
+        admin operator snapshot save --out now.snapshot
+        admin key rotate orders --output json | jq --exit-status '.key.primary_version == 2'
+        echo text | app encrypt -k orders -o text.clav
+        /usr/bin/python3 -B "$TOP/docs/vectors/read.py" now.snapshot --key-file node/slot.key --decrypt text.clav | grep -x text
+    "#;
+    run_bash_script_expecting_success(&folder, script);
+}
+
+#[test]
 fn keys_in_an_hsm_still_open_and_sign() {
     let folder = Folder::new("format-4-hsm-keys").unwrap();
     run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-4/hsm-keys.tar.gz""#);
