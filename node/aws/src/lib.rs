@@ -52,7 +52,14 @@ pub struct AwsRequest<'a> {
 }
 
 /// Authenticates, answers and audits one request. `stranger`: the session of its connection, which has no caller.
-pub async fn handle_request(stranger: &Session, request: &AwsRequest<'_>, format: &ReplyFormat) -> AwsReply {
+///
+/// A KMS call passes its caller to `admit` before it runs, because a rotation can take longer than a stranger may stay connected.
+pub async fn handle_request(
+    stranger: &Session,
+    request: &AwsRequest<'_>,
+    format: &ReplyFormat,
+    admit: &(dyn Fn(&Session) + Sync),
+) -> AwsReply {
     if matches!((request.method, request.path), ("GET" | "HEAD", "/health")) {
         return health_reply(stranger, request.query);
     }
@@ -63,7 +70,7 @@ pub async fn handle_request(stranger: &Session, request: &AwsRequest<'_>, format
         // Boxed, so that the futures of all other requests stay small.
         true => Box::pin(sts::answer(stranger, request, format, &mut authenticated)).await,
         false => {
-            let body = answer_kms_call(stranger, request, format, call, &mut authenticated).await;
+            let body = answer_kms_call(stranger, request, format, call, &mut authenticated, admit).await;
             body.map(|body| AwsReply::new(200, KMS_CONTENT_TYPE, body))
         }
     };
@@ -128,10 +135,13 @@ async fn answer_kms_call(
     format: &ReplyFormat,
     call: &str,
     authenticated: &mut Option<Session>,
+    admit: &(dyn Fn(&Session) + Sync),
 ) -> Result<String, Refusal> {
     check_method_and_url(request)?;
     let signed = SignedRequest::parse(request, "kms", stranger.now())?;
     let session = authenticated.insert(authenticate_signature(stranger, request, &signed).await?);
+    admit(session);
+
     let scope = &CallScope::new(session, signed.region, intended_operation(call))?;
     let answer = match dispatch_kms_call(scope, request, format, call).await {
         // The alias's new key may serve the request. Only a use of a key can have a stale alias, so a repetition changes nothing.

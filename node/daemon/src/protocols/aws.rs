@@ -24,8 +24,8 @@ pub async fn serve_connection(stream: CallerStream, session: Session, in_flight:
     connection.serve(stream, stop, |request| handle_request(request, &connection)).await;
 }
 
-/// The caller is known only with the answer. So a request counts under the credential of its connection, and that of a
-/// stranger only under the limit on strangers.
+/// The caller is known only after the body is read. So a request counts under the credential of its connection, and that of a
+/// stranger only under the limits on strangers and connections.
 async fn handle_request(request: Request<Incoming>, connection: &HttpConnection) -> HttpResult {
     let mut random = [0; 16];
     MachineEntropy.fill(&mut random);
@@ -58,7 +58,13 @@ async fn read_body_and_dispatch(
         Ok(body) => {
             let (method, path, query) = (head.method.as_str(), head.uri.path(), head.uri.query().unwrap_or_default());
             let request = AwsRequest { method, path, query, headers: &head.headers, body: &body };
-            let mut reply = claviger_aws::handle_request(&stranger, &request, format).await;
+            let admit = |caller: &Session| {
+                if let Some(admission) = &connection.admission {
+                    admission.admit(&caller.connection);
+                }
+            };
+
+            let mut reply = claviger_aws::handle_request(&stranger, &request, format, &admit).await;
             if path == "/health" && check_feature_level(&stranger).await.is_err() {
                 reply.status = 503;
             }
