@@ -7,6 +7,8 @@ import pytest
 from cluster import Cluster, run, wait_until
 from conftest import Connect
 
+DEFAULT_DEADLINE_MS = 10_000
+
 
 @pytest.fixture(autouse=True)
 def rule(cluster: Cluster) -> Iterator[None]:
@@ -16,7 +18,7 @@ def rule(cluster: Cluster) -> Iterator[None]:
 
 
 def test_a_rotation_outlasts_the_attempt_at_one_node(cluster: Cluster, connect: Connect, key: str, tmp_path: Path) -> None:
-    client = connect(DEADLINE_MS=None)
+    client = connect(DEADLINE_MS=DEFAULT_DEADLINE_MS)
     search = "claviger", "audit", "search", "--operation", "RotateKey", "--key", key
 
     client.send("rotate_key", name=key)
@@ -28,7 +30,7 @@ def test_a_rotation_outlasts_the_attempt_at_one_node(cluster: Cluster, connect: 
 
 
 def test_without_a_backup_a_rotation_says_why_and_can_be_repeated(cluster: Cluster, connect: Connect, key: str, tmp_path: Path) -> None:
-    client = connect(DEADLINE_MS=None)
+    client = connect(DEADLINE_MS=DEFAULT_DEADLINE_MS)
     assert client.fail("rotate_key", name=key) == ("refused", "rotation_waiting")
     assert client.call("encrypt", name=key, plaintext=b"text")["version"] == 1
 

@@ -171,7 +171,7 @@ def test_only_the_newest_version_can_be_asked_for(send: Send):
     for lowest in (2, 1, 0):
         assert send("keys/k/config", dict(min_encryption_version=lowest)).ok
         assert send("keys/k", method="GET").json()["data"]["min_encryption_version"] == lowest
-    assert "above the newest" in send("keys/k/config", dict(min_encryption_version=3)).text
+    assert "above the key's latest_version" in send("keys/k/config", dict(min_encryption_version=3)).text
 
 
 def test_a_list_has_pages(send: Send):
