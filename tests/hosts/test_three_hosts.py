@@ -44,7 +44,6 @@ def test_page_with_reboot_backup_and_restore(boot: Boot, package: Path) -> None:
     cluster = PlannedCluster(boot, package, PLAN)
     cluster.follow("Start the nodes")
     cluster.initialize()
-    # Before the first backup, because the unit makes the next one an hour later.
     cluster.encrypt_invoice()
     cluster.follow(START_BACKUPS)
     cluster.backup.wait_for("sudo journalctl --unit claviger-backup | grep 'read back and checked'")

@@ -31,7 +31,7 @@ Examples:
   claviger-backup list --to /srv/backups
   claviger-backup fetch latest --to /srv/backups --out claviger.snapshot";
 
-/// Back up a Claviger cluster on a schedule, and verify each backup by reading it back.
+/// Back up a Claviger cluster on a schedule and on change, and verify each backup by reading it back.
 #[derive(Parser)]
 #[command(name = "claviger-backup", version = claviger_version::VERSION_AND_COMMIT)]
 #[command(after_help = AFTER_HELP, max_term_width = 110, arg_required_else_help = true)]
@@ -44,8 +44,8 @@ pub struct Cli {
 /// What can be done.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Keep running, and make a backup whenever the newest one is older than --every.
-    Run(BackupArgs),
+    /// Keep running. Make a backup at the interval --every, and a copy within seconds of each new key version or new shares.
+    Run(RunArgs),
     /// Make one backup now.
     Once(BackupArgs),
     /// List the backups with their sizes in bytes, oldest first.
@@ -65,6 +65,20 @@ pub struct BackupLocation {
     pub instance_identity: bool,
 }
 
+/// When `run` makes backups.
+#[derive(Args)]
+pub struct RunArgs {
+    /// Limit the copies on change: up to N at once, and then N per hour. 0 turns them off [default: 30 if the destination keeps
+    /// versions or forbids deletion, otherwise no limit].
+    #[arg(long, env = "CLAVIGER_BACKUP_COPIES_PER_HOUR", hide_env_values = true, value_name = "N")]
+    pub copies_per_hour: Option<u32>,
+    /// Make only copies on change. Use this if a timer or a CronJob runs `once` for the same destination.
+    #[arg(long, env = "CLAVIGER_BACKUP_CHANGES_ONLY", hide_env_values = true)]
+    pub changes_only: bool,
+    #[command(flatten)]
+    pub backup: BackupArgs,
+}
+
 /// How backups are made.
 #[derive(Args)]
 pub struct BackupArgs {
@@ -79,7 +93,7 @@ pub struct BackupArgs {
     /// backup is late.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_interval)]
     pub every: Duration,
-    /// Keep every backup for this long: a number of days, or a duration such as 48h, 26w or 6months. The newest seven
+    /// Keep every scheduled backup for this long: a number of days, or a duration such as 48h, 26w or 6months. The newest seven
     /// backups are kept regardless of age. Without --keep and --keep-daily, backups never expire.
     #[arg(long, value_name = "TIME", value_parser = parse_nonzero_retention_time)]
     keep: Option<Duration>,

@@ -11,6 +11,7 @@ use claviger_core::name::Lineage;
 use claviger_core::snapshot::file::{SnapshotFileError, SnapshotFileReader, VerifiedSnapshotFile};
 use futures_util::{Stream, StreamExt};
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::Write;
 use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
@@ -19,6 +20,19 @@ use tokio::time::timeout;
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const STATUS_HINT: &str = "`claviger operator status` shows which nodes answer";
+
+/// A locked bucket can hold thousands of copies. Their locks expire oldest first, so further attempts would only take time.
+const FAILED_COPY_DELETIONS_MAX: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BackupReason {
+    Schedule,
+    /// The snapshot must hold this state, or a later one.
+    Change {
+        generation: u64,
+        revision: u64,
+    },
+}
 
 /// A backup that was uploaded, read back and checked.
 #[derive(Debug)]
@@ -36,6 +50,11 @@ pub struct Backup {
     pub versioned: bool,
     /// True if the destination had no backup, although earlier ones were made.
     pub earlier_are_gone: bool,
+    pub is_first_of_generation: bool,
+    /// True if the cluster has recorded this backup, or a later one.
+    pub recorded: bool,
+    /// True if all copies on change that this backup replaces were deleted.
+    pub replaced_copies: bool,
 }
 
 /// The pieces of a snapshot as a node sends them. The request is sent when the first piece is wanted.
@@ -85,9 +104,11 @@ pub async fn fetch_and_verify(
     name: &BackupName,
     lineage: Option<&LineageArg>,
     copy: impl Write,
-) -> Result<(), BackupFailure> {
+) -> Result<Lineage, BackupFailure> {
     let damaged = match copy_and_verify_snapshot(destination.download_backup(name).await?, copy).await? {
-        Ok(snapshot) => return check_lineage(&destination.display_path(name), &snapshot, lineage),
+        Ok(snapshot) => {
+            return check_lineage(&destination.display_path(name), &snapshot, lineage).map(|()| snapshot.header.lineage);
+        }
         Err(SnapshotFileError::Newer) => {
             return Err(BackupFailure::new(destination.display_path(name), SnapshotFileError::Newer));
         }
@@ -114,7 +135,7 @@ fn check_lineage(
     Err(BackupFailure::new(place, found).with_hint("check --lineage, and that the program asks the right cluster"))
 }
 
-/// Uploads a snapshot. Deletes old backups only after the new one was read back and checked.
+/// Uploads a snapshot. A scheduled backup deletes old ones, but only after the new one was read back and checked.
 ///
 /// # Errors
 /// There is no good new backup.
@@ -123,25 +144,35 @@ pub async fn store_verify_and_prune(
     destination: &Destination,
     lineage: Option<&LineageArg>,
     retention: &Retention,
+    reason: BackupReason,
 ) -> Result<Backup, BackupFailure> {
-    let (time, stored) = (SystemTime::now(), destination.list().await?);
-    let unchecked: BTreeSet<_> = stored.iter().filter(|old| old.unchecked).map(|old| old.name.clone()).collect();
-    let before: Vec<_> = stored.into_iter().map(|old| old.name).collect();
-    // First into a temporary file: the name depends on the contents, and a slow upload must not hold up the node.
-    let spool = tempfile::tempfile().map_err(|e| local_write_failure(&std::env::temp_dir(), &e))?;
-    let sent =
-        copy_and_verify_snapshot(pieces, &spool).await?.map_err(|broken| BackupFailure::new("the snapshot", broken))?;
+    let (before, unchecked) = list_names(destination).await?;
+    let (spool, sent, mut name) = spool_snapshot(pieces).await?;
+
     check_lineage("the snapshot", &sent, lineage)?;
-    let name = BackupName::from_snapshot(&sent, time);
+    if let BackupReason::Change { generation, revision } = reason
+        && name.generation_and_revision() < (generation, revision)
+    {
+        return Err(BackupFailure::new("the snapshot", format!("its node has not reached revision {revision}"))
+            .with_hint(STATUS_HINT));
+    }
     if let Some(other) = before.iter().find(|other| other.cluster != name.cluster) {
         return Err(BackupFailure::new(destination.display_path(other), "this backup is of another cluster")
             .with_hint("give each cluster a folder of its own: --to"));
     }
+
+    let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
+    let later = later.max_by_key(|other| other.generation_and_revision()).cloned();
+    // Only a scheduled backup proves a rollback to `fetch` and to the retention.
+    let is_new_rollback = later
+        .as_ref()
+        .is_some_and(|later| before.iter().all(|other| other <= later || other.on_change) && *later < name);
+    name.on_change = reason != BackupReason::Schedule && !is_new_rollback;
+    let is_first_of_generation = before.iter().all(|other| other.generation != name.generation);
+
     destination.remove_partial_files();
     let versioned = destination.upload_backup(&name, &spool).await?;
     let bytes = verify_uploaded_backup(destination, &name, &sent).await?;
-    let later = before.iter().filter(|other| other.generation_and_revision() > name.generation_and_revision());
-    let later = later.max_by_key(|other| other.generation_and_revision()).cloned();
     let mut backup = Backup {
         name,
         lineage: sent.header.lineage,
@@ -151,8 +182,12 @@ pub async fn store_verify_and_prune(
         undeleted: Vec::new(),
         versioned,
         earlier_are_gone: false,
+        is_first_of_generation,
+        recorded: false,
+        replaced_copies: false,
     };
-    if backup.later.is_none() {
+
+    if backup.later.is_none() && !backup.name.on_change {
         for old in retention.deletable_backups(&backup.name, &before, &unchecked) {
             match destination.delete(old, unchecked.contains(old)).await {
                 Ok(()) => backup.deleted += 1,
@@ -161,6 +196,51 @@ pub async fn store_verify_and_prune(
         }
     }
     Ok(backup)
+}
+
+/// Call this only after the cluster has recorded `backup`: until then, the cluster relies on an older copy.
+pub async fn delete_replaced_copies(destination: &Destination, retention: &Retention, backup: &mut Backup) {
+    let Ok((all, unchecked)) = list_names(destination).await else { return }; // the next backup tries again
+
+    let mut failures = Vec::new();
+    for old in retention.replaced_copies(&backup.name, &all, &unchecked) {
+        match destination.delete(old, unchecked.contains(old)).await {
+            Ok(()) => backup.deleted += 1,
+            Err(failure) => failures.push(failure),
+        }
+        if failures.len() == FAILED_COPY_DELETIONS_MAX {
+            break;
+        }
+    }
+
+    backup.replaced_copies = failures.is_empty();
+    // Without rules, the program needs no permission to delete.
+    if retention.has_rules() {
+        backup.undeleted.extend(failures);
+    }
+}
+
+/// All backups, and those that were not read back.
+async fn list_names(destination: &Destination) -> Result<(Vec<BackupName>, BTreeSet<BackupName>), BackupFailure> {
+    let stored = destination.list().await?;
+    let unchecked = stored.iter().filter(|old| old.unchecked).map(|old| old.name.clone()).collect();
+    Ok((stored.into_iter().map(|old| old.name).collect(), unchecked))
+}
+
+/// Writes a snapshot to a temporary file: its name depends on its contents, and a slow upload must not hold up the node.
+async fn spool_snapshot(
+    pieces: impl Stream<Item = Result<Bytes, BackupFailure>> + Unpin,
+) -> Result<(File, VerifiedSnapshotFile, BackupName), BackupFailure> {
+    let spool = tempfile::tempfile().map_err(|e| local_write_failure(&std::env::temp_dir(), &e))?;
+
+    // The node chooses the state just before the first piece. With that time, the names of two programs sort as their states do.
+    let mut time = None;
+    let pieces = pieces.inspect(|_| time = time.or(Some(SystemTime::now())));
+    let sent =
+        copy_and_verify_snapshot(pieces, &spool).await?.map_err(|broken| BackupFailure::new("the snapshot", broken))?;
+
+    let name = BackupName::from_snapshot(&sent, time.unwrap_or_else(SystemTime::now));
+    Ok((spool, sent, name))
 }
 
 /// Reads the uploaded backup back and checks it. Returns its length in bytes.
@@ -188,6 +268,13 @@ async fn verify_uploaded_backup(
     };
     let reason = match verified {
         Ok(stored) if stored.progress.digest == sent.progress.digest => return Ok(bytes),
+        // A second program has saved the same revision in the same second, and may have confirmed it already.
+        Ok(stored)
+            if stored.header.lineage == sent.header.lineage
+                && BackupName::from_snapshot(&stored, name.time()).point() == name.point() =>
+        {
+            return Ok(bytes);
+        }
         Ok(_) => "it holds another snapshot".to_owned(),
         Err(broken) => broken.to_string(),
     };

@@ -8,6 +8,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutResult, WriteMultipart};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
@@ -36,6 +37,7 @@ pub struct Destination {
     /// As it was given, for messages.
     given: String,
     kind: DestinationKind,
+    uploaded_backups: Cell<u64>,
 }
 
 enum DestinationKind {
@@ -81,6 +83,7 @@ impl Destination {
             folder: bucket.folder.clone(),
             given: to.trim_end().trim_end_matches('/').into(),
             kind: DestinationKind::Bucket { bucket, client },
+            uploaded_backups: Cell::new(0),
         })
     }
 
@@ -93,6 +96,7 @@ impl Destination {
             folder: Path::default(),
             given: given.trim_end_matches('/').into(),
             kind,
+            uploaded_backups: Cell::new(0),
         })
     }
 
@@ -168,10 +172,18 @@ impl Destination {
     pub async fn upload_backup(&self, name: &BackupName, file: &File) -> Result<bool, BackupFailure> {
         let bytes = file.metadata().map_err(|e| BackupFailure::new("the snapshot on this host", e))?.len();
         let put = self.upload_with_checksum_fallback(&name.to_string(), file, bytes).await?;
-        // Google gives a version to every object, the others only if the bucket keeps versions.
-        let reports_versioning =
-            matches!(&self.kind, DestinationKind::Bucket { bucket, .. } if bucket.cloud != Cloud::Google);
-        Ok(reports_versioning && put.version.is_some_and(|version| version != "null"))
+        self.uploaded_backups.update(|count| count + 1);
+        Ok(!self.hides_versioning() && put.version.is_some_and(|version| version != "null"))
+    }
+
+    /// How many uploads this program has completed, including those that then failed their check.
+    pub fn uploaded_backups(&self) -> u64 {
+        self.uploaded_backups.get()
+    }
+
+    /// Google gives a version to every object, the others only if the bucket keeps versions.
+    pub fn hides_versioning(&self) -> bool {
+        matches!(&self.kind, DestinationKind::Bucket { bucket, .. } if bucket.cloud == Cloud::Google)
     }
 
     /// S3 requires a checksum in a bucket with Object Lock, and some other services refuse one: they get a second try.
@@ -256,8 +268,11 @@ impl Destination {
     /// Deletes a backup, and then its marker.
     pub async fn delete(&self, name: &BackupName, unchecked: bool) -> Result<(), BackupFailure> {
         for file in [name.to_string()].into_iter().chain(unchecked.then(|| name.unchecked_marker())) {
-            let deleted = self.store.delete(&self.folder.clone().join(file.as_str())).await;
-            deleted.map_err(|e| storage_failure(self.display_path(&file), &e))?;
+            match self.store.delete(&self.folder.clone().join(file.as_str())).await {
+                // Another program may have been faster.
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(e) => return Err(storage_failure(self.display_path(&file), &e)),
+            }
         }
         Ok(())
     }

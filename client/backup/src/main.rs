@@ -6,6 +6,7 @@
 mod args;
 mod backup;
 mod bucket;
+mod confirmation;
 mod destination;
 mod failure;
 #[cfg(test)]
@@ -13,28 +14,32 @@ mod fake_s3;
 mod history;
 mod metrics;
 mod name;
+mod output;
+mod pacing;
+mod report;
 mod retention;
 #[cfg(test)]
 mod tests;
+mod watch;
 
-use args::{BackupArgs, BackupLocation, Cli, FetchArgs, Verb};
-use backup::Backup;
+use args::{BackupLocation, Cli, FetchArgs, RunArgs, Verb};
+use backup::BackupReason;
 use clap::{CommandFactory, FromArgMatches};
-use claviger_client::Client;
 use claviger_host::variables;
 use destination::Destination;
 use failure::BackupFailure;
-use history::EarlierBackups;
-use metrics::BackupMetrics;
 use name::BackupName;
-use std::io::Write;
+use output::{print_failure, print_line};
+use report::make_and_report_backup;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
+use watch::ChangeWatcher;
 
 /// Exit code if the new backup is good, but an older one has a later state.
 const EXIT_WENT_BACK: u8 = 4;
-/// Longest wait of `run` after a failure.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+/// Longest wait of `run` after a scheduled backup has failed.
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(300);
 
 fn main() -> ExitCode {
@@ -58,9 +63,10 @@ fn main() -> ExitCode {
 
 async fn run_verb(verb: Verb) -> Result<ExitCode, BackupFailure> {
     match verb {
-        Verb::Run(args) => run_on_schedule(&args).await,
+        Verb::Run(args) => run_until_signal(&args).await,
         Verb::Once(args) => {
-            let backup = make_and_report_backup(&args, &open_destination(&args.place)?).await?;
+            let backup =
+                make_and_report_backup(&args, &open_destination(&args.place)?, None, BackupReason::Schedule).await?;
             Ok(backup.later.map_or(ExitCode::SUCCESS, |_| ExitCode::from(EXIT_WENT_BACK)))
         }
         Verb::List(location) => list_backups(&open_destination(&location)?).await,
@@ -109,125 +115,62 @@ fn open_destination(location: &BackupLocation) -> Result<Destination, BackupFail
     )
 }
 
-/// Makes backups until a signal ends the program. A backup that is under way is finished first.
-async fn run_on_schedule(args: &BackupArgs) -> Result<ExitCode, BackupFailure> {
-    let destination = open_destination(&args.place)?;
+/// Makes backups until a signal ends the program. A running backup is finished first.
+async fn run_until_signal(args: &RunArgs) -> Result<ExitCode, BackupFailure> {
+    if args.changes_only && args.copies_per_hour == Some(0) {
+        return Err(BackupFailure::new("--changes-only", "makes no backup with --copies-per-hour 0")
+            .with_hint("remove one of the two"));
+    }
+    let destination = open_destination(&args.backup.place)?;
+    let every = args.backup.every;
+
     let signal_error = |e| BackupFailure::new("signals", e);
-    let (mut terminate, mut interrupt) = (
-        signal(SignalKind::terminate()).map_err(signal_error)?,
-        signal(SignalKind::interrupt()).map_err(signal_error)?,
-    );
-    // SIGHUP would end a process without a handler, and systemd would not restart it. Each backup reads the certificates again anyway.
+    let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
+    // SIGHUP would end a process without a handler, and systemd would not restart it. Each connection reads the certificates again anyway.
     let _hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
-    // The age of the newest backup decides, because the program may be restarted often.
-    let newest = destination.list().await.unwrap_or_default().into_iter().rfind(|backup| !backup.unchecked);
-    let age = newest.and_then(|backup| SystemTime::now().duration_since(backup.name.time()).ok());
-    let mut wait = age.map_or(Duration::ZERO, |age| args.every.saturating_sub(age));
+
+    let mut watcher = ChangeWatcher::new(args, &destination);
+    let mut wait = wait_for_first_backup(&destination, every).await;
+    let mut waiting_since = Instant::now();
     loop {
+        let poll = async {
+            tokio::time::sleep(POLL_EVERY).await;
+            watcher.poll_cluster().await
+        };
         tokio::select! {
             biased;
             _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
             _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
-            () = tokio::time::sleep(wait) => {}
+            () = tokio::time::sleep(wait.saturating_sub(waiting_since.elapsed())), if !args.changes_only => {}
+            status = poll => {
+                if let Some(status) = status {
+                    watcher.catch_up(&status).await;
+                }
+                continue;
+            }
         }
-        let started = tokio::time::Instant::now();
-        wait = match make_and_report_backup(args, &destination).await {
-            Ok(_) => args.every.saturating_sub(started.elapsed()),
+
+        waiting_since = Instant::now();
+        wait = match make_and_report_backup(&args.backup, &destination, None, BackupReason::Schedule).await {
+            Ok(backup) => {
+                watcher.note_backup(backup);
+                every
+            }
             Err(failure) => {
                 print_failure(&failure);
-                args.every.min(RETRY_WAIT_MAX)
+                waiting_since.elapsed() + every.min(RETRY_WAIT_MAX)
             }
         };
     }
 }
 
-/// Makes one backup, and reports it.
-async fn make_and_report_backup(args: &BackupArgs, destination: &Destination) -> Result<Backup, BackupFailure> {
-    let backup = async {
-        let client = args.new_client()?;
-        let earlier_are_gone = warn_if_earlier_backups_are_gone(args, &client, destination).await?;
-        let backup = backup::store_verify_and_prune(
-            backup::stream_snapshot(&client),
-            destination,
-            args.lineage.as_ref(),
-            &args.retention(),
-        )
-        .await?;
-        // The backup is good even without the addresses.
-        if let Err(failure) = async { destination.put_peers(backup::fetch_peers_toml(&client).await?).await }.await {
-            print_failure(&failure);
-        }
-        confirm_to_cluster(&client, &backup).await;
-        Ok(Backup { earlier_are_gone, ..backup })
-    }
-    .await;
-    if let Some(file) = &args.metrics {
-        BackupMetrics::record_outcome_in_file(file, &args.place.to, args.every, backup.as_ref())
-            .unwrap_or_else(|failure| print_failure(&failure));
-    }
-    let backup = backup?;
-    print_line(&format!(
-        "{}: {} bytes, read back and checked; {} older deleted",
-        destination.display_path(&backup.name),
-        backup.bytes,
-        backup.deleted
-    ));
-    if let Some(first) = backup.undeleted.first() {
-        let message = format!("old backups that could not be deleted: {}. {}", backup.undeleted.len(), first.message);
-        print_failure(&BackupFailure { message, hint: first.hint.clone() });
-    }
-    if backup.versioned && args.retention().has_rules() {
-        let reason = "keeps versions, so a deleted backup can still be fetched, and old shares still open it";
-        print_failure(
-            &BackupFailure::new(&args.place.to, reason)
-                .with_hint("give the bucket a lifecycle rule that expires noncurrent versions"),
-        );
-    }
-    if let Some(later) = &backup.later {
-        let reason = format!(
-            "is of a later state than this one: {}. The cluster went back in time; nothing was deleted",
-            backup.name
-        );
-        print_failure(
-            &BackupFailure::new(destination.display_path(later), reason)
-                .with_hint("find out why; then move the later backups to another folder"),
-        );
-    }
-    Ok(backup)
-}
-
-/// Only warns: a new backup in the wrong place is better than none.
-async fn warn_if_earlier_backups_are_gone(
-    args: &BackupArgs,
-    client: &Client,
-    destination: &Destination,
-) -> Result<bool, BackupFailure> {
-    if !destination.list().await?.is_empty() {
-        return Ok(false);
-    }
-    let to = args.place.to.as_str();
-    let earlier = history::find_sign_of_earlier_backups(client, destination, (args.metrics.as_deref(), to)).await;
-    let warning = match &earlier {
-        EarlierBackups::NotFound => return Ok(false),
-        EarlierBackups::Gone(sign) => format!("warning: all earlier backups are gone; {sign}"),
-        EarlierBackups::Unknown => {
-            "warning: there are no earlier backups here. Ignore this if the destination is new".to_owned()
-        }
-    };
-    print_failure(
-        &BackupFailure::new(to, warning).with_hint("check that the disk is mounted, or who has deleted the backups"),
-    );
-    Ok(matches!(earlier, EarlierBackups::Gone(_)))
-}
-
-/// The backup is good even if the cluster does not learn of it.
-async fn confirm_to_cluster(client: &Client, backup: &Backup) {
-    let why = match client.confirm_snapshot(&backup.lineage.0).await {
-        Ok(true) => return,
-        Ok(false) => "the cluster can record it only when all nodes run 0.4.0 or later".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    print_failure(&BackupFailure::new("the backup is good, but `claviger report` will not count it", why));
+/// The age of the newest scheduled backup decides, because the program may be restarted often.
+async fn wait_for_first_backup(destination: &Destination, every: Duration) -> Duration {
+    let stored = destination.list().await.unwrap_or_default();
+    let newest = stored.iter().rfind(|backup| !backup.unchecked && !backup.name.on_change);
+    let age = newest.and_then(|backup| backup.name.time().elapsed().ok());
+    age.map_or(Duration::ZERO, |age| every.saturating_sub(age))
 }
 
 /// Copies a backup into a file, which appears only when it is complete and checked.
@@ -259,29 +202,23 @@ async fn fetch_to_file(args: &FetchArgs) -> Result<ExitCode, BackupFailure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The last backup. Refuses if an earlier one has a later state.
+/// The backup with the latest state. Refuses if the cluster went back in time after it.
 async fn latest_backup_unless_went_back(destination: &Destination, given: &str) -> Result<BackupName, BackupFailure> {
     warn_of_renamed_backups(destination).await?;
 
-    let mut backups = destination.list().await?;
-    let last = backups.pop().ok_or_else(|| BackupFailure::new(given, "there is no backup"))?.name;
-    match backups.into_iter().map(|backup| backup.name).max_by_key(BackupName::generation_and_revision) {
-        Some(other) if other.generation_and_revision() > last.generation_and_revision() => {
+    let names: Vec<_> = destination.list().await?.into_iter().map(|backup| backup.name).collect();
+    let newest = names.iter().max_by_key(|name| name.generation_and_revision());
+    let newest = newest.ok_or_else(|| BackupFailure::new(given, "there is no backup"))?;
+
+    // The copies of two programs can be out of order. The first backup after a rollback is never named as a copy.
+    match names.last() {
+        Some(last) if names.iter().any(|name| name > newest && !name.on_change) => {
             let reason = format!(
-                "is the last backup, but {other} is of a later state: the cluster went back in time, or a clock was wrong"
+                "is the last backup, but {newest} is of a later state: the cluster went back in time, or a clock was wrong"
             );
-            Err(BackupFailure::new(destination.display_path(&last), reason)
+            Err(BackupFailure::new(destination.display_path(last), reason)
                 .with_hint("name the one that you want in place of `latest`"))
         }
-        _ => Ok(last),
+        _ => Ok(newest.clone()),
     }
-}
-
-/// Writes a line to standard output, which may be closed.
-fn print_line(line: &str) {
-    let _ = writeln!(std::io::stdout().lock(), "{line}");
-}
-
-fn print_failure(failure: &BackupFailure) {
-    let _ = writeln!(std::io::stderr().lock(), "{failure}");
 }

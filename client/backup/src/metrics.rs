@@ -58,7 +58,9 @@ impl BackupMetrics {
             Ok(backup) => {
                 (metrics.last_success, metrics.bytes, metrics.revision) =
                     (backup.name.seconds, backup.bytes, backup.name.revision);
-                metrics.undeleted = backup.undeleted.len() as u64;
+                if !backup.name.on_change {
+                    metrics.undeleted = backup.undeleted.len() as u64;
+                }
                 metrics.went_back = backup.later.is_some().into();
                 if backup.earlier_are_gone {
                     metrics.found_gone = backup.name.seconds;
@@ -114,6 +116,9 @@ mod tests {
             deleted: 0,
             undeleted: vec![BackupFailure::new("old", "denied")],
             versioned: false,
+            recorded: true,
+            replaced_copies: true,
+            is_first_of_generation: false,
         };
         let (hour, failure) = (Duration::from_secs(3_600), BackupFailure::new("x", "y"));
         BackupMetrics::record_outcome_in_file(&file, "/a \"b\"", hour, Ok(&backup)).unwrap();

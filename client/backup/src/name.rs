@@ -1,5 +1,6 @@
 //! The names of backups. A name contains everything that a schedule, a retention rule or a person needs to know.
 
+use claviger_client::{message, v1};
 use claviger_core::name::Lineage;
 use claviger_core::snapshot::file::VerifiedSnapshotFile;
 use std::fmt;
@@ -7,6 +8,8 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const EXTENSION: &str = "snapshot";
+/// 0.4.0 does not recognize names with this part, so its retention neither counts nor deletes copies on change.
+const ON_CHANGE: &str = "change.";
 /// Hexadecimal digits of the lineage in a name.
 const CLUSTER_DIGITS: usize = 8;
 /// Bytes of a time, as `2027-01-03T04-00-00Z`.
@@ -15,7 +18,7 @@ const TIME_BYTES: usize = 20;
 /// `2027-01-03T04-00-00Z.c8d2c5f0a.g1.r123456.s2.snapshot`. Ordered by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackupName {
-    /// When the backup was requested, in seconds since 1970, by the clock of the host that saved it.
+    /// When the snapshot began to arrive, in seconds since 1970, by the clock of the host that saved it.
     pub seconds: u64,
     /// The first digits of the cluster's lineage.
     pub cluster: String,
@@ -24,18 +27,26 @@ pub struct BackupName {
     pub revision: u64,
     /// The epoch of the shares that open it; 0 if a key file does.
     pub share_epoch: u64,
+    /// True for a copy on change, whose name ends in `.change.snapshot`.
+    pub on_change: bool,
 }
 
 impl BackupName {
-    /// The name of a snapshot that was requested at `time`.
+    /// The name of a snapshot that began to arrive at `time`.
     pub fn from_snapshot(snapshot: &VerifiedSnapshotFile, time: SystemTime) -> BackupName {
         BackupName {
             seconds: time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
             cluster: lineage_prefix(&snapshot.header.lineage),
             generation: snapshot.header.generation,
             revision: snapshot.header.revision,
-            share_epoch: snapshot.custodians.as_ref().map_or(0, |set| set.epoch.into()),
+            share_epoch: snapshot.share_epoch().into(),
+            on_change: false,
         }
+    }
+
+    pub fn point(&self) -> v1::BackupPoint {
+        let share_epoch = self.share_epoch.try_into().unwrap_or(u32::MAX);
+        message!(v1::BackupPoint { generation: self.generation, revision: self.revision, share_epoch })
     }
 
     pub fn time(&self) -> SystemTime {
@@ -62,7 +73,8 @@ impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = humantime::format_rfc3339_seconds(self.time()).to_string().replace(':', "-");
         let BackupName { cluster, generation, revision, share_epoch, .. } = self;
-        write!(f, "{time}.c{cluster}.g{generation}.r{revision}.s{share_epoch}.{EXTENSION}")
+        let kind = if self.on_change { ON_CHANGE } else { "" };
+        write!(f, "{time}.c{cluster}.g{generation}.r{revision}.s{share_epoch}.{kind}{EXTENSION}")
     }
 }
 
@@ -85,6 +97,7 @@ fn parse_name(text: &str) -> Option<BackupName> {
         generation: part('g')?.parse().ok()?,
         revision: part('r')?.parse().ok()?,
         share_epoch: part('s')?.parse().ok()?,
+        on_change: text.strip_suffix(EXTENSION)?.ends_with(ON_CHANGE),
     })
 }
 

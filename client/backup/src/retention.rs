@@ -5,6 +5,8 @@
 //!
 //! A recovery or old disks can take a cluster back to an earlier state. Then only the last backup before that contains
 //! the keys that were lost, so no rule deletes it.
+//!
+//! Copies on change count for none of these rules. Later backups replace them.
 
 use crate::name::BackupName;
 use std::cmp::Reverse;
@@ -14,8 +16,11 @@ use std::time::Duration;
 const DAY_SECONDS: u64 = 86_400;
 /// This many of the newest backups are never deleted for their age.
 const NEWEST_KEPT: usize = 7;
+/// Another program may still be reading a replaced copy. So this many stay, if they are younger than [`SPARE_COPY_SECONDS`].
+const SPARE_COPIES: usize = 2;
+const SPARE_COPY_SECONDS: u64 = 600;
 
-/// Which backups are kept. Without any rule, all are.
+/// Which scheduled backups are kept. Without any rule, all are.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
     /// All backups that are no older than this.
@@ -27,7 +32,7 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// The backups in `all` that can be deleted now. Never `new_backup` itself, and none with a later time. The
+    /// The scheduled backups in `all` that can be deleted now. Never `new_backup` itself, and none with a later time. The
     /// `unchecked` backups were not read back, so they count neither among the newest seven nor as the backup of their
     /// day.
     pub fn deletable_backups<'a>(
@@ -37,7 +42,7 @@ impl Retention {
         unchecked: &BTreeSet<BackupName>,
     ) -> Vec<&'a BackupName> {
         let checked: BTreeSet<&BackupName> =
-            all.iter().filter(|name| *name < new_backup && !unchecked.contains(name)).collect();
+            all.iter().filter(|name| *name < new_backup && !name.on_change && !unchecked.contains(name)).collect();
         let seventh = checked.into_iter().nth_back(NEWEST_KEPT - 2); // the new backup is the first
         let mut expired = self.not_kept_by_rules(new_backup, all, unchecked);
         expired.retain(|name| {
@@ -45,6 +50,32 @@ impl Retention {
                 || self.is_past_old_shares_grace_period(name, new_backup, all)
         });
         expired
+    }
+
+    /// The copies on change that `new_backup` makes unnecessary, the oldest first.
+    pub fn replaced_copies<'a>(
+        &self,
+        new_backup: &BackupName,
+        all: &'a [BackupName],
+        unchecked: &BTreeSet<BackupName>,
+    ) -> Vec<&'a BackupName> {
+        let by_state = |name: &BackupName| (name.generation_and_revision(), name.seconds);
+        let checked: Vec<_> = all.iter().filter(|name| !unchecked.contains(name)).cloned().collect();
+        let mut lost = backups_around_rollbacks(new_backup, all);
+        lost.extend(backups_around_rollbacks(new_backup, &checked));
+
+        let mut copies: Vec<_> = all
+            .iter()
+            .filter(|name| name.on_change && by_state(name) < by_state(new_backup) && !lost.contains(name))
+            .collect();
+        copies.sort_unstable_by_key(|name| by_state(name));
+
+        let spares = copies.split_off(copies.len().saturating_sub(SPARE_COPIES));
+        copies.extend(spares.into_iter().filter(|name| {
+            name.seconds.abs_diff(new_backup.seconds) > SPARE_COPY_SECONDS
+                || self.is_past_old_shares_grace_period(name, new_backup, all)
+        }));
+        copies
     }
 
     pub fn has_rules(&self) -> bool {
@@ -67,7 +98,7 @@ impl Retention {
             let has_age_rule = self.every.is_some() || self.days.is_some();
             (has_age_rule && !kept) || self.is_past_old_shares_grace_period(name, new_backup, all)
         };
-        earlier.filter(is_expired).collect()
+        earlier.filter(|name| !name.on_change).filter(is_expired).collect()
     }
 
     /// The last backup of each of the last days that have one.
@@ -77,8 +108,11 @@ impl Retention {
         all: &'a [BackupName],
         unchecked: &BTreeSet<BackupName>,
     ) -> BTreeSet<&'a BackupName> {
-        let mut names: Vec<_> =
-            all.iter().filter(|name| name.seconds <= new_backup.seconds).chain([new_backup]).collect();
+        let mut names: Vec<_> = all
+            .iter()
+            .filter(|name| !name.on_change && name.seconds <= new_backup.seconds)
+            .chain([new_backup])
+            .collect();
         names.sort_unstable_by_key(|name| Reverse((name.seconds / DAY_SECONDS, !unchecked.contains(*name), *name)));
         names.dedup_by_key(|name| name.seconds / DAY_SECONDS);
         names.into_iter().take(self.days.unwrap_or(0).try_into().unwrap_or(usize::MAX)).collect()
@@ -98,9 +132,19 @@ impl Retention {
 fn backups_around_rollbacks<'a>(new_backup: &'a BackupName, all: &'a [BackupName]) -> BTreeSet<&'a BackupName> {
     let mut names: Vec<_> = all.iter().chain([new_backup]).collect();
     names.sort_unstable();
-    let rollbacks =
-        names.windows(2).filter(|pair| pair[0].generation != pair[1].generation || pair[0].revision > pair[1].revision);
-    rollbacks.flatten().copied().collect()
+    let scheduled: Vec<_> = names.iter().copied().filter(|name| !name.on_change).collect();
+
+    // The copies of two programs can be out of order, so a copy with a lower revision proves nothing.
+    names.dedup_by(|next, last| next.on_change && next.generation_and_revision() < last.generation_and_revision());
+
+    let mut kept = BTreeSet::new();
+    for pair in names.windows(2).chain(scheduled.windows(2)) {
+        if pair[0].generation != pair[1].generation || pair[0].revision > pair[1].revision {
+            kept.insert(pair[0]);
+            kept.extend(Some(pair[1]).filter(|after| !after.on_change));
+        }
+    }
+    kept
 }
 
 #[cfg(test)]
@@ -117,7 +161,14 @@ mod tests {
     /// A backup that was made this many hours before noon, for shares of this epoch.
     fn backup_hours_ago(hours: u64, share_epoch: u64) -> BackupName {
         let revision = 1_000_000 - hours;
-        BackupName { seconds: NOON - hours * HOUR, cluster: "8d2c5f0a".into(), generation: 1, revision, share_epoch }
+        BackupName {
+            seconds: NOON - hours * HOUR,
+            cluster: "8d2c5f0a".into(),
+            generation: 1,
+            revision,
+            share_epoch,
+            on_change: false,
+        }
     }
 
     /// Which of the backups made these hours before noon are deleted.
@@ -143,6 +194,37 @@ mod tests {
         ] {
             assert_eq!(ages_of_deletable_backups(rules, &all, |_| 1), expected, "{rules:?}");
         }
+    }
+
+    fn copy_seconds_ago(seconds: u64, revision: u64) -> BackupName {
+        BackupName { seconds: NOON - seconds, revision, on_change: true, ..backup_hours_ago(0, 1) }
+    }
+
+    #[test]
+    fn copies_count_neither_among_the_newest_seven_nor_as_daily_backups() {
+        let rules = Retention { days: Some(2), ..Retention::default() };
+        let scheduled = [30, 25, 12, 10, 8, 6, 4, 2].map(|hours| backup_hours_ago(hours, 1));
+        let copies = [13, 7, 5, 3, 1].map(|hours| BackupName { on_change: true, ..backup_hours_ago(hours, 1) });
+
+        let all = [&scheduled[..], &copies].concat();
+        assert_eq!(rules.deletable_backups(&backup_hours_ago(0, 1), &all, &BTreeSet::new()), [&all[0]]);
+    }
+
+    #[test]
+    fn copies_are_replaced_by_their_state_whatever_the_clocks_say() {
+        let all = [(9, 60), (8, 20), (7, 10), (6, 40), (5, 30)].map(|(age, revision)| copy_seconds_ago(age, revision));
+        let replaced = Retention::default().replaced_copies(&copy_seconds_ago(0, 50), &all, &BTreeSet::new());
+        assert_eq!(replaced, [&all[2], &all[1]]);
+    }
+
+    #[test]
+    fn last_copy_before_a_rollback_or_a_recovery_is_kept() {
+        let at = |hours, generation, revision| BackupName { generation, ..copy_seconds_ago(hours * HOUR, revision) };
+        let after_rollback = BackupName { on_change: false, ..at(7, 1, 20) };
+        let all = [at(9, 1, 10), at(8, 1, 50), after_rollback, at(6, 1, 55), at(5, 1, 60), at(4, 2, 70)];
+
+        let replaced = Retention::default().replaced_copies(&at(0, 2, 90), &all, &BTreeSet::new());
+        assert_eq!(replaced, [&all[0], &all[3], &all[5]]);
     }
 
     #[test]

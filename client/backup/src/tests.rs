@@ -1,6 +1,6 @@
 //! Backups of a released snapshot, to a folder and to buckets that fail in every way that buckets do.
 
-use crate::backup::{self, Backup};
+use crate::backup::{self, Backup, BackupReason};
 use crate::destination::{Destination, PART_BYTES};
 use crate::failure::{BackupFailure, storage_failure};
 use crate::fake_s3::{FakeResponse, FakeS3};
@@ -32,7 +32,7 @@ fn snapshot_stream(file: &[u8]) -> impl futures_util::Stream<Item = Result<Bytes
 
 async fn store_and_prune_after_an_hour(file: &[u8], to: &Destination) -> Result<Backup, BackupFailure> {
     let retention = Retention { every: Some(Duration::from_secs(3_600)), ..Retention::default() };
-    backup::store_verify_and_prune(snapshot_stream(file), to, None, &retention).await
+    backup::store_verify_and_prune(snapshot_stream(file), to, None, &retention, BackupReason::Schedule).await
 }
 
 fn failure_text(failure: &BackupFailure) -> String {
@@ -74,9 +74,15 @@ async fn refuses_a_snapshot_that_is_cut_off_flipped_newer_or_of_another_cluster(
         assert!(failure_text(&failure).contains(why), "{failure}");
     }
     let other: LineageArg = "00000 00000 00000 00000 00000".parse().unwrap();
-    let failure = backup::store_verify_and_prune(snapshot_stream(&file), &to, Some(&other), &Retention::default())
-        .await
-        .unwrap_err();
+    let failure = backup::store_verify_and_prune(
+        snapshot_stream(&file),
+        &to,
+        Some(&other),
+        &Retention::default(),
+        BackupReason::Schedule,
+    )
+    .await
+    .unwrap_err();
     assert!(failure_text(&failure).contains("of another cluster"), "{failure}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing was written there");
     store_and_prune_after_an_hour(&file, &to).await.unwrap();
@@ -408,4 +414,51 @@ async fn uploads_that_were_not_read_back_do_not_count_among_the_newest_seven() {
         3,
         "a marker goes with its backup"
     );
+}
+
+async fn store_copy(to: &Destination, generation: u64, revision: u64) -> Result<Backup, BackupFailure> {
+    let reason = BackupReason::Change { generation, revision };
+    backup::store_verify_and_prune(snapshot_stream(&released_snapshot()), to, None, &Retention::default(), reason).await
+}
+
+#[tokio::test]
+async fn refuses_a_copy_from_a_lagging_node() {
+    let to = open_bucket(&FakeS3::start(|_| FakeResponse::Good));
+    let name = store_copy(&to, 0, 0).await.unwrap().name;
+
+    let failure = store_copy(&to, name.generation, name.revision + 1).await.unwrap_err();
+    assert!(failure.message.contains("has not reached revision"), "{failure}");
+    assert_eq!(to.uploaded_backups(), 1);
+}
+
+#[tokio::test]
+async fn latest_accepts_copies_out_of_order_but_not_a_rollback() {
+    let storage = FakeS3::start(|_| FakeResponse::Good);
+    let to = open_bucket(&storage);
+    let name = store_copy(&to, 0, 0).await.unwrap().name;
+    let later = BackupName { revision: name.revision + 1, ..backup_name_hours_before(&name, 1) };
+    storage.add_empty_object(&format!("backups/{later}"));
+    assert_eq!(crate::latest_backup_unless_went_back(&to, "").await.unwrap(), later);
+
+    // The later state was there before this snapshot began.
+    store_copy(&to, 0, 0).await.unwrap();
+    let failure = crate::latest_backup_unless_went_back(&to, "").await.unwrap_err();
+    assert!(failure.message.contains("went back in time"), "{failure}");
+}
+
+#[tokio::test]
+async fn locked_bucket_is_detected_after_a_few_deletions() {
+    let storage = FakeS3::start(|head| match head.starts_with("GET ") || head.starts_with("PUT ") {
+        true => FakeResponse::Good,
+        false => FakeResponse::Refusal(403, "AccessDenied"),
+    });
+    let to = open_bucket(&storage);
+    let mut copy = store_copy(&to, 0, 0).await.unwrap();
+    for hours in 1..10 {
+        storage.add_empty_object(&format!("backups/{}", backup_name_hours_before(&copy.name, hours)));
+    }
+
+    backup::delete_replaced_copies(&to, &Retention { days: Some(1), ..Retention::default() }, &mut copy).await;
+    assert!(!copy.replaced_copies);
+    assert_eq!(copy.undeleted.len(), 3);
 }

@@ -1,0 +1,212 @@
+//! Keeps the destination up to date between scheduled backups: polls the cluster, and makes a copy when it has new key material, new
+//! shares or a new generation.
+//!
+//! The cluster's confirmed backup may be in another program's destination. So only a backup that this program has verified counts.
+
+use crate::args::RunArgs;
+use crate::backup::{self, Backup, BackupReason};
+use crate::confirmation::{confirm, is_recorded};
+use crate::destination::Destination;
+use crate::failure::BackupFailure;
+use crate::name::BackupName;
+use crate::output::print_failure;
+use crate::pacing::{AttemptBackoff, CopyBudget, HOUR};
+use crate::report::make_and_report_backup;
+use claviger_client::Client;
+use claviger_client::v1::GetBackupStatusResponse;
+use claviger_core::name::Lineage;
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+/// The default limit where deleting a copy frees no space.
+const KEPT_COPIES_PER_HOUR: NonZeroU32 = NonZeroU32::new(30).unwrap();
+/// How often a lasting problem is printed.
+const REPORT_EVERY: Duration = Duration::from_secs(300);
+
+/// The newest backup that this program has read back.
+struct VerifiedBackup {
+    name: BackupName,
+    lineage: Lineage,
+    was_recorded: bool,
+    /// Each confirmation leaves audit records, also in a sealed cluster.
+    confirmation: AttemptBackoff,
+}
+
+impl VerifiedBackup {
+    /// True if the cluster went back in time, and may now give the same revisions to other keys.
+    fn is_ahead_of(&self, status: &GetBackupStatusResponse) -> bool {
+        self.name.revision > status.revision || (self.was_recorded && !is_recorded(&self.name, status))
+    }
+}
+
+fn is_up_to_date(name: &BackupName, status: &GetBackupStatusResponse) -> bool {
+    name.generation == status.generation
+        && name.share_epoch == u64::from(status.share_epoch)
+        && name.revision >= status.material_revision
+}
+
+pub struct ChangeWatcher<'a> {
+    args: &'a RunArgs,
+    destination: &'a Destination,
+    client: Option<Client>,
+    newest: Option<VerifiedBackup>,
+    has_read_destination: bool,
+    budget: CopyBudget,
+    retry: AttemptBackoff,
+    last_report: Option<Instant>,
+}
+
+impl<'a> ChangeWatcher<'a> {
+    pub fn new(args: &'a RunArgs, destination: &'a Destination) -> ChangeWatcher<'a> {
+        let copies_per_hour = args.copies_per_hour.and_then(NonZeroU32::new).unwrap_or(KEPT_COPIES_PER_HOUR);
+        ChangeWatcher {
+            args,
+            destination,
+            client: None,
+            newest: None,
+            has_read_destination: false,
+            budget: CopyBudget::new(copies_per_hour, Instant::now()),
+            retry: AttemptBackoff::default(),
+            last_report: None,
+        }
+    }
+
+    pub fn note_backup(&mut self, backup: Backup) {
+        let Backup { name, lineage, recorded, .. } = backup;
+        self.newest =
+            Some(VerifiedBackup { name, lineage, was_recorded: recorded, confirmation: AttemptBackoff::default() });
+        self.retry = AttemptBackoff::default();
+        self.last_report = None;
+    }
+
+    /// None below feature level 9, and if the cluster does not answer.
+    pub async fn poll_cluster(&mut self) -> Option<GetBackupStatusResponse> {
+        // After a failure, a new client reads the certificates again.
+        let status = async {
+            let client = self.client.take().map_or_else(|| self.args.backup.new_client(), Ok)?;
+            let status = client.backup_status().await?;
+            self.client = Some(client);
+            Ok(status)
+        };
+
+        status.await.unwrap_or_else(|failure: BackupFailure| {
+            self.report(&BackupFailure {
+                message: format!("cannot watch for new keys: {}", failure.message),
+                ..failure
+            });
+            None
+        })
+    }
+
+    pub async fn catch_up(&mut self, status: &GetBackupStatusResponse) {
+        if !std::mem::replace(&mut self.has_read_destination, true) {
+            self.resume_from_destination(status).await;
+        }
+
+        self.newest.take_if(|newest| newest.is_ahead_of(status));
+        if self.newest.as_ref().is_none_or(|newest| !is_up_to_date(&newest.name, status)) && self.may_copy() {
+            self.copy(status).await;
+        } else {
+            self.repeat_confirmation(status).await;
+        }
+    }
+
+    /// Trusts only the backup that the cluster has recorded: any other may come from a history that the cluster has lost.
+    async fn resume_from_destination(&mut self, status: &GetBackupStatusResponse) {
+        // If the destination cannot be read, the next copy says why.
+        let stored = self.destination.list().await.unwrap_or_default();
+        for backup in &stored {
+            if backup.name.on_change && backup.name.time().elapsed().is_ok_and(|age| age < HOUR) {
+                self.budget.spend_copy(Instant::now());
+            }
+        }
+        if self.newest.is_some() {
+            return;
+        }
+
+        let mut names = stored.into_iter().filter(|backup| !backup.unchecked).map(|backup| backup.name);
+        let Some(name) = names.rfind(|name| Some(name.point()) == status.confirmed && is_up_to_date(name, status))
+        else {
+            return;
+        };
+        match backup::fetch_and_verify(self.destination, &name, self.args.backup.lineage.as_ref(), std::io::sink())
+            .await
+        {
+            Ok(lineage) => {
+                self.newest =
+                    Some(VerifiedBackup { name, lineage, was_recorded: true, confirmation: AttemptBackoff::default() });
+            }
+            Err(failure) => print_failure(&failure.with_hint("check that storage; the next backup replaces this one")),
+        }
+    }
+
+    fn may_copy(&mut self) -> bool {
+        if self.args.copies_per_hour == Some(0) {
+            return false;
+        }
+
+        let now = Instant::now();
+        let wait = self.budget.wait_for_copy(now);
+        if !wait.is_zero() {
+            let reason = format!(
+                "warning: the copies of this hour are used up, so new keys and rotations wait {} s for a backup",
+                wait.as_secs() + 1
+            );
+            let hint = "raise --copies-per-hour, or run `claviger-backup once`";
+            self.report(&BackupFailure::new(&self.args.backup.place.to, reason).with_hint(hint));
+        }
+        wait.is_zero() && self.budget.has_time(now) && self.retry.is_due(now)
+    }
+
+    async fn copy(&mut self, status: &GetBackupStatusResponse) {
+        let started = Instant::now();
+        let uploads_before = self.destination.uploaded_backups();
+        let reason = BackupReason::Change { generation: status.generation, revision: status.revision };
+        // The client that polls is connected to a node that responds.
+        let result = make_and_report_backup(&self.args.backup, self.destination, self.client.clone(), reason).await;
+
+        // Without an upload, the time went into waiting for an outage to end.
+        if self.destination.uploaded_backups() > uploads_before {
+            self.budget.spend_time(started, started.elapsed());
+
+            let frees_space = result.as_ref().is_ok_and(|backup| backup.replaced_copies && !backup.versioned);
+            if !frees_space || self.destination.hides_versioning() || self.args.copies_per_hour.is_some() {
+                self.budget.spend_copy(Instant::now());
+            }
+        }
+
+        match result {
+            Ok(backup) => self.note_backup(backup),
+            Err(failure) => {
+                self.client = None;
+                self.retry.record_failure(Instant::now());
+                self.report(&failure);
+            }
+        }
+    }
+
+    /// A cluster records no backup while it is sealed or below feature level 9.
+    async fn repeat_confirmation(&mut self, status: &GetBackupStatusResponse) {
+        let Some((newest, client)) = self.newest.as_mut().zip(self.client.as_ref()) else { return };
+        newest.was_recorded = is_recorded(&newest.name, status);
+        if newest.was_recorded
+            || newest.name.generation != status.generation
+            || !newest.confirmation.is_due(Instant::now())
+        {
+            return;
+        }
+
+        let confirmed = confirm(client, &newest.lineage, &newest.name).await;
+        newest.confirmation.record_failure(Instant::now()); // until a poll shows the record
+        if let Err(failure) = confirmed {
+            self.report(&failure);
+        }
+    }
+
+    fn report(&mut self, failure: &BackupFailure) {
+        if self.last_report.is_none_or(|last| last.elapsed() >= REPORT_EVERY) {
+            self.last_report = Some(Instant::now());
+            print_failure(failure);
+        }
+    }
+}
