@@ -46,6 +46,9 @@ Examples:
 const LAST_PLAN: &str = ".last-plan.toml";
 /// `init.sh` writes this copy after it has initialized the cluster.
 const INITIAL_PLAN: &str = ".initial-plan.toml";
+/// Only a new directory gets this file. `configure.sh` then sets the key policy and deletes the file, so it changes neither an older
+/// cluster nor an administrator's later choice.
+const PENDING_KEY_POLICY: &str = ".pending-key-policy";
 
 /// A plan, and where its files go.
 #[derive(Args)]
@@ -85,6 +88,12 @@ pub fn run(args: &PlanArgs) -> Result<CommandReport, Failure> {
 
     bootstrap::ensure_authorities(out)?;
     write_generated_files(out, &[(".gitignore", "*\n".into())])?;
+    if last.is_none() {
+        write_generated_files(
+            out,
+            &[(PENDING_KEY_POLICY, "configure.sh will make rotations wait for a backup.\n".into())],
+        )?;
+    }
     files::create_private_dir(&out.join("public-files"))?;
     let mut folders = write_hosts(&plan, last.as_ref(), out)?;
     folders.extend(write_callers(&plan, last.as_ref(), out)?);

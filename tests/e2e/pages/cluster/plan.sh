@@ -45,8 +45,12 @@ claviger operator snapshot save --out snapshot --config acme/service-backup/conf
 for _ in {1..100}; do claviger doctor --skip disks && break; sleep 0.3; done
 claviger doctor --skip disks --output json | jq --exit-status '.safe and [.findings[].check] == ["approvals"]'
 
+claviger key policy --output json | jq --exit-status .policy.rotate_after_backup
+# From here on, the cluster and its directory look as if 0.4.0 had set them up.
+claviger key policy --rotate-after-backup=false
 sed -i '1i auditors = ["ines"]' plan.toml
 run_page docs/plan.md 'Add a person or a program'
+claviger key policy --output json | jq --exit-status '.policy.rotate_after_backup == false'
 claviger doctor --skip disks --config acme/operator-ines/config.toml
 run_page docs/plan.md 'Renew the certificates'
 

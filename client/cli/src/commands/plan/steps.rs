@@ -2,7 +2,7 @@
 
 use super::cluster_plan::{CLIENTS_PORT, ClusterPlan, PEERS_PORT, bracket_ipv6};
 use super::host_files::render_script;
-use super::{INITIAL_PLAN, LAST_PLAN};
+use super::{INITIAL_PLAN, LAST_PLAN, PENDING_KEY_POLICY};
 use crate::commands::cert::host::Host;
 use crate::display::shell_quote;
 use claviger_core::name::{IdentityKind, Segment};
@@ -197,7 +197,13 @@ pub fn render_scripts(plan: &ClusterPlan) -> [(&'static str, String); 2] {
     let auditors =
         [plan.uris(IdentityKind::Operator, &plan.auditors), vec![plan.backup_identity().to_string()]].concat();
     let slots = if plan.hsm.is_some() { plan.addresses().join(" ") } else { String::new() };
-    let configure = [first, administrators, ("AUDITORS", auditors.join(" ")), ("SLOT_ADDRESSES", slots)];
+    let configure = [
+        first,
+        administrators,
+        ("AUDITORS", auditors.join(" ")),
+        ("SLOT_ADDRESSES", slots),
+        ("PENDING_KEY_POLICY", PENDING_KEY_POLICY.into()),
+    ];
     [
         ("init.sh", render_script(&init, [common, include_str!("scripts/init.sh")])),
         ("configure.sh", render_script(&configure, [common, include_str!("scripts/configure.sh")])),

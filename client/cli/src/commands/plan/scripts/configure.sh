@@ -7,6 +7,11 @@ status=$(claviger operator status --wait 10 2>&1) || {
 # would seem to remove those calls, and would wait for custodians.
 for _ in 1 2 3 4 5 6 7 8 9 10; do claviger credential list > /dev/null 2>&1 && break; sleep 1; done
 unfinished=
+if [ -e "$PENDING_KEY_POLICY" ]; then
+  # The key policy needs a feature level that a new cluster reaches within seconds.
+  for _ in 1 2 3 4 5 6 7 8 9 10; do claviger key policy > /dev/null 2>&1 && break; sleep 1; done
+  if run claviger key policy --rotate-after-backup; then rm "$PENDING_KEY_POLICY"; else unfinished=yes; fi
+fi
 run claviger approval policy --add DestroyKeyVersion || unfinished=yes
 for uri in $ADMINISTRATORS; do run claviger role grant "$uri" administrator || unfinished=yes; done
 for uri in $AUDITORS; do run claviger role grant "$uri" auditor || unfinished=yes; done

@@ -38,7 +38,7 @@ systemctl --quiet enable --now claviger-backup
 
 for _ in $(seq 300); do
   if [ "$(read_metric last_success_timestamp_seconds)" != 0 ]; then
-    echo "Backups run every hour. The last verified backup in $TO is from $(date -d "@$(read_metric last_success_timestamp_seconds)")."
+    echo "Backups run every hour, and after each new key. The last verified backup in $TO is from $(date -d "@$(read_metric last_success_timestamp_seconds)")."
     exit
   fi
   if [ "$(read_metric failures_total)" != "$failures" ] || ! systemctl --quiet is-active claviger-backup; then break; fi
