@@ -124,7 +124,7 @@ impl Client {
 
     /// As [`Client::rotate_key`], but overrides the rule `rotate_after_backup`. Only for cluster administrators.
     pub async fn force_rotate_key(&self, name: &str) -> Result<v1::RotateKeyResponse, Error> {
-        self.call(rpc::ForceRotateKey, v1::RotateKeyRequest { name: name.into(), ..Default::default() }).await
+        self.call(rpc::ForceRotateKey, message!(v1::ForceRotateKeyRequest { name: name.into() })).await
     }
 
     /// Changes the rules for all keys of the cluster. [`Client::backup_status`] returns them.

@@ -1569,6 +1569,58 @@ func (x *RotateKeyRequest) GetRequestId() []byte {
 	return nil
 }
 
+type ForceRotateKeyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	RequestId     []byte                 `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForceRotateKeyRequest) Reset() {
+	*x = ForceRotateKeyRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForceRotateKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForceRotateKeyRequest) ProtoMessage() {}
+
+func (x *ForceRotateKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForceRotateKeyRequest.ProtoReflect.Descriptor instead.
+func (*ForceRotateKeyRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ForceRotateKeyRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ForceRotateKeyRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
 type RotateKeyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           *Key                   `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1579,7 +1631,7 @@ type RotateKeyResponse struct {
 
 func (x *RotateKeyResponse) Reset() {
 	*x = RotateKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[17]
+	mi := &file_claviger_v1_keys_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1643,7 @@ func (x *RotateKeyResponse) String() string {
 func (*RotateKeyResponse) ProtoMessage() {}
 
 func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[17]
+	mi := &file_claviger_v1_keys_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1656,7 @@ func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{17}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RotateKeyResponse) GetKey() *Key {
@@ -1631,7 +1683,7 @@ type PrepareKeyVersionRequest struct {
 
 func (x *PrepareKeyVersionRequest) Reset() {
 	*x = PrepareKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[18]
+	mi := &file_claviger_v1_keys_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1695,7 @@ func (x *PrepareKeyVersionRequest) String() string {
 func (*PrepareKeyVersionRequest) ProtoMessage() {}
 
 func (x *PrepareKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[18]
+	mi := &file_claviger_v1_keys_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1708,7 @@ func (x *PrepareKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*PrepareKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{18}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PrepareKeyVersionRequest) GetName() string {
@@ -1684,7 +1736,7 @@ type PrepareKeyVersionResponse struct {
 
 func (x *PrepareKeyVersionResponse) Reset() {
 	*x = PrepareKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[19]
+	mi := &file_claviger_v1_keys_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1696,7 +1748,7 @@ func (x *PrepareKeyVersionResponse) String() string {
 func (*PrepareKeyVersionResponse) ProtoMessage() {}
 
 func (x *PrepareKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[19]
+	mi := &file_claviger_v1_keys_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1709,7 +1761,7 @@ func (x *PrepareKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*PrepareKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{19}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PrepareKeyVersionResponse) GetKey() *Key {
@@ -1736,7 +1788,7 @@ type GetPublicKeySetRequest struct {
 
 func (x *GetPublicKeySetRequest) Reset() {
 	*x = GetPublicKeySetRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[20]
+	mi := &file_claviger_v1_keys_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1748,7 +1800,7 @@ func (x *GetPublicKeySetRequest) String() string {
 func (*GetPublicKeySetRequest) ProtoMessage() {}
 
 func (x *GetPublicKeySetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[20]
+	mi := &file_claviger_v1_keys_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1761,7 +1813,7 @@ func (x *GetPublicKeySetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeySetRequest.ProtoReflect.Descriptor instead.
 func (*GetPublicKeySetRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{20}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetPublicKeySetRequest) GetName() string {
@@ -1790,7 +1842,7 @@ type GetPublicKeySetResponse struct {
 
 func (x *GetPublicKeySetResponse) Reset() {
 	*x = GetPublicKeySetResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[21]
+	mi := &file_claviger_v1_keys_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1802,7 +1854,7 @@ func (x *GetPublicKeySetResponse) String() string {
 func (*GetPublicKeySetResponse) ProtoMessage() {}
 
 func (x *GetPublicKeySetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[21]
+	mi := &file_claviger_v1_keys_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1815,7 +1867,7 @@ func (x *GetPublicKeySetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeySetResponse.ProtoReflect.Descriptor instead.
 func (*GetPublicKeySetResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{21}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetPublicKeySetResponse) GetJwks() string {
@@ -1851,7 +1903,7 @@ type GetPublicKeyRequest struct {
 
 func (x *GetPublicKeyRequest) Reset() {
 	*x = GetPublicKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[22]
+	mi := &file_claviger_v1_keys_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1863,7 +1915,7 @@ func (x *GetPublicKeyRequest) String() string {
 func (*GetPublicKeyRequest) ProtoMessage() {}
 
 func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[22]
+	mi := &file_claviger_v1_keys_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1876,7 +1928,7 @@ func (x *GetPublicKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetPublicKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{22}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetPublicKeyRequest) GetName() string {
@@ -1913,7 +1965,7 @@ type GetPublicKeyResponse struct {
 
 func (x *GetPublicKeyResponse) Reset() {
 	*x = GetPublicKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[23]
+	mi := &file_claviger_v1_keys_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1925,7 +1977,7 @@ func (x *GetPublicKeyResponse) String() string {
 func (*GetPublicKeyResponse) ProtoMessage() {}
 
 func (x *GetPublicKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[23]
+	mi := &file_claviger_v1_keys_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1938,7 +1990,7 @@ func (x *GetPublicKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPublicKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetPublicKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{23}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetPublicKeyResponse) GetPem() string {
@@ -1980,7 +2032,7 @@ type EnableKeyVersionRequest struct {
 
 func (x *EnableKeyVersionRequest) Reset() {
 	*x = EnableKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[24]
+	mi := &file_claviger_v1_keys_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +2044,7 @@ func (x *EnableKeyVersionRequest) String() string {
 func (*EnableKeyVersionRequest) ProtoMessage() {}
 
 func (x *EnableKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[24]
+	mi := &file_claviger_v1_keys_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +2057,7 @@ func (x *EnableKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*EnableKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{24}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *EnableKeyVersionRequest) GetName() string {
@@ -2039,7 +2091,7 @@ type EnableKeyVersionResponse struct {
 
 func (x *EnableKeyVersionResponse) Reset() {
 	*x = EnableKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[25]
+	mi := &file_claviger_v1_keys_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2051,7 +2103,7 @@ func (x *EnableKeyVersionResponse) String() string {
 func (*EnableKeyVersionResponse) ProtoMessage() {}
 
 func (x *EnableKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[25]
+	mi := &file_claviger_v1_keys_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2064,7 +2116,7 @@ func (x *EnableKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnableKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*EnableKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{25}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EnableKeyVersionResponse) GetKey() *Key {
@@ -2092,7 +2144,7 @@ type DisableKeyVersionRequest struct {
 
 func (x *DisableKeyVersionRequest) Reset() {
 	*x = DisableKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[26]
+	mi := &file_claviger_v1_keys_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2156,7 @@ func (x *DisableKeyVersionRequest) String() string {
 func (*DisableKeyVersionRequest) ProtoMessage() {}
 
 func (x *DisableKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[26]
+	mi := &file_claviger_v1_keys_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2169,7 @@ func (x *DisableKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*DisableKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{26}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DisableKeyVersionRequest) GetName() string {
@@ -2151,7 +2203,7 @@ type DisableKeyVersionResponse struct {
 
 func (x *DisableKeyVersionResponse) Reset() {
 	*x = DisableKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[27]
+	mi := &file_claviger_v1_keys_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2163,7 +2215,7 @@ func (x *DisableKeyVersionResponse) String() string {
 func (*DisableKeyVersionResponse) ProtoMessage() {}
 
 func (x *DisableKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[27]
+	mi := &file_claviger_v1_keys_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2176,7 +2228,7 @@ func (x *DisableKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*DisableKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{27}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DisableKeyVersionResponse) GetKey() *Key {
@@ -2206,7 +2258,7 @@ type DestroyKeyVersionRequest struct {
 
 func (x *DestroyKeyVersionRequest) Reset() {
 	*x = DestroyKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[28]
+	mi := &file_claviger_v1_keys_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +2270,7 @@ func (x *DestroyKeyVersionRequest) String() string {
 func (*DestroyKeyVersionRequest) ProtoMessage() {}
 
 func (x *DestroyKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[28]
+	mi := &file_claviger_v1_keys_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +2283,7 @@ func (x *DestroyKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*DestroyKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{28}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DestroyKeyVersionRequest) GetName() string {
@@ -2272,7 +2324,7 @@ type DestroyKeyVersionResponse struct {
 
 func (x *DestroyKeyVersionResponse) Reset() {
 	*x = DestroyKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[29]
+	mi := &file_claviger_v1_keys_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2336,7 @@ func (x *DestroyKeyVersionResponse) String() string {
 func (*DestroyKeyVersionResponse) ProtoMessage() {}
 
 func (x *DestroyKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[29]
+	mi := &file_claviger_v1_keys_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2349,7 @@ func (x *DestroyKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DestroyKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*DestroyKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{29}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DestroyKeyVersionResponse) GetKey() *Key {
@@ -2327,7 +2379,7 @@ type RestoreKeyVersionRequest struct {
 
 func (x *RestoreKeyVersionRequest) Reset() {
 	*x = RestoreKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[30]
+	mi := &file_claviger_v1_keys_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2391,7 @@ func (x *RestoreKeyVersionRequest) String() string {
 func (*RestoreKeyVersionRequest) ProtoMessage() {}
 
 func (x *RestoreKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[30]
+	mi := &file_claviger_v1_keys_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2404,7 @@ func (x *RestoreKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*RestoreKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{30}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RestoreKeyVersionRequest) GetName() string {
@@ -2393,7 +2445,7 @@ type RestoreKeyVersionResponse struct {
 
 func (x *RestoreKeyVersionResponse) Reset() {
 	*x = RestoreKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[31]
+	mi := &file_claviger_v1_keys_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2405,7 +2457,7 @@ func (x *RestoreKeyVersionResponse) String() string {
 func (*RestoreKeyVersionResponse) ProtoMessage() {}
 
 func (x *RestoreKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[31]
+	mi := &file_claviger_v1_keys_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2470,7 @@ func (x *RestoreKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*RestoreKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{31}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RestoreKeyVersionResponse) GetKey() *Key {
@@ -2457,7 +2509,7 @@ type ImportKeyRequest struct {
 
 func (x *ImportKeyRequest) Reset() {
 	*x = ImportKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[32]
+	mi := &file_claviger_v1_keys_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2521,7 @@ func (x *ImportKeyRequest) String() string {
 func (*ImportKeyRequest) ProtoMessage() {}
 
 func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[32]
+	mi := &file_claviger_v1_keys_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2534,7 @@ func (x *ImportKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyRequest.ProtoReflect.Descriptor instead.
 func (*ImportKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{32}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ImportKeyRequest) GetName() string {
@@ -2546,7 +2598,7 @@ type ImportKeyResponse struct {
 
 func (x *ImportKeyResponse) Reset() {
 	*x = ImportKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[33]
+	mi := &file_claviger_v1_keys_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2558,7 +2610,7 @@ func (x *ImportKeyResponse) String() string {
 func (*ImportKeyResponse) ProtoMessage() {}
 
 func (x *ImportKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[33]
+	mi := &file_claviger_v1_keys_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2571,7 +2623,7 @@ func (x *ImportKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyResponse.ProtoReflect.Descriptor instead.
 func (*ImportKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{33}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ImportKeyResponse) GetKey() *Key {
@@ -2614,7 +2666,7 @@ type AttachKeyRequest struct {
 
 func (x *AttachKeyRequest) Reset() {
 	*x = AttachKeyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[34]
+	mi := &file_claviger_v1_keys_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2626,7 +2678,7 @@ func (x *AttachKeyRequest) String() string {
 func (*AttachKeyRequest) ProtoMessage() {}
 
 func (x *AttachKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[34]
+	mi := &file_claviger_v1_keys_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2639,7 +2691,7 @@ func (x *AttachKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachKeyRequest.ProtoReflect.Descriptor instead.
 func (*AttachKeyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{34}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AttachKeyRequest) GetName() string {
@@ -2701,7 +2753,7 @@ type AttachKeyResponse struct {
 
 func (x *AttachKeyResponse) Reset() {
 	*x = AttachKeyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[35]
+	mi := &file_claviger_v1_keys_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2713,7 +2765,7 @@ func (x *AttachKeyResponse) String() string {
 func (*AttachKeyResponse) ProtoMessage() {}
 
 func (x *AttachKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[35]
+	mi := &file_claviger_v1_keys_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2726,7 +2778,7 @@ func (x *AttachKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachKeyResponse.ProtoReflect.Descriptor instead.
 func (*AttachKeyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{35}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AttachKeyResponse) GetKey() *Key {
@@ -2756,7 +2808,7 @@ type ExportKeyVersionRequest struct {
 
 func (x *ExportKeyVersionRequest) Reset() {
 	*x = ExportKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[36]
+	mi := &file_claviger_v1_keys_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2768,7 +2820,7 @@ func (x *ExportKeyVersionRequest) String() string {
 func (*ExportKeyVersionRequest) ProtoMessage() {}
 
 func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[36]
+	mi := &file_claviger_v1_keys_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2781,7 +2833,7 @@ func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{36}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExportKeyVersionRequest) GetName() string {
@@ -2825,7 +2877,7 @@ type ExportKeyVersionResponse struct {
 
 func (x *ExportKeyVersionResponse) Reset() {
 	*x = ExportKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	mi := &file_claviger_v1_keys_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +2889,7 @@ func (x *ExportKeyVersionResponse) String() string {
 func (*ExportKeyVersionResponse) ProtoMessage() {}
 
 func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	mi := &file_claviger_v1_keys_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +2902,7 @@ func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{37}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ExportKeyVersionResponse) GetWrappedKey() []byte {
@@ -2904,7 +2956,7 @@ type Tenant struct {
 
 func (x *Tenant) Reset() {
 	*x = Tenant{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	mi := &file_claviger_v1_keys_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +2968,7 @@ func (x *Tenant) String() string {
 func (*Tenant) ProtoMessage() {}
 
 func (x *Tenant) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	mi := &file_claviger_v1_keys_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +2981,7 @@ func (x *Tenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tenant.ProtoReflect.Descriptor instead.
 func (*Tenant) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{38}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Tenant) GetName() string {
@@ -2991,7 +3043,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[39]
+	mi := &file_claviger_v1_keys_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3003,7 +3055,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[39]
+	mi := &file_claviger_v1_keys_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3016,7 +3068,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{39}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListTenantsRequest) GetPageToken() []byte {
@@ -3041,7 +3093,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[40]
+	mi := &file_claviger_v1_keys_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3105,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[40]
+	mi := &file_claviger_v1_keys_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3118,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{40}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListTenantsResponse) GetNames() []string {
@@ -3107,7 +3159,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[41]
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3171,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[41]
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3184,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{41}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -3159,7 +3211,7 @@ type GetTenantResponse struct {
 
 func (x *GetTenantResponse) Reset() {
 	*x = GetTenantResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3171,7 +3223,7 @@ func (x *GetTenantResponse) String() string {
 func (*GetTenantResponse) ProtoMessage() {}
 
 func (x *GetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3184,7 +3236,7 @@ func (x *GetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantResponse.ProtoReflect.Descriptor instead.
 func (*GetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{42}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetTenantResponse) GetTenant() *Tenant {
@@ -3216,7 +3268,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3280,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3293,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{43}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -3289,7 +3341,7 @@ type UpdateTenantResponse struct {
 
 func (x *UpdateTenantResponse) Reset() {
 	*x = UpdateTenantResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3301,7 +3353,7 @@ func (x *UpdateTenantResponse) String() string {
 func (*UpdateTenantResponse) ProtoMessage() {}
 
 func (x *UpdateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3314,7 +3366,7 @@ func (x *UpdateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantResponse.ProtoReflect.Descriptor instead.
 func (*UpdateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{44}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *UpdateTenantResponse) GetTenant() *Tenant {
@@ -3342,7 +3394,7 @@ type KeyPolicy struct {
 
 func (x *KeyPolicy) Reset() {
 	*x = KeyPolicy{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3406,7 @@ func (x *KeyPolicy) String() string {
 func (*KeyPolicy) ProtoMessage() {}
 
 func (x *KeyPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3419,7 @@ func (x *KeyPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPolicy.ProtoReflect.Descriptor instead.
 func (*KeyPolicy) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *KeyPolicy) GetRotateAfterBackup() bool {
@@ -3388,7 +3440,7 @@ type UpdateKeyPolicyRequest struct {
 
 func (x *UpdateKeyPolicyRequest) Reset() {
 	*x = UpdateKeyPolicyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3452,7 @@ func (x *UpdateKeyPolicyRequest) String() string {
 func (*UpdateKeyPolicyRequest) ProtoMessage() {}
 
 func (x *UpdateKeyPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3465,7 @@ func (x *UpdateKeyPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyPolicyRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UpdateKeyPolicyRequest) GetRotateAfterBackup() bool {
@@ -3440,7 +3492,7 @@ type UpdateKeyPolicyResponse struct {
 
 func (x *UpdateKeyPolicyResponse) Reset() {
 	*x = UpdateKeyPolicyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3504,7 @@ func (x *UpdateKeyPolicyResponse) String() string {
 func (*UpdateKeyPolicyResponse) ProtoMessage() {}
 
 func (x *UpdateKeyPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3517,7 @@ func (x *UpdateKeyPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyPolicyResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UpdateKeyPolicyResponse) GetPolicy() *KeyPolicy {
@@ -3497,7 +3549,7 @@ type KeyAnnotations struct {
 
 func (x *KeyAnnotations) Reset() {
 	*x = KeyAnnotations{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3509,7 +3561,7 @@ func (x *KeyAnnotations) String() string {
 func (*KeyAnnotations) ProtoMessage() {}
 
 func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3522,7 +3574,7 @@ func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyAnnotations.ProtoReflect.Descriptor instead.
 func (*KeyAnnotations) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *KeyAnnotations) GetDescription() string {
@@ -3563,7 +3615,7 @@ type CreateKeyWithOptionsRequest struct {
 
 func (x *CreateKeyWithOptionsRequest) Reset() {
 	*x = CreateKeyWithOptionsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3575,7 +3627,7 @@ func (x *CreateKeyWithOptionsRequest) String() string {
 func (*CreateKeyWithOptionsRequest) ProtoMessage() {}
 
 func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3588,7 +3640,7 @@ func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyWithOptionsRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyWithOptionsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CreateKeyWithOptionsRequest) GetKey() *CreateKeyRequest {
@@ -3642,7 +3694,7 @@ type UpdateKeyAnnotationsRequest struct {
 
 func (x *UpdateKeyAnnotationsRequest) Reset() {
 	*x = UpdateKeyAnnotationsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3706,7 @@ func (x *UpdateKeyAnnotationsRequest) String() string {
 func (*UpdateKeyAnnotationsRequest) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3719,7 @@ func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *UpdateKeyAnnotationsRequest) GetName() string {
@@ -3714,7 +3766,7 @@ type UpdateKeyAnnotationsResponse struct {
 
 func (x *UpdateKeyAnnotationsResponse) Reset() {
 	*x = UpdateKeyAnnotationsResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3726,7 +3778,7 @@ func (x *UpdateKeyAnnotationsResponse) String() string {
 func (*UpdateKeyAnnotationsResponse) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3739,7 +3791,7 @@ func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UpdateKeyAnnotationsResponse) GetRevision() uint64 {
@@ -3763,7 +3815,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3827,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3840,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Alias) GetName() string {
@@ -3832,7 +3884,7 @@ type CreateAliasRequest struct {
 
 func (x *CreateAliasRequest) Reset() {
 	*x = CreateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3844,7 +3896,7 @@ func (x *CreateAliasRequest) String() string {
 func (*CreateAliasRequest) ProtoMessage() {}
 
 func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3857,7 +3909,7 @@ func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasRequest.ProtoReflect.Descriptor instead.
 func (*CreateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CreateAliasRequest) GetName() string {
@@ -3891,7 +3943,7 @@ type CreateAliasResponse struct {
 
 func (x *CreateAliasResponse) Reset() {
 	*x = CreateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3903,7 +3955,7 @@ func (x *CreateAliasResponse) String() string {
 func (*CreateAliasResponse) ProtoMessage() {}
 
 func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3916,7 +3968,7 @@ func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasResponse.ProtoReflect.Descriptor instead.
 func (*CreateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CreateAliasResponse) GetAlias() *Alias {
@@ -3946,7 +3998,7 @@ type UpdateAliasRequest struct {
 
 func (x *UpdateAliasRequest) Reset() {
 	*x = UpdateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[55]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4010,7 @@ func (x *UpdateAliasRequest) String() string {
 func (*UpdateAliasRequest) ProtoMessage() {}
 
 func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[55]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4023,7 @@ func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{55}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UpdateAliasRequest) GetName() string {
@@ -4005,7 +4057,7 @@ type UpdateAliasResponse struct {
 
 func (x *UpdateAliasResponse) Reset() {
 	*x = UpdateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[56]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4017,7 +4069,7 @@ func (x *UpdateAliasResponse) String() string {
 func (*UpdateAliasResponse) ProtoMessage() {}
 
 func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[56]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4030,7 +4082,7 @@ func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasResponse.ProtoReflect.Descriptor instead.
 func (*UpdateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{56}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *UpdateAliasResponse) GetAlias() *Alias {
@@ -4058,7 +4110,7 @@ type DeleteAliasRequest struct {
 
 func (x *DeleteAliasRequest) Reset() {
 	*x = DeleteAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[57]
+	mi := &file_claviger_v1_keys_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4070,7 +4122,7 @@ func (x *DeleteAliasRequest) String() string {
 func (*DeleteAliasRequest) ProtoMessage() {}
 
 func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[57]
+	mi := &file_claviger_v1_keys_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4083,7 +4135,7 @@ func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasRequest.ProtoReflect.Descriptor instead.
 func (*DeleteAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{57}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteAliasRequest) GetName() string {
@@ -4111,7 +4163,7 @@ type DeleteAliasResponse struct {
 
 func (x *DeleteAliasResponse) Reset() {
 	*x = DeleteAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[58]
+	mi := &file_claviger_v1_keys_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4123,7 +4175,7 @@ func (x *DeleteAliasResponse) String() string {
 func (*DeleteAliasResponse) ProtoMessage() {}
 
 func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[58]
+	mi := &file_claviger_v1_keys_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4136,7 +4188,7 @@ func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasResponse.ProtoReflect.Descriptor instead.
 func (*DeleteAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{58}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DeleteAliasResponse) GetAlias() *Alias {
@@ -4167,7 +4219,7 @@ type ListAliasesRequest struct {
 
 func (x *ListAliasesRequest) Reset() {
 	*x = ListAliasesRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[59]
+	mi := &file_claviger_v1_keys_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4179,7 +4231,7 @@ func (x *ListAliasesRequest) String() string {
 func (*ListAliasesRequest) ProtoMessage() {}
 
 func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[59]
+	mi := &file_claviger_v1_keys_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4192,7 +4244,7 @@ func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesRequest.ProtoReflect.Descriptor instead.
 func (*ListAliasesRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{59}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListAliasesRequest) GetParent() string {
@@ -4228,7 +4280,7 @@ type ListAliasesResponse struct {
 
 func (x *ListAliasesResponse) Reset() {
 	*x = ListAliasesResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[60]
+	mi := &file_claviger_v1_keys_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4240,7 +4292,7 @@ func (x *ListAliasesResponse) String() string {
 func (*ListAliasesResponse) ProtoMessage() {}
 
 func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[60]
+	mi := &file_claviger_v1_keys_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4253,7 +4305,7 @@ func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesResponse.ProtoReflect.Descriptor instead.
 func (*ListAliasesResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{60}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListAliasesResponse) GetAliases() []*Alias {
@@ -4395,6 +4447,10 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"E\n" +
 	"\x10RotateKeyRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"J\n" +
+	"\x15ForceRotateKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x02 \x01(\fR\trequestId\"S\n" +
@@ -4674,7 +4730,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x19KEY_VERSION_STATE_ENABLED\x10\x01\x12\x1e\n" +
 	"\x1aKEY_VERSION_STATE_DISABLED\x10\x02\x12'\n" +
 	"#KEY_VERSION_STATE_DESTROY_SCHEDULED\x10\x03\x12\x1f\n" +
-	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\x8f\x14\n" +
+	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\x94\x14\n" +
 	"\x04Keys\x12P\n" +
 	"\tCreateKey\x12\x1d.claviger.v1.CreateKeyRequest\x1a\x1e.claviger.v1.CreateKeyResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
 	"\x06GetKey\x12\x1a.claviger.v1.GetKeyRequest\x1a\x1b.claviger.v1.GetKeyResponse\"\x04\x88\xc3\x1c\x01\x12M\n" +
@@ -4683,8 +4739,8 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\tEnableKey\x12\x1d.claviger.v1.EnableKeyRequest\x1a\x1e.claviger.v1.EnableKeyResponse\"\x04\x88\xc3\x1c\x01\x12S\n" +
 	"\n" +
 	"DisableKey\x12\x1e.claviger.v1.DisableKeyRequest\x1a\x1f.claviger.v1.DisableKeyResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
-	"\tRotateKey\x12\x1d.claviger.v1.RotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12U\n" +
-	"\x0eForceRotateKey\x12\x1d.claviger.v1.RotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
+	"\tRotateKey\x12\x1d.claviger.v1.RotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12Z\n" +
+	"\x0eForceRotateKey\x12\".claviger.v1.ForceRotateKeyRequest\x1a\x1e.claviger.v1.RotateKeyResponse\"\x04\x88\xc3\x1c\x01\x12h\n" +
 	"\x11PrepareKeyVersion\x12%.claviger.v1.PrepareKeyVersionRequest\x1a&.claviger.v1.PrepareKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12b\n" +
 	"\x0fGetPublicKeySet\x12#.claviger.v1.GetPublicKeySetRequest\x1a$.claviger.v1.GetPublicKeySetResponse\"\x04\x88\xc3\x1c\x01\x12Y\n" +
 	"\fGetPublicKey\x12 .claviger.v1.GetPublicKeyRequest\x1a!.claviger.v1.GetPublicKeyResponse\"\x04\x88\xc3\x1c\x01\x12f\n" +
@@ -4719,7 +4775,7 @@ func file_claviger_v1_keys_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_claviger_v1_keys_proto_goTypes = []any{
 	(Algorithm)(0),                       // 0: claviger.v1.Algorithm
 	(ProtectionLevel)(0),                 // 1: claviger.v1.ProtectionLevel
@@ -4742,129 +4798,130 @@ var file_claviger_v1_keys_proto_goTypes = []any{
 	(*DisableKeyRequest)(nil),            // 18: claviger.v1.DisableKeyRequest
 	(*DisableKeyResponse)(nil),           // 19: claviger.v1.DisableKeyResponse
 	(*RotateKeyRequest)(nil),             // 20: claviger.v1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),            // 21: claviger.v1.RotateKeyResponse
-	(*PrepareKeyVersionRequest)(nil),     // 22: claviger.v1.PrepareKeyVersionRequest
-	(*PrepareKeyVersionResponse)(nil),    // 23: claviger.v1.PrepareKeyVersionResponse
-	(*GetPublicKeySetRequest)(nil),       // 24: claviger.v1.GetPublicKeySetRequest
-	(*GetPublicKeySetResponse)(nil),      // 25: claviger.v1.GetPublicKeySetResponse
-	(*GetPublicKeyRequest)(nil),          // 26: claviger.v1.GetPublicKeyRequest
-	(*GetPublicKeyResponse)(nil),         // 27: claviger.v1.GetPublicKeyResponse
-	(*EnableKeyVersionRequest)(nil),      // 28: claviger.v1.EnableKeyVersionRequest
-	(*EnableKeyVersionResponse)(nil),     // 29: claviger.v1.EnableKeyVersionResponse
-	(*DisableKeyVersionRequest)(nil),     // 30: claviger.v1.DisableKeyVersionRequest
-	(*DisableKeyVersionResponse)(nil),    // 31: claviger.v1.DisableKeyVersionResponse
-	(*DestroyKeyVersionRequest)(nil),     // 32: claviger.v1.DestroyKeyVersionRequest
-	(*DestroyKeyVersionResponse)(nil),    // 33: claviger.v1.DestroyKeyVersionResponse
-	(*RestoreKeyVersionRequest)(nil),     // 34: claviger.v1.RestoreKeyVersionRequest
-	(*RestoreKeyVersionResponse)(nil),    // 35: claviger.v1.RestoreKeyVersionResponse
-	(*ImportKeyRequest)(nil),             // 36: claviger.v1.ImportKeyRequest
-	(*ImportKeyResponse)(nil),            // 37: claviger.v1.ImportKeyResponse
-	(*AttachKeyRequest)(nil),             // 38: claviger.v1.AttachKeyRequest
-	(*AttachKeyResponse)(nil),            // 39: claviger.v1.AttachKeyResponse
-	(*ExportKeyVersionRequest)(nil),      // 40: claviger.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),     // 41: claviger.v1.ExportKeyVersionResponse
-	(*Tenant)(nil),                       // 42: claviger.v1.Tenant
-	(*ListTenantsRequest)(nil),           // 43: claviger.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),          // 44: claviger.v1.ListTenantsResponse
-	(*GetTenantRequest)(nil),             // 45: claviger.v1.GetTenantRequest
-	(*GetTenantResponse)(nil),            // 46: claviger.v1.GetTenantResponse
-	(*UpdateTenantRequest)(nil),          // 47: claviger.v1.UpdateTenantRequest
-	(*UpdateTenantResponse)(nil),         // 48: claviger.v1.UpdateTenantResponse
-	(*KeyPolicy)(nil),                    // 49: claviger.v1.KeyPolicy
-	(*UpdateKeyPolicyRequest)(nil),       // 50: claviger.v1.UpdateKeyPolicyRequest
-	(*UpdateKeyPolicyResponse)(nil),      // 51: claviger.v1.UpdateKeyPolicyResponse
-	(*KeyAnnotations)(nil),               // 52: claviger.v1.KeyAnnotations
-	(*CreateKeyWithOptionsRequest)(nil),  // 53: claviger.v1.CreateKeyWithOptionsRequest
-	(*UpdateKeyAnnotationsRequest)(nil),  // 54: claviger.v1.UpdateKeyAnnotationsRequest
-	(*UpdateKeyAnnotationsResponse)(nil), // 55: claviger.v1.UpdateKeyAnnotationsResponse
-	(*Alias)(nil),                        // 56: claviger.v1.Alias
-	(*CreateAliasRequest)(nil),           // 57: claviger.v1.CreateAliasRequest
-	(*CreateAliasResponse)(nil),          // 58: claviger.v1.CreateAliasResponse
-	(*UpdateAliasRequest)(nil),           // 59: claviger.v1.UpdateAliasRequest
-	(*UpdateAliasResponse)(nil),          // 60: claviger.v1.UpdateAliasResponse
-	(*DeleteAliasRequest)(nil),           // 61: claviger.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),          // 62: claviger.v1.DeleteAliasResponse
-	(*ListAliasesRequest)(nil),           // 63: claviger.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),          // 64: claviger.v1.ListAliasesResponse
-	nil,                                  // 65: claviger.v1.Key.LabelsEntry
-	nil,                                  // 66: claviger.v1.CreateKeyRequest.LabelsEntry
-	nil,                                  // 67: claviger.v1.Labels.LabelsEntry
-	nil,                                  // 68: claviger.v1.ImportKeyRequest.LabelsEntry
-	nil,                                  // 69: claviger.v1.AttachKeyRequest.LabelsEntry
-	nil,                                  // 70: claviger.v1.KeyAnnotations.TagsEntry
-	nil,                                  // 71: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	nil,                                  // 72: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	(*timestamppb.Timestamp)(nil),        // 73: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),          // 74: google.protobuf.Duration
-	(*ReadOptions)(nil),                  // 75: claviger.v1.ReadOptions
+	(*ForceRotateKeyRequest)(nil),        // 21: claviger.v1.ForceRotateKeyRequest
+	(*RotateKeyResponse)(nil),            // 22: claviger.v1.RotateKeyResponse
+	(*PrepareKeyVersionRequest)(nil),     // 23: claviger.v1.PrepareKeyVersionRequest
+	(*PrepareKeyVersionResponse)(nil),    // 24: claviger.v1.PrepareKeyVersionResponse
+	(*GetPublicKeySetRequest)(nil),       // 25: claviger.v1.GetPublicKeySetRequest
+	(*GetPublicKeySetResponse)(nil),      // 26: claviger.v1.GetPublicKeySetResponse
+	(*GetPublicKeyRequest)(nil),          // 27: claviger.v1.GetPublicKeyRequest
+	(*GetPublicKeyResponse)(nil),         // 28: claviger.v1.GetPublicKeyResponse
+	(*EnableKeyVersionRequest)(nil),      // 29: claviger.v1.EnableKeyVersionRequest
+	(*EnableKeyVersionResponse)(nil),     // 30: claviger.v1.EnableKeyVersionResponse
+	(*DisableKeyVersionRequest)(nil),     // 31: claviger.v1.DisableKeyVersionRequest
+	(*DisableKeyVersionResponse)(nil),    // 32: claviger.v1.DisableKeyVersionResponse
+	(*DestroyKeyVersionRequest)(nil),     // 33: claviger.v1.DestroyKeyVersionRequest
+	(*DestroyKeyVersionResponse)(nil),    // 34: claviger.v1.DestroyKeyVersionResponse
+	(*RestoreKeyVersionRequest)(nil),     // 35: claviger.v1.RestoreKeyVersionRequest
+	(*RestoreKeyVersionResponse)(nil),    // 36: claviger.v1.RestoreKeyVersionResponse
+	(*ImportKeyRequest)(nil),             // 37: claviger.v1.ImportKeyRequest
+	(*ImportKeyResponse)(nil),            // 38: claviger.v1.ImportKeyResponse
+	(*AttachKeyRequest)(nil),             // 39: claviger.v1.AttachKeyRequest
+	(*AttachKeyResponse)(nil),            // 40: claviger.v1.AttachKeyResponse
+	(*ExportKeyVersionRequest)(nil),      // 41: claviger.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),     // 42: claviger.v1.ExportKeyVersionResponse
+	(*Tenant)(nil),                       // 43: claviger.v1.Tenant
+	(*ListTenantsRequest)(nil),           // 44: claviger.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),          // 45: claviger.v1.ListTenantsResponse
+	(*GetTenantRequest)(nil),             // 46: claviger.v1.GetTenantRequest
+	(*GetTenantResponse)(nil),            // 47: claviger.v1.GetTenantResponse
+	(*UpdateTenantRequest)(nil),          // 48: claviger.v1.UpdateTenantRequest
+	(*UpdateTenantResponse)(nil),         // 49: claviger.v1.UpdateTenantResponse
+	(*KeyPolicy)(nil),                    // 50: claviger.v1.KeyPolicy
+	(*UpdateKeyPolicyRequest)(nil),       // 51: claviger.v1.UpdateKeyPolicyRequest
+	(*UpdateKeyPolicyResponse)(nil),      // 52: claviger.v1.UpdateKeyPolicyResponse
+	(*KeyAnnotations)(nil),               // 53: claviger.v1.KeyAnnotations
+	(*CreateKeyWithOptionsRequest)(nil),  // 54: claviger.v1.CreateKeyWithOptionsRequest
+	(*UpdateKeyAnnotationsRequest)(nil),  // 55: claviger.v1.UpdateKeyAnnotationsRequest
+	(*UpdateKeyAnnotationsResponse)(nil), // 56: claviger.v1.UpdateKeyAnnotationsResponse
+	(*Alias)(nil),                        // 57: claviger.v1.Alias
+	(*CreateAliasRequest)(nil),           // 58: claviger.v1.CreateAliasRequest
+	(*CreateAliasResponse)(nil),          // 59: claviger.v1.CreateAliasResponse
+	(*UpdateAliasRequest)(nil),           // 60: claviger.v1.UpdateAliasRequest
+	(*UpdateAliasResponse)(nil),          // 61: claviger.v1.UpdateAliasResponse
+	(*DeleteAliasRequest)(nil),           // 62: claviger.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),          // 63: claviger.v1.DeleteAliasResponse
+	(*ListAliasesRequest)(nil),           // 64: claviger.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),          // 65: claviger.v1.ListAliasesResponse
+	nil,                                  // 66: claviger.v1.Key.LabelsEntry
+	nil,                                  // 67: claviger.v1.CreateKeyRequest.LabelsEntry
+	nil,                                  // 68: claviger.v1.Labels.LabelsEntry
+	nil,                                  // 69: claviger.v1.ImportKeyRequest.LabelsEntry
+	nil,                                  // 70: claviger.v1.AttachKeyRequest.LabelsEntry
+	nil,                                  // 71: claviger.v1.KeyAnnotations.TagsEntry
+	nil,                                  // 72: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	nil,                                  // 73: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	(*timestamppb.Timestamp)(nil),        // 74: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),          // 75: google.protobuf.Duration
+	(*ReadOptions)(nil),                  // 76: claviger.v1.ReadOptions
 }
 var file_claviger_v1_keys_proto_depIdxs = []int32{
 	0,  // 0: claviger.v1.Key.algorithm:type_name -> claviger.v1.Algorithm
 	2,  // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
 	5,  // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
-	65, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
-	73, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	73, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
-	74, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	73, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	74, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	66, // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
+	74, // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	74, // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
+	75, // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	74, // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	75, // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	1,  // 9: claviger.v1.Key.protection_level:type_name -> claviger.v1.ProtectionLevel
 	6,  // 10: claviger.v1.Key.hsm_objects:type_name -> claviger.v1.HsmObject
-	73, // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	74, // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
 	3,  // 12: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
-	73, // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
-	73, // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
+	74, // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
+	74, // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
 	0,  // 15: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	66, // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
-	74, // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	74, // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	67, // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
+	75, // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	75, // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	4,  // 19: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
-	75, // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	76, // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	4,  // 21: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
-	52, // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
-	75, // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
+	53, // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
+	76, // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
 	4,  // 24: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
 	14, // 25: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
-	74, // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	67, // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
+	75, // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	68, // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
 	4,  // 28: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 29: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 30: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 31: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
 	4,  // 32: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
-	75, // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
-	75, // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	76, // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
+	76, // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	0,  // 35: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
 	4,  // 36: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,  // 37: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,  // 38: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,  // 39: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
 	0,  // 40: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	68, // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
+	69, // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
 	4,  // 42: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
 	0,  // 43: claviger.v1.AttachKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	69, // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
+	70, // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
 	4,  // 45: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
 	0,  // 46: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
-	74, // 47: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
-	74, // 48: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	75, // 49: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
-	42, // 50: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	74, // 51: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
-	74, // 52: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	42, // 53: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	49, // 54: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
-	70, // 55: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	75, // 47: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
+	75, // 48: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	76, // 49: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
+	43, // 50: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	75, // 51: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
+	75, // 52: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	43, // 53: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	50, // 54: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
+	71, // 55: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
 	7,  // 56: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
-	71, // 57: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	72, // 57: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
 	1,  // 58: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
-	72, // 59: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	73, // 60: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	73, // 61: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	56, // 62: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
-	56, // 63: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
-	56, // 64: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
-	56, // 65: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	73, // 59: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	74, // 60: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	74, // 61: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	57, // 62: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	57, // 63: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	57, // 64: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	57, // 65: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
 	7,  // 66: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
 	9,  // 67: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
 	11, // 68: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
@@ -4872,55 +4929,55 @@ var file_claviger_v1_keys_proto_depIdxs = []int32{
 	16, // 70: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
 	18, // 71: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
 	20, // 72: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	20, // 73: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.RotateKeyRequest
-	22, // 74: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	24, // 75: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	26, // 76: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	53, // 77: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
-	54, // 78: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
-	57, // 79: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
-	59, // 80: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
-	61, // 81: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
-	63, // 82: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
-	28, // 83: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	30, // 84: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	32, // 85: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	34, // 86: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	36, // 87: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	38, // 88: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
-	40, // 89: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	43, // 90: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	45, // 91: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	47, // 92: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	50, // 93: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
+	21, // 73: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
+	23, // 74: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	25, // 75: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	27, // 76: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	54, // 77: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	55, // 78: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	58, // 79: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	60, // 80: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	62, // 81: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	64, // 82: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	29, // 83: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	31, // 84: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	33, // 85: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	35, // 86: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	37, // 87: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	39, // 88: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
+	41, // 89: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	44, // 90: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	46, // 91: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	48, // 92: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	51, // 93: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
 	8,  // 94: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
 	10, // 95: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
 	12, // 96: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
 	15, // 97: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
 	17, // 98: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
 	19, // 99: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	21, // 100: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	21, // 101: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
-	23, // 102: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	25, // 103: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	27, // 104: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	22, // 100: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	22, // 101: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
+	24, // 102: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	26, // 103: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	28, // 104: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
 	8,  // 105: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
-	55, // 106: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
-	58, // 107: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
-	60, // 108: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
-	62, // 109: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
-	64, // 110: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
-	29, // 111: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	31, // 112: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	33, // 113: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	35, // 114: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	37, // 115: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	39, // 116: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
-	41, // 117: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	44, // 118: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	46, // 119: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	48, // 120: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	51, // 121: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
+	56, // 106: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	59, // 107: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	61, // 108: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	63, // 109: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	65, // 110: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	30, // 111: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	32, // 112: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	34, // 113: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	36, // 114: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	38, // 115: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	40, // 116: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
+	42, // 117: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	45, // 118: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	47, // 119: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	49, // 120: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	52, // 121: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
 	94, // [94:122] is the sub-list for method output_type
 	66, // [66:94] is the sub-list for method input_type
 	66, // [66:66] is the sub-list for extension type_name
@@ -4935,16 +4992,16 @@ func file_claviger_v1_keys_proto_init() {
 	}
 	file_claviger_v1_common_proto_init()
 	file_claviger_v1_keys_proto_msgTypes[9].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[43].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[46].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[50].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[44].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[47].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[51].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_keys_proto_rawDesc), len(file_claviger_v1_keys_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   69,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -79,7 +79,7 @@ type KeysClient interface {
 	// It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
 	RotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
 	// Works like RotateKey, but overrides the rule `rotate_after_backup`. Use it after a leak. Needs feature level 9.
-	ForceRotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
+	ForceRotateKey(ctx context.Context, in *ForceRotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
 	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
 	PrepareKeyVersion(ctx context.Context, in *PrepareKeyVersionRequest, opts ...grpc.CallOption) (*PrepareKeyVersionResponse, error)
@@ -209,7 +209,7 @@ func (c *keysClient) RotateKey(ctx context.Context, in *RotateKeyRequest, opts .
 	return out, nil
 }
 
-func (c *keysClient) ForceRotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error) {
+func (c *keysClient) ForceRotateKey(ctx context.Context, in *ForceRotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RotateKeyResponse)
 	err := c.cc.Invoke(ctx, Keys_ForceRotateKey_FullMethodName, in, out, cOpts...)
@@ -447,7 +447,7 @@ type KeysServer interface {
 	// It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
 	RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error)
 	// Works like RotateKey, but overrides the rule `rotate_after_backup`. Use it after a leak. Needs feature level 9.
-	ForceRotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error)
+	ForceRotateKey(context.Context, *ForceRotateKeyRequest) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
 	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
 	PrepareKeyVersion(context.Context, *PrepareKeyVersionRequest) (*PrepareKeyVersionResponse, error)
@@ -528,7 +528,7 @@ func (UnimplementedKeysServer) DisableKey(context.Context, *DisableKeyRequest) (
 func (UnimplementedKeysServer) RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateKey not implemented")
 }
-func (UnimplementedKeysServer) ForceRotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error) {
+func (UnimplementedKeysServer) ForceRotateKey(context.Context, *ForceRotateKeyRequest) (*RotateKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ForceRotateKey not implemented")
 }
 func (UnimplementedKeysServer) PrepareKeyVersion(context.Context, *PrepareKeyVersionRequest) (*PrepareKeyVersionResponse, error) {
@@ -739,7 +739,7 @@ func _Keys_RotateKey_Handler(srv interface{}, ctx context.Context, dec func(inte
 }
 
 func _Keys_ForceRotateKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RotateKeyRequest)
+	in := new(ForceRotateKeyRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
@@ -751,7 +751,7 @@ func _Keys_ForceRotateKey_Handler(srv interface{}, ctx context.Context, dec func
 		FullMethod: Keys_ForceRotateKey_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(KeysServer).ForceRotateKey(ctx, req.(*RotateKeyRequest))
+		return srv.(KeysServer).ForceRotateKey(ctx, req.(*ForceRotateKeyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }

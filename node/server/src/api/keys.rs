@@ -20,7 +20,7 @@ implement_service! {
         EnableKey enable_key: parse_enable_key => service.enable_key => enable_key_response;
         DisableKey disable_key: parse_disable_key => service.disable_key => disable_key_response;
         RotateKey rotate_key: parse_rotate_key => service.rotate_key => rotate_key_response;
-        ForceRotateKey force_rotate_key: parse_rotate_key => service.force_rotate_key => rotate_key_response;
+        ForceRotateKey force_rotate_key: parse_force_rotate_key => service.force_rotate_key => rotate_key_response;
         UpdateKeyPolicy update_key_policy:
             parse_update_key_policy => service.update_key_policy => update_key_policy_response;
         PrepareKeyVersion prepare_key_version:

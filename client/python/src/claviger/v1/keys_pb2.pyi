@@ -305,6 +305,14 @@ class ExportKeyVersionResponse(_message.Message):
     wrapped_key: bytes
     def __init__(self, wrapped_key: _Optional[bytes] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., version_id: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
 
+class ForceRotateKeyRequest(_message.Message):
+    __slots__ = ["name", "request_id"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    request_id: bytes
+    def __init__(self, name: _Optional[str] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
 class GetKeyRequest(_message.Message):
     __slots__ = ["name", "read"]
     NAME_FIELD_NUMBER: _ClassVar[int]

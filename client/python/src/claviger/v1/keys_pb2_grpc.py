@@ -51,7 +51,7 @@ class KeysStub(object):
                 )
         self.ForceRotateKey = channel.unary_unary(
                 '/claviger.v1.Keys/ForceRotateKey',
-                request_serializer=claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.SerializeToString,
+                request_serializer=claviger_dot_v1_dot_keys__pb2.ForceRotateKeyRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.FromString,
                 )
         self.PrepareKeyVersion = channel.unary_unary(
@@ -413,7 +413,7 @@ def add_KeysServicer_to_server(servicer, server):
             ),
             'ForceRotateKey': grpc.unary_unary_rpc_method_handler(
                     servicer.ForceRotateKey,
-                    request_deserializer=claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.FromString,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.ForceRotateKeyRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.SerializeToString,
             ),
             'PrepareKeyVersion': grpc.unary_unary_rpc_method_handler(
@@ -657,7 +657,7 @@ class Keys(object):
             timeout=None,
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/ForceRotateKey',
-            claviger_dot_v1_dot_keys__pb2.RotateKeyRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.ForceRotateKeyRequest.SerializeToString,
             claviger_dot_v1_dot_keys__pb2.RotateKeyResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

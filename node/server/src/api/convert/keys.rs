@@ -134,6 +134,10 @@ pub(in crate::api) fn parse_rotate_key(mut req: v1::RotateKeyRequest) -> Convert
     })
 }
 
+pub(in crate::api) fn parse_force_rotate_key(req: v1::ForceRotateKeyRequest) -> ConvertResult<KeyRequest> {
+    parse_rotate_key(v1::RotateKeyRequest { name: req.name, request_id: req.request_id })
+}
+
 pub(in crate::api) fn parse_update_key_policy(
     mut req: v1::UpdateKeyPolicyRequest,
 ) -> ConvertResult<UpdateKeyPolicyParams> {
