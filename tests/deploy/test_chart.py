@@ -77,7 +77,7 @@ def test_a_backup_runs_and_an_upgrade_restarts_no_node(cluster: ControlPlane, ku
     before = {name: pod.process.pid for name, pod in kubelet.pods.items()}
     save_backup(kubelet)
     cluster.shell(f"{UPGRADE} --set image.tag=next")
-    assert len(cluster.shell(f"claviger-backup list --to kubelet/{NAMESPACE}/backups/claviger").splitlines()) == 1
+    assert len(cluster.shell(f"claviger-backup list --to kubelet/{NAMESPACE}/backups/claviger | grep -v change").splitlines()) == 1
     assert before.items() <= {name: pod.process.pid for name, pod in kubelet.pods.items()}.items()
     rules = cluster.items(f"apis/monitoring.coreos.com/v1/namespaces/{NAMESPACE}/prometheusrules")[0]["spec"]
     (cluster.folder / "rules.json").write_text(json.dumps(rules))

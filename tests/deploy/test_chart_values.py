@@ -139,3 +139,23 @@ def test_fullname_override_renames_resources_and_references():
     assert all(name.split("/")[1].startswith("store") for name in resources)
     assert not re.findall(r'"claviger-(?:\d|nodes|audit)|[nN]ame": "claviger-backup"', json.dumps(resources))
     assert '"store-1-0.store-nodes.keys.svc:7002"' in resources["ConfigMap/store"]["data"]["clavigerd.toml"]
+
+
+@pytest.mark.parametrize("on_change", [True, None])
+def test_copies_on_change_go_where_the_scheduled_backups_go(on_change: bool | None):
+    """None stands for `--reuse-values` from a release without this value."""
+    values = REQUIRED | dict(backup=dict(enabled=True, claimName="backups", lineage="a", onChange=on_change))
+    resources = render(values)
+    job = resources["CronJob/claviger-backup"]["spec"]["jobTemplate"]["spec"]["template"]
+    watcher = resources["Deployment/claviger-backup-on-change"]["spec"]["template"]
+
+    once = job["spec"]["containers"][0]
+    changes_only = dict(name="CLAVIGER_BACKUP_CHANGES_ONLY", value="true")
+    assert watcher["spec"]["containers"] == [once | dict(args=["run", *once["args"][1:]], env=[*once["env"], changes_only])]
+    assert watcher["spec"]["volumes"] == job["spec"]["volumes"]
+
+    for pod, other in (job, watcher), (watcher, job):
+        [same_host] = pod["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        assert same_host["labelSelector"]["matchLabels"].items() <= other["metadata"]["labels"].items()
+
+    assert "Deployment/claviger-backup-on-change" not in render(values, "--set", "backup.onChange=false")

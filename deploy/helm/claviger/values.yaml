@@ -132,12 +132,15 @@ networkPolicy:
     - namespaceSelector:
         matchLabels: { kubernetes.io/metadata.name: monitoring }
 
-# A CronJob. Its identity spiffe://DOMAIN/claviger/service/backup needs the role auditor. Its files are in the Secret RELEASE-backup.
+# A CronJob and a Deployment. Their identity spiffe://DOMAIN/claviger/service/backup needs the role auditor.
+# Its files are in the Secret RELEASE-backup.
 backup:
   enabled: false
   schedule: "17 * * * *"
   # The time between two runs of the schedule. The alert fires after three of them without a backup.
   everyMinutes: 60
+  # The Deployment, which copies new keys within seconds. Turn it off if claimName is a ReadWriteOncePod claim.
+  onChange: true
   # One of the two: a bucket such as s3://acme-keys/prod (deploy/runbooks/backups.md), or a claim, in which the release gets a folder.
   to: ""
   claimName: ""
