@@ -7,6 +7,7 @@
 pub mod approval;
 pub mod attempts;
 pub mod audit_log;
+pub mod backup;
 pub mod baseline;
 pub mod browser;
 pub mod canaries;

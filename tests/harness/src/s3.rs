@@ -29,7 +29,7 @@ impl S3Bucket {
         let process = Process::start(folder, "moto", command.env("PYTHONPATH", moto))?;
         let bucket = S3Bucket { address, process };
         let started = Instant::now();
-        while !bucket.create_bucket().is_ok_and(|response| response.contains(" 200 OK")) {
+        while !bucket.put("/keys", "").is_ok_and(|response| response.contains(" 200 OK")) {
             if started.elapsed() > READY_WITHIN {
                 let log = std::fs::read_to_string(bucket.process.log())?;
                 return Err(HarnessError::new(format!("moto did not create the bucket: {log}")));
@@ -63,13 +63,19 @@ impl S3Bucket {
         out.status.success().then_some(()).context(format!("claviger-backup {}: {output}", args.join(" ")))
     }
 
-    fn create_bucket(&self) -> Result<String> {
-        let (mut stream, mut response) = (TcpStream::connect(self.address)?, String::new());
-        write!(
-            stream,
-            "PUT /keys HTTP/1.1\r\nhost: {}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
-            self.address
-        )?;
+    /// From now on, the bucket keeps deleted objects as old versions.
+    pub fn enable_versioning(&self) -> Result<()> {
+        let response = self
+            .put("/keys?versioning", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")?;
+        response.contains(" 200 OK").then_some(()).context(response)
+    }
+
+    fn put(&self, path: &str, body: &str) -> Result<String> {
+        let mut stream = TcpStream::connect(self.address)?;
+        let head = format!("host: {}\r\nconnection: close\r\ncontent-length: {}", self.address, body.len());
+        write!(stream, "PUT {path} HTTP/1.1\r\n{head}\r\n\r\n{body}")?;
+
+        let mut response = String::new();
         stream.read_to_string(&mut response)?;
         Ok(response)
     }

@@ -1,5 +1,6 @@
 //! A rolling upgrade from the real programs of 0.4.0, under load. `make test-upgrade` builds them, and runs this test.
 
+use crate::feature_level::{assert_node_cannot_raise_level, set_hold};
 use claviger_harness::approval::{approve_as_custodians, parse_approval_id};
 use claviger_harness::audit_log::{verify_audit_log_in_folder, verify_audit_log_of_node};
 use claviger_harness::cluster::ProcessCluster;
@@ -87,8 +88,7 @@ impl Upgrade {
         self.cluster.cli_as(who).with_program(binary("claviger").unwrap())
     }
 
-    /// Restarts a node as `docs/members.md` says, and waits until the load has gone on for a while.
-    async fn restart_with(&mut self, id: u64, release: Release) {
+    async fn restart_sealed(&mut self, id: u64, release: Release) {
         if self.cluster.wait_for_leader(None).await.unwrap().0 == id {
             self.cluster.cli_as(&self.cluster.operator).must(&["operator", "transfer-leader"]).unwrap();
         }
@@ -99,6 +99,11 @@ impl Upgrade {
             Release::New => "clavigerd".into(),
         };
         self.cluster.start_stopped_node(id).await.unwrap();
+    }
+
+    /// Restarts a node as `docs/members.md` says, and waits until the load has gone on for a while.
+    async fn restart_with(&mut self, id: u64, release: Release) {
+        self.restart_sealed(id, release).await;
         self.cluster.open_with_shares().await.unwrap();
         let all_open = |nodes: &[NodeStatus]| nodes.iter().all(|node| node.state() == SealState::Open);
         self.cluster.wait_for_node_statuses("all open", all_open).await.unwrap();
@@ -197,7 +202,50 @@ impl Upgrade {
     /// Add each new feature here, so that the old backup programs meet its records.
     async fn use_every_new_feature(&self) {
         self.reword_key_policy(1).await.unwrap();
-        self.use_new_commands(&self.new_cli_as(&self.cluster.administrator), "late");
+        let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
+        self.use_new_commands(&root, "late");
+
+        must(&root, "key policy --rotate-after-backup");
+        must(&root, "operator snapshot save --out confirmed");
+        must(&root, "key rotate late --force");
+        self.assert_rotation_waits();
+    }
+
+    fn assert_rotation_waits(&self) {
+        let root = self.new_cli_as(&self.cluster.administrator).with("CLAVIGER_DEADLINE_MS", "4000");
+        let refusal = root.run(&["key", "rotate", "managed"]).unwrap().stderr;
+        assert!(refusal.contains("waits for a verified backup"), "{refusal}");
+    }
+
+    /// The confirmations of 0.4.0 do not say which revision the backup holds.
+    fn assert_only_a_new_backup_releases_the_rotation(&self) {
+        self.assert_rotation_waits();
+
+        let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
+        must(&root, "operator snapshot save --out releasing");
+        let rotated = must(&self.cluster.cli_as(&self.cluster.administrator), "key rotate managed --output json");
+        assert_eq!(serde_json::from_str::<Value>(&rotated).unwrap()["key"]["primary_version"], 2);
+    }
+
+    /// Node 2 is the last node with 0.4.0, before and afterwards.
+    async fn try_new_release_on_all_nodes(&mut self) {
+        self.restart_sealed(2, Release::New).await;
+        assert_node_cannot_raise_level(&self.cluster, 1).await;
+        self.restart_with(2, Release::Old).await;
+
+        set_hold(&mut self.cluster, 2, Some(OLD_LEVEL));
+        self.restart_with(2, Release::New).await;
+        assert_node_cannot_raise_level(&self.cluster, 1).await;
+        let root = self.new_cli_as(&self.cluster.administrator).in_folder(self.cluster.folder.path());
+        self.use_new_commands(&root, "held");
+        must(&root, "key rotate held --force");
+        must(&root, "operator snapshot save --out held");
+
+        set_hold(&mut self.cluster, 2, None);
+        self.restart_with(2, Release::Old).await;
+        self.restart_with(1, Release::Old).await;
+        verify_audit_log_of_node(&self.cluster, 1).unwrap();
+        self.restart_with(1, Release::New).await;
     }
 
     /// Backup hosts are often upgraded last.
@@ -236,7 +284,7 @@ fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no
         upgrade.restart_with(2, Release::Old).await;
         verify_audit_log_of_node(&upgrade.cluster, 2).unwrap();
         upgrade.restart_with(3, Release::New).await;
-        assert_eq!(upgrade.cluster.status().await.unwrap().feature_level, OLD_LEVEL);
+        upgrade.try_new_release_on_all_nodes().await;
         upgrade.restart_with(2, Release::New).await;
         upgrade.cluster.wait_for_newest_feature_level().await.unwrap();
 
@@ -247,6 +295,7 @@ fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no
         }
         upgrade.use_every_new_feature().await;
         upgrade.assert_old_programs_back_up(&old_programs);
+        upgrade.assert_only_a_new_backup_releases_the_rotation();
 
         let first_record = auditor.must(&["audit", "search", "--operation", "Initialize"]).unwrap().text();
         assert!(first_record.contains(&identity_uri("operator", "root")), "{first_record}");
