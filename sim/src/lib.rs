@@ -38,6 +38,7 @@ mod request_expiry;
 pub mod resharing;
 pub mod root_rotation;
 pub mod run;
+mod safe_rotation;
 pub mod share_set;
 pub mod share_verification;
 pub mod shrink;

@@ -133,7 +133,7 @@ async fn check_straggler_stops_or_follows(sim: &Arc<Simulation>, straggler: Node
     });
 }
 
-fn cut_links(sim: &Simulation, these: &[NodeId], those: &[NodeId]) {
+pub(crate) fn cut_links(sim: &Simulation, these: &[NodeId], those: &[NodeId]) {
     for (one, other) in these.iter().flat_map(|one| those.iter().map(move |other| (*one, *other))) {
         sim.cluster.network.cut_link(one, other);
         sim.cluster.network.cut_link(other, one);
@@ -153,7 +153,7 @@ async fn propose_checkpoint_at_any(sim: &Simulation, nodes: &[NodeId]) {
 }
 
 /// Returns false if `attempt` has not returned true within `limit`.
-async fn poll_until(sim: &Simulation, limit: Duration, mut attempt: impl AsyncFnMut() -> bool) -> bool {
+pub(crate) async fn poll_until(sim: &Simulation, limit: Duration, mut attempt: impl AsyncFnMut() -> bool) -> bool {
     let since = sim.trace.elapsed();
     while !attempt().await {
         if sim.trace.elapsed() - since > limit {

@@ -50,7 +50,7 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::SignatureNotVerified | Mutant::SupersededStillSigns => Invariant::NoForgery,
         Mutant::NonceRepeated => Invariant::UniqueNonces,
         Mutant::StreamEndNotFlagged | Mutant::BadItemSpoils => Invariant::Decryptable,
-        Mutant::RotatedBeforeBackup | Mutant::RotatedBeforeSecondRegion => Invariant::Decryptable,
+        Mutant::RotatedBeforeBackup | Mutant::RotatedBeforeSecondRegion => Invariant::Recoverable,
         Mutant::RotatedTwice => Invariant::RotatedOnce,
         Mutant::DestroyedStillOpens => Invariant::Destroyed,
         Mutant::DestroyedByOneClock | Mutant::LeapIgnored => Invariant::DestroyDelay,
@@ -84,6 +84,10 @@ pub fn needs_leadership_checks(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::CampaignWithoutPreVote | Mutant::CutLeaderStays)
 }
 
+pub fn needs_safe_rotation(mutant: Mutant) -> bool {
+    matches!(mutant, Mutant::RotatedBeforeBackup | Mutant::RotatedBeforeSecondRegion)
+}
+
 /// True if the plan has the faults that the bug needs. Other seeds are skipped, because they would only cost time.
 fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     let has = |kinds: &[FaultKind]| plan.faults.iter().any(|fault| kinds.contains(&fault.kind));
@@ -103,6 +107,8 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
         _ if needs_hsm_keys(mutant) => plan.hsm_keys && !plan.upgrade,
         _ if needs_leadership_checks(mutant) => plan.leadership_checks,
         Mutant::CredentialNotWatched => plan.tokens && !plan.upgrade,
+        Mutant::RotatedBeforeBackup => plan.safe_rotation && !plan.upgrade && plan.remote_nodes == 0,
+        Mutant::RotatedBeforeSecondRegion => plan.safe_rotation && !plan.upgrade && plan.remote_nodes > 0,
         _ => true,
     }
 }

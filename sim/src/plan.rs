@@ -236,6 +236,8 @@ pub struct RunPlan {
     pub aliases: bool,
     /// Whether single links are cut after the final checks, to see who leads then.
     pub leadership_checks: bool,
+    /// Whether a run without another disaster ends with rotations under the rule `rotate_after_backup`, and a recovery.
+    pub safe_rotation: bool,
     /// The nodes' `[protocols] allow_stale_ms`. If it is above 0, half of the clients' uses of keys come through another protocol.
     pub allow_stale_ms: u32,
     /// How operators, custodians and the attacker behave.
@@ -283,6 +285,7 @@ impl RunPlan {
             teams: Prng::new(seed, "tenants").is_true_once_in(3),
             aliases: Prng::new(seed, "aliases").is_true_once_in(4),
             leadership_checks: Prng::new(seed, "leadership").is_true_once_in(2),
+            safe_rotation: false,
             allow_stale_ms: *Prng::new(seed, "stale reads")
                 .pick(&[0, 0, 0, 0, 0, 0, 0, 0, 700, 2_000])
                 .expect("not empty"),
@@ -303,6 +306,8 @@ impl RunPlan {
         // A newcomer's HSM has no slot, and the newcomer could be the only survivor.
         plan.may_require_both =
             plan.hsms && plan.newcomers == 0 && Prng::new(seed, "custodians and HSMs").is_true_once_in(2);
+        // The HSM of a node that restores a backup has no slot either.
+        plan.safe_rotation = !plan.may_require_both;
         plan.maybe_add_slow_disks_and_links(&Prng::new(seed, "slow disks"), &Prng::new(seed, "thin links"));
         let region = Prng::new(seed, "far nodes");
         plan.maybe_add_remote_region(&region);

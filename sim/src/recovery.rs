@@ -174,17 +174,17 @@ pub async fn check_revived_node_learns_of_removal(sim: &Arc<Simulation>) {
 }
 
 /// In a third of all cases, recovers two partitioned nodes separately, and checks that both stop when the partition
-/// heals.
-pub async fn maybe_split_brain_and_check_both_stop(sim: &Arc<Simulation>) {
+/// heals. Returns true if it did.
+pub async fn maybe_split_brain_and_check_both_stop(sim: &Arc<Simulation>) -> bool {
     let (prng, cluster) = (sim.new_prng_for_purpose("two heirs"), &sim.cluster);
     let mut alive = cluster.voters_not_lost();
     prng.shuffle(&mut alive);
-    let (&[one, other, ..], true) = (&alive[..], prng.is_true_once_in(3)) else { return };
+    let (&[one, other, ..], true) = (&alive[..], prng.is_true_once_in(3)) else { return false };
     let Some(old_generation) = cluster
         .generation_of_node(one)
         .filter(|old_generation| cluster.generation_of_node(other) == Some(*old_generation))
     else {
-        return;
+        return false;
     };
     sim.trace.log_and_keep_for_report(0, &format!("nodes {one} and {other} are each recovered as the only survivor"));
     for id in cluster.node_ids().into_iter().filter(|id| ![one, other].contains(id)) {
@@ -205,9 +205,15 @@ pub async fn maybe_split_brain_and_check_both_stop(sim: &Arc<Simulation>) {
     sim.violations.report_unless(Invariant::MemberList, met(), || {
         format!("nodes {one} and {other} do not both stop after a split-brain recovery")
     });
+    true
 }
 
-async fn recover_as_only_survivor(sim: &Arc<Simulation>, survivor: NodeId, old_generation: u64, prng: &Prng) {
+pub(crate) async fn recover_as_only_survivor(
+    sim: &Arc<Simulation>,
+    survivor: NodeId,
+    old_generation: u64,
+    prng: &Prng,
+) {
     recover_with_staying_members(sim, survivor, BTreeSet::new(), old_generation, prng).await;
 }
 

@@ -24,7 +24,9 @@ use crate::leadership::maybe_cut_links_and_check_leadership;
 use crate::membership::run_membership_workload;
 use crate::missed_recovery::maybe_recover_while_old_generation_goes_on;
 use crate::monitor::{MonitorTap, check_nodes_periodically};
-use crate::mutation_testing::{needs_aliases, needs_hsm_keys, needs_leadership_checks, needs_teams};
+use crate::mutation_testing::{
+    needs_aliases, needs_hsm_keys, needs_leadership_checks, needs_safe_rotation, needs_teams,
+};
 use crate::network::{NetworkFaultOptions, SimNetwork};
 use crate::objects::run_object_workload;
 use crate::plan::RunPlan;
@@ -34,6 +36,7 @@ use crate::recovery::{
 };
 use crate::resharing::run_resharing_workload;
 use crate::root_rotation::run_root_rotation_workload;
+use crate::safe_rotation::maybe_rotate_and_recover;
 use crate::share_verification::run_share_verification_workload;
 use crate::simulation::{InvariantCheckers, RunStats, Simulation};
 use crate::snapshot_restore::{maybe_destroy_all_and_restore_snapshot, maybe_save_one_snapshot_during_load};
@@ -196,6 +199,7 @@ async fn run_all_phases_and_report(options: RunOptions) -> RunReport {
     plan.tokens &= options.mutant.or(options.control_for).is_none_or(|mutant| mutant == Mutant::CredentialNotWatched);
     plan.aliases &= options.mutant.or(options.control_for).is_none_or(needs_aliases);
     plan.leadership_checks &= options.mutant.or(options.control_for).is_none_or(needs_leadership_checks);
+    plan.safe_rotation &= options.mutant.or(options.control_for).is_none_or(needs_safe_rotation);
     if options.mutant.or(options.control_for).is_some() {
         plan.allow_stale_ms = 0;
     }
@@ -477,8 +481,9 @@ impl SimRunner {
         let operators = tokio::spawn(run_unseal_operator(self.sim.clone(), 2));
         if !maybe_destroy_all_and_restore_snapshot(&self.sim).await
             && !maybe_recover_while_old_generation_goes_on(&self.sim).await
+            && !maybe_split_brain_and_check_both_stop(&self.sim).await
         {
-            maybe_split_brain_and_check_both_stop(&self.sim).await;
+            Box::pin(maybe_rotate_and_recover(&self.sim)).await;
         }
         operators.abort();
         crate::request_expiry::maybe_check_expired_requests_removed(&self.sim).await;

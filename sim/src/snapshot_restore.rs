@@ -60,7 +60,7 @@ pub async fn maybe_save_one_snapshot_during_load(sim: Arc<Simulation>) {
     }
 }
 
-async fn try_export_snapshot_from_random_node(sim: &Arc<Simulation>, prng: &Prng) -> Option<Vec<u8>> {
+pub async fn try_export_snapshot_from_random_node(sim: &Arc<Simulation>, prng: &Prng) -> Option<Vec<u8>> {
     let node = prng.pick(&sim.cluster.running_processes())?.id;
     let was_diverged = sim.cluster.diverged_nodes().contains_key(&node);
     let call = ApiCall::as_root(sim, Operation::SaveSnapshot, prng);
@@ -118,7 +118,24 @@ pub async fn maybe_destroy_all_and_restore_snapshot(sim: &Arc<Simulation>) -> bo
     true
 }
 
-fn verify_snapshot_file(
+/// Replaces all nodes with one that restores a verified snapshot file.
+pub async fn destroy_all_and_restore(sim: &Arc<Simulation>, bytes: Vec<u8>) {
+    let cluster = &sim.cluster;
+    for id in cluster.node_ids() {
+        cluster.destroy_node(id).await;
+    }
+
+    let new_node = cluster.add_machine_for_snapshot_restore();
+    cluster.start_node(new_node).await;
+    cluster.allow_recovery_exit(new_node);
+
+    let prng = &sim.new_prng_for_purpose("restorer");
+    let inspected = &verify_snapshot_file(&bytes).expect("the caller has verified it");
+    let file = &SavedSnapshot { bytes, ciphertexts: Vec::new() };
+    RestoreScenario { sim, new_node, prng, file, inspected }.restore_and_recover_until_unsealed().await;
+}
+
+pub fn verify_snapshot_file(
     bytes: &[u8],
 ) -> Result<VerifiedSnapshotFile, claviger_core::snapshot::file::SnapshotFileError> {
     let mut reader = SnapshotFileReader::default();

@@ -42,6 +42,12 @@ impl KeyVersionChecker {
         self.count_check_and_report_problems(key, &problems);
     }
 
+    /// Checks a key whose newest version may be only prepared, and whose earlier versions may have been lost in a recovery.
+    pub fn check_numbers_keep_their_material(&self, key: u64, record: &KeyRecord) {
+        let problems = self.known.lock().record_versions_and_find_conflicts(key, record);
+        self.count_check_and_report_problems(key, &problems);
+    }
+
     /// Checks an encryption. `committed` is the key in the responding node's applied state, at the moment of the
     /// response.
     pub fn check_encrypted_with_committed_version(

@@ -19,6 +19,7 @@ pub mod monotonic_time;
 pub mod nonces;
 pub mod old_keys;
 pub mod raft;
+pub mod recoverable;
 pub mod restart;
 pub mod retired_intents;
 pub mod revocation;
@@ -48,6 +49,9 @@ pub enum Invariant {
     UniqueVersions,
     /// Every ciphertext decrypts to its plaintext on every open node, and only with its context.
     Decryptable,
+    /// Under the rule `rotate_after_backup`, every ciphertext of a recovered key decrypts after a takeover, and after a restore of the
+    /// newest confirmed backup.
+    Recoverable,
     /// No two messages share salt and nonce.
     UniqueNonces,
     /// A key, right or credential stops working once its revocation is acknowledged, within the three bounds in `revocation.rs`.
@@ -108,11 +112,12 @@ pub enum Invariant {
 
 impl Invariant {
     /// All of them.
-    pub const ALL: [Invariant; 30] = [
+    pub const ALL: [Invariant; 31] = [
         Invariant::Durability,
         Invariant::Linearizable,
         Invariant::UniqueVersions,
         Invariant::Decryptable,
+        Invariant::Recoverable,
         Invariant::UniqueNonces,
         Invariant::Revocation,
         Invariant::Tenants,
@@ -150,6 +155,7 @@ impl fmt::Display for Invariant {
             Invariant::UniqueVersions => "unique-versions",
             Invariant::SnapshotTrust => "snapshot-trust",
             Invariant::Decryptable => "decryptable",
+            Invariant::Recoverable => "recoverable",
             Invariant::UniqueNonces => "unique-nonces",
             Invariant::Revocation => "revocation",
             Invariant::Tenants => "tenants",
