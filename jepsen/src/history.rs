@@ -99,6 +99,7 @@ pub enum ClientKind {
     Grpcio,
     Transit,
     Kmip,
+    SafeRotation,
 }
 
 /// Named as in the audit log.
@@ -140,6 +141,9 @@ pub enum Outcome {
 pub struct KeyState {
     pub enabled: bool,
     pub primary: u32,
+    /// How many versions the key has. Their numbers jump after a recovery.
+    #[serde(default)]
+    pub versions: u32,
     pub label: u32,
     /// The revision that wrote this state.
     pub revision: u64,

@@ -1,6 +1,7 @@
 //! One run from start to end: hosts, cluster, workloads, nemeses, the final state, and the verdict.
 
 use crate::checker::{self, Verdict};
+use crate::lab::backups::BackupLoop;
 use crate::lab::cluster::LabCluster;
 use crate::lab::network::{self, LabNetwork};
 use crate::lab::{interrupt, requirements, setup};
@@ -8,7 +9,7 @@ use crate::nemesis::Nemesis;
 use crate::nemesis::runner::run_schedule;
 use crate::nemesis::schedule::Schedule;
 use crate::run_folder::{Programs, Run};
-use crate::workload::{self, IrreversibleWorkload, Workload};
+use crate::workload::{self, IrreversibleWorkload, Workload, safe_rotation};
 use clap::ValueEnum;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use claviger_harness::folder::Folder;
@@ -32,7 +33,7 @@ const FINAL_CALM: Duration = Duration::from_secs(4);
 
 #[derive(clap::Args)]
 pub struct RunArgs {
-    /// Workloads, separated by commas, or `all`
+    /// Workloads, separated by commas, or `all`, which leaves out `safe-rotation`
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "all")]
     workload: Vec<String>,
     /// Nemeses or groups such as `partition`, separated by commas; `none`; or `all`: the seed chooses as many as fit the time
@@ -66,6 +67,10 @@ pub fn run(args: &RunArgs) -> Result<Verdict> {
     let seed = args.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let schedule = Schedule::plan(seed, args.time, &args.nemesis, args.nodes, args.regions)?;
     let workloads = parse_workloads(&args.workload)?;
+    if workloads.contains(&Workload::SafeRotation) {
+        safe_rotation::check_run_is_suitable(&workloads, &schedule)?;
+    }
+
     let programs = find_programs(args)?;
     if schedule.nemeses.contains(&Nemesis::Upgrade) != programs.old_clavigerd.is_some() {
         return Err(HarnessError::new("the nemesis upgrade and --old-clavigerd need each other; pass both or neither"));
@@ -123,6 +128,10 @@ fn run_workloads_under_faults(
     let mut cluster = LabCluster::create(run, home, &schedule.nemeses).context("cannot start the cluster")?;
 
     let workloads = workload::start(run).context("cannot start the workloads")?;
+    if run.workloads.contains(&Workload::SafeRotation) {
+        cluster.backups = Some(BackupLoop::start(run.clone(), cluster.operator.clone()));
+    }
+
     let played = thread::scope(|scope| {
         let (stop, stopped) = mpsc::channel();
         let irreversible = run.workloads.contains(&Workload::Irreversible).then(|| IrreversibleWorkload::new(&cluster));
@@ -179,7 +188,7 @@ fn parse_workloads(names: &[String]) -> Result<Vec<Workload>> {
         let known = known.join(", ");
         return Err(HarnessError::new(format!("there is no workload {name:?}; name all, or some of: {known}")));
     }
-    let is_named = |own: &String| names.iter().any(|name| name == "all" || name == own);
+    let is_named = |own: &String| names.iter().any(|name| (name == "all" && own != "safe-rotation") || name == own);
     Ok(all.iter().zip(&known).filter(|(_, own)| is_named(own)).map(|(workload, _)| *workload).collect())
 }
 

@@ -50,6 +50,7 @@ fn client_kinds_of(workload: Workload) -> &'static [ClientKind] {
         Workload::Availability => &[LibraryEncrypt, LibraryWrite, Command, Grpcio, Transit, Kmip],
         Workload::Truth => &[Probe],
         Workload::Irreversible => &[],
+        Workload::SafeRotation => &[SafeRotation],
     }
 }
 

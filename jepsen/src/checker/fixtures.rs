@@ -16,7 +16,7 @@ pub fn with_state(call: Call, primary: u32, revision: u64) -> Call {
 }
 
 pub fn key_state(primary: u32, revision: u64) -> KeyState {
-    KeyState { enabled: true, primary, label: 0, revision }
+    KeyState { enabled: true, primary, versions: primary, label: 0, revision }
 }
 
 /// Two minutes of probes at one node, which fail during `outage_ms`.

@@ -12,6 +12,7 @@ mod irreversible;
 mod linearizable;
 mod logs;
 mod once;
+mod recoverable;
 mod revocation;
 pub(crate) mod secrets;
 pub(crate) mod spans;
@@ -97,6 +98,7 @@ pub fn check_folder(folder: &Path) -> Result<Verdict> {
             Workload::Once => checkers.extend([("once", once::check(&history))]),
             Workload::Revocation => checkers.extend([("revocation", revocation::check(&history))]),
             Workload::Irreversible => checkers.extend([("irreversible", irreversible::check(&history))]),
+            Workload::SafeRotation => checkers.extend([("recoverable", recoverable::check(&history))]),
             Workload::Truth => {
                 checkers.extend([("truth", truth::check(&history)), ("alerts", alerts::check(&history))])
             }

@@ -32,7 +32,7 @@ pub fn check(history: &History) -> CheckerVerdict {
     // This finds second rotations whose answers were lost.
     for (key, calls) in group_by(rotations, |call| &call.key) {
         let requests = calls.iter().map(|call| call.request).collect::<BTreeSet<_>>().len();
-        let versions = history.final_nodes().filter_map(|(_, node)| node.keys.get(key)).map(|key| key.primary).max();
+        let versions = history.final_nodes().filter_map(|(_, node)| node.keys.get(key)).map(|key| key.versions).max();
         if let Some(versions) = versions.filter(|versions| *versions as usize > requests + 1) {
             verdict.add_violation(format!("The key {key} has {versions} versions after only {requests} request ids."));
         }
@@ -51,7 +51,7 @@ fn spans_a_day(history: &History, calls: &[&Call]) -> bool {
 mod tests {
     use super::*;
     use crate::checker::fixtures::*;
-    use crate::history::{NodeState, Operation};
+    use crate::history::{KeyState, NodeState, Operation};
 
     /// Each answer is a request id and the version that it made.
     fn check_with_answers(answers: &[(u32, u32)], final_version: u32) -> CheckerVerdict {
@@ -72,6 +72,16 @@ mod tests {
     fn second_effect_of_a_request_is_invalid() {
         assert_violation(&check_with_answers(&[(1, 2), (1, 3)], 2), "rotated k twice");
         assert_violation(&check_with_answers(&[(1, 2), (2, 3)], 4), "4 versions after only 2 request ids");
+    }
+
+    #[test]
+    fn gap_in_version_numbers_is_valid() {
+        let state = KeyState { versions: 2, ..key_state(10_001, 9) };
+        let call =
+            Call { request: Some(1), state: Some(state), ..successful_call(ClientKind::Once, Operation::RotateKey, 0) };
+
+        let keys = [("k".to_owned(), state)].into();
+        assert_valid(&check(&single_node_history([call], NodeState { keys, ..Default::default() })));
     }
 
     #[test]

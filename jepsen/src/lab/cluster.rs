@@ -1,5 +1,6 @@
 //! The nodes' processes and disks, and the wait until the cluster is healthy.
 
+use super::backups::BackupLoop;
 use super::interrupt::{self, retry};
 use super::operator::{CUSTODIANS, KEEPER_APP, Operator, OperatorStatus, RETRY_TIME_MAX, THRESHOLD};
 use super::run_tool;
@@ -30,6 +31,8 @@ const REOPENING_TIME_MAX: Duration = Duration::from_secs(5);
 pub struct LabCluster<'a> {
     pub run: &'a Run,
     pub operator: Operator,
+    /// Only with the workload `safe-rotation`, and only until the recovery.
+    pub backups: Option<BackupLoop>,
     /// Only if a nemesis or a workload changes the clocks.
     clocks: Option<Clocks>,
     /// Only if a nemesis needs hanging syncs.
@@ -55,6 +58,7 @@ impl<'a> LabCluster<'a> {
         let is_old = |node: &&LabNode| node.initial_role != NodeRole::Spare && nemeses.contains(&Nemesis::Upgrade);
         let mut cluster = LabCluster {
             run,
+            backups: None,
             operator: Operator::new(run, home.path()),
             clocks: needs_clocks.then(|| Clocks::create(run, home)).transpose()?,
             hanging_sync_library: nemeses.contains(&Nemesis::DiskHang).then(compile_hanging_sync).transpose()?,

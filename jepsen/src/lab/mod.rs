@@ -1,5 +1,6 @@
 //! The hosts of a run, the network between them, and the cluster that runs on them.
 
+pub mod backups;
 pub mod cluster;
 pub mod delay;
 pub mod interrupt;

@@ -35,6 +35,10 @@ pub(super) fn recover_from_loss(runner: &mut FaultRunner) -> Result<()> {
     runner.begin_fault(FaultClass::NoMajority, &members, description).retired = lost.clone();
     // The lost nodes must never hear of the new generation.
     let cut = runner.network.add_rules(&partition_rules(runner.cluster.run, &lost, &left))?;
+    if let Some(_running_backups) = runner.cluster.backups.take() {
+        // Meanwhile, only the missing second region holds back the rotations.
+        runner.hold_fault()?;
+    }
     runner.cluster.kill_nodes(&lost)?;
     runner.hold_fault()?;
 
@@ -67,6 +71,8 @@ pub(super) fn restore_from_backup(runner: &mut FaultRunner) -> Result<()> {
     let description = format!("all nodes are lost after a backup; node {new} restores it");
     runner.begin_fault(FaultClass::NoMajority, &members, description).added = vec![new];
     runner.planned.is_disturbed = true;
+    // This stops the regular backups, so that the next one is the newest.
+    let had_regular_backups = runner.cluster.backups.take().is_some();
     let (acknowledged, backup) =
         run_with_disturbance(runner, &[Nemesis::PartitionLeader, Nemesis::PacketLoss], |cluster| {
             interrupt::sleep(DISTURBANCE_DELAY_MAX)?;
@@ -77,6 +83,11 @@ pub(super) fn restore_from_backup(runner: &mut FaultRunner) -> Result<()> {
             let acknowledged = changed["revision"].as_u64().context("the change has no revision")?;
             Ok((acknowledged, retry(RETRY_TIME_MAX, || cluster.operator.back_up(&members))?))
         })?;
+    if had_regular_backups {
+        // Clients go on rotating and encrypting after the last backup.
+        runner.hold_fault()?;
+    }
+
     let is_interrupted = runner.prng.random();
     runner.current_fault()?.healed = 0;
     let cluster = &mut *runner.cluster;

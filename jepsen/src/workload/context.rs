@@ -186,7 +186,13 @@ pub fn short_name(name: &str) -> String {
 pub fn key_state(key: &v1::Key) -> KeyState {
     let label = key.labels.get(LABEL_NAME).and_then(|value| value.parse().ok()).unwrap_or(0);
     let enabled = key.state() == v1::KeyState::Enabled;
-    KeyState { enabled, primary: key.primary_version, label, revision: key.revision }
+    KeyState {
+        enabled,
+        primary: key.primary_version,
+        versions: key.versions.len() as u32,
+        label,
+        revision: key.revision,
+    }
 }
 
 pub fn create_key_request(key: &str, label: u32) -> v1::CreateKeyRequest {

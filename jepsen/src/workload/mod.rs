@@ -11,6 +11,7 @@ mod once;
 mod pinned;
 mod register;
 mod revocation;
+pub(crate) mod safe_rotation;
 mod setup;
 mod truth;
 
@@ -50,6 +51,8 @@ pub enum Workload {
     Truth,
     /// Destroys key versions, replaces the root key and makes backups, with the command line.
     Irreversible,
+    /// Rotates and uses keys under the rule `rotate_after_backup`. It is not part of `all`, because the rule affects all keys.
+    SafeRotation,
 }
 
 /// The arguments of the hidden verb `jepsen client`.
@@ -153,6 +156,7 @@ async fn run_workloads(context: &WorkloadContext) -> Result<()> {
             Workload::Revocation if is_observer => tasks.push(Box::pin(revocation::run(context))),
             Workload::Truth if is_observer => tasks.push(Box::pin(truth::run(context, &nodes))),
             Workload::Durable if is_first_client => tasks.push(Box::pin(durable::run(context))),
+            Workload::SafeRotation if is_first_client => tasks.push(Box::pin(safe_rotation::run(context))),
             Workload::Availability if !is_observer => tasks.push(Box::pin(availability::run(context))),
             _ => {}
         }

@@ -1,8 +1,8 @@
 //! Creates the roles, the keys and the KMIP object that the workloads use.
 
-use super::KEY_MATERIAL;
 use super::availability::writer_key;
 use super::context::{WorkloadContext, create_key_request, key_name, short_name};
+use super::{KEY_MATERIAL, Workload, safe_rotation};
 use claviger_client::{Error, v1};
 use claviger_harness::{ErrorContext, Result};
 use std::time::Duration;
@@ -29,6 +29,10 @@ pub async fn create_keys_and_roles(context: &WorkloadContext) -> Result<()> {
         retry_while_refused(|| administrator.set_role(role.clone()))
             .await
             .context(format!("giving {} its role", service.uri))?;
+    }
+
+    if run.workloads.contains(&Workload::SafeRotation) {
+        safe_rotation::set_up(&administrator).await?;
     }
 
     let kind = v1::ObjectKind::SymmetricKey.into();

@@ -47,7 +47,7 @@ fn count_effects(history: &History, key: &str, operation: Operation, calls: &[&C
     let attempts = calls.iter().filter(|call| call.operation == operation);
     match operation {
         Operation::CreateKey => usize::from(!states.is_empty()),
-        Operation::RotateKey => states.iter().map(|state| state.primary.saturating_sub(1)).max().unwrap_or(0) as usize,
+        Operation::RotateKey => states.iter().map(|state| state.versions.saturating_sub(1)).max().unwrap_or(0) as usize,
         Operation::UpdateKey => {
             let labels: BTreeSet<u32> = states.iter().map(|state| state.label).collect();
             attempts.filter(|call| labels.contains(&call.label)).count()

@@ -7,6 +7,7 @@ use crate::checker::{CheckerVerdict, group_by};
 use crate::history::{Call, ClientKind, History, MILLISECOND, ObservedAuditRecord, Operation, Outcome, SECOND};
 use crate::lab::operator::{KEEPER, KEEPER_APP};
 use crate::run_folder::{Fault, FaultClass, Nanos, NodeId};
+use crate::workload::safe_rotation;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -59,7 +60,11 @@ pub fn check(history: &History, verdict: &mut CheckerVerdict) -> Counts {
     let calls =
         group_by(history.calls.iter(), |call| Subject::new(call.caller(), call.operation, &call.key, &call.host));
     let records = history.audit_records().filter(|(_, record)| {
+        // The nodes finish some of the keeper's rotations under their own names.
+        let is_keepers_rotation =
+            record.operation == Operation::RotateKey && safe_rotation::KEYS.contains(&record.key.as_str());
         record.operation != Operation::DestroyKeyVersion
+            && !is_keepers_rotation
             && ![KEEPER, KEEPER_APP].contains(&record.caller.as_str())
             && !record.is_adopted
             && OUTCOMES.contains(&record.outcome.as_str())

@@ -15,9 +15,10 @@ fn main() -> ExitCode {
         Ok("no-read-index") => Hooks { network: network::wrap_to_replay_read_index, ..none },
         Ok("request-applied-twice") => Hooks { routes: routes::drop_rotate_key_request_ids, ..none },
         Ok("health-follows-seal") => Hooks { routes: routes::report_healthy_whenever_open, ..none },
+        Ok("rotated-before-copy") => Hooks { routes: routes::force_every_rotation, ..none },
         _ => {
             return report_failure(
-                "set PLANTED_BUG to answer-before-sync, no-read-index, request-applied-twice or health-follows-seal",
+                "set PLANTED_BUG to answer-before-sync, no-read-index, request-applied-twice, health-follows-seal or rotated-before-copy",
             );
         }
     })

@@ -2,6 +2,7 @@
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
+use axum::http::Uri;
 use axum::middleware::map_request;
 use claviger_proto::v1::RotateKeyRequest;
 use claviger_server::Node;
@@ -24,6 +25,17 @@ pub fn drop_rotate_key_request_ids(routes: Routes, _: &Arc<Node>) -> Routes {
         let rotation = RotateKeyRequest::decode(body.get(PREFIX_BYTES..).unwrap_or_default()).unwrap_or_default();
         let rotation = RotateKeyRequest { request_id: Default::default(), ..rotation };
         Request::from_parts(head, grpc_body(&rotation.encode_to_vec()))
+    };
+    routes.into_axum_router().layer(map_request(rewrite)).into()
+}
+
+/// An administrator's rotation waits neither for a backup nor for the second region.
+pub fn force_every_rotation(routes: Routes, _: &Arc<Node>) -> Routes {
+    let rewrite = async |mut request: Request| {
+        if request.uri().path() == "/claviger.v1.Keys/RotateKey" {
+            *request.uri_mut() = Uri::from_static("/claviger.v1.Keys/ForceRotateKey");
+        }
+        request
     };
     routes.into_axum_router().layer(map_request(rewrite)).into()
 }
