@@ -9,7 +9,8 @@ use crate::tool::{Tool, binary};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(120);
+/// After a slow copy, the program pauses nine times as long.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(300);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
 /// `claviger-backup` as a new auditor, with a new folder of the same name as its destination.

@@ -5,6 +5,7 @@
 pub mod algorithms;
 pub mod aliases;
 pub mod audit;
+pub mod backups;
 pub mod builds;
 pub mod bulk;
 pub mod calls;
@@ -67,6 +68,8 @@ pub enum BenchPart {
     Openbao,
     /// Many keys.
     Growth,
+    /// How long a new key is in no backup.
+    Backups,
     /// A second region, and a restore.
     Regions,
     /// Fifty tenants: lists of keys and grants, and an encryption through a pattern.
@@ -208,6 +211,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
     if has(BenchPart::Growth) {
         print_line(format_args!("bench: many keys"));
         growth::measure_cost_of_many_keys(plan, results).await?;
+    }
+    if has(BenchPart::Backups) {
+        print_line(format_args!("bench: the time until a new key is in a backup"));
+        backups::measure_backup_window(plan, results).await?;
     }
     if has(BenchPart::Regions) {
         regions::measure_remote_nodes(plan, results).await?;
