@@ -8,6 +8,7 @@ use crate::simulation::Simulation;
 use crate::snapshot_restore::{try_export_snapshot_from_random_node, verify_snapshot_file};
 use claviger_core::decide::{BackupPoint, ClusterKeyPolicy};
 use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::feature_level::FeatureLevel;
 use claviger_core::keys::ciphertext::EncryptionContext;
 use claviger_core::keys::key::Algorithm;
 use claviger_core::name::{KeyName, Lineage};
@@ -165,7 +166,12 @@ impl<'a> RotationCalls<'a> {
         T: Send + 'static,
         F: for<'v> FnOnce(SimProcess, &'v RequestContext) -> BoxFuture<'v, Result<T, Error>> + Send + 'static,
     {
-        let node = self.prng.pick(&self.sim.cluster.running_processes())?.id;
+        // A node below this level, such as one that never joined, audits newer operations under older names.
+        let mut processes = self.sim.cluster.running_processes();
+        processes.retain(|process| process.node.ledger().view().feature_level() >= FeatureLevel::SAFE_ROTATION);
+        let node = self.prng.pick(&processes)?.id;
+        drop(processes);
+
         let uses_key = matches!(operation, Operation::Encrypt | Operation::Decrypt);
         let principal = if uses_key { &self.sim.clients[0] } else { &self.sim.root };
         // Callers often hang up, so that the nodes must finish their rotations.
