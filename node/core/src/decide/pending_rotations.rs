@@ -4,11 +4,12 @@
 //! in a snapshot.
 
 use super::TxnContext;
+use super::approvals::current_generation;
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::InternalError;
 use crate::keys::key::KeyRecord;
 use crate::name::KeyName;
-use crate::record::{Collection, RecordKey, Table, TenantTag};
+use crate::record::{Collection, RecordKey, Table, TenantTag, generation_base_revision};
 use crate::spiffe::SpiffeId;
 use crate::time::UnixMs;
 
@@ -37,7 +38,11 @@ impl PendingRotation {
     pub(super) fn find(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<Option<PendingRotation>, InternalError> {
         let found =
             txn_ctx.encrypted_records().read_and_decrypt(txn_ctx.view, &PendingRotation::record_key(txn_ctx, name))?;
-        Ok(found.map(|(pending, _)| pending))
+        let Some((pending, written)) = found else { return Ok(None) };
+
+        // The requester may have seen a success that a recovery has lost. Its next call is then no repetition.
+        let is_from_before_recovery = written <= generation_base_revision(current_generation(txn_ctx)?);
+        Ok(Some(if is_from_before_recovery { PendingRotation { requester: None, ..pending } } else { pending }))
     }
 
     /// False once the version is primary, or an import has added a later one.

@@ -87,14 +87,14 @@ pub fn prepare_rotation(
     rotation.prepare(Some(permit.caller().id()), txn_ctx.display_time(), metadata, drbg)
 }
 
-/// Rotates without waiting for a copy.
+/// Rotates without waiting for a copy. Skips a version that already waits, because it may have leaked too.
 pub fn force_rotation(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ForceRotateKey>,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let rotation = Rotation { must_wait: false, ..Rotation::for_caller(txn_ctx, &permit)? };
+    let rotation = Rotation { must_wait: false, is_forced: true, ..Rotation::for_caller(txn_ctx, &permit)? };
     rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
 }
 
@@ -181,6 +181,7 @@ struct Rotation<'d, 'a> {
     pending: Option<PendingRotation>,
     /// True if the rule is on, and not overridden.
     must_wait: bool,
+    is_forced: bool,
 }
 
 impl<'d, 'a> Rotation<'d, 'a> {
@@ -188,7 +189,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
         draft.require_unchanged(&ClusterKeyPolicy::record_key());
         let must_wait = ClusterKeyPolicy::from_view(txn_ctx.view)?.rotate_after_backup;
         let pending = PendingRotation::find(txn_ctx, &key.name)?;
-        Ok(Rotation { txn_ctx, draft, key, pending, must_wait })
+        Ok(Rotation { txn_ctx, draft, key, pending, must_wait, is_forced: false })
     }
 
     fn for_caller<A: Action<On = KeyName>>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Result<Self, Error> {
@@ -234,7 +235,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
         } else if self.keeps_next_version() && !mutation!(NewVersionSigns) {
             self.add_next_version(now, drbg)?;
             self.key.primary = next.unwrap_or(self.key.primary);
-        } else if let Some(next) = next.filter(|_| self.is_pending()) {
+        } else if let Some(next) = next.filter(|_| self.is_pending() && !self.is_forced) {
             self.key.primary = next;
         } else if self.must_wait {
             return Err(NEEDS_PREPARED_VERSION);

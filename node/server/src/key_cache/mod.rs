@@ -220,12 +220,12 @@ impl<'a> KeyAccess<'a> {
         let key = self.key_for_purpose(name, Purpose::Encrypt)?;
         if key.record.algorithm != Algorithm::Aes256Gcm {
             require_empty_context(context)?;
-            let version = self.version_for_bare_ciphertext(&key, version)?;
-            return Ok(DecryptOutput {
-                plaintext: key.load_private_key_and_record_use(self, version)?.decrypt(ciphertext, oaep)?,
-                version,
-                is_primary: version == key.record.primary,
-            });
+            let decrypt_with = |version| {
+                let plaintext = key.load_private_key_and_record_use(self, version)?.decrypt(ciphertext, oaep)?;
+                Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
+            };
+            let decrypted = decrypt_with(self.version_for_bare_ciphertext(&key, version)?);
+            return self.retry_with_prepared_version(&key, version, decrypted, decrypt_with);
         }
         if version != 0 {
             return Err(InvalidRequest::BadField(
@@ -267,6 +267,25 @@ impl<'a> KeyAccess<'a> {
         match key.usable_version(number) {
             Err(InvalidRequest::BadVersion) if self.was_recovered() => Err(InvalidRequest::VersionLost(number)),
             found => Ok(found?.number),
+        }
+    }
+
+    /// A version that is only prepared after a recovery may have been primary before it. A caller that names no version, so that
+    /// `requested` is 0, may therefore mean that one.
+    fn retry_with_prepared_version<T>(
+        &self,
+        key: &CachedKey,
+        requested: u32,
+        first: Result<T, Error>,
+        attempt: impl FnOnce(u32) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        if requested != 0 || !matches!(first, Err(Error::InvalidRequest(_))) || !self.was_recovered() {
+            return first;
+        }
+
+        match key.record.prepared_next_version().filter(|next| key.usable_version(next.number).is_ok()) {
+            Some(next) => attempt(next.number),
+            None => first,
         }
     }
 

@@ -9,6 +9,7 @@ use claviger_core::crypto::scheme::SignatureScheme;
 use claviger_core::crypto::{jose, key_encoding};
 use claviger_core::decide::VersionId;
 use claviger_core::error::{Error, InternalError, InvalidRequest};
+use claviger_core::keys::key::KeyRecord;
 use claviger_core::name::KeyName;
 use claviger_core::policy::{
     Decapsulate, ExportKeyVersion, GetPublicKey, GetPublicKeySet, ImportKey, Permit, Sign, SignVersion, Verify,
@@ -107,15 +108,19 @@ pub fn verify(
     signed: &VersionedSignature,
 ) -> Result<u32, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::Sign)?;
-    let version = key.usable_version(signed.version)?.number;
-    if key.record.is_in_hsm() {
-        if key.record.algorithm.is_slow() {
-            access.require_worker_thread()?;
+    let verify_with = |version| {
+        if key.record.is_in_hsm() {
+            if key.record.algorithm.is_slow() {
+                access.require_worker_thread()?;
+            }
+            let hsm_key = key.load_material_and_record_use(access, version)?.hsm_key()?;
+            return hsm_key.verify(key.record.algorithm, (input, scheme), &signed.signature).map(|()| version);
         }
-        let hsm_key = key.load_material_and_record_use(access, version)?.hsm_key()?;
-        return hsm_key.verify(key.record.algorithm, (input, scheme), &signed.signature).map(|()| version);
-    }
-    key.load_private_key_and_record_use(access, version)?.verify(input, scheme, &signed.signature).map(|()| version)
+        key.load_private_key_and_record_use(access, version)?.verify(input, scheme, &signed.signature).map(|()| version)
+    };
+
+    let verified = verify_with(key.usable_version(signed.version)?.number);
+    access.retry_with_prepared_version(&key, signed.version, verified, verify_with)
 }
 
 pub fn decapsulate(
@@ -133,9 +138,20 @@ pub fn decapsulate(
     })
 }
 
+/// Verifiers need a prepared version early. But a sender would encrypt to it, although a restore can still lose it.
+fn may_publish(key: &KeyRecord, version: u32) -> bool {
+    version <= key.primary || key.algorithm.check_purpose(Purpose::Sign).is_ok()
+}
+
 pub fn public_key(access: &KeyAccess<'_>, permit: Permit<GetPublicKey>, version: u32) -> Result<PublicKey, Error> {
     let key = access.key_for_purpose(permit.key_name(), Purpose::PublicKey)?;
     let version = key.usable_version(version)?.number;
+    if !may_publish(&key.record, version) {
+        return Err(
+            InvalidRequest::FailedPrecondition("this version waits for a backup; use the primary version").into()
+        );
+    }
+
     Ok(PublicKey { der: key.load_public_key(access, version)?, algorithm: key.record.algorithm, version })
 }
 
@@ -147,7 +163,7 @@ pub fn build_jwks_of_usable_versions(
     let record = &key.record;
     let usable = record.versions.iter().rev().filter(|version| record.version_for_decryption(version.number).is_ok());
     let mut keys = Vec::new();
-    for version in usable.take(KEY_SET_VERSIONS_MAX) {
+    for version in usable.filter(|version| may_publish(record, version.number)).take(KEY_SET_VERSIONS_MAX) {
         let jwk =
             jose::to_jwk(&record.name, version.number, record.algorithm, &key.load_public_key(access, version.number)?);
         keys.push(jwk.ok_or(InvalidRequest::FailedPrecondition(

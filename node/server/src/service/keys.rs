@@ -303,7 +303,13 @@ impl Service {
         let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
         let list = decide::list_keys(&txn_ctx, &permit, req.after, req.limit)?;
 
-        let waiting = list.keys.iter().filter(|(key, _)| decide::has_waiting_rotation(&txn_ctx, key));
+        // A signing key with a published next version has no record of a waiting rotation. It just stays due.
+        let is_held_back = |key: &KeyRecord| {
+            key.is_rotation_due(txn_ctx.now)
+                && decide::check_next_version_is_safe(&txn_ctx, key) == Err(decide::WAITS_FOR_BACKUP)
+        };
+        let waiting =
+            list.keys.iter().filter(|(key, _)| decide::has_waiting_rotation(&txn_ctx, key) || is_held_back(key));
         let waiting_rotations = waiting.map(|(key, _)| key.name.clone()).collect();
         Ok(KeyPage {
             keys: list.keys,

@@ -120,7 +120,7 @@ async fn custodian_keeps_the_old_share_until_the_new_one_opens_a_backup() {
         format!("custodian verify {} --private-file {} --online", path(&share), path(&cluster.custodians[0].private));
     let decline_at_terminal =
         || ada.run_at_terminal(&format!("{} {verify}", path(&binary("claviger").unwrap())), "no\n");
-    assert!(ada.must_line(&verify).unwrap().text().contains("KEEP YOUR OLD SHARE"));
+    assert!(ada.must_line(&verify).unwrap().stderr.contains("KEEP YOUR OLD SHARE"));
     assert_eq!(decline_at_terminal().unwrap().code, 1);
 
     save_snapshot(&cluster, "new.snapshot");
@@ -141,19 +141,32 @@ async fn version_that_is_only_prepared_in_the_restored_backup_decrypts_and_verif
     assert!(run_doctor(&cluster).contains("rotation of default/orders waits"));
     wait_until("both rotations are counted", || read_gauge(&cluster, "keys_rotation_waiting") == 2.0).unwrap();
 
+    admin(&cluster).must_line("key create inbox --algorithm rsa_decrypt_oaep_2048").unwrap();
+    assert_eq!(admin(&cluster).run_line("key rotate inbox").unwrap().code, 1);
+    assert_eq!(app(&cluster).run_line("key public inbox --version 2").unwrap().code, 1);
+
     save_snapshot(&cluster, "prepared.snapshot");
-    for key in ["orders", "tokens"] {
+    for key in ["orders", "tokens", "inbox"] {
         wait_until("the node has finished the rotation", || read_versions(&cluster, key) == (2, 2)).unwrap();
         admin(&cluster).must(&["key", "rotate", key]).unwrap();
         assert_eq!(read_versions(&cluster, key), (2, 2));
     }
     app(&cluster).must_line("reencrypt -k orders --in-place letter.clav").unwrap();
+    app(&cluster).must_line("encrypt -k inbox letter -o letter.rsa").unwrap();
     app(&cluster).must_line("sign -k tokens letter -o letter.sig").unwrap();
 
     lose_nodes_and_restore(&mut cluster, 9, "prepared.snapshot").await;
     assert_eq!(read_versions(&cluster, "orders"), (1, 2));
     assert_eq!(app(&cluster).must_line("decrypt -k orders letter.clav").unwrap().text(), "in confidence");
     app(&cluster).must_line("verify -k tokens --version 2 -s letter.sig letter").unwrap();
+    app(&cluster).must_line("verify -k tokens -s letter.sig letter").unwrap();
+    assert_eq!(app(&cluster).must_line("decrypt -k inbox letter.rsa").unwrap().text(), "in confidence");
+
+    // The same caller's next rotation is a new one.
+    save_snapshot(&cluster, "recovered.snapshot");
+    wait_until("the old rotation has finished", || read_versions(&cluster, "orders") == (2, 2)).unwrap();
+    rotate_in_vain(&cluster, "orders").await;
+    assert_eq!(read_versions(&cluster, "orders"), (2, 3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,7 +196,7 @@ async fn only_a_true_confirmation_or_an_administrator_releases_a_rotation() {
     assert_eq!(read_versions(&cluster, "orders"), (1, 2));
 
     admin(&cluster).must_line("key rotate orders --force").unwrap();
-    assert_eq!(read_versions(&cluster, "orders"), (2, 2));
+    assert_eq!(read_versions(&cluster, "orders"), (3, 3), "the waiting version may have leaked too");
     let audit = admin(&cluster).must_line("audit search --operation RotateKey").unwrap().text();
     assert!(audit.contains("ForceRotateKey"), "{audit}");
 }

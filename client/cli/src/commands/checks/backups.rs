@@ -103,11 +103,21 @@ pub async fn check_backups(
 
 fn describe_gap(gap: BackupGap) -> CheckFinding {
     let save = "claviger operator snapshot save --out FILE  # then start or fix `claviger-backup run`";
-    match gap {
-BackupGap::NoBackup => Severity::Warning.finding("Key material may be in no backup: no backup has reported its revision. Upgrade claviger-backup if it is older than 0.5.0.", save),
-BackupGap::OldShares(epoch) => Severity::Critical.finding(format!("The current shares open no backup. Custodians must keep their shares of epoch {epoch}."), save),
-BackupGap::NewMaterial => Severity::Warning.finding("The newest key material is in no backup. A restore would lose it, and all data that it has encrypted.", save),
-}
+    let message = match gap {
+        BackupGap::NoBackup => {
+            "Key material may be in no backup: no backup has reported its revision. \
+             Upgrade claviger-backup if it is older than 0.5.0."
+        }
+        BackupGap::NewMaterial => {
+            "The newest key material is in no backup. A restore would lose it, and all data that it has encrypted."
+        }
+        BackupGap::OldShares(epoch) => {
+            let message =
+                format!("The current shares open no backup. Custodians must keep their shares of epoch {epoch}.");
+            return Severity::Critical.finding(message, save);
+        }
+    };
+    Severity::Warning.finding(message, save)
 }
 
 /// `gap` says why some audit records were not read.

@@ -302,7 +302,8 @@ async fn verify_share_file(
                 let warning = format!("KEEP YOUR OLD SHARE: {cause}. Ask an operator for a new backup.");
                 // The runbook overwrites the old share if this command succeeds.
                 confirm_only_if_interactive(&warning, "continue anyway")?;
-                text += &format!("{warning}\n");
+                warn(&warning);
+                text += &format!("{cause}\n");
             }
             Err(cause) => text += &format!("{cause}\n"),
         }
