@@ -8,6 +8,8 @@ pub const HOUR: Duration = Duration::from_secs(3_600);
 const TIME_PARTS: u32 = 10;
 /// Copies can take this long without a pause, so that a rotation just after a creation does not time out.
 const BURST: Duration = Duration::from_secs(2);
+/// A stalled upload must not stop the copies for nine times as long. Copies that always take over 30 seconds exceed their tenth.
+const CHARGE_MAX: Duration = Duration::from_secs(300);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Two leaky buckets: one for the time that copies take, and one for their number. Each is the instant at which it is empty.
@@ -24,7 +26,7 @@ impl CopyBudget {
     }
 
     pub fn spend_time(&mut self, started: Instant, took: Duration) {
-        self.time_repaid = self.time_repaid.max(started) + took * TIME_PARTS;
+        self.time_repaid = self.time_repaid.max(started) + (took * TIME_PARTS).min(CHARGE_MAX);
     }
 
     pub fn has_time(&self, now: Instant) -> bool {
@@ -85,6 +87,14 @@ mod tests {
     #[test]
     fn copies_take_a_tenth_of_the_time_after_a_burst() {
         assert_eq!(start_seconds(3_600, 50), [0, 1, 2, 10, 20, 30, 40]);
+    }
+
+    #[test]
+    fn stalled_upload_does_not_delay_the_next_copy() {
+        let start = Instant::now();
+        let mut budget = CopyBudget::new(NonZeroU32::MAX, start);
+        budget.spend_time(start, 300 * SECOND);
+        assert!(budget.has_time(start + 300 * SECOND));
     }
 
     #[test]
