@@ -47,6 +47,11 @@ volumes:
 {{- fail "backup.to must be a bucket; or set backup.claimName instead" }}
 {{- end }}
 {{- $onChange := ne (toString .onChange) "false" }}
+{{- if and $onChange .claimName }}
+{{- /* The Deployment would keep such a claim to itself, and stop the scheduled backups. */}}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace .claimName }}
+{{- $onChange = not (has "ReadWriteOncePod" (dig "spec" "accessModes" list $claim)) }}
+{{- end }}
 {{- /* Both pods have the component `backup`, which the network policies of users may select. */}}
 {{- $watcher := dict "app.kubernetes.io/name" "claviger" "app.kubernetes.io/instance" $.Release.Name "app.kubernetes.io/component" "backup" "claviger/backup" "on-change" }}
 {{- $affinity := pick ($.Values.affinity | default dict) "nodeAffinity" }}
