@@ -65,6 +65,11 @@ def outcomes_in_source():
     return words - {"pending"}
 
 
+def reasons_of_grpc() -> set[str]:
+    """Includes the reasons that audit records do not have."""
+    return set(re.findall(r'\(Code::\w+, "(\w+)"\)', text("node/server/src/api/status.rs")))
+
+
 def reasons_of_the_command_line() -> set[str]:
     source = text("client/cli/src/failure.rs") + text("client/cli/src/main.rs")
     return set(re.findall(r'(?:=> |with_reason\()"(\w+)"', source))
@@ -195,7 +200,7 @@ def check_ignore_files() -> None:
 def main(promtool):
     files = parsed()
     metrics, outcomes = metrics_on_the_page(), outcomes_in_source()
-    same("docs/errors.md", outcomes | reasons_of_the_command_line(), outcomes_on_the_page())
+    same("docs/errors.md", outcomes | reasons_of_grpc() | reasons_of_the_command_line(), outcomes_on_the_page())
 
     rules = [rule for group in files["deploy/prometheus/claviger.rules.yml"]["groups"] for rule in group["rules"]]
     known = metrics | PROMETHEUS_OWN | {rule["record"] for rule in rules if "record" in rule}

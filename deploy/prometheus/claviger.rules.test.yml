@@ -214,7 +214,7 @@ tests:
       - { series: 'claviger_shares_without_backup{cluster="busy"}', values: "0+0x19 1" }
       - { series: 'claviger_keys_rotation_waiting{cluster="busy"}', values: "0+0x19 2" }
     promql_expr_test:
-      - expr: count by (cluster) (ALERTS{alertname=~"Claviger.*WithoutBackup|ClavigerRotationWaiting", alertstate="firing"})
+      - expr: count by (cluster) (ALERTS{alertname=~"ClavigerKeysWithoutBackup|ClavigerSharesWithoutBackup|ClavigerRotationWaiting", alertstate="firing"})
         eval_time: 20m
         exp_samples:
           - labels: '{cluster="stopped"}'

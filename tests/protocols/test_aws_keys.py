@@ -138,6 +138,10 @@ def test_only_an_administrator_undoes_a_stop(app: AwsCaller):
     for call, fields in (CHANGES | dict(enable_key={})).items():
         assert re.match("KMSInvalidStateException: .*is pending deletion", refusal(getattr(kms, call), KeyId=key, **fields)), call
     run_hint(app, refusal(kms.cancel_key_deletion, KeyId=key), key)
+    assert app.describe(key)["KeyState"] == "Enabled"
+
+    kms.schedule_key_deletion(KeyId=key)
+    app.admin("key", "restore", key, "--all")
     assert app.describe(key)["KeyState"] == "Disabled"
     assert refusal(kms.enable_key, KeyId=key).startswith("AccessDeniedException")
     app.admin("key", "enable", key, "--version", 1)

@@ -361,6 +361,14 @@ fn call_waits_for_custodian_approvals_and_runs_once() {
         assert_eq!(shown["verified"], serde_json::json!([ada.uri(), ben.uri()]));
         administrator.must(&grant).unwrap();
         administrator.must(&["role", "get", &identity_uri("operator", "new")]).unwrap();
+
+        // The same call needs approval again only if it changes something.
+        let delete = ["role", "delete", &identity_uri("operator", "new")];
+        let deletion = parse_approval_id(&administrator.run(&delete).unwrap()).unwrap();
+        for who in [ada, ben] {
+            approve_as_custodian(&cluster, who, &deletion).unwrap();
+        }
+        administrator.must(&delete).unwrap();
         assert_ne!(
             parse_approval_id(&administrator.run(&grant).unwrap()).unwrap(),
             number,

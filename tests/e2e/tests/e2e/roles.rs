@@ -80,7 +80,9 @@ async fn tenant_administrator_and_workload_leave_no_refused_records() {
         (&tina, "object list --destroyed"),
         (&tina, &format!("role grant {SHOP} orders-*=decrypt")),
     ] {
-        assert_eq!(must(tool, line).stderr, "", "{line}");
+        let warnings = must(tool, line).stderr;
+        // This cluster has no backups.
+        assert_eq!(warnings.lines().find(|warning| !warning.contains("in no verified backup")), None, "{line}");
     }
     assert!(
         must(&tina, &format!("role grant {API} ordres=verify"))

@@ -56,7 +56,7 @@ fn run_doctor(cluster: &ProcessCluster) -> String {
 async fn rotate_in_vain(cluster: &ProcessCluster, key: &str) -> String {
     let request = v1::RotateKeyRequest { name: format!("tenants/default/keys/{key}"), ..Default::default() };
     let request = claviger_harness::connection::with_deadline(request, std::time::Duration::from_secs(3));
-    let connection = cluster.connect(1, &cluster.administrator).await.unwrap();
+    let connection = cluster.connect(cluster.nodes[0].id(), &cluster.administrator).await.unwrap();
     connection.keys().rotate_key(request).await.unwrap_err().message().to_owned()
 }
 
