@@ -1,12 +1,11 @@
 //! The cluster as its operator sees it: `claviger.v1.Cluster`.
 
 use super::{GrpcResult, convert::*, status, stream};
-use claviger_core::error::Error;
 use claviger_core::policy::Operation;
 use claviger_proto::v1::{self, cluster_server::Cluster};
 use futures_util::StreamExt;
 use std::pin::Pin;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 type SnapshotStream = Pin<Box<dyn futures_util::Stream<Item = Result<v1::SaveSnapshotResponse, Status>> + Send>>;
 
@@ -29,11 +28,8 @@ implement_service! {
     ) -> GrpcResult<v1::GetBackupStatusResponse> {
         let (ctx, _) = self.begin_request(request, Operation::GetBackupStatus);
         let ctx = ctx.without_audit_on_drop();
-        match async { self.service.get_backup_status(ctx.authenticated()?).await }.await {
-            // Backup programs ask every second. As with a health check, only a refused caller is worth an audit record.
-            Err(refused @ (Error::Denied | Error::Unauthenticated(_))) => self.audit_and_respond(ctx, Err(refused)).await,
-            answer => answer.map(get_backup_status_response).map(Response::new).map_err(status::from_error),
-        }
+        let answer = async { self.service.get_backup_status(ctx.authenticated()?).await }.await;
+        self.respond_to_poll(ctx, answer.map(get_backup_status_response)).await
     }
 
     type SaveSnapshotStream = SnapshotStream;

@@ -98,6 +98,14 @@ impl GrpcApi {
     async fn audit_and_respond<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
         Ok(Response::new(ctx.finish(answer).await?))
     }
+
+    /// For a call that programs make every second. As with a health check, only a refused caller is worth an audit record.
+    async fn respond_to_poll<T>(&self, ctx: RequestContext, answer: Result<T, Error>) -> GrpcResult<T> {
+        match answer {
+            Err(Error::Denied | Error::Unauthenticated(_)) => self.audit_and_respond(ctx, answer).await,
+            _ => answer.map(Response::new).map_err(status::from_error),
+        }
+    }
 }
 
 fn origin_of_request(extensions: &Extensions, headers: &HeaderMap) -> Arc<CallOrigin> {
