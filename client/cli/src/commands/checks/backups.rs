@@ -95,7 +95,12 @@ pub async fn check_backups(
         result.findings.push(Severity::Warning.finding(message, "claviger operator status"));
     }
     if !rotates_after_backup(&status) {
-        let message = "Rotations do not wait for a backup, so a restore can lose data that was just re-encrypted.";
+        let mut message =
+            "Rotations do not wait for a backup, so a restore can lose data that was just re-encrypted.".to_owned();
+        // Any finding replaces the all-clear, which has the time of the last backup.
+        if result.findings.is_empty() && result.unchecked.is_none() {
+            message = format!("{} {message}", result.all_clear);
+        }
         result.findings.push(Severity::Note.finding(message, "claviger key policy --rotate-after-backup"));
     }
     Ok(result)
