@@ -107,7 +107,8 @@ pub async fn fetch_and_verify(
 ) -> Result<Lineage, BackupFailure> {
     let damaged = match copy_and_verify_snapshot(destination.download_backup(name).await?, copy).await? {
         Ok(snapshot) => {
-            return check_lineage(&destination.display_path(name), &snapshot, lineage).map(|()| snapshot.header.lineage);
+            return check_lineage(&destination.display_path(name), &snapshot, lineage)
+                .map(|()| snapshot.header.lineage);
         }
         Err(SnapshotFileError::Newer) => {
             return Err(BackupFailure::new(destination.display_path(name), SnapshotFileError::Newer));

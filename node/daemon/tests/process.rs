@@ -105,8 +105,13 @@ fn scrape_metrics(address: &str) -> String {
 
 /// Compares names and types in docs/metrics.md with a scrape, in both directions.
 fn assert_metrics_match_docs(scrape: &str) {
-    // These appear only later: with the first request, a barrier, a follower, an HSM, the first check of its keys, or custodians.
+    // These appear only later: with the first request, a barrier, a follower, an HSM, the first check of its keys, custodians, or
+    // feature level 9.
     let later = [
+        "claviger_clock_offset_seconds",
+        "claviger_confirmed_backup_revision",
+        "claviger_key_material_without_backup",
+        "claviger_shares_without_backup",
         "claviger_requests_total",
         "claviger_barrier_age_seconds",
         "claviger_raft_peer_lag_entries",
