@@ -506,7 +506,7 @@ impl SimCluster {
             hsm: self.plan.hsms.then(|| NodeHsm { hsm, required: false, extra_wait: Duration::ZERO }),
             timings: self.plan.timings,
             strict_audit: self.plan.strict_audit,
-            audit_retention: None,
+            audit_retention: Default::default(),
             audit_context: Vec::new(),
             allow_stale_ms: self.plan.allow_stale_ms,
             reflection: false,

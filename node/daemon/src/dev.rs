@@ -231,6 +231,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let name = |text: &str| text.parse::<Segment>();
     Ok(DaemonConfig {
+        file: None,
         node: NodeSection {
             id: NodeId(1),
             data_dir: folder.join("data"),
@@ -253,7 +254,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
         hsm: None,
         raft: RaftSection::default(),
         strict_audit: false,
-        audit_keep_days: 0,
+        audit_retention: Default::default(),
         audit_context: Vec::new(),
         limits: LimitsSection::default(),
         log: LogSection { format: LogFormat::Text, level: "info" },

@@ -12,6 +12,7 @@ mod connection;
 mod connection_limit;
 mod data_folder;
 mod dev;
+mod disk_budget;
 mod entropy;
 mod evict_oldest;
 #[cfg(any(test, feature = "fuzz"))]
@@ -209,6 +210,9 @@ pub fn check_config_and_report_settings(file: &Path) -> CommandResult<String> {
             text,
             "# audit: `context` records only a pair with the exact name {name:?}; list each name by itself"
         )?;
+    }
+    if config.audit_retention.keep_days.is_some_and(|days| days < config.audit_retention.keep_days_min) {
+        writeln!(text, "# audit: records stay longer than `keep_days`, because `keep_days_min` is higher")?;
     }
     if let Some(warning) = config.peer_address_mismatch_warning() {
         writeln!(text, "# peers: {warning}")?;

@@ -1,6 +1,6 @@
 //! Metrics of the process and its host, beside those of the node.
 
-use crate::{metrics_server, tls::LiveTls};
+use crate::{disk_budget::BudgetMetrics, metrics_server, tls::LiveTls};
 use claviger_rocks::RocksDisk;
 use claviger_server::Node;
 use prometheus_client::{
@@ -11,7 +11,6 @@ use prometheus_client::{
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 use std::time::Duration;
 
-const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 const CLOCK_OFFSET_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -75,22 +74,14 @@ impl ProcessMetrics {
 /// Renders all metrics at each scrape.
 pub fn metrics_renderer(node: Arc<Node>, tls: Arc<LiveTls>, disk: Arc<RocksDisk>) -> metrics_server::MetricsRenderer {
     let metrics = node.metrics().with_prefixed_registry(ProcessMetrics::register);
+    let budget_metrics = node.metrics().with_prefixed_registry(BudgetMetrics::register);
     Arc::new(move || {
         metrics.update(&tls, &disk);
+        if let Some(budget) = node.audit().measure_disk_budget() {
+            budget_metrics.update(budget);
+        }
         node.metrics_text()
     })
-}
-
-/// Keeps the disk usage in the node's status current. A status call does not measure it, because a disk can hang.
-pub async fn report_disk_usage_forever(node: Arc<Node>, disk: Arc<RocksDisk>) {
-    loop {
-        let disk = disk.clone();
-        let measured = tokio::task::spawn_blocking(move || (disk.free_bytes(), disk.database_bytes()));
-        if let Ok((Ok(free_bytes), Ok(database_bytes))) = measured.await {
-            node.set_disk_usage(free_bytes, database_bytes);
-        }
-        tokio::time::sleep(DISK_USAGE_INTERVAL).await;
-    }
 }
 
 /// A scrape does not measure the offset, because it must not wait for other nodes.

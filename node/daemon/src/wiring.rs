@@ -27,8 +27,6 @@ use std::{error::Error, sync::Arc, time::Duration};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::service::Routes;
 
-const DAY_SECONDS: u64 = 86_400;
-
 type StartError = Box<dyn Error>;
 
 /// Hooks for tests and measurements. By default they change nothing.
@@ -108,7 +106,7 @@ async fn run_node(
     let (reporter, reloaded) = (node.clone(), tls.clone());
     let report_reload = move |failed| reporter.set_certificate_status(failed, reloaded.configs().expiries.clone());
     let tls_watcher = tokio::spawn(tls.reload_on_file_change_or_sighup(hangup, report_reload));
-    let disk_watcher = tokio::spawn(crate::process_metrics::report_disk_usage_forever(node.clone(), disk.clone()));
+    let disk_tasks = crate::disk_budget::start_tasks(&config, &node, &disk);
     let clock_watcher = tokio::spawn(crate::process_metrics::measure_clock_offset_forever(node.clone()));
     if let Some(dev_folder) = &dev_folder {
         node.init_cluster_without_caller(dev_folder.init_request())
@@ -142,7 +140,7 @@ async fn run_node(
         return outcome;
     }
     tls_watcher.abort();
-    disk_watcher.abort();
+    drop(disk_tasks);
     clock_watcher.abort();
     running.stop_callers_node_then_peers(&node).await;
     outcome
@@ -177,8 +175,7 @@ fn build_node_config(config: &DaemonConfig, ticket: Option<JoinTicket>) -> Resul
             ..LedgerTimings::default()
         },
         strict_audit: config.strict_audit,
-        audit_retention: (config.audit_keep_days > 0)
-            .then(|| Duration::from_secs(config.audit_keep_days * DAY_SECONDS)),
+        audit_retention: config.audit_retention,
         audit_context: config.audit_context.clone(),
         allow_stale_ms: config.protocols.allow_stale_ms,
         reflection: config.listen.reflection,

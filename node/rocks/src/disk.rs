@@ -1,6 +1,7 @@
 //! Implements the node's disk with tables, writer and files.
 
 use crate::{
+    ballast::{self, Ballast, DiskSpace},
     compaction,
     files::AppendFileFolder,
     folder::{LockedFolder, OpenFailed, SentinelFile, system_error},
@@ -22,6 +23,7 @@ pub struct RocksDisk {
     writer: GroupCommitWriter,
     tables: Arc<Tables>,
     files: AppendFileFolder,
+    ballast: Arc<Ballast>,
     path: PathBuf,
     sentinel_files: [SentinelFile; 2],
 }
@@ -35,13 +37,14 @@ impl RocksDisk {
     /// end.
     pub fn open(path: &Path, fatal: FatalHook) -> Result<RocksDisk, OpenFailed> {
         let folder = LockedFolder::create_and_lock(path)?;
-        let files = AppendFileFolder::new(folder.create_subfolder("files")?);
+        let ballast = Arc::new(Ballast::new(path));
+        let files = AppendFileFolder::new(folder.create_subfolder("files")?, ballast.clone());
         let tables = Arc::new(Tables::open(folder)?);
         let writer = GroupCommitWriter::start(SyncedTables(tables.clone()), fatal);
         let writer = writer.map_err(|e| system_error(path, "cannot start the writer of", &e))?;
         // Our own lock, and that of RocksDB.
         let sentinel_files = [SentinelFile::new(path.join("lock"))?, SentinelFile::new(path.join("tables/LOCK"))?];
-        Ok(RocksDisk { writer, tables, files, path: path.to_owned(), sentinel_files })
+        Ok(RocksDisk { writer, tables, files, ballast, path: path.to_owned(), sentinel_files })
     }
 
     /// True if the open files are still those at the folder's path. Otherwise the folder was deleted, moved or covered
@@ -59,6 +62,11 @@ impl RocksDisk {
         free_bytes_at(&self.path)
     }
 
+    /// Holds some space while the disk has enough, and releases it when the disk is nearly full. Call this regularly.
+    pub fn adjust_ballast(&self) -> io::Result<DiskSpace> {
+        self.ballast.adjust()
+    }
+
     /// The size of the state and of Raft's log, in bytes. Removing old keys needs free space in proportion to it.
     pub fn database_bytes(&self) -> Result<u64, DiskFailed> {
         compaction::database_bytes(&self.tables)
@@ -66,8 +74,7 @@ impl RocksDisk {
 }
 
 fn free_bytes_at(path: &Path) -> io::Result<u64> {
-    let fs = rustix::fs::statvfs(path)?;
-    Ok(fs.f_bavail.saturating_mul(fs.f_frsize))
+    Ok(ballast::measure(path)?.free_bytes)
 }
 
 /// Runs a slow operation on its own thread, so that it does not delay the writer.

@@ -1,5 +1,6 @@
 //! Append-only files, such as audit logs, in a folder of their own.
 
+use crate::ballast::Ballast;
 use crate::folder::sync_folder;
 use claviger_env::disk::{AppendFile, BoxFuture, DiskFailed};
 use std::{
@@ -17,14 +18,15 @@ const FILE_NAME_BYTES_MAX: usize = 128;
 /// The folder `files/`.
 pub(crate) struct AppendFileFolder {
     folder: PathBuf,
+    ballast: Arc<Ballast>,
     /// Open files. A second `open` returns the same object, so that all appends to a file have one order.
     open: Mutex<BTreeMap<String, Weak<OpenAppendFile>>>,
 }
 
 impl AppendFileFolder {
     /// The folder must exist.
-    pub(crate) fn new(folder: PathBuf) -> AppendFileFolder {
-        AppendFileFolder { folder, open: Mutex::default() }
+    pub(crate) fn new(folder: PathBuf, ballast: Arc<Ballast>) -> AppendFileFolder {
+        AppendFileFolder { folder, ballast, open: Mutex::default() }
     }
 
     /// Opens a file, and creates it if it does not exist.
@@ -37,7 +39,11 @@ impl AppendFileFolder {
         let path = self.folder.join(name);
         let file = append_open_options().create(true).open(&path);
         let file = file.and_then(|f| sync_folder(&self.folder).map(|()| f));
-        let file = Arc::new(OpenAppendFile::new(file.map_err(|e| to_disk_error("opening a file", &e))?, path)?);
+        let file = Arc::new(OpenAppendFile::new(
+            file.map_err(|e| to_disk_error("opening a file", &e))?,
+            path,
+            self.ballast.clone(),
+        )?);
         open.insert(name.to_owned(), Arc::downgrade(&file));
         Ok(file)
     }
@@ -52,8 +58,9 @@ impl AppendFileFolder {
         let path = self.folder.join(name);
         let file = match append_open_options().open(&path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => Arc::new(OpenAppendFile::new(file.map_err(|e| to_disk_error("opening a file", &e))?, path)?),
+            file => file.map_err(|e| to_disk_error("opening a file", &e))?,
         };
+        let file = Arc::new(OpenAppendFile::new(file, path, self.ballast.clone())?);
         open.insert(name.to_owned(), Arc::downgrade(&file));
         Ok(Some(file))
     }
@@ -105,6 +112,7 @@ fn append_open_options() -> fs::OpenOptions {
 
 pub(crate) struct OpenAppendFile {
     path: PathBuf,
+    ballast: Arc<Ballast>,
     state: Arc<Mutex<AppendFileState>>,
 }
 
@@ -117,10 +125,11 @@ struct AppendFileState {
 }
 
 impl OpenAppendFile {
-    fn new(file: fs::File, path: PathBuf) -> Result<OpenAppendFile, DiskFailed> {
+    fn new(file: fs::File, path: PathBuf, ballast: Arc<Ballast>) -> Result<OpenAppendFile, DiskFailed> {
         let length = file.metadata().map_err(|e| to_disk_error("opening a file", &e))?.len();
         Ok(OpenAppendFile {
             path,
+            ballast,
             state: Arc::new(Mutex::new(AppendFileState { file: Arc::new(file), length, failed: None })),
         })
     }
@@ -184,7 +193,14 @@ impl AppendFile for OpenAppendFile {
         const DOING: &str = "appending to a file";
         let mut state = lock(&self.state);
         state.check_not_failed()?;
-        if let Err(e) = (&*state.file).write_all(bytes) {
+
+        let mut written = (&*state.file).write_all(bytes);
+        if written.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::StorageFull) {
+            self.ballast.release();
+            written = state.file.set_len(state.length).and_then(|()| (&*state.file).write_all(bytes));
+        }
+
+        if let Err(e) = written {
             return match state.file.set_len(state.length) {
                 Ok(()) => Err(to_disk_error(DOING, &e)),
                 Err(_) => Err(state.record_permanent_failure(to_disk_error(DOING, &e))),
@@ -274,7 +290,9 @@ mod tests {
     async fn refuses_everything_after_a_sync_that_failed() {
         // fdatasync always fails on a pipe: a simple way to test this without a broken disk.
         let (_reader, writer) = io::pipe().unwrap();
-        let file = OpenAppendFile::new(fs::File::from(std::os::fd::OwnedFd::from(writer)), PathBuf::new()).unwrap();
+        let ballast = Arc::new(Ballast::new(Path::new("")));
+        let file =
+            OpenAppendFile::new(fs::File::from(std::os::fd::OwnedFd::from(writer)), PathBuf::new(), ballast).unwrap();
         file.append(b"page").unwrap();
         let first = file.sync().await.unwrap_err();
         assert_eq!(first.operation, SYNCING);

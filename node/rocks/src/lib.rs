@@ -1,9 +1,10 @@
 //! claviger-rocks: the node's disk on a real file system. Tables in one RocksDB and append-only files beside it, in a
 //! folder that one process locks.
 //!
-//! The only crate that depends on RocksDB. It does not interpret what it stores. It never retries a failed write: after
-//! a failed sync, the content of the disk is uncertain.
+//! The only crate that depends on RocksDB. It does not interpret what it stores. It never retries a failed sync: after
+//! that, the content of the disk is uncertain.
 
+mod ballast;
 mod compaction;
 mod disk;
 mod files;
@@ -16,6 +17,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub use ballast::DiskSpace;
 pub use disk::RocksDisk;
 pub use folder::OpenFailed;
 pub use writer::FatalHook;

@@ -38,6 +38,17 @@ impl UnsealMethod {
     }
 }
 
+/// Which audit files a node removes. The default removes none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AuditRetention {
+    /// Older files are removed.
+    pub keep_days: Option<u64>,
+    /// The oldest files are removed while the log is larger.
+    pub keep_bytes: Option<u64>,
+    /// Neither limit removes a younger record.
+    pub keep_days_min: u64,
+}
+
 pub struct NodeConfig {
     pub node: NodeId,
     pub cluster: Segment,
@@ -58,8 +69,8 @@ pub struct NodeConfig {
     pub timings: LedgerTimings,
     /// True if the audit log is synced before every answer, rather than within 100 ms.
     pub strict_audit: bool,
-    /// The minimum time for which audit records are kept. `None` keeps them for ever.
-    pub audit_retention: Option<Duration>,
+    /// Applies until [`AuditManager::set_retention`](crate::AuditManager::set_retention) is called.
+    pub audit_retention: AuditRetention,
     /// Names of the context pairs that audit records hold in clear.
     pub audit_context: Vec<String>,
     /// How old the records may be when another protocol than our own gRPC uses a key, in milliseconds. 0 for linearizable.

@@ -34,13 +34,13 @@ mod unreadable_records;
 pub mod unsealer;
 
 pub use api::{REQUEST_STREAMS, RESPONSE_STREAMS};
-pub use audit::{AuditCursor, AuditLogFailed};
-pub use audit_manager::{AuditBatch, AuditFeed, AuditManager, NamedRecord, ReadAuditRequest, ReadStart};
+pub use audit::{AuditCursor, AuditLogFailed, DiskUsage};
+pub use audit_manager::{AuditBatch, AuditFeed, AuditManager, DiskBudget, NamedRecord, ReadAuditRequest, ReadStart};
 pub use authenticator::PresentedCredential;
 pub use authorizer::{LeafCertificate, parse_leaf_certificate};
 pub use call_origin::REQUEST_ID_HEADER;
 pub use claviger_ledger::{LedgerEnv, LedgerTimings};
-pub use config::{NodeConfig, UnsealMethod};
+pub use config::{AuditRetention, NodeConfig, UnsealMethod};
 pub use connection::ClientConnection;
 pub use hsm::NodeHsm;
 pub use key_cache::{

@@ -1,7 +1,7 @@
 //! Builds a running node from an environment and a configuration. The only place that connects the parts.
 
 use crate::api::{self, GrpcHealth};
-use crate::audit::{AuditLog, AuditLogFailed};
+use crate::audit::{AuditLog, AuditLogFailed, DiskUsage};
 use crate::audit_manager::AuditManager;
 use crate::authorizer::Authorizer;
 use crate::background;
@@ -14,7 +14,7 @@ use crate::node_exit::NodeExit;
 use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
 use crate::service::{
-    CallLimits, ClockWatch, ClusterProbe, DiskUsage, FeatureLevelWatch, HsmSigning, Service, ValidityPeriod, WorkerPool,
+    CallLimits, ClockWatch, ClusterProbe, FeatureLevelWatch, HsmSigning, Service, ValidityPeriod, WorkerPool,
 };
 use crate::unsealer::{InitOutcome, InitRequest, Unsealer};
 use claviger_core::audit::AuditRecord;
@@ -217,9 +217,10 @@ impl Node {
         status.own = own;
     }
 
-    /// Notes for the status how full the data disk is.
-    pub fn set_disk_usage(&self, free_bytes: u64, database_bytes: u64) {
-        *self.service.disk_usage.lock() = Some(DiskUsage { free_bytes, database_bytes });
+    /// Notes how full the data disk is. The node refuses the use of keys while only its reserve is free. This may write to the disk.
+    pub fn set_disk_usage(&self, usage: DiskUsage) {
+        *self.service.disk_usage.lock() = Some(usage);
+        self.service.audit_log.update_reserve(&usage, self.service.boottime());
     }
 
     /// True if the node's keys are in memory.
@@ -309,6 +310,7 @@ impl Node {
             self.sign_audit_head_and_transfer_leadership().await;
         }
         self.service.audit_log.flush_flood_buffer();
+        self.service.audit_log.write_refusal_totals();
         self.unsealer.end_ceremony_and_seal_on_request().await;
         if let Err(why) = self.service.audit_log.sync().await {
             tracing::error!(%why, "the audit log could not be synced");

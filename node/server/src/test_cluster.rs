@@ -262,7 +262,7 @@ impl TestCluster {
             }),
             timings: LedgerTimings::default(),
             strict_audit: false,
-            audit_retention: None,
+            audit_retention: Default::default(),
             audit_context: Vec::new(),
             allow_stale_ms: 0,
             reflection: false,

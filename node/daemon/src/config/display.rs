@@ -70,7 +70,9 @@ impl fmt::Display for DaemonConfig {
         writeln!(f, "snapshot_chunk_bytes = {}", raft.snapshot_chunk_bytes)?;
         writeln!(f, "keep_entries = {}\nkeep_bytes = {}", raft.keep_entries, raft.keep_bytes)?;
         writeln!(f, "keep_entries_max = {}\nkeep_bytes_max = {}\n", raft.keep_entries_max, raft.keep_bytes_max)?;
-        writeln!(f, "[audit]\nstrict = {}\nkeep_days = {}", self.strict_audit, self.audit_keep_days)?;
+        let retention = self.audit_retention;
+        writeln!(f, "[audit]\nstrict = {}\nkeep_days = {}", self.strict_audit, retention.keep_days.unwrap_or(0))?;
+        writeln!(f, "keep_bytes = {}\nkeep_days_min = {}", retention.keep_bytes.unwrap_or(0), retention.keep_days_min)?;
         writeln!(f, "context = {:?}\n", self.audit_context)?;
         writeln!(f, "[limits]\nhandshakes = {}\nconnections = {}", limits.handshakes, limits.connections)?;
         writeln!(f, "streams_per_connection = {}", limits.streams_per_connection)?;

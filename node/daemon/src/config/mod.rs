@@ -7,19 +7,23 @@ mod display;
 mod error;
 mod hsm;
 mod reader;
+mod retention;
 
 #[cfg(test)]
 mod tests;
 
 pub use error::{ConfigFileError, ConfigFileErrors};
 pub use hsm::{HsmSection, Pkcs11Section, ProgramSection};
+pub use retention::follow_audit_retention;
 
 use claviger_core::audit::{AUDITED_NAMES_BYTES_MAX, AUDITED_NAMES_MAX};
 use claviger_core::name::{Identity, NodeId, Segment};
 use claviger_core::spiffe::check_trust_domain;
+use claviger_server::AuditRetention;
 use claviger_server::service::STALE_MS_MAX;
 use hsm::read_hsm_section;
 use reader::{ConfigReader, SECTION_OF_DOMAINS};
+use retention::read_audit_retention;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
@@ -32,11 +36,11 @@ const PEERS_MAX: usize = 64;
 const CHUNK_BYTES: std::ops::RangeInclusive<u64> = 4 << 10..=2 << 20;
 /// Size of the Raft log that is kept, in bytes. The smallest one holds at least one batch.
 const KEEP_BYTES: std::ops::RangeInclusive<u64> = 4 << 20..=1 << 40;
-/// Longest time for which audit records are kept, in days: a hundred years.
-const KEEP_DAYS_MAX: u64 = 36_500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DaemonConfig {
+    /// Where the settings were read. None for a development node.
+    pub file: Option<PathBuf>,
     pub node: NodeSection,
     pub listen: ListenSection,
     pub protocols: Protocols,
@@ -57,8 +61,7 @@ pub struct DaemonConfig {
     pub raft: RaftSection,
     /// Whether the audit log is synced before every response, rather than within 100 ms: `[audit] strict`.
     pub strict_audit: bool,
-    /// Days for which audit records are kept, 0 for ever: `[audit] keep_days`.
-    pub audit_keep_days: u64,
+    pub audit_retention: AuditRetention,
     /// Names of the context pairs that audit records hold in clear: `[audit] context`.
     pub audit_context: Vec<String>,
     pub limits: LimitsSection,
@@ -231,9 +234,13 @@ impl DaemonConfig {
         let text = std::fs::read_to_string(file);
         let text =
             text.map_err(|e| ConfigFileErrors(vec![ConfigFileError::for_file(file, format!("cannot be read: {e}"))]))?;
+        DaemonConfig::parse_with_environment(file, &text)
+    }
+
+    fn parse_with_environment(file: &Path, text: &str) -> Result<DaemonConfig, ConfigFileErrors> {
         let variables = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v)));
         let ours = variables.filter(|(k, _)| k.starts_with(reader::ENV_PREFIX));
-        DaemonConfig::parse(file, &text, ours.map(|(k, v)| (k, v.to_string_lossy().into_owned())).collect())
+        DaemonConfig::parse(file, text, ours.map(|(k, v)| (k, v.to_string_lossy().into_owned())).collect())
     }
 
     /// Reads the text of a file, and the variables that override it. An empty variable counts as unset. Paths are
@@ -256,9 +263,10 @@ impl DaemonConfig {
             let (raft, limits, log) =
                 (read_raft_section(&mut r), read_limits_section(&mut r), read_log_section(&mut r));
             let strict_audit = r.read_bool("audit", "strict", false);
-            let audit_keep_days = r.read_number("audit", "keep_days", Some(0), 0..=KEEP_DAYS_MAX);
+            let audit_retention = read_audit_retention(&mut r);
             let (tls_workloads, audit_context) = (read_workload_authorities(&mut r), read_audit_context(&mut r));
             Some(DaemonConfig {
+                file: Some(file.to_owned()),
                 node: node?,
                 listen: listen?,
                 protocols: protocols?,
@@ -273,7 +281,7 @@ impl DaemonConfig {
                 hsm: hsm?,
                 raft: raft?,
                 strict_audit: strict_audit?,
-                audit_keep_days: audit_keep_days?,
+                audit_retention: audit_retention?,
                 audit_context: audit_context?,
                 limits: limits?,
                 log: log?,

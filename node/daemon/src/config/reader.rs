@@ -133,6 +133,16 @@ impl<'a> ConfigReader<'a> {
         })
     }
 
+    /// A number of bytes, with or without a unit.
+    pub(super) fn read_size(&mut self, section: &'static str, key: &'static str, default: u64) -> Option<u64> {
+        let expected = r#"a whole number of bytes, or a size such as "7GiB" or "500MB""#;
+        self.read_setting(section, key, Some(default), expected, |raw| match raw {
+            RawValue::Number(bytes) => Some(*bytes),
+            RawValue::Text(text) | RawValue::Variable(text) => parse_size(text),
+            RawValue::Flag(_) | RawValue::List(_) | RawValue::Other => None,
+        })
+    }
+
     pub(super) fn read_bool(&mut self, section: &'static str, key: &'static str, default: bool) -> Option<bool> {
         self.read_setting(section, key, Some(default), "true or false", |raw| match raw {
             RawValue::Flag(x) => Some(*x),
@@ -430,6 +440,23 @@ fn raw_as_str(raw: &RawValue) -> Option<&str> {
         RawValue::Text(text) | RawValue::Variable(text) => Some(text),
         RawValue::Number(_) | RawValue::Flag(_) | RawValue::List(_) | RawValue::Other => None,
     }
+}
+
+fn parse_size(text: &str) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let unit_bytes: u64 = match unit.trim_start() {
+        "" => 1,
+        "KiB" | "Ki" => 1 << 10,
+        "MiB" | "Mi" => 1 << 20,
+        "GiB" | "Gi" => 1 << 30,
+        "TiB" | "Ti" => 1 << 40,
+        "kB" => 1_000,
+        "MB" => 1_000_000,
+        "GB" => 1_000_000_000,
+        "TB" => 1_000_000_000_000,
+        _ => return None,
+    };
+    unit_bytes.checked_mul(digits.parse().ok()?)
 }
 
 /// Reads `one,two`, or a list as in the file. None for a mix of both, whose brackets or quotes would become part of an item.

@@ -398,3 +398,19 @@ fn every_released_setting_can_be_given_by_its_variable() {
     let config = DaemonConfig::parse(Path::new("/etc/d.toml"), "", variables).unwrap();
     assert_eq!(config, parse_config(RELEASED, &[]).unwrap());
 }
+
+#[test]
+fn audit_limit_takes_units_and_comes_with_a_minimum_age() {
+    let read = |lines: &str| parse_config(&format!("{GOOD}[audit]\n{lines}"), &[]).map(|config| config.audit_retention);
+
+    assert_eq!(read("").unwrap().keep_bytes, None);
+    assert_eq!(read("keep_days = 1").unwrap().keep_days_min, 1);
+
+    for size in ["7516192768", "'7GiB'", "'7 GiB'", "'7168Mi'"] {
+        let expected = AuditRetention { keep_days: None, keep_bytes: Some(7 << 30), keep_days_min: 3 };
+        assert_eq!(read(&format!("keep_bytes = {size}")), Ok(expected));
+    }
+    for size in ["7", "-1", "'1.5GiB'", "'70%'", "'GiB'", "'99999999999TiB'"] {
+        assert!(read(&format!("keep_bytes = {size}")).unwrap_err().contains("7GiB"), "{size}");
+    }
+}

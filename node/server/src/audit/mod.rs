@@ -5,12 +5,14 @@
 pub(crate) mod cursor;
 mod flood;
 mod group_commit;
+mod growth;
 mod merge;
 mod outage;
 pub(crate) mod query;
 mod rate_limit;
 pub(crate) mod read;
 mod reopen;
+mod reserve;
 mod resolved_intents;
 mod retention;
 mod scan;
@@ -19,14 +21,19 @@ mod summary;
 mod tags;
 #[cfg(test)]
 mod tests;
+mod top_caller;
 
 pub use cursor::AuditCursor;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use cursor::fuzz::{cursor_seed, fuzz_cursor};
+pub(crate) use growth::GrowthHistory;
+pub use reserve::DiskUsage;
 pub(crate) use resolved_intents::{ResolvedIntent, ResolvedIntents};
 pub use retention::LogStart;
+pub(crate) use retention::{LogFile, RetentionClock, select_old_files};
 pub use search::{FoundRecords, SearchCursor};
 pub(crate) use tags::{TagCache, TagNames};
+pub(crate) use top_caller::CallerVolumes;
 
 use claviger_core::audit::{AuditLogError, AuditLogHead, AuditLogPosition, AuditLogWriter, AuditRecord, SignedHead};
 use claviger_core::buggify;
@@ -90,10 +97,11 @@ pub struct AuditLog {
     /// Held while old files are removed, or opened: an open file cannot be removed.
     old_files_lock: Mutex<()>,
     pub(crate) summaries: Summaries,
-    /// Changes when the result of [`AuditLog::is_unwritable`] does.
+    /// Changes when the result of [`AuditLog::is_unwritable`] or [`AuditLog::is_reserve_in_use`] does.
     writability_changed: watch::Sender<()>,
     group_commit: GroupCommit,
     flood: FloodBuffer,
+    reserve: reserve::Reserve,
     rate_limiter: rate_limit::RecordRateLimiter,
     pub(crate) resolved_intents: Mutex<ResolvedIntents>,
     /// Caches the last search of the files for a head: the number and hash of its audit record, and whether the files
@@ -108,6 +116,8 @@ struct WriterState {
     unsynced_full_files: Vec<Arc<dyn AppendFile>>,
     file_number: u64,
     bytes: u64,
+    /// The size of the files that this process has finished.
+    finished_bytes: u64,
     dirty: bool,
     last_signed_number: u64,
     /// Number and hash of the last audit record that a signed head covers.
@@ -142,6 +152,7 @@ impl AuditLog {
             writability_changed: watch::channel(()).0,
             group_commit: GroupCommit::default(),
             flood: FloodBuffer::default(),
+            reserve: Default::default(),
             rate_limiter: Default::default(),
             resolved_intents: Mutex::default(),
             last_head_lookup: Mutex::default(),
@@ -339,6 +350,12 @@ impl AuditLog {
         *self.state.lock().writer.position()
     }
 
+    /// Grows with every write, and never shrinks. Only differences have a meaning.
+    pub fn written_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        state.finished_bytes + state.bytes
+    }
+
     /// Hashes of the intents that the files read at startup show as accepted.
     pub fn intents_found_accepted_at_startup(&self) -> BTreeSet<Digest> {
         self.state.lock().intents.clone()
@@ -388,6 +405,7 @@ impl WriterState {
             unsynced_full_files,
             file_number,
             bytes,
+            finished_bytes: 0,
             dirty: true,
             last_signed_number,
             head,
@@ -405,6 +423,7 @@ impl WriterState {
             unsynced_full_files: log_end.earlier_files,
             file_number: log_end.file_number,
             bytes: log_end.bytes,
+            finished_bytes: 0,
             dirty: false,
             last_signed_number: log_end.last_signed_number,
             head: log_end.head,
@@ -480,6 +499,7 @@ impl WriterState {
             outage,
             last_signed_number: self.last_signed_number,
             head: self.head,
+            finished_bytes: self.finished_bytes + self.bytes,
             ..next
         };
         Ok(())

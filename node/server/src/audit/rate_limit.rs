@@ -64,7 +64,13 @@ impl AuditLog {
 
     /// Charges the records to the caller's allowance. If that is used up, returns true and removes from the
     /// rate-limited records all that the caller can vary at will, so that they can be merged. That includes the tenant, and for strangers the operation.
-    pub(crate) fn charge_and_strip_if_over_rate_limit(&self, records: &mut [AuditRecord], now: Duration) -> bool {
+    ///
+    /// While the disk's reserve is in use, refusals have no allowance: they are taken out of `records`, and counted.
+    pub(crate) fn charge_and_strip_if_over_rate_limit(&self, records: &mut Vec<AuditRecord>, now: Duration) -> bool {
+        if self.is_reserve_in_use() {
+            self.reserve.move_refusals_to_totals(records);
+        }
+
         let Some(first) = records.first() else { return false };
         let key_hash = first.key_hash.filter(|_| first.caller.is_some());
         let mut limited: Vec<&mut AuditRecord> =

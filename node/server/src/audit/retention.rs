@@ -1,14 +1,18 @@
-//! Finds and removes files of the audit log that hold only audit records past their retention time.
+//! Finds and removes files of the audit log that exceed its limits of age and size.
 
 use super::{AuditLog, AuditLogFailed, file_name, reopen};
+use crate::config::AuditRetention;
 use claviger_core::audit::{AuditLogReader, AuditRecord};
 use claviger_core::crypto::SigningKey;
-use claviger_core::time::UnixMs;
+use claviger_core::time::{DAY_MS, UnixMs};
 use claviger_env::disk::AppendFile;
 use std::sync::Arc;
 
 /// Bytes read to find the first audit record of a file. Only a start frame and at most one head come before it.
 const BEGINNING_BYTES: usize = 4 << 10;
+
+/// A log at its limit in bytes has at least this many files, so that one removal takes little of the history.
+const FILES_AT_LIMIT: u64 = 16;
 
 type NumberedFile = (u64, Arc<dyn AppendFile>);
 
@@ -25,6 +29,70 @@ pub struct OldFiles {
 pub struct LogStart {
     pub number: u64,
     pub time: UnixMs,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogFile {
+    pub number: u64,
+    pub bytes: u64,
+    /// None if the file has no record, or cannot be read.
+    pub start: Option<LogStart>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct RetentionClock {
+    /// The node's own clock. A later record was written while the clock was wrong.
+    pub now: UnixMs,
+    /// The earliest time that any source shows. Ages count up to this time, so that one wrong clock cannot remove recent records.
+    pub earliest: UnixMs,
+}
+
+/// The files that `retention` does not keep. Never the newest file, nor one with a record from number `head` on.
+pub(crate) fn select_old_files(
+    files: &[LogFile],
+    retention: AuditRetention,
+    clock: RetentionClock,
+    head: u64,
+) -> Option<OldFiles> {
+    let count_older_than = |days| count_files_older_than(files, days, clock);
+    let expired = retention.keep_days.map_or(0, count_older_than);
+    let excess = retention.keep_bytes.map_or(0, |bytes| count_files_above_limit(files, bytes));
+    let count_max = expired.max(excess).min(count_older_than(retention.keep_days_min));
+
+    // The record of the removal must say where the rest of the log begins.
+    (1..=count_max).rev().find_map(|count| {
+        let rest = files[count].start.filter(|start| (2..=head).contains(&start.number))?;
+        Some(OldFiles {
+            numbers: files[..count].iter().map(|file| file.number).collect(),
+            last_record: rest.number - 1,
+        })
+    })
+}
+
+/// All records of a file are older than the first record of any later file. Times in the future, and times that step back,
+/// prove nothing.
+fn count_files_older_than(files: &[LogFile], days: u64, clock: RetentionClock) -> usize {
+    let mut count = 0;
+    let mut latest = UnixMs(0);
+
+    for (index, file) in files.iter().enumerate() {
+        let Some(start) = file.start.filter(|start| (latest..=clock.now).contains(&start.time)) else { continue };
+        if clock.earliest.ms_since(start.time) < days * DAY_MS {
+            break;
+        }
+        count = index;
+        latest = start.time;
+    }
+    count
+}
+
+fn count_files_above_limit(files: &[LogFile], bytes_max: u64) -> usize {
+    let mut bytes = 0;
+    let newest_excess = files.iter().rposition(|file| {
+        bytes += file.bytes;
+        bytes > bytes_max
+    });
+    newest_excess.map_or(0, |index| index + 1)
 }
 
 impl AuditLog {
@@ -44,26 +112,25 @@ impl AuditLog {
         Ok(LogStart { number: next_number, time: now })
     }
 
-    /// Files whose audit records are all from `time` or before, and numbered below `head`. Never the newest file.
-    pub fn find_files_past_retention(
-        &self,
-        time: UnixMs,
-        head: u64,
-        key: &SigningKey,
-    ) -> Result<Option<OldFiles>, AuditLogFailed> {
-        let numbers = reopen::list_audit_file_numbers(&*self.disk)?;
-        let mut old = OldFiles { numbers: Vec::new(), last_record: 0 };
-        for pair in numbers.windows(2) {
-            // All audit records of a file are older than the first of the next file.
-            match self.read_first_record(pair[1], key)? {
-                Some(next) if next.time <= time && next.number <= head => {
-                    old.numbers.push(pair[0]);
-                    old.last_record = next.number - 1;
-                }
-                Some(_) | None => break,
-            }
+    /// All files, oldest first. A long log has many thousand, so this does not read the finished files of the `previous` result again.
+    pub(crate) fn list_files(&self, previous: &[LogFile], key: &SigningKey) -> Result<Vec<LogFile>, AuditLogFailed> {
+        let finished = &previous[..previous.len().saturating_sub(1)];
+        let describe = |number| match finished.binary_search_by_key(&number, |file| file.number) {
+            Ok(index) if finished[index].start.is_some() => finished[index],
+            Ok(_) | Err(_) => self.describe_file(number, key),
+        };
+        Ok(reopen::list_audit_file_numbers(&*self.disk)?.into_iter().map(describe).collect())
+    }
+
+    /// Ignores errors, because one bad file must not stop the removal of all others. `audit verify` reports such a file.
+    fn describe_file(&self, number: u64, key: &SigningKey) -> LogFile {
+        let file = self.open_existing_file(number).ok().flatten();
+        let first = self.read_first_record(number, key).ok().flatten();
+        LogFile {
+            number,
+            bytes: file.and_then(|file| file.len().ok()).unwrap_or(0),
+            start: first.map(|record| LogStart { number: record.number, time: record.time }),
         }
-        Ok((old.last_record > 0).then_some(old))
     }
 
     /// Removes files, oldest first, so that a failure leaves no gap between the others.
@@ -99,11 +166,18 @@ impl AuditLog {
         Ok(None)
     }
 
-    /// Begins a new file if the newest has audit records from `time` or before: only whole files can be removed.
-    pub fn rotate_file_if_older_than(&self, time: UnixMs, key: &SigningKey) -> Result<(), AuditLogFailed> {
-        let newest = self.state.lock().file_number;
-        if self.read_first_record(newest, key)?.is_some_and(|record| record.time <= time) {
-            let mut state = self.state.lock();
+    /// Begins a new file if the newest is a day old, or large for the limit: only whole files can be removed.
+    pub(crate) fn rotate_file_when_due(
+        &self,
+        newest: &LogFile,
+        retention: AuditRetention,
+        now: UnixMs,
+    ) -> Result<(), AuditLogFailed> {
+        let is_old = newest.start.is_some_and(|start| now.ms_since(start.time) >= DAY_MS);
+        let is_large = retention.keep_bytes.is_some_and(|bytes| newest.bytes >= bytes / FILES_AT_LIMIT);
+
+        let mut state = self.state.lock();
+        if (is_old || is_large) && state.file_number == newest.number {
             let position = *state.writer.position();
             self.begin_next_file(&mut state, position)?;
         }
@@ -123,5 +197,45 @@ impl AuditLog {
         });
         read.map_err(AuditLogFailed::Broken)?;
         Ok(first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: AuditRetention = AuditRetention { keep_days: None, keep_bytes: Some(250), keep_days_min: 3 };
+
+    /// How many files are removed on day 100. Each has 100 bytes, and begins on the given day. Day 0 stands for a damaged file.
+    fn count_removed(days: [u64; 5], retention: AuditRetention) -> usize {
+        let file = |(number, day)| {
+            let start = (day > 0).then_some(LogStart { number, time: UnixMs(day * DAY_MS) });
+            LogFile { number, bytes: 100, start }
+        };
+        let files = Vec::from_iter((1..).zip(days).map(file));
+        let now = UnixMs(100 * DAY_MS);
+
+        select_old_files(&files, retention, RetentionClock { now, earliest: now }, 9).map_or(0, |old| old.numbers.len())
+    }
+
+    #[test]
+    fn each_limit_removes_only_its_excess() {
+        let days = [10, 20, 30, 40, 50];
+        assert_eq!(count_removed(days, AuditRetention::default()), 0);
+        assert_eq!(count_removed(days, LIMIT), 3);
+        assert_eq!(count_removed(days, AuditRetention { keep_bytes: Some(500), ..LIMIT }), 0);
+        assert_eq!(count_removed(days, AuditRetention { keep_days: Some(50), ..LIMIT }), 4);
+    }
+
+    #[test]
+    fn minimum_age_beats_both_limits() {
+        assert_eq!(count_removed([10, 97, 98, 99, 100], AuditRetention { keep_days: Some(1), ..LIMIT }), 1);
+    }
+
+    #[test]
+    fn bad_file_or_time_neither_blocks_nor_hastens_removal() {
+        assert_eq!(count_removed([10, 0, 30, 40, 50], LIMIT), 3);
+        assert_eq!(count_removed([10, 9_000, 30, 40, 50], LIMIT), 3);
+        assert_eq!(count_removed([97, 1, 2, 3, 100], LIMIT), 0);
     }
 }

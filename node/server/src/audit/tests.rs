@@ -249,19 +249,21 @@ fn audit_log_continues_in_its_last_file_if_no_new_file_can_be_created() {
     assert_eq!((read_all_records(&disk).len(), disk.file_contents_by_name().len()), (2, 2));
 }
 
+pub(super) fn find_files_older_than(log: &AuditLog, now: UnixMs, head: u64) -> Option<retention::OldFiles> {
+    let files = log.list_files(&[], &test_signing_key()).unwrap();
+    let retention = crate::config::AuditRetention { keep_days: Some(0), ..Default::default() };
+    select_old_files(&files, retention, RetentionClock { now, earliest: now }, head)
+}
+
 #[tokio::test]
 async fn retention_keeps_files_with_recent_records_or_the_ledger_head() {
     let disk = Arc::new(LogDisk::three_files_with_heads_after(&[6]).0);
     let audit_log = AuditLog::open_on_disk(disk.clone(), NodeId(1), &test_signing_key()).unwrap();
-    let last = |time: u64, head: u64| {
-        audit_log.find_files_past_retention(UnixMs(time), head, &test_signing_key()).unwrap().map(|old| old.last_record)
-    };
+    let last = |time: u64, head: u64| find_files_older_than(&audit_log, UnixMs(time), head).map(|old| old.last_record);
     assert_eq!([last(0, 6), last(1, 2), last(1, 3), last(1, 4), last(1, 6)], [None, None, Some(2), Some(2), Some(4)]);
     // The files that were read at the start stay open until they are synced.
     audit_log.sync().await.unwrap();
-    audit_log
-        .remove_old_files(&audit_log.find_files_past_retention(UnixMs(1), 6, &test_signing_key()).unwrap().unwrap())
-        .unwrap();
+    audit_log.remove_old_files(&find_files_older_than(&audit_log, UnixMs(1), 6).unwrap()).unwrap();
     audit_log.append_record(sample_record()).unwrap();
     assert_eq!(read_all_records(&disk).iter().map(|record| record.number).collect::<Vec<_>>(), [5, 6, 7]);
     drop(audit_log);

@@ -15,8 +15,6 @@ const SYNC_EVERY: Duration = Duration::from_millis(100);
 const HEAD_EVERY: Duration = Duration::from_secs(1);
 /// How often merged records are written, a failed audit log is tried again, and its file is checked.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
-/// How often old audit records are removed.
-const REMOVE_EVERY: Duration = Duration::from_secs(3_600);
 /// Summaries leave this much of the disk to the log, besides the space that rewriting the database needs.
 const SUMMARY_RESERVE_BYTES: u64 = 1 << 30;
 
@@ -28,9 +26,6 @@ impl AuditManager {
         spawn_detached(flush_retry_and_restore_log_loop(Arc::downgrade(service)));
         spawn_detached(sign_and_store_heads_loop(Arc::downgrade(self)));
         spawn_detached(adopt_intents_of_retired_nodes_loop(Arc::downgrade(self)));
-        if service.config.audit_retention.is_some() {
-            spawn_detached(remove_old_records_loop(Arc::downgrade(self)));
-        }
     }
 }
 
@@ -125,16 +120,6 @@ async fn sign_and_store_heads_loop(audit: Weak<AuditManager>) {
             is_open && audit.upgrade().is_some_and(|audit| !audit.service.audit_log.resolved_intents.lock().is_empty());
         if signed.is_ok() && !has_intents_left && newest.changed().await.is_err() {
             return;
-        }
-    }
-}
-
-async fn remove_old_records_loop(audit: Weak<AuditManager>) {
-    loop {
-        runtime::sleep(REMOVE_EVERY).await;
-        let Some(audit) = audit.upgrade() else { return };
-        if let Err(why) = audit.remove_old_records().await {
-            tracing::debug!(%why, "old records of the audit log are not removed yet");
         }
     }
 }

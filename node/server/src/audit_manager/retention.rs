@@ -1,63 +1,110 @@
-//! Removes audit records that are older than the configured `keep_days`. Only whole files are removed, and a record in the audit log says
-//! how many records are gone.
+//! Removes the oldest audit records, as `[audit] keep_days` and `keep_bytes` say. Only whole files are removed, and a record in the audit
+//! log says how many records are gone.
 
 use super::AuditManager;
+use crate::audit::{AuditLogFailed, RetentionClock, select_old_files};
+use crate::config::AuditRetention;
 use claviger_core::audit::{AuditRecord, OutcomeCode, SignedHead};
 use claviger_core::codec::Canonical;
 use claviger_core::error::{Error, InternalError, UnavailableReason};
 use claviger_core::record::{RecordKey, RecordView, Table};
-use claviger_core::time::UnixMs;
 use claviger_env::runtime;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Longest time that one file is written to when retention is configured. Records may be kept that much longer.
-const FILE_SPAN_MAX: Duration = Duration::from_secs(86_400);
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Longest wait until a head in the ledger covers the record of the removal. After that, the removal is tried again
 /// later.
-const HEAD_WAIT_MAX: Duration = Duration::from_secs(60);
+const HEAD_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Keeps a removal that fails again and again from filling the logs.
+#[derive(Default)]
+pub(super) struct RemovalState {
+    /// The count in the newest record of a removal.
+    announced_count: u64,
+    /// The number of that record, or a later one.
+    announced_by: u64,
+    last_failure: String,
+}
 
 impl AuditManager {
-    /// Removes the files whose records are all older than `[audit] keep_days`. Returns how many records are gone in total, if any were
-    /// removed now.
+    pub fn set_retention(&self, retention: AuditRetention) {
+        *self.retention.lock() = retention;
+    }
+
+    /// Keeps the log within its limits, and tracks its growth. The process that measures the disk runs this.
+    pub async fn enforce_budget_forever(self: Arc<Self>) {
+        loop {
+            if let Err(why) = self.remove_old_records().await {
+                tracing::debug!(%why, "old records of the audit log are not removed yet");
+            }
+            self.measure_disk_budget();
+            runtime::sleep(CHECK_EVERY).await;
+        }
+    }
+
+    /// Returns how many records are gone in total, if any were removed now.
     pub(crate) async fn remove_old_records(&self) -> Result<Option<u64>, Error> {
-        let Some(retention) = self.service.config.audit_retention else { return Ok(None) };
-        let key = &self.service.config.identity;
-        // Uses the earlier of this node's clock and cluster time, so that a wrong clock cannot remove recent records.
-        let now = self
-            .service
-            .clock_watch
-            .read_and_detect_jump()
-            .earliest_time()
-            .min(self.service.ledger.view().applied_position().cluster_time);
-        let before = |age: Duration| UnixMs(now.0.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)));
-        let to_error = |why| {
-            tracing::warn!(%why, "old files of the audit log could not be removed");
-            Error::from(UnavailableReason::AuditLogFull)
-        };
-        self.service
-            .audit_log
-            .rotate_file_if_older_than(before(retention.min(FILE_SPAN_MAX)), key)
-            .map_err(to_error)?;
+        let log = &self.service.audit_log;
+        let to_error = |why| self.report_failed_removal(&why);
+        let files = self.refresh_file_list().await.map_err(to_error)?;
+
+        let retention = *self.retention.lock();
+        let has_limit = retention.keep_days.is_some() || retention.keep_bytes.is_some();
+        if !has_limit || !self.service.seal.is_open() || log.is_unwritable() {
+            return Ok(None);
+        }
+
+        let reading = self.service.clock_watch.read_and_detect_jump();
+        let cluster_time = self.service.ledger.applied_position().cluster_time;
+        let clock = RetentionClock { now: reading.now, earliest: reading.earliest_time().min(cluster_time) };
+        if let Some(newest) = files.last() {
+            log.rotate_file_when_due(newest, retention, clock.earliest).map_err(to_error)?;
+            // A file can be removed only once the next file has a record, and a full disk gets few others.
+            if newest.start.is_none() {
+                log.write_refusal_totals();
+            }
+        }
+
         // When the node opens again, it must find the record that the head in the ledger names.
         let head = self.record_number_of_head_in_ledger()?;
-        let Some(old) =
-            self.service.audit_log.find_files_past_retention(before(retention), head, key).map_err(to_error)?
-        else {
-            return Ok(None);
-        };
-        let outcome = OutcomeCode::Removed;
-        let removal_record = AuditRecord {
-            count: old.last_record,
-            ..AuditRecord::new(self.service.config.node, self.service.env.clock.now(), outcome)
-        };
-        self.service.audit_log.append_record(removal_record).map_err(to_error)?;
-        self.await_ledger_head_covering_record(self.service.audit_log.position().next - 1).await?;
-        self.service.audit_log.remove_old_files(&old).map_err(to_error)?;
+        let Some(old) = select_old_files(&files, retention, clock, head) else { return Ok(None) };
+        let announced_by = self.announce_removal(old.last_record).map_err(to_error)?;
+        self.await_ledger_head_covering_record(announced_by).await?;
+
+        let count = old.last_record;
+        let service = self.service.clone();
+        runtime::run_blocking(move || service.audit_log.remove_old_files(&old)).await.map_err(to_error)?;
+        self.refresh_file_list().await.map_err(to_error)?;
+
+        self.removal.lock().last_failure.clear();
         tracing::info!(
-            pages = old.last_record,
-            "the oldest records of the audit log were removed, as `keep_days` says"
+            pages = count,
+            "the oldest records of the audit log were removed, as `keep_days` or `keep_bytes` says"
         );
-        Ok(Some(old.last_record))
+        Ok(Some(count))
+    }
+
+    /// Records that the first `count` records are gone. Returns a record number that a head must cover before they are removed.
+    fn announce_removal(&self, count: u64) -> Result<u64, AuditLogFailed> {
+        let mut removal = self.removal.lock();
+        if removal.announced_count < count {
+            let record = AuditRecord::new(self.service.config.node, self.service.env.clock.now(), OutcomeCode::Removed);
+            self.service.audit_log.append_record(AuditRecord { count, ..record })?;
+
+            removal.announced_count = count;
+            removal.announced_by = self.service.audit_log.position().next - 1;
+        }
+        Ok(removal.announced_by)
+    }
+
+    fn report_failed_removal(&self, why: &AuditLogFailed) -> Error {
+        let mut removal = self.removal.lock();
+        if removal.last_failure != why.to_string() {
+            tracing::warn!(%why, "old files of the audit log could not be listed or removed; the node keeps trying");
+            removal.last_failure = why.to_string();
+        }
+        UnavailableReason::AuditLogFull.into()
     }
 
     /// Waits until a signed head of this node's audit log in the ledger covers the record. Without one, the record could be forged.

@@ -62,7 +62,6 @@ pub(crate) use health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
 pub(crate) use hsm_inventory::{HsmInventory, check_hsm_keys_loop};
 pub(crate) use hsm_signing::HsmSigning;
 pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
-pub(crate) use node_status::DiskUsage;
 pub use rotation::UpdateKeyPolicyParams;
 pub use second_region::SecondRegion;
 
@@ -103,7 +102,7 @@ pub(crate) use stale_reads::may_read_stale;
 pub use tenants::TenantWithRevision;
 pub(crate) use workers::WorkerPool;
 
-use crate::audit::AuditLog;
+use crate::audit::{AuditLog, DiskUsage};
 use crate::authorizer::Authorizer;
 use crate::config::NodeConfig;
 use crate::metrics::Metrics;

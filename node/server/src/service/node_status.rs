@@ -52,12 +52,6 @@ impl NodeStatusView {
     }
 }
 
-#[derive(Clone, Copy)]
-pub struct DiskUsage {
-    pub free_bytes: u64,
-    pub database_bytes: u64,
-}
-
 impl Service {
     pub(crate) fn read_custodians_record(&self, view: &LedgerView) -> Option<Custodians> {
         let record = view.record(&RecordKey::singleton(Table::Custodians))?;

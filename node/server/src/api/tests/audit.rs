@@ -112,9 +112,9 @@ fn node_detects_connection_with_denied_certificate() {
 fn old_audit_records_are_removed_and_their_count_is_logged() {
     run_with_paused_clock(async {
         let day = Duration::from_secs(86_400);
+        let audit_retention = crate::config::AuditRetention { keep_days: Some(1), ..Default::default() };
         let test_node =
-            TestNode::start_open_with_keys_and_config(|config| NodeConfig { audit_retention: Some(day), ..config })
-                .await;
+            TestNode::start_open_with_keys_and_config(|config| NodeConfig { audit_retention, ..config }).await;
         let remove_old_records = || test_node.node.audit.remove_old_records();
         test_node.encrypt("a", b"old").await;
         assert_eq!(remove_old_records().await, Ok(None), "nothing is old yet");

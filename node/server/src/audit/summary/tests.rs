@@ -393,7 +393,7 @@ async fn summaries_are_removed_with_their_files_and_built_for_old_logs() {
     assert!(intact.contains_key(&summary_name(1)) && !first_removed.summaries().contains_key(&summary_name(1)));
 
     log.log.sync().await.unwrap();
-    let old = log.log.find_files_past_retention(UnixMs(u64::MAX), u64::MAX, &test_signing_key()).unwrap().unwrap();
+    let old = crate::audit::tests::find_files_older_than(&log.log, UnixMs(u64::MAX), u64::MAX).unwrap();
     log.log.remove_old_files(&old).unwrap();
     assert_eq!(log.disk.list_files().unwrap(), [file_name(6)]);
 }

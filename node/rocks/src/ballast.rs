@@ -1,0 +1,82 @@
+//! Disk space that the process holds, and gives back when the disk fills up, so that the node's next writes succeed.
+//!
+//! The file has no name. So no backup copies it, and a node that has crashed has this space for its next start.
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Enough to flush the 16 MiB that one table keeps in memory, and to go on writing.
+const BALLAST_BYTES_MAX: u64 = 32 << 20;
+/// The ballast takes up to one in this many bytes of a small disk.
+const DISK_PARTS: u64 = 16;
+
+/// The file system of the data folder.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+    /// The part of `free_bytes` that the ballast would take, if it is not held.
+    pub released_bytes: u64,
+}
+
+pub(crate) struct Ballast {
+    folder: PathBuf,
+    bytes: u64,
+    file: Mutex<Option<File>>,
+}
+
+impl Ballast {
+    /// Takes no space before the first [`Ballast::adjust`].
+    pub(crate) fn new(folder: &Path) -> Ballast {
+        let total_bytes = measure(folder).map_or(0, |space| space.total_bytes);
+        let bytes = BALLAST_BYTES_MAX.min(total_bytes / DISK_PARTS);
+        Ballast { folder: folder.to_owned(), bytes, file: Mutex::default() }
+    }
+
+    /// Releases the ballast if the disk is nearly full, and takes it if there is ample space. Returns the space after that.
+    pub(crate) fn adjust(&self) -> io::Result<DiskSpace> {
+        let mut file = self.lock();
+        let free_bytes = measure(&self.folder)?.free_bytes;
+
+        if free_bytes < self.bytes / 2 {
+            *file = None;
+        } else if file.is_none() && free_bytes > 3 * self.bytes {
+            // Some file systems cannot allocate ahead. The node's reserve does not depend on that.
+            *file = self.allocate().ok();
+        }
+
+        let released_bytes = if file.is_some() { 0 } else { self.bytes };
+        Ok(DiskSpace { released_bytes, ..measure(&self.folder)? })
+    }
+
+    pub(crate) fn release(&self) {
+        *self.lock() = None;
+    }
+
+    fn allocate(&self) -> io::Result<File> {
+        let path = self.folder.join(".claviger-ballast");
+        // A crash may have left the name behind. Any other cause of a failure shows in the next step.
+        let _ = fs::remove_file(&path);
+        let file = File::create_new(&path)?;
+        fs::remove_file(&path)?;
+
+        fallocate(&file, FallocateFlags::empty(), 0, self.bytes)?;
+        Ok(file)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<File>> {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn measure(folder: &Path) -> io::Result<DiskSpace> {
+    let blocks = statvfs(folder)?;
+    Ok(DiskSpace {
+        total_bytes: blocks.f_blocks.saturating_mul(blocks.f_frsize),
+        free_bytes: blocks.f_bavail.saturating_mul(blocks.f_frsize),
+        released_bytes: 0,
+    })
+}

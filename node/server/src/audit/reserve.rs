@@ -1,0 +1,150 @@
+//! Keeps the last free space of the disk for Raft and for cluster roles. While only that reserve is left, the service refuses
+//! other calls. A record of each refusal would use the reserve up, so refusals are counted in memory.
+
+use super::rate_limit::is_subject_to_rate_limit;
+use super::{AuditLog, merge_or_push};
+use claviger_core::audit::{AuditRecord, CallDetails, OutcomeCode};
+use claviger_core::policy::Operation;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The database's write-ahead log takes up to 128 MiB, and a flush up to 64 MiB. The rest is for the calls of cluster roles.
+const RESERVE_BYTES_BASE: u64 = 256 << 20;
+/// Further totals name only the outcome. With [`WRITE_TOTALS_EVERY`], refusals take about 2 MB per day in the worst case.
+const DETAILED_TOTALS_MAX: usize = 64;
+const WRITE_TOTALS_EVERY: Duration = Duration::from_secs(600);
+
+/// One measurement of the data disk.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskUsage {
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+    /// The part of `free_bytes` that the process normally holds for emergencies. It adds to the reserve.
+    pub released_bytes: u64,
+    pub database_bytes: u64,
+}
+
+impl DiskUsage {
+    /// Includes space for a rewrite of the database, unless the disk is small.
+    pub fn reserve_bytes(&self) -> u64 {
+        (RESERVE_BYTES_BASE + self.database_bytes).min(self.total_bytes / 4) + self.released_bytes
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Reserve {
+    is_in_use: AtomicBool,
+    totals: Mutex<Vec<AuditRecord>>,
+    /// In boottime.
+    totals_written_at: Mutex<Duration>,
+}
+
+impl Reserve {
+    /// Requests for the status count as refusals here, because any certificate may repeat them.
+    pub fn move_refusals_to_totals(&self, records: &mut Vec<AuditRecord>) {
+        let mut totals = self.totals.lock();
+
+        for record in records.extract_if(.., |record| is_subject_to_rate_limit(record) && !is_consent(record)) {
+            let anonymous =
+                AuditRecord { count: record.count, ..AuditRecord::new(record.node, record.time, record.outcome) };
+            // Strangers and workloads can have any number of certificates.
+            let has_own_certificate = record.caller.as_ref().is_some_and(|id| id.as_identity().is_some());
+            let certificate_end = record.details.certificate_end.filter(|_| has_own_certificate);
+            let detailed = AuditRecord {
+                operation: record.operation.filter(|_| record.caller.is_some()),
+                key_hash: record.key_hash.filter(|_| has_own_certificate),
+                details: CallDetails { certificate_end, ..CallDetails::default() },
+                caller: record.caller,
+                ..anonymous.clone()
+            };
+
+            let fits = totals.len() < DETAILED_TOTALS_MAX || totals.iter().any(|total| total.can_merge_with(&detailed));
+            merge_or_push(&mut totals, if fits { detailed } else { anonymous });
+        }
+    }
+}
+
+/// A consent needs no right, but a share.
+fn is_consent(record: &AuditRecord) -> bool {
+    record.outcome == OutcomeCode::Ok
+        && matches!(record.operation, Some(Operation::ConsentToRecovery | Operation::ConsentToResharing))
+}
+
+impl AuditLog {
+    /// True while the disk has no free space besides the reserve.
+    pub fn is_reserve_in_use(&self) -> bool {
+        self.reserve.is_in_use.load(Ordering::Relaxed)
+    }
+
+    /// `now` is in boottime.
+    pub fn update_reserve(&self, usage: &DiskUsage, now: Duration) {
+        let was_in_use = self.is_reserve_in_use();
+        let reserve_bytes = usage.reserve_bytes();
+        // Without a margin, load balancers would see the node come and go.
+        let margin_bytes = if was_in_use { reserve_bytes / 64 } else { 0 };
+        let is_in_use = usage.free_bytes < reserve_bytes + margin_bytes;
+
+        if is_in_use != was_in_use {
+            self.reserve.is_in_use.store(is_in_use, Ordering::Relaxed);
+            self.writability_changed.replace(());
+            match is_in_use {
+                true => tracing::error!(
+                    free_bytes = usage.free_bytes,
+                    reserve_bytes,
+                    "the disk is full except for its reserve, so the use of keys is refused: make room on the disk, or \
+                     limit the audit log with [audit] keep_bytes (runbook disk-full)"
+                ),
+                false => tracing::info!("the disk has free space again: keys can be used"),
+            }
+        }
+
+        let mut written_at = self.reserve.totals_written_at.lock();
+        if !is_in_use || now >= *written_at + WRITE_TOTALS_EVERY {
+            *written_at = now;
+            self.write_refusal_totals();
+        }
+    }
+
+    /// Writes the calls that were only counted.
+    pub fn write_refusal_totals(&self) {
+        let totals = std::mem::take(&mut *self.reserve.totals.lock());
+        if !totals.is_empty() {
+            // After a failure, the log keeps the records and tries again.
+            let _ = self.append_records(totals);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::test_signing_key;
+    use super::*;
+    use claviger_core::name::{Identity, NodeId};
+    use claviger_core::time::UnixMs;
+    use claviger_env::memory_disk::MemoryDisk;
+    use std::sync::Arc;
+
+    #[test]
+    fn refusals_of_many_callers_become_few_totals_every_ten_minutes() {
+        let log = AuditLog::open_on_disk(Arc::new(MemoryDisk::default()), NodeId(1), &test_signing_key()).unwrap();
+        let full = DiskUsage { total_bytes: 10 << 30, free_bytes: 255 << 20, released_bytes: 0, database_bytes: 0 };
+        log.update_reserve(&full, Duration::ZERO);
+
+        for number in 0..1_000 {
+            let caller: Identity = format!("spiffe://example.org/claviger/service/s{number}").parse().unwrap();
+            let denied = AuditRecord::new(NodeId(1), UnixMs(1), OutcomeCode::Denied);
+            log.write_for_abandoned_request(
+                vec![AuditRecord { caller: Some(caller.into()), ..denied }],
+                Duration::ZERO,
+            );
+        }
+        log.update_reserve(&full, WRITE_TOTALS_EVERY / 2);
+        assert!(log.in_memory_records_from(1).is_empty());
+
+        log.update_reserve(&full, WRITE_TOTALS_EVERY);
+        let totals = log.in_memory_records_from(1);
+        assert_eq!(totals.len(), DETAILED_TOTALS_MAX + 1);
+        assert_eq!(totals.iter().map(|total| total.count).sum::<u64>(), 1_000);
+    }
+}
