@@ -50,6 +50,7 @@ pub use metrics::Metrics;
 pub use node::{Node, NodeStartFailed};
 pub use node_exit::NodeExit;
 pub use send_tracker::{SendGuard, SendKind, SendTracker};
+pub use service::ValidityPeriod;
 pub use service_error::ServiceError;
 pub use session::Session;
 pub use unsealer::{InitOutcome, InitRequest};
