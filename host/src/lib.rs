@@ -7,6 +7,7 @@ pub mod expiry;
 pub mod home;
 pub mod pem_file;
 pub mod private_file;
+pub mod size;
 #[cfg(feature = "variables")]
 pub mod variables;
 pub mod x509;

@@ -2,6 +2,7 @@
 
 use super::error::{ConfigFileError, ConfigFileErrors, closest_match};
 use claviger_host::home;
+use claviger_host::size::parse_size;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -440,23 +441,6 @@ fn raw_as_str(raw: &RawValue) -> Option<&str> {
         RawValue::Text(text) | RawValue::Variable(text) => Some(text),
         RawValue::Number(_) | RawValue::Flag(_) | RawValue::List(_) | RawValue::Other => None,
     }
-}
-
-fn parse_size(text: &str) -> Option<u64> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let unit_bytes: u64 = match unit.trim_start() {
-        "" => 1,
-        "KiB" | "Ki" => 1 << 10,
-        "MiB" | "Mi" => 1 << 20,
-        "GiB" | "Gi" => 1 << 30,
-        "TiB" | "Ti" => 1 << 40,
-        "kB" => 1_000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        "TB" => 1_000_000_000_000,
-        _ => return None,
-    };
-    unit_bytes.checked_mul(digits.parse().ok()?)
 }
 
 /// Reads `one,two`, or a list as in the file. None for a mix of both, whose brackets or quotes would become part of an item.
