@@ -3,8 +3,11 @@
 //! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 for callers whose TLS
 //! libraries require it.
 
+pub mod authority;
 pub mod bootstrap;
+pub mod directory;
 pub mod host;
+pub mod lifetime;
 mod renew;
 mod signing_request;
 
@@ -392,7 +395,7 @@ fn compute_not_after_s(days: Option<u64>, default_s: u64, authority: &Certificat
         _ if left == 0 => {
             Err(Failure::new("the CA has expired").with_next_step("make a new one with `claviger cert create-ca`"))
         }
-        None => Ok(ends.min(now_s() + default_s)),
+        None => Ok(ends.min(now_s().saturating_add(default_s))),
         Some(days) if days * DAY_S > left => {
             Err(Failure::new("the certificate would outlive its CA").with_next_step(match left / DAY_S {
                 0 => "the CA expires within a day: create a new one".to_owned(),

@@ -2,20 +2,25 @@
 
 mod changes;
 mod cluster_plan;
+mod folders;
 mod host_files;
+mod node_settings;
+mod renewal;
 mod steps;
+mod takeover;
 
-use crate::commands::cert::bootstrap::{self, CALLER_CONFIG};
+use crate::commands::cert::authority::{AuthorityFolders, CaChangeStep, ensure_authorities};
+use crate::commands::cert::directory::CertificateDirectory;
 use crate::failure::Failure;
-use crate::files::{self, ReadableBy, file_error};
+use crate::files::{self, file_error};
 use crate::output::{CommandReport, format_table, warn};
-use crate::x509;
 use clap::Args;
-use claviger_core::name::IdentityKind;
-use claviger_core::time::UnixMs;
-use cluster_plan::ClusterPlan;
+use cluster_plan::{ClusterPlan, host_folder};
+use folders::{PlannedFolder, write_generated_files};
+use node_settings::AuditLimits;
 use serde_json::json;
 use std::path::{Path, PathBuf};
+use steps::PlanStep;
 
 pub const EXAMPLES: &str = "\
 FILE describes a cluster on hosts with systemd:
@@ -25,6 +30,7 @@ FILE describes a cluster on hosts with systemd:
     administrators = [\"olga\", \"piet\"]
     custodians = [\"ada\", \"ben\", \"cleo\", \"dan\", \"eve\"]
     open_by = \"custodians\"    # or \"hsm\" or \"program\"
+    notify = \"mail -s Claviger ops@example.org\"
     [hosts]
     1 = \"claviger-1.example.org\"
     2 = \"claviger-2.example.org\"
@@ -36,7 +42,8 @@ FILE describes a cluster on hosts with systemd:
 The command checks the whole plan first. With --out, it then writes a directory for each host and each person, and \
 prints the remaining steps. It copies nothing to other machines. docs/plan.md describes all settings.
 
-To add a host or a caller, change the plan and run the command again. It never replaces a key or a certificate.
+To add a host or a caller, change the plan and run the command again. It never replaces a key. Once a year, run \
+the generated renew.sh and deploy.sh.
 
 Examples:
   claviger plan plan.toml               # only check the plan
@@ -49,6 +56,8 @@ const INITIAL_PLAN: &str = ".initial-plan.toml";
 /// Only a new directory gets this file. `configure.sh` then sets the key policy and deletes the file, so it changes neither an older
 /// cluster nor an administrator's later choice.
 const PENDING_KEY_POLICY: &str = ".pending-key-policy";
+/// Marks the directory of a node whose settings have changed, until `deploy.sh` has installed them.
+const RESTART_NEEDED: &str = ".restart-needed";
 
 /// A plan, and where its files go.
 #[derive(Args)]
@@ -60,140 +69,158 @@ pub struct PlanArgs {
     /// the command only checks the plan.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-}
-
-/// What a run did with the directory of one host or caller.
-struct PlannedFolder {
-    path: PathBuf,
-    owner: String,
-    state: &'static str,
-    certificate_expiry: Option<UnixMs>,
+    /// Also renew the certificates of all hosts and callers in the plan, as renew.sh does. Their keys stay the same.
+    #[arg(long, requires = "out")]
+    renew: bool,
+    /// Take one of the three steps that replace both CAs, and renew the certificates.
+    #[arg(long, value_enum, value_name = "STEP", requires = "out")]
+    change_ca: Option<CaChangeStep>,
+    /// Build a new directory for running hosts, after the old directory and its CA keys were lost.
+    #[arg(long, requires = "out", conflicts_with_all = ["renew", "change_ca"])]
+    take_over: bool,
 }
 
 pub fn run(args: &PlanArgs) -> Result<CommandReport, Failure> {
     let plan = ClusterPlan::read(&args.file)?;
-    let mut warnings = plan.warnings();
-    let Some(out) = &args.out else {
-        warnings.iter().for_each(|warning| warn(warning));
-        let text = format!("{}\nThe plan is valid. To write its files, add --out DIR.", plan.summary());
-        return Ok(CommandReport::new(json!({ "warnings": warnings, "directories": [], "steps": [] }), text));
-    };
+
+    match &args.out {
+        None => {
+            let mut report = build_report(&plan, Vec::new(), &[], &[]);
+            report.text += "\nThe plan is valid. To write its files, add --out DIR.";
+            Ok(report)
+        }
+        Some(out) if args.take_over => take_over(&plan, out),
+        Some(out) => apply_plan(args, &plan, out),
+    }
+}
+
+fn apply_plan(args: &PlanArgs, plan: &ClusterPlan, out: &Path) -> Result<CommandReport, Failure> {
     let read_copy = |name: &str| out.join(name).exists().then(|| ClusterPlan::read(&out.join(name))).transpose();
-    let (last, initial) = (read_copy(LAST_PLAN)?, read_copy(INITIAL_PLAN)?);
-    changes::check_fits_directory(&plan, last.as_ref(), out)?;
-    if let Some(last) = last.as_ref().filter(|_| initial.is_some()) {
-        warnings.extend(changes::describe_unapplied_changes(&plan, last));
-    }
-    warnings.iter().for_each(|warning| warn(warning));
+    let last = read_copy(LAST_PLAN)?;
+    let initial = read_copy(INITIAL_PLAN)?;
+    let is_renewal = args.renew || args.change_ca.is_some();
 
-    bootstrap::ensure_authorities(out)?;
-    write_generated_files(out, &[(".gitignore", "*\n".into())])?;
+    changes::check_fits_directory(plan, last.as_ref(), out)?;
     if last.is_none() {
-        write_generated_files(
-            out,
-            &[(PENDING_KEY_POLICY, "configure.sh will make rotations wait for a backup.\n".into())],
-        )?;
+        if is_renewal {
+            return Err(file_error(out, "has no certificates to renew")
+                .with_next_step("name the cluster's directory with --out; if it is lost, use --take-over instead"));
+        }
+        create_directory(out)?;
     }
+
+    let renews = is_renewal && prepare_authorities(out, args.change_ca)?;
+    let folders = write_folders(plan, last.as_ref(), out, renews)?;
+    let mut steps = match &initial {
+        None => steps::list_first_steps(plan, out),
+        Some(initial) => steps::list_later_steps(plan, initial, out),
+    };
+    write_scripts(plan, initial.as_ref().unwrap_or(plan), out, &steps)?;
+
+    let mut warnings = renewal::list_warnings(out, &folders, renews)?;
+    if let Some(last) = last.as_ref().filter(|_| initial.is_some()) {
+        warnings.extend(changes::describe_unapplied_changes(plan, last));
+    }
+    if is_renewal {
+        steps = renewal::list_renewal_steps(out, &folders, args.change_ca.is_some());
+        if last.is_some_and(|last| last.text() != plan.text()) {
+            let text = format!("The plan has changed too, so also follow {}.", out.join("STEPS.txt").display());
+            steps.push(steps::new_step(text, []));
+        }
+    }
+    Ok(build_report(plan, warnings, &folders, &steps))
+}
+
+/// The first run only writes a script. That script fetches the hosts' files, and starts the second run.
+fn take_over(plan: &ClusterPlan, out: &Path) -> Result<CommandReport, Failure> {
+    takeover::write_fetch_script(plan, out)?;
+    if !takeover::has_fetched_all(plan, out) {
+        let text =
+            "Fetch the nodes' certificates and settings over ssh, and write the directory. This changes no node.";
+        let fetch = steps::new_step(text, [steps::script_command(out, takeover::SCRIPT)]);
+        return Ok(build_report(plan, Vec::new(), &[], &[fetch]));
+    }
+
+    let warnings = takeover::adopt_hosts(plan, out)?;
+    let folders = write_folders(plan, None, out, false)?;
+    let steps = renewal::list_takeover_steps(out);
+    write_scripts(plan, plan, out, &steps)?;
+    Ok(build_report(plan, warnings, &folders, &steps))
+}
+
+/// Writes the CAs, and the choices that only a new cluster gets without asking.
+fn create_directory(out: &Path) -> Result<(), Failure> {
+    ensure_authorities(out)?;
+    AuditLimits::OF_NEW_CLUSTER.save_as_default(out)?;
+
+    let note = "configure.sh will make rotations wait for a backup.\n";
+    write_generated_files(out, &[(PENDING_KEY_POLICY, note.into())]).map(drop)
+}
+
+/// True if the CAs can renew. Only the first step of a change goes on without that, because it leads to CAs that can.
+fn prepare_authorities(out: &Path, step: Option<CaChangeStep>) -> Result<bool, Failure> {
+    if let Some(step) = step {
+        AuthorityFolders::both(out).iter().try_for_each(|authority| authority.apply_step(step))?;
+    }
+
+    match renewal::check_can_sign(out) {
+        Ok(()) => Ok(true),
+        Err(_) if step == Some(CaChangeStep::Trust) => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn write_folders(
+    plan: &ClusterPlan,
+    last: Option<&ClusterPlan>,
+    out: &Path,
+    renews: bool,
+) -> Result<Vec<PlannedFolder>, Failure> {
+    write_generated_files(out, &[(".gitignore", "*\n".into())])?;
     files::create_private_dir(&out.join("public-files"))?;
-    let mut folders = write_hosts(&plan, last.as_ref(), out)?;
-    folders.extend(write_callers(&plan, last.as_ref(), out)?);
-    let steps = match &initial {
-        None => steps::list_first_steps(&plan, out),
-        Some(initial) => steps::list_later_steps(&plan, initial, out),
-    };
-    let steps_text = steps::format_steps(&steps);
-    write_generated_files(out, &steps::render_scripts(&plan))?;
-    write_generated_files(out, &[("STEPS.txt", steps_text.clone()), (LAST_PLAN, plan.text().to_owned())])?;
 
-    let expiry = |folder: &PlannedFolder| folder.certificate_expiry.map(|time| time.to_string());
-    let row = |folder: &PlannedFolder| {
-        let day = expiry(folder).unwrap_or_default().split('T').take(1).collect();
-        vec![folder.path.display().to_string(), folder.state.into(), day, folder.owner.clone()]
-    };
-    let table = format_table(&["directory", "files", "expires", "for"], &folders.iter().map(row).collect::<Vec<_>>());
-    let directories = folders.iter().map(|folder| {
-        json!({ "directory": folder.path.to_string_lossy(), "state": folder.state, "owner": folder.owner, "expire_time": expiry(folder) })
-    });
-    Ok(CommandReport::new(
-        json!({ "warnings": warnings, "directories": directories.collect::<Vec<_>>(), "steps": steps }),
-        format!(
-            "{}\n\n{table}\n\nNext steps, also in {}:\n\n{steps_text}",
-            plan.summary(),
-            out.join("STEPS.txt").display()
-        ),
-    ))
-}
+    let node_folders = plan.nodes().map(|(number, _)| out.join(host_folder(number)).join("tls"));
+    let mut directory = CertificateDirectory::open(out, node_folders, plan.certificate_days(), renews)?;
 
-fn write_hosts(plan: &ClusterPlan, last: Option<&ClusterPlan>, out: &Path) -> Result<Vec<PlannedFolder>, Failure> {
-    let mut folders = Vec::new();
-    for (number, host) in plan.nodes() {
-        let mut folder = PlannedFolder::moved_away(out.join(format!("host-{number}")), host.to_string());
-        let tls = folder.path.join("tls");
-        if folder.path.exists() || !last.is_some_and(|last| last.has_node(number)) {
-            let owner = plan.identity(IdentityKind::Node, &number.to_string().parse().expect("digits"));
-            let is_new = bootstrap::ensure_node_certificates(out, &tls, &owner, &plan.certificate_hosts(host))?;
-            folder.fill(is_new, &["tls/server.pem", "tls/peer.pem"], &host_files::render_node(plan, number))?;
-        }
-        folders.push(folder);
-    }
+    let mut folders = folders::write_hosts(plan, last, &mut directory)?;
+    folders.extend(folders::write_callers(plan, last, &mut directory)?);
     Ok(folders)
 }
 
-fn write_callers(plan: &ClusterPlan, last: Option<&ClusterPlan>, out: &Path) -> Result<Vec<PlannedFolder>, Failure> {
-    let mut folders = Vec::new();
-    for (kind, name) in plan.callers() {
-        let owner = plan.identity(kind, &name);
-        let mut folder = PlannedFolder::moved_away(out.join(format!("{}-{name}", kind.as_str())), owner.to_string());
-        if folder.path.exists() || !last.is_some_and(|last| last.callers().contains(&(kind, name.clone()))) {
-            let mut generated =
-                vec![("config.toml", format!("addr = \"{}\"\n{CALLER_CONFIG}", plan.addresses().join(",")))];
-            if kind == IdentityKind::Custodian {
-                generated.push(("STEPS.txt", steps::format_steps(&steps::list_custodian_steps(plan, &name))));
-            } else if owner == plan.backup_identity() {
-                generated.extend(host_files::render_backup(plan));
-            }
-            let is_new = bootstrap::ensure_caller_certificate(out, &folder.path, &owner)?;
-            folder.fill(is_new, &["tls.crt"], &generated)?;
-        }
-        folders.push(folder);
-    }
-    Ok(folders)
+fn write_scripts(plan: &ClusterPlan, initial: &ClusterPlan, out: &Path, steps: &[PlanStep]) -> Result<(), Failure> {
+    write_generated_files(out, &steps::render_scripts(plan, initial))?;
+    write_generated_files(out, &[("STEPS.txt", steps::format_steps(steps)), (LAST_PLAN, plan.text().into())]).map(drop)
 }
 
-impl PlannedFolder {
-    /// A directory that an earlier run wrote may now be with its owner. Writing it again would give the owner a second key.
-    fn moved_away(path: PathBuf, owner: String) -> PlannedFolder {
-        PlannedFolder { path, owner, state: "moved away", certificate_expiry: None }
+fn build_report(
+    plan: &ClusterPlan,
+    run_warnings: Vec<String>,
+    folders: &[PlannedFolder],
+    steps: &[PlanStep],
+) -> CommandReport {
+    let warnings = [plan.warnings(), run_warnings].concat();
+    for warning in &warnings {
+        warn(warning);
     }
 
-    fn fill(&mut self, is_new: bool, certificates: &[&str], generated: &[(&str, String)]) -> Result<(), Failure> {
-        self.state = match (is_new, write_generated_files(&self.path, generated)?) {
-            (true, _) => "new",
-            (false, true) => "changed",
-            (false, false) => "kept",
-        };
-        for name in certificates {
-            let expiry = x509::read_certificates(&self.path.join(name))?[0].not_after;
-            self.certificate_expiry = self.certificate_expiry.into_iter().chain([expiry]).min();
-        }
-        Ok(())
-    }
-}
+    let mut rows = Vec::new();
+    let mut directories = Vec::new();
+    for folder in folders {
+        let path = folder.path.display().to_string();
+        let expiry = folder.certificate_expiry.map(|time| time.to_string());
+        directories
+            .push(json!({ "directory": path, "state": folder.state(), "owner": folder.owner, "expire_time": expiry }));
 
-/// True if a file has changed. The old text of a configuration is kept beside it, because people edit those.
-fn write_generated_files(folder: &Path, generated: &[(&str, String)]) -> Result<bool, Failure> {
-    let mut has_changed = false;
-    for (name, text) in generated {
-        let path = folder.join(name);
-        match std::fs::read(&path) {
-            Ok(old) if old == text.as_bytes() => continue,
-            Ok(_) if name.ends_with(".sh") || name.ends_with(".txt") || name.starts_with('.') => {}
-            Ok(_) => drop(files::rename_to_backup(&path)?),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(file_error(&path, error)),
-        }
-        files::write_atomically(&path, text.as_bytes(), ReadableBy::Anyone)?;
-        has_changed = true;
+        let day = expiry.unwrap_or_default().split('T').take(1).collect();
+        rows.push(vec![path, folder.state().into(), day, folder.owner.clone()]);
     }
-    Ok(has_changed)
+
+    let mut text = plan.summary();
+    if !rows.is_empty() {
+        text += &format!("\n\n{}", format_table(&["directory", "files", "expires", "for"], &rows));
+    }
+    if !steps.is_empty() {
+        text += &format!("\n\nNext steps:\n\n{}", steps::format_steps(steps));
+    }
+    CommandReport::new(json!({ "warnings": warnings, "directories": directories, "steps": steps }), text)
 }

@@ -30,17 +30,23 @@ fn refuses_a_bad_plan_by_its_line_before_it_writes() {
         ("custodians =", "custodian =", 4, "unknown field `custodian`"),
         ("\"piet\"", "\"olga\"", 3, "olga is listed twice"),
         ("\"piet\"", "\"Piet\"", 3, "\"Piet\" is not valid"),
-        ("claviger-3.example.org", "Claviger-1.example.org.", 10, "is listed twice"),
-        ("claviger-3.example.org", "claviger-3:7001", 10, "without a port"),
-        ("claviger-3.example.org", "0.0.0.0", 10, "one machine"),
-        ("3 =", "02 =", 10, "node 2 is listed twice"),
-        ("3 =", "region =", 10, "above [hosts]"),
+        ("claviger-3.example.org", "Claviger-1.example.org.", 11, "is listed twice"),
+        ("claviger-3.example.org", "claviger-3:7001", 11, "without a port"),
+        ("claviger-3.example.org", "0.0.0.0", 11, "one machine"),
+        ("3 =", "02 =", 11, "node 2 is listed twice"),
+        ("3 =", "region =", 11, "above [hosts]"),
         ("open_by", "threshold = 5\nopen_by", 5, "no spare share"),
         ("open_by", "threshold = 1\nopen_by", 5, "at least 2"),
         ("= \"custodians\"", "= \"program\"", 5, "needs an [hsm] section"),
-        ("/srv/backups", "backups", 14, "absolute directory"),
-        ("/srv/backups", "/srv/$(reboot)", 14, "only ASCII letters"),
-        ("/srv/backups", "/tmp", 14, "under /tmp"),
+        ("/srv/backups", "backups", 15, "absolute directory"),
+        ("/srv/backups", "/srv/$(reboot)", 15, "only ASCII letters"),
+        ("/srv/backups", "/tmp", 15, "under /tmp"),
+        ("open_by", "certificate_days = 0\nopen_by", 5, "1 to 825"),
+        ("mail -s Claviger ops@example.org", " ", 6, "must be a shell command"),
+        ("[hosts]", "[transit]\nlisten = \"0.0.0.0:7002\"\n[hosts]", 9, "cannot use port 7002"),
+        ("[hosts]", "[tokens]\naws = \"10.0.0.1:8444\"\n[hosts]", 9, "all nodes get this address"),
+        ("[hosts]", "[audit]\nkeep_bytes = 7\n[hosts]", 8, "counts bytes"),
+        ("[hosts]", "[hsm]\nprogram = [\"cat\"]\n[hosts]", 5, "only for signing keys"),
         ("\"acme\"", "“acme”", 1, "typographic quotes"),
     ] {
         let ran = run_plan(&home, &example_plan().replacen(old, new, 1));
@@ -63,7 +69,7 @@ fn later_runs_keep_every_key() {
     let from_windows = format!("\u{feff}{}", example_plan().replace('\n', "\r\n"));
     assert!(stdout_text(&run_plan(&home, &from_windows)).contains("moved away"));
     for (old, new, problem) in
-        [("\"acme\"", "\"staging\"", "1: acme was made for"), ("claviger-3", "other", "10: the certificate")]
+        [("\"acme\"", "\"staging\"", "1: acme was made for"), ("claviger-3", "other", "11: the certificate")]
     {
         assert!(
             stderr_text(&run_plan(&home, &example_plan().replace(old, new))).contains(&format!("plan.toml:{problem}"))
@@ -80,12 +86,57 @@ fn later_runs_keep_every_key() {
 }
 
 #[test]
+fn a_plan_without_notify_works_and_says_what_is_missing() {
+    let home = CallerHome::new();
+    let ran = run_plan(&home, &example_plan().replace("notify =", "# notify ="));
+
+    assert_eq!(exit_code(&ran), 0);
+    assert!(stderr_text(&ran).contains("Add a line such as notify ="));
+
+    let unit = fs::read_to_string(home.path("acme/service-backup/claviger-doctor.service")).unwrap();
+    assert!(unit.contains("claviger doctor\n"), "{unit}");
+}
+
+#[test]
+fn only_a_node_with_a_new_address_or_new_settings_is_restarted() {
+    let home = CallerHome::new();
+    let list_restarts = |plan: &str| -> Vec<String> {
+        let steps = stdout_text(&run_plan(&home, plan));
+        let restarts = steps.lines().filter_map(|line| line.trim().strip_suffix(" sudo systemctl restart clavigerd"));
+        restarts.map(str::to_owned).collect()
+    };
+    run_plan(&home, example_plan());
+    fs::copy(home.path("plan.toml"), home.path("acme/.initial-plan.toml")).unwrap();
+
+    fs::remove_file(home.path("acme/host-3/tls/server.pem")).unwrap();
+    fs::remove_file(home.path("acme/host-3/tls/server.key")).unwrap();
+    let moved = example_plan().replace("claviger-3", "moved");
+    assert_eq!(list_restarts(&moved), ["ssh -t moved.example.org"]);
+
+    assert_eq!(list_restarts(&format!("{moved}[audit]\nkeep_bytes = 0")), ["ssh -t moved.example.org"]);
+    assert_eq!(list_restarts(&format!("{moved}[listen]\ngoogle = true")).len(), 3);
+}
+
+#[test]
+fn an_hsm_for_signing_keys_gets_no_slots() {
+    let home = CallerHome::new();
+    let hsm = "[hsm]\nmodule = \"/hsm.so\"\ntoken = \"claviger\"\nkey = \"root\"\npin_file = \"hsm.pin\"\n";
+    assert_eq!(exit_code(&run_plan(&home, &format!("{}{hsm}", example_plan()))), 0);
+
+    assert!(fs::read_to_string(home.path("acme/host-1/clavigerd.toml")).unwrap().contains(hsm));
+    assert!(fs::read_to_string(home.path("acme/configure.sh")).unwrap().contains("SLOT_ADDRESSES=''\n"));
+}
+
+#[test]
 #[ignore = "needs shellcheck: make test-external"]
 fn scripts_of_a_plan_pass_shellcheck() {
     let home = CallerHome::new();
     for plan in [example_plan(), &example_plan().replace("[hosts]", "[hosts]\n4 = \"fd00::4\"")] {
         assert_eq!(exit_code(&run_plan(&home, plan)), 0);
     }
+
+    let take_over = ["plan", "plan.toml", "--out", "acme/again", "--take-over"];
+    assert_eq!(exit_code(&home.cli_command_with_empty_env(&take_over).output().unwrap()), 0);
 
     let files = read_tree(&home.path("acme"));
     let scripts = files.keys().filter(|file| file.extension().is_some_and(|end| end == "sh"));

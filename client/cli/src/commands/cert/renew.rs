@@ -1,17 +1,19 @@
 //! `claviger cert renew`: a new certificate for the same key and the same names. It needs no private key but the authority's.
 
 use super::host::Host;
+use super::lifetime::{CertificateUse, RENEWED_DAYS_MAX, longest_lifetime_s};
 use super::{
-    SKEW_S, certificate_report, compute_not_after_s, default_lifetime_s, generation_error, leaf_params,
-    load_certificate_authority,
+    DAY_S, SKEW_S, certificate_report, compute_not_after_s, default_lifetime_s, generation_error, kind_of, leaf_params,
+    load_certificate_authority, now_s,
 };
 use crate::failure::Failure;
 use crate::files::{self, file_error};
 use crate::output::{self, CommandReport};
 use crate::x509::{self, CertificateFacts, PEM_BYTES_MAX};
 use clap::Args;
+use claviger_core::name::IdentityKind;
 use claviger_core::spiffe::SpiffeId;
-use rcgen::{DistinguishedName, DnType, SubjectPublicKeyInfo};
+use rcgen::{Certificate, DistinguishedName, DnType, Issuer, KeyPair, SubjectPublicKeyInfo};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -49,23 +51,18 @@ pub struct RenewArgs {
 
 pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
     let file = &args.file;
-    let text = files::read_text(file, PEM_BYTES_MAX)?;
-    let unreadable = || file_error(file, "holds no certificate in PEM that can be read");
-    let (place, der) = find_pem_certificates(&text).next().ok_or_else(unreadable)?;
-    let (old, facts) = parse_der(&der).zip(x509::parse_certificate(&der)).ok_or_else(unreadable)?;
-    if facts.authority {
-        return Err(file_error(file, "is the certificate of a CA")
-            .with_next_step("make a new one, as the runbook change-authority says"));
-    }
+    let old = CertificateFile::read(file)?;
+    let facts = &old.facts;
     let (issuer, signer) = load_certificate_authority(&args.ca)?;
+
     // Without this check the authority would sign whatever names a stranger has put into the file.
-    let mut signer_ends = signer_expiry_if_signed(&args.ca, &old)?;
+    let mut signer_ends = old.find_signer_expiry_s(&args.ca)?;
     if let (None, Some(old_ca)) = (signer_ends, &args.old_ca) {
-        signer_ends = signer_expiry_if_signed(old_ca, &old)?;
+        signer_ends = old.find_signer_expiry_s(old_ca)?;
     }
     let Some(signer_ends) = signer_ends else {
         let next = match args.old_ca {
-            _ if matches!(owner_identity(file, &facts), Ok(SpiffeId::Workload(_))) => {
+            _ if matches!(owner_identity(file, facts), Ok(SpiffeId::Workload(_))) => {
                 "check --ca; a certificate from SPIRE, Istio or cert-manager is renewed by that issuer"
             }
             None => "check --ca: callers and peers have different CAs; to change the CA, add --old-ca",
@@ -74,30 +71,13 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
         return Err(file_error(file, format!("was not signed by the CA that you named, but by {:?}", facts.issuer))
             .with_next_step(next));
     };
-    let owner = owner_identity(file, &facts)?;
-    let mut lifetime_s =
-        (facts.not_after.0.saturating_sub(facts.not_before.0) / 1_000).saturating_sub(SKEW_S).max(SKEW_S);
-    // If the expiry of its authority shortened the old certificate, the new one must not inherit that short lifetime.
-    if old.validity().not_after.timestamp() == signer_ends {
-        lifetime_s = lifetime_s.max(default_lifetime_s(&owner));
-    }
+
+    let lifetime_s = infer_lifetime_s(facts, &owner_identity(file, facts)?, signer_ends);
     let until_s = compute_not_after_s(args.days, lifetime_s, &signer)?;
-    let hosts: Vec<Host> = facts.hosts.iter().map(|host| Host::from_certificate(host)).collect();
-    let mut params = leaf_params(&owner, &hosts, until_s)?;
-    params.distinguished_name = copy_subject(&old);
-    let key = SubjectPublicKeyInfo::from_der(old.public_key().raw)
-        .map_err(|_| file_error(file, "has a key of an unknown algorithm"))?;
-    let renewed = params.signed_by(&key, &issuer).map_err(generation_error)?;
-    if parse_der(renewed.der())
-        .is_none_or(|new| sorted_subject_and_alt_names(&new) != sorted_subject_and_alt_names(&old))
-    {
-        return Err(file_error(file, "has names that cannot be copied")
-            .with_next_step("issue a new one: `claviger cert issue --key KEY_FILE`"));
-    }
-    // The rest of the file may hold the private key.
-    let whole = Zeroizing::new([&text[..place.start], renewed.pem().trim_end(), &text[place.end..]].concat());
-    files::rewrite_keeping_permissions(file, whole.as_bytes())?;
-    if args.days.is_none() && until_s == signer.not_after.0 / 1_000 {
+    let renewed = old.reissue(&issuer, until_s)?;
+
+    let ends_with_ca = args.days.is_none() && until_s == signer.not_after.0 / 1_000;
+    if ends_with_ca && until_s < now_s() + RENEWED_DAYS_MAX * DAY_S {
         output::warn(
             "the certificate expires when its CA does; the runbook change-authority says how to get a new one",
         );
@@ -108,6 +88,94 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
         ));
     }
     certificate_report(file, None, renewed.der())
+}
+
+/// The old certificate's lifetime, unless the expiry of its CA had shortened it.
+fn infer_lifetime_s(old: &CertificateFacts, owner: &SpiffeId, signer_expiry_s: u64) -> u64 {
+    let lifetime_s = (old.not_after.ms_since(old.not_before) / 1_000).saturating_sub(SKEW_S).max(SKEW_S);
+    if old.not_after.0 / 1_000 != signer_expiry_s {
+        return lifetime_s;
+    }
+    if lifetime_s <= default_lifetime_s(owner) {
+        return default_lifetime_s(owner);
+    }
+
+    let usage = match kind_of(owner) {
+        Some(IdentityKind::Node) if old.hosts.is_empty() => CertificateUse::Peer,
+        Some(IdentityKind::Node) => CertificateUse::Server,
+        _ => CertificateUse::Caller,
+    };
+    lifetime_s.max(longest_lifetime_s(usage, owner))
+}
+
+/// The first certificate of a PEM file.
+pub struct CertificateFile<'a> {
+    path: &'a Path,
+    /// The whole file, which may also hold the private key.
+    text: Zeroizing<String>,
+    place: Range<usize>,
+    der: Vec<u8>,
+    pub facts: CertificateFacts,
+}
+
+impl<'a> CertificateFile<'a> {
+    pub fn read(path: &'a Path) -> Result<Self, Failure> {
+        let text = files::read_text(path, PEM_BYTES_MAX)?;
+        let (place, der) = find_pem_certificates(&text).next().ok_or_else(|| unreadable_error(path))?;
+        let facts = x509::parse_certificate(&der).ok_or_else(|| unreadable_error(path))?;
+
+        if facts.authority {
+            return Err(file_error(path, "is the certificate of a CA")
+                .with_next_step("make a new one, as the runbook change-authority says"));
+        }
+        Ok(Self { path, text, place, der, facts })
+    }
+
+    fn parse(&self) -> Result<X509Certificate<'_>, Failure> {
+        parse_der(&self.der).ok_or_else(|| unreadable_error(self.path))
+    }
+
+    /// The CA's expiry in seconds since 1970, if it signed this certificate. `authority` is a folder with `ca.crt`, or a file with
+    /// one or more certificates.
+    pub fn find_signer_expiry_s(&self, authority: &Path) -> Result<Option<u64>, Failure> {
+        let certificate = self.parse()?;
+        let file = if authority.is_dir() { authority.join("ca.crt") } else { authority.to_owned() };
+        let text = files::read_text(&file, PEM_BYTES_MAX)?;
+
+        Ok(find_pem_certificates(&text).find_map(|(_, der)| {
+            let signer = parse_der(&der)?;
+            let has_signed = signer.is_ca() && certificate.verify_signature(Some(signer.public_key())).is_ok();
+            has_signed.then_some(signer.validity().not_after.timestamp().try_into().unwrap_or(0))
+        }))
+    }
+
+    /// Replaces the certificate in its file. The caller has checked who signed the old one.
+    pub fn reissue(&self, issuer: &Issuer<'_, KeyPair>, until_s: u64) -> Result<Certificate, Failure> {
+        let old = self.parse()?;
+        let hosts: Vec<Host> = self.facts.hosts.iter().map(|host| Host::from_certificate(host)).collect();
+        let mut params = leaf_params(&owner_identity(self.path, &self.facts)?, &hosts, until_s)?;
+        params.distinguished_name = copy_subject(&old);
+
+        let key = SubjectPublicKeyInfo::from_der(old.public_key().raw)
+            .map_err(|_| file_error(self.path, "has a key of an unknown algorithm"))?;
+        let renewed = params.signed_by(&key, issuer).map_err(generation_error)?;
+        if parse_der(renewed.der())
+            .is_none_or(|new| sorted_subject_and_alt_names(&new) != sorted_subject_and_alt_names(&old))
+        {
+            return Err(file_error(self.path, "has names that cannot be copied")
+                .with_next_step("issue a new one: `claviger cert issue --key KEY_FILE`"));
+        }
+
+        let pem = renewed.pem();
+        let whole =
+            Zeroizing::new([&self.text[..self.place.start], pem.trim_end(), &self.text[self.place.end..]].concat());
+        files::rewrite_keeping_permissions(self.path, whole.as_bytes())?;
+        Ok(renewed)
+    }
+}
+
+fn unreadable_error(file: &Path) -> Failure {
+    file_error(file, "holds no certificate in PEM that can be read")
 }
 
 /// Where each certificate stands in a PEM file, and its DER. Ends at the first damaged one.
@@ -121,18 +189,6 @@ fn find_pem_certificates(text: &str) -> impl Iterator<Item = (Range<usize>, Vec<
 
 fn parse_der(der: &[u8]) -> Option<X509Certificate<'_>> {
     X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
-}
-
-/// Returns the authority's expiry time, in seconds since 1970, if it signed `certificate`. `authority` is a folder with
-/// `ca.crt`, or a file with one or more certificates.
-fn signer_expiry_if_signed(authority: &Path, certificate: &X509Certificate<'_>) -> Result<Option<i64>, Failure> {
-    let file = if authority.is_dir() { authority.join("ca.crt") } else { authority.to_owned() };
-    let text = files::read_text(&file, PEM_BYTES_MAX)?;
-    Ok(find_pem_certificates(&text).find_map(|(_, der)| {
-        let signer = parse_der(&der)?;
-        let has_signed = signer.is_ca() && certificate.verify_signature(Some(signer.public_key())).is_ok();
-        has_signed.then_some(signer.validity().not_after.timestamp())
-    }))
 }
 
 fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<SpiffeId, Failure> {

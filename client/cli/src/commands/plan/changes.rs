@@ -1,6 +1,8 @@
 //! Compares a plan with what earlier runs wrote, before any file changes.
 
-use super::cluster_plan::{ClusterPlan, PlanNames};
+use super::cluster_plan::{ClusterPlan, PlanNames, caller_folder, host_folder};
+use crate::commands::cert::authority::AuthorityFolders;
+use crate::commands::cert::directory::check_signer;
 use crate::failure::Failure;
 use crate::files::file_error;
 use crate::x509;
@@ -40,13 +42,54 @@ pub fn check_fits_directory(plan: &ClusterPlan, last: Option<&ClusterPlan>, out:
             let problem =
                 format!("the certificate of node {number} is for {}, not for {}", certified.join(", "), name.value);
             return Err(Failure::new(plan.locate(name.offset, problem)).with_next_step(format!(
-                "give a new machine a number that no node has had. If only the name is new, delete {} and server.key \
+                "give a new machine a number that no node has had. If only the name is new, delete {} and any server.key \
                  beside it, and run this command again",
                 file.display()
             )));
         }
     }
-    Ok(())
+    check_certificates(plan, out)
+}
+
+/// Notices a CA that was changed by hand, before the directory's CAs replace the files of hosts and callers.
+fn check_certificates(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
+    let [callers, peers] = AuthorityFolders::both(out);
+    if let Some(key) = [&callers, &peers].map(|ca| ca.signer().join("ca.key")).iter().find(|key| !key.exists()) {
+        return Err(file_error(key, "is missing")
+            .with_next_step("put the CA back; if it is lost, name a new directory with --out, and add --take-over"));
+    }
+
+    let mut certificates = Vec::new();
+    for (number, _) in plan.nodes() {
+        let tls = out.join(host_folder(number)).join("tls");
+        if tls.exists() && !tls.join("peer.pem").exists() {
+            return Err(file_error(&tls.join("peer.pem"), "is missing, and a node cannot change its key")
+                .with_next_step("copy the file from /etc/claviger/tls on the node's host"));
+        }
+        certificates.extend([(tls.join("server.pem"), &callers), (tls.join("peer.pem"), &peers)]);
+    }
+    for (kind, name) in plan.callers() {
+        certificates.push((out.join(caller_folder(kind, &name)).join("tls.crt"), &callers));
+    }
+
+    certificates
+        .iter()
+        .filter(|(file, _)| file.exists())
+        .try_for_each(|(file, authority)| check_signer(file, authority))
+}
+
+/// The sections in which two configurations of a node differ. A running node needs neither the founders nor the other nodes' addresses.
+pub fn list_changed_sections(number: u32, old: &str, new: &str) -> BTreeSet<String> {
+    let [old, new] = [old, new].map(|text| {
+        let mut config: toml::Table = text.parse().unwrap_or_default();
+        config.remove("founders");
+        if let Some(toml::Value::Table(peers)) = config.get_mut("peers") {
+            peers.retain(|node, _| *node == number.to_string());
+        }
+        config
+    });
+
+    old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name)).cloned().collect()
 }
 
 /// Warns about changes of the plan that no generated step applies to the running cluster.
@@ -76,7 +119,7 @@ pub fn describe_unapplied_changes(plan: &ClusterPlan, last: &ClusterPlan) -> Vec
             add(new.first().map_or(0, |name| name.offset), text);
         }
     }
-    if last.hsm.is_some() && plan.open_by != last.open_by {
+    if last.has_slots() && plan.open_by != last.open_by {
         let text = "the old slots can still open the nodes until you run `claviger operator slot remove` for each";
         add(plan.open_by.span().start, text.into());
     }

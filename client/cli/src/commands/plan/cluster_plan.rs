@@ -1,6 +1,8 @@
 //! Reads and checks a plan file. Each error and warning names its line.
 
+use super::node_settings::{AuditLimits, KmipPlan, ListenPlan, TokensPlan, TransitPlan, check_node_settings};
 use crate::commands::cert::host::Host;
+use crate::commands::cert::lifetime::{BACKUP_NAME, RENEWED_DAYS_MAX};
 use crate::display::pluralize;
 use crate::failure::Failure;
 use crate::files;
@@ -21,7 +23,7 @@ use toml::Spanned;
 const PLAN_BYTES_MAX: usize = 64 << 10;
 pub const CLIENTS_PORT: u16 = 7001;
 pub const PEERS_PORT: u16 = 7002;
-const BACKUP_NAME: &str = "backup";
+const NOTIFY_EXAMPLE: &str = "notify = \"mail -s Claviger ops@example.org\"";
 const BUCKET_SCHEMES: [&str; 3] = ["s3://", "gs://", "az://"];
 /// `claviger-backup.service` cannot see these directories, or they do not survive a reboot.
 const UNUSABLE_BACKUP_FOLDERS: [&str; 6] = ["/home", "/root", "/run", "/tmp", "/var/tmp", "/dev"];
@@ -74,6 +76,15 @@ pub struct ClusterPlan {
     pub hosts: Spanned<BTreeMap<PlanValue<HostNumber>, PlanValue<Host>>>,
     pub backup: BackupPlan,
     pub hsm: Option<HsmPlan>,
+    certificate_days: Option<Spanned<u64>>,
+    pub notify: Option<PlanValue<String>>,
+    pub audit: Option<Spanned<AuditLimits>>,
+    #[serde(default)]
+    pub listen: ListenPlan,
+    pub kmip: Option<KmipPlan>,
+    pub transit: Option<TransitPlan>,
+    #[serde(default)]
+    pub tokens: TokensPlan,
     #[serde(skip)]
     source: (PathBuf, String),
 }
@@ -117,7 +128,7 @@ pub struct HsmPlan {
 }
 
 /// An offset in the file, and what is wrong there.
-type PlanProblem = (usize, String);
+pub type PlanProblem = (usize, String);
 
 impl ClusterPlan {
     pub fn read(path: &Path) -> Result<ClusterPlan, Failure> {
@@ -133,7 +144,14 @@ impl ClusterPlan {
             toml_error_with_location(path, &text, &error).with_next_step(next)
         })?;
         plan.source = (path.to_owned(), text);
-        for check in [Self::check_people, Self::check_hosts, Self::check_opening, Self::check_backup] {
+        for check in [
+            Self::check_people,
+            Self::check_hosts,
+            Self::check_opening,
+            Self::check_backup,
+            Self::check_upkeep,
+            check_node_settings,
+        ] {
             check(&plan).map_err(|(offset, problem)| Failure::new(plan.locate(offset, problem)))?;
         }
         Ok(plan)
@@ -146,6 +164,11 @@ impl ClusterPlan {
     /// `file:line: message`.
     pub fn locate(&self, offset: usize, message: impl Display) -> String {
         let line = self.text().bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
+
+        // renew.sh reads the hidden copy, but people must edit their own file.
+        if self.source.0.ends_with(super::LAST_PLAN) {
+            return format!("line {line} of your plan: {message}");
+        }
         format!("{}:{line}: {message}", self.source.0.display())
     }
 
@@ -199,12 +222,16 @@ impl ClusterPlan {
         let program = self.hsm.as_ref().and_then(|hsm| hsm.program.as_ref());
         let pkcs11: Vec<_> =
             self.hsm.iter().flat_map(|hsm| [&hsm.module, &hsm.token, &hsm.key, &hsm.pin_file]).flatten().collect();
+        let is_token = program.is_none() && pkcs11.iter().filter(|value| !value.is_empty()).count() == 4;
+
         let (fits, wanted) = match self.open_by.get_ref() {
-            OpenBy::Custodians => (self.hsm.is_none(), "custodians use no [hsm] section: remove it, or change open_by"),
-            OpenBy::Hsm => (
-                program.is_none() && pkcs11.iter().filter(|value| !value.is_empty()).count() == 4,
-                "this needs an [hsm] section with module, token, key and pin_file, and without program",
+            OpenBy::Custodians => (
+                self.hsm.is_none() || is_token,
+                "when custodians open the nodes, [hsm] is only for signing keys: set module, token, key and pin_file, and no program",
             ),
+            OpenBy::Hsm => {
+                (is_token, "this needs an [hsm] section with module, token, key and pin_file, and without program")
+            }
             OpenBy::Program => (
                 program.is_some_and(|words| !words.is_empty()) && pkcs11.is_empty(),
                 "this needs an [hsm] section with program = [\"NAME\", \"ARGUMENT\"], and without the settings of a PKCS #11 token",
@@ -241,6 +268,21 @@ impl ClusterPlan {
         Err((*offset, problem))
     }
 
+    fn check_upkeep(&self) -> Result<(), PlanProblem> {
+        if let Some(days) =
+            self.certificate_days.as_ref().filter(|days| !(1..=RENEWED_DAYS_MAX).contains(days.get_ref()))
+        {
+            let problem =
+                format!("certificate_days only shortens certificates: choose 1 to {RENEWED_DAYS_MAX}, or remove it");
+            return Err((days.span().start, problem));
+        }
+
+        match self.notify.as_ref().filter(|command| command.value.trim().is_empty() || command.value.contains('\0')) {
+            Some(command) => Err((command.offset, format!("notify must be a shell command, as in {NOTIFY_EXAMPLE}"))),
+            None => Ok(()),
+        }
+    }
+
     /// Choices that work, but are risky.
     pub fn warnings(&self) -> Vec<String> {
         let (hosts, backup_host) = (self.hosts.get_ref().len(), [self.backup.host.value.to_string()]);
@@ -268,7 +310,14 @@ impl ClusterPlan {
             ),
         ];
         let found = all.into_iter().filter(|(applies, ..)| *applies);
-        found.map(|(_, offset, text)| self.locate(offset, format!("warning: {text}"))).collect()
+        let mut warnings: Vec<_> =
+            found.map(|(_, offset, text)| self.locate(offset, format!("warning: {text}"))).collect();
+
+        if self.notify.is_none() {
+            let text = format!("warning: the daily check cannot reach a person. Add a line such as {NOTIFY_EXAMPLE}");
+            warnings.push(self.locate(0, text));
+        }
+        warnings
     }
 
     pub fn summary(&self) -> String {
@@ -302,6 +351,18 @@ impl ClusterPlan {
 
     pub fn has_few_spares(&self) -> bool {
         self.custodians.get_ref().len() < self.threshold() + SPARES_MIN
+    }
+
+    pub fn certificate_days(&self) -> Option<u64> {
+        self.certificate_days.as_ref().map(|days| *days.get_ref())
+    }
+
+    pub fn has_slots(&self) -> bool {
+        *self.open_by.get_ref() != OpenBy::Custodians
+    }
+
+    pub fn node_identity(&self, number: u32) -> SpiffeId {
+        self.identity(IdentityKind::Node, &number.to_string().parse().expect("digits"))
     }
 
     pub fn region_name(&self) -> &str {
@@ -354,6 +415,14 @@ impl ClusterPlan {
 
 fn backup_name() -> Segment {
     BACKUP_NAME.parse().expect("a valid name")
+}
+
+pub fn host_folder(number: u32) -> String {
+    format!("host-{number}")
+}
+
+pub fn caller_folder(kind: IdentityKind, name: &Segment) -> String {
+    format!("{}-{name}", kind.as_str())
 }
 
 /// The host as it is written before a colon.

@@ -1,9 +1,9 @@
-//! The commands that remain after the files are written, in order, and the administrator's two scripts.
+//! The commands that remain after the files are written, in order, and the administrator's scripts.
 
-use super::cluster_plan::{CLIENTS_PORT, ClusterPlan, PEERS_PORT, bracket_ipv6};
+use super::cluster_plan::{ClusterPlan, PEERS_PORT, host_folder};
 use super::host_files::render_script;
-use super::{INITIAL_PLAN, LAST_PLAN, PENDING_KEY_POLICY};
-use crate::commands::cert::host::Host;
+use super::node_settings::format_caller_ports;
+use super::{INITIAL_PLAN, LAST_PLAN, PENDING_KEY_POLICY, RESTART_NEEDED};
 use crate::display::shell_quote;
 use claviger_core::name::{IdentityKind, Segment};
 use std::path::Path;
@@ -14,7 +14,7 @@ pub struct PlanStep {
     commands: Vec<String>,
 }
 
-fn new_step(text: impl Into<String>, commands: impl IntoIterator<Item = String>) -> PlanStep {
+pub fn new_step(text: impl Into<String>, commands: impl IntoIterator<Item = String>) -> PlanStep {
     PlanStep { text: text.into(), commands: commands.into_iter().collect() }
 }
 
@@ -33,33 +33,47 @@ fn quote_path(out: &Path, name: &str) -> String {
 /// `claviger` with the configuration of the first administrator.
 fn administrator_command(plan: &ClusterPlan, out: &Path, arguments: &str) -> String {
     let config = format!("operator-{}/config.toml", plan.administrators.get_ref()[0].value);
+
+    // Once the key has left this directory, the administrator's default configuration applies.
+    if !out.join(&config).with_file_name("tls.key").exists() {
+        return format!("claviger {arguments}");
+    }
     format!("claviger {arguments} --config {}", quote_path(out, &config))
 }
 
-fn install_commands(out: &Path, folder: &str, host: &Host) -> [String; 2] {
-    [
-        format!(
-            "scp -r claviger_*.deb {} {}",
-            quote_path(out, folder),
-            shell_quote(&format!("{}:", bracket_ipv6(host)))
-        ),
-        format!("ssh -t {host} \"sudo sh {folder}/install.sh claviger_*.deb && rm -r {folder}\""),
-    ]
+pub fn script_command(out: &Path, script: &str) -> String {
+    format!("sh {}", quote_path(out, script))
+}
+
+fn deploy_command(out: &Path, nodes: impl IntoIterator<Item = u32>) -> String {
+    nodes
+        .into_iter()
+        .fold(script_command(out, "deploy.sh"), |command, number| format!("{command} {}", host_folder(number)))
+}
+
+pub fn delete_keys_step(out: &Path) -> PlanStep {
+    let out = shell_quote(&out.to_string_lossy());
+    let text = format!(
+        "When all nodes run and all owners have their files, delete their private keys here. Your own files belong in\n\
+         ~/.config/claviger. Then lock {out} away: its CA keys can issue any certificate. Once a year, run its renew.sh."
+    );
+    new_step(text, [format!("rm -f {out}/host-*/tls/*.key {out}/*/tls.key")])
 }
 
 fn list_final_steps(plan: &ClusterPlan, out: &Path) -> [PlanStep; 3] {
-    let slots = match plan.hsm {
-        Some(_) => {
-            "\nThe script also adds a slot for each node. After custodians approve these requests, run it again."
-        }
-        None => "",
+    let slots = match plan.has_slots() {
+        true => "\nThe script also adds a slot for each node. After custodians approve these requests, run it again.",
+        false => "",
     };
     [
         new_step(
             format!("Require approvals for destroying keys, and give every person in the plan their role.{slots}"),
-            [format!("sh {}", quote_path(out, "configure.sh"))],
+            [script_command(out, "configure.sh")],
         ),
-        new_step("Install and start the backups.", install_commands(out, "service-backup", &plan.backup.host.value)),
+        new_step(
+            "Install and start the backups and the daily check.",
+            [format!("{} service-backup", script_command(out, "deploy.sh"))],
+        ),
         new_step("Check that nothing is unsafe.", [administrator_command(plan, out, "doctor")]),
     ]
 }
@@ -77,24 +91,20 @@ pub fn list_first_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
         ),
         new_step(
             format!(
-                "Open port {PEERS_PORT} between the hosts, and port {CLIENTS_PORT} for callers. Then install and start the nodes."
+                "Open port {PEERS_PORT} between the hosts, and port {} for callers. Then install and start the nodes.\n\
+                 The script uses scp and ssh, and moves each node's private keys to its host.",
+                format_caller_ports(plan)
             ),
-            plan.nodes().flat_map(|(number, host)| install_commands(out, &format!("host-{number}"), host)),
+            [deploy_command(out, plan.nodes().map(|(number, _)| number))],
         ),
-        new_step("Initialize the cluster, and write down its lineage.", [format!("sh {}", quote_path(out, "init.sh"))]),
+        new_step("Initialize the cluster, and write down its lineage.", [script_command(out, "init.sh")]),
         new_step(
             format!("Give each custodian their file from {shares}. They open the cluster and prove their shares."),
             [],
         ),
     ];
     steps.extend(list_final_steps(plan, out));
-    let lock_away = format!(
-        "Delete the other people's tls.key files here, but keep the one in service-backup. Copy your own files to\n\
-         ~/.config/claviger, and lock {} away.\n\
-         Its CA keys can issue any certificate. You need it again to renew the certificates before they expire.",
-        shell_quote(&out.to_string_lossy())
-    );
-    steps.push(new_step(lock_away, []));
+    steps.push(delete_keys_step(out));
     steps
 }
 
@@ -106,12 +116,13 @@ pub fn list_later_steps(plan: &ClusterPlan, initial: &ClusterPlan, out: &Path) -
         [],
     )];
     let mut updates = Vec::new();
-    for (number, host) in plan.nodes().filter(|(number, _)| out.join(format!("host-{number}")).exists()) {
-        let install = install_commands(out, &format!("host-{number}"), host);
-        if initial.has_node(number) {
-            updates.extend(install);
+    for (number, _) in plan.nodes().filter(|(number, _)| out.join(host_folder(*number)).exists()) {
+        let is_installed = !out.join(host_folder(number)).join("tls/peer.key").exists();
+        if initial.has_node(number) || is_installed {
+            updates.push(number);
             continue;
         }
+
         let ticket = quote_path(out, &format!("host-{number}/join.ticket"));
         steps.push(new_step(
             format!(
@@ -125,20 +136,40 @@ pub fn list_later_steps(plan: &ClusterPlan, initial: &ClusterPlan, out: &Path) -
             format!(
                 "Start node {number}. It joins within a few seconds. Then let it vote, and let custodians open it."
             ),
-            install.into_iter().chain([promote, format!("rm -f {ticket}")]),
+            [deploy_command(out, [number]), promote, format!("rm -f {ticket}")],
         ));
     }
     if !updates.is_empty() {
-        steps.push(new_step("Update the files of the other nodes. This does not restart a running node.", updates));
+        steps.push(new_step(
+            "Update the files of the other nodes. This does not restart a running node.",
+            [deploy_command(out, updates)],
+        ));
     }
-    if plan.hsm.is_some() && plan.open_by != initial.open_by {
+    if plan.has_slots() && plan.open_by != initial.open_by {
         steps.push(new_step(
             "If a node has no slot yet, create its key as docs/plan.md describes under \"Nodes that open themselves\".\n\
              Then restart these nodes one at a time, and let custodians open each one.",
             [],
         ));
     }
+    steps.extend(list_restart_steps(plan, out));
     steps.extend(list_final_steps(plan, out));
+    steps.push(delete_keys_step(out));
+    steps
+}
+
+fn list_restart_steps(plan: &ClusterPlan, out: &Path) -> Vec<PlanStep> {
+    let opening = if plan.has_slots() { "Wait until it is open" } else { "Let custodians open it" };
+
+    let mut steps = Vec::new();
+    for (number, host) in
+        plan.nodes().filter(|(number, _)| out.join(host_folder(*number)).join(RESTART_NEEDED).exists())
+    {
+        let text =
+            format!("Restart node {number}, because its address or settings have changed. {opening} before you go on.");
+        let restart = format!("ssh -t {host} sudo systemctl restart clavigerd");
+        steps.push(new_step(text, [restart, administrator_command(plan, out, "operator status --wait 120")]));
+    }
     steps
 }
 
@@ -181,7 +212,7 @@ pub fn list_custodian_steps(plan: &ClusterPlan, name: &Segment) -> Vec<PlanStep>
     ]
 }
 
-pub fn render_scripts(plan: &ClusterPlan) -> [(&'static str, String); 2] {
+pub fn render_scripts(plan: &ClusterPlan, initial: &ClusterPlan) -> [(&'static str, String); 4] {
     let common = include_str!("scripts/administrator.sh");
     let first = ("FIRST_ADMINISTRATOR", plan.administrators.get_ref()[0].value.to_string());
     let administrators = ("ADMINISTRATORS", plan.uris(IdentityKind::Operator, plan.administrators.get_ref()).join(" "));
@@ -196,7 +227,7 @@ pub fn render_scripts(plan: &ClusterPlan) -> [(&'static str, String); 2] {
     ];
     let auditors =
         [plan.uris(IdentityKind::Operator, &plan.auditors), vec![plan.backup_identity().to_string()]].concat();
-    let slots = if plan.hsm.is_some() { plan.addresses().join(" ") } else { String::new() };
+    let slots = if plan.has_slots() { plan.addresses().join(" ") } else { String::new() };
     let configure = [
         first,
         administrators,
@@ -205,7 +236,21 @@ pub fn render_scripts(plan: &ClusterPlan) -> [(&'static str, String); 2] {
         ("PENDING_KEY_POLICY", PENDING_KEY_POLICY.into()),
     ];
     [
-        ("init.sh", render_script(&init, [common, include_str!("scripts/init.sh")])),
-        ("configure.sh", render_script(&configure, [common, include_str!("scripts/configure.sh")])),
+        ("init.sh", render_script(&init, &[common, include_str!("scripts/init.sh")])),
+        ("configure.sh", render_script(&configure, &[common, include_str!("scripts/configure.sh")])),
+        ("renew.sh", render_script(&[("LAST_PLAN", LAST_PLAN.into())], &[include_str!("scripts/renew.sh")])),
+        ("deploy.sh", render_deploy_script(plan, initial)),
     ]
+}
+
+fn render_deploy_script(plan: &ClusterPlan, initial: &ClusterPlan) -> String {
+    let nodes: String = plan.nodes().map(|(number, host)| format!("{}={host} ", host_folder(number))).collect();
+    let added = plan.nodes().map(|(number, _)| number).filter(|number| !initial.has_node(*number));
+
+    let variables = [
+        ("TARGETS", format!("{nodes}service-backup={}", plan.backup.host.value)),
+        ("ADDED", added.map(host_folder).collect::<Vec<_>>().join(" ")),
+        ("RESTART_NEEDED", RESTART_NEEDED.into()),
+    ];
+    render_script(&variables, &[include_str!("scripts/deploy.sh")])
 }

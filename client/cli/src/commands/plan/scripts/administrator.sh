@@ -11,6 +11,12 @@ set -f
 fail() { echo "$0: $*" >&2; exit 1; }
 run() { echo "+ $*"; "$@"; }
 
+# The last step of the installation deletes the administrators' keys here. Use the caller's own files then, if they are for this cluster.
+own=${XDG_CONFIG_HOME:-${HOME:-}/.config}/claviger
+if [ $# = 0 ] && [ ! -e "${CLAVIGER_CONFIG%/*}/tls.key" ] && cmp -s "$own/ca.crt" "${CLAVIGER_CONFIG%/*}/ca.crt"; then
+  CLAVIGER_CONFIG=$own/config.toml
+  [ -e "$CLAVIGER_CONFIG" ] || fail "$CLAVIGER_CONFIG is missing. Copy it from your own directory in $PWD"
+fi
 case $CLAVIGER_CONFIG in "$PWD"/*)
   [ -e "${CLAVIGER_CONFIG%/*}/tls.key" ] ||
     fail "${CLAVIGER_CONFIG%/*} has no tls.key. To use your own files, run: sh $0 ~/.config/claviger/config.toml" ;;

@@ -3,15 +3,37 @@ metrics=/var/lib/claviger-backup/claviger.prom
 
 read_metric() { sed -n "s/^claviger_backup_$1{.*} //p" $metrics 2> /dev/null || echo 0; }
 
-[ ! -e $etc/ca.crt ] || cmp -s "$here/ca.crt" $etc/ca.crt ||
-  fail "this host backs up a cluster with another CA, so no file was changed. To replace those settings, delete $etc/ca.crt"
-install -m 644 "$here/ca.crt" $etc/ca.crt
+# Sends a test message with the user and the restrictions of the daily check.
+test_notify() {
+  if [ ! -s "$here/notify" ]; then
+    echo "The daily check writes only to this host's journal. To reach a person, set notify in the plan." >&2
+    return
+  fi
+  claviger doctor --help | grep -q -e --notify || fail "this host's claviger is too old for notify. Upgrade the package, and run this script again"
+
+  set --
+  while IFS= read -r line; do set -- "$@" -p "$line"; done << END
+$(sed '1,/^ExecStart=/d; /^#/d' "$here/claviger-doctor.service")
+END
+  systemd-run --quiet --pipe --wait --collect "$@" claviger doctor --notify "sh $etc/notify" --notify-test < /dev/null ||
+    fail "the notify command failed for the user claviger-backup. Fix it on this host or in the plan, and run this script again"
+  echo "The daily check has sent a test message. Make sure that it has arrived."
+}
+
+check_cas "$here/ca.crt" $etc/ca.crt
+[ -e "$here/tls.key" ] || { [ -e $etc/backup.key ] && has_same_key "$here/tls.crt" $etc/backup.crt; } ||
+  fail "this host lacks the backup's key, so no file was changed. For a new key, delete service-backup/tls.crt, and run \`claviger plan\` again"
+
+install_cas "$here/ca.crt" $etc/ca.crt 644 root
 install -m 644 "$here/tls.crt" $etc/backup.crt
-install -m 600 -o claviger-backup -g claviger-backup "$here/tls.key" $etc/backup.key
+[ ! -e "$here/tls.key" ] || install -m 600 -o claviger-backup -g claviger-backup "$here/tls.key" $etc/backup.key
 install_config env $etc/env 600 root
 install_config unit.conf /etc/systemd/system/claviger-backup.service.d/plan.conf 644 root
+install_config notify $etc/notify 640 claviger-backup
+for name in claviger-doctor.service claviger-doctor.timer; do install_config $name /etc/systemd/system/$name 644 root; done
 
 systemctl daemon-reload
+systemctl --quiet enable --now claviger-doctor.timer
 systemctl stop claviger-backup
 # The metrics of another destination would look like a success.
 grep -q -s -F "{to=\"$TO\"}" $metrics || rm -f $metrics
@@ -39,6 +61,7 @@ systemctl --quiet enable --now claviger-backup
 for _ in $(seq 300); do
   if [ "$(read_metric last_success_timestamp_seconds)" != 0 ]; then
     echo "Backups run every hour, and after each new key. The last verified backup in $TO is from $(date -d "@$(read_metric last_success_timestamp_seconds)")."
+    test_notify
     exit
   fi
   if [ "$(read_metric failures_total)" != "$failures" ] || ! systemctl --quiet is-active claviger-backup; then break; fi

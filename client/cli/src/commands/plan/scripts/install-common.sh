@@ -19,6 +19,41 @@ install_config() {
   install -m "$3" -g "$4" "$here/$1" "$2.planned"
 }
 
+# Prints each certificate of a PEM file as one line.
+list_cas() {
+  [ ! -e "$1" ] || tr -d ' \r' < "$1" | awk '/BEGINCERTIFICATE/ { text = ""; next } /ENDCERTIFICATE/ { print text } { text = text $0 }'
+}
+has_ca() { list_cas "$1" | grep -q -x -F -e "$2"; }
+
+# check_cas PLANNED INSTALLED: refuses to bring back a CA that this host has dropped. The plan lists its oldest CA first.
+check_cas() {
+  [ -s "$2" ] || return 0
+  for ca in $(list_cas "$1" | head -n 1) $(list_cas "$here/retired-cas.pem"); do
+    if has_ca "$2" "$ca"; then return; fi
+  done
+  fail "$2 lacks the plan's CA, so no file was changed. Is this an old copy of the plan's directory, or another cluster's?
+If you replaced a CA by hand, move the new CA to callers/ or peers/ in that directory, and run \`claviger plan\` again.
+If that directory was lost, run \`claviger plan --take-over\`. To give this host to another cluster, delete $2."
+}
+
+# install_cas PLANNED INSTALLED MODE OWNER: keeps a CA that was added on this host, unless the plan has retired it.
+install_cas() {
+  merged=$(mktemp)
+  cat "$1" > "$merged"
+  for ca in $(list_cas "$2"); do
+    if has_ca "$1" "$ca" || has_ca "$here/retired-cas.pem" "$ca"; then continue; fi
+    echo "$2 has a CA that is not in the plan. This host still trusts it." >&2
+    printf '%s\n' '-----BEGIN CERTIFICATE-----' "$ca" '-----END CERTIFICATE-----' | fold -w 64 >> "$merged"
+  done
+  install -C -m "$3" -o "$4" -g "$4" "$merged" "$2"
+  rm "$merged"
+}
+
+# Succeeds if two certificates are for the same key.
+has_same_key() {
+  hash=$(claviger cert show "$1" --output table | grep -m 1 '^key hash') && claviger cert show "$2" --output table | grep -q -x -F "$hash"
+}
+
 [ "$(id -u)" = 0 ] || fail "run this script with sudo"
 if ! command -v clavigerd > /dev/null; then
   [ $# = 1 ] || fail "Claviger is not installed. Pass exactly one package: sudo sh $0 claviger_VERSION.deb"

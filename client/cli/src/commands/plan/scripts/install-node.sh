@@ -8,11 +8,23 @@ try_hsm() {
     -p EnvironmentFile=/etc/claviger/node.env "$@" clavigerd hsm-key --config /etc/claviger/clavigerd.toml < /dev/null 2>&1
 }
 
-# A node's data is useless without its peer key.
-[ ! -e /etc/claviger/tls/peer.key ] || cmp -s "$here/tls/peer.key" /etc/claviger/tls/peer.key ||
-  fail "this host has the key of another node, so no file was changed. Is this the host of node $NODE?"
-for name in peer.key peer.pem peers-ca.pem server.key server.pem callers-ca.pem; do
-  install -C -m 600 -o claviger -g claviger "$here/tls/$name" /etc/claviger/tls/
+tls=/etc/claviger/tls
+
+# A node's data is useless without its peer key. After the first installation, only this host has the node's keys.
+if [ -e $tls/peer.key ]; then
+  if [ -e "$here/tls/peer.key" ]; then cmp -s "$here/tls/peer.key" $tls/peer.key; else has_same_key "$here/tls/peer.pem" $tls/peer.pem; fi ||
+    fail "this host has the key of another node, so no file was changed. Is this the host of node $NODE?
+If the plan's directory was lost, run \`claviger plan --take-over\` with a new directory."
+elif [ ! -e "$here/tls/peer.key" ]; then
+  fail "this host lacks the key of node $NODE. Move /etc/claviger here from the node's old host, or give this host a new number in the plan"
+fi
+[ -e "$here/tls/server.key" ] || has_same_key "$here/tls/server.pem" $tls/server.pem ||
+  fail "this host has another server key, so no file was changed. For a new key, delete host-$NODE/tls/server.pem, and run \`claviger plan\` again"
+for name in peers-ca.pem callers-ca.pem; do check_cas "$here/tls/$name" $tls/$name; done
+
+for name in peers-ca.pem callers-ca.pem; do install_cas "$here/tls/$name" $tls/$name 600 claviger; done
+for name in peer.key peer.pem server.key server.pem; do
+  [ ! -e "$here/tls/$name" ] || install -C -m 600 -o claviger -g claviger "$here/tls/$name" $tls/
 done
 install_config clavigerd.toml /etc/claviger/clavigerd.toml 640 claviger
 install_config unit.conf /etc/systemd/system/clavigerd.service.d/plan.conf 644 root
@@ -30,8 +42,9 @@ systemctl daemon-reload
 
 # A restart would seal the node. A stopped node may have been stopped on purpose, for example during a recovery.
 if systemctl --quiet is-enabled clavigerd; then
+  if systemctl --quiet is-active clavigerd; then systemctl reload clavigerd; fi
   echo "The files of node $NODE are updated. The node is $(systemctl is-active clavigerd), and was not restarted."
-  echo "It loads new certificates by itself. New settings and a join ticket need: sudo systemctl restart clavigerd"
+  echo "New certificates need no restart. A new address, new settings and a join ticket need: sudo systemctl restart clavigerd"
   exit
 fi
 if grep -q '^\[hsm\]' /etc/claviger/clavigerd.toml && ! said=$(try_hsm); then

@@ -1,0 +1,149 @@
+//! The two CAs in a generated directory, and the steps that replace them.
+//!
+//! `callers/` always signs. During a change, `callers-next/` or `callers-old/` is trusted too. The same holds for `peers/`.
+
+use super::lifetime::AUTHORITY_DAYS;
+use super::{CertAlgorithm, CreateCaArgs, create_ca};
+use crate::clock;
+use crate::failure::Failure;
+use crate::files::{self, ReadableBy, file_error};
+use crate::x509::{self, PEM_BYTES_MAX};
+use clap::ValueEnum;
+use claviger_core::time::UnixMs;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The certificates of all CAs that hosts must no longer trust.
+pub const RETIRED_CAS: &str = "retired-cas.pem";
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum CaChangeStep {
+    /// Create new CAs, and trust them beside the old ones.
+    Trust,
+    /// Sign all certificates with the new CAs.
+    Switch,
+    /// Stop trusting the old CAs, and delete their keys.
+    Retire,
+}
+
+pub struct AuthorityFolders {
+    pub name: &'static str,
+    algorithm: CertAlgorithm,
+    pub current: PathBuf,
+    next: PathBuf,
+    old: PathBuf,
+}
+
+impl AuthorityFolders {
+    pub fn callers(out: &Path) -> Self {
+        Self::new(out, "callers", CertAlgorithm::P256)
+    }
+
+    pub fn peers(out: &Path) -> Self {
+        Self::new(out, "peers", CertAlgorithm::Ed25519)
+    }
+
+    pub fn both(out: &Path) -> [Self; 2] {
+        [Self::callers(out), Self::peers(out)]
+    }
+
+    fn new(out: &Path, name: &'static str, algorithm: CertAlgorithm) -> Self {
+        let folder = |suffix: &str| out.join(format!("{name}{suffix}"));
+        Self { name, algorithm, current: folder(""), next: folder("-next"), old: folder("-old") }
+    }
+
+    /// False after a takeover, until the new CA signs.
+    pub fn has_key(&self) -> bool {
+        self.current.join("ca.key").exists()
+    }
+
+    pub fn signer(&self) -> &Path {
+        if !self.has_key() && self.next.exists() { &self.next } else { &self.current }
+    }
+
+    /// Oldest first, which `install.sh` relies on.
+    pub fn list_trusted(&self) -> impl Iterator<Item = PathBuf> {
+        [&self.old, &self.current, &self.next]
+            .into_iter()
+            .map(|folder| folder.join("ca.crt"))
+            .filter(|file| file.exists())
+    }
+
+    pub fn read_trusted_pem(&self) -> Result<String, Failure> {
+        self.list_trusted().map(|file| read_pem(&file)).collect()
+    }
+
+    pub fn read_expiry(&self) -> Result<UnixMs, Failure> {
+        Ok(x509::read_certificates(&self.current.join("ca.crt"))?[0].not_after)
+    }
+
+    /// The step that continues an unfinished change.
+    pub fn pending_step(&self) -> Option<CaChangeStep> {
+        if self.next.join("ca.crt").exists() {
+            return Some(CaChangeStep::Switch);
+        }
+        self.old.exists().then_some(CaChangeStep::Retire)
+    }
+
+    fn create(&self, folder: &Path, name: Option<String>) -> Result<(), Failure> {
+        let algorithm = Some(self.algorithm);
+        create_ca(&CreateCaArgs { out: folder.to_owned(), name, algorithm, days: AUTHORITY_DAYS, force: true })
+            .map(drop)
+    }
+
+    /// Repeating a step changes nothing, or finishes it after an interruption.
+    pub fn apply_step(&self, step: CaChangeStep) -> Result<(), Failure> {
+        use CaChangeStep::{Retire, Switch, Trust};
+
+        let retired = self.current.with_file_name(RETIRED_CAS);
+        let refuse = |problem: &str, first: &str| {
+            Err(Failure::new(problem)
+                .with_next_step(format!("first run renew.sh with --change-ca {first}, and then deploy.sh")))
+        };
+
+        match (step, self.pending_step()) {
+            // Some TLS libraries look a CA up only by its name, so the new name differs.
+            (Trust, None) => self.create(&self.next, Some(format!("Claviger CA {} {}", self.name, clock::now()))),
+            (Switch, Some(Switch)) => {
+                if self.current.exists() {
+                    fs::rename(&self.current, &self.old).map_err(|error| file_error(&self.old, error))?;
+                }
+                fs::rename(&self.next, &self.current).map_err(|error| file_error(&self.next, error))
+            }
+            (Retire, Some(Retire)) => {
+                let all = read_pem(&retired)? + &read_pem(&self.old.join("ca.crt"))?;
+                files::write_atomically(&retired, all.as_bytes(), ReadableBy::Anyone)?;
+                fs::remove_dir_all(&self.old).map_err(|error| file_error(&self.old, error))
+            }
+            (Trust, Some(Retire)) => refuse("the last change of the CAs is not finished", "retire"),
+            (Retire, Some(Switch)) => refuse("the old CAs still sign the certificates", "switch"),
+            (Retire, None) if retired.exists() => Ok(()),
+            (Switch | Retire, None) => refuse("there are no new CAs yet", "trust"),
+            (_, Some(_)) => Ok(()),
+        }
+    }
+}
+
+/// Creates the CAs only in an empty directory: new CAs beside old certificates would split the cluster. True if they are new.
+pub fn ensure_authorities(out: &Path) -> Result<bool, Failure> {
+    let is_empty = fs::read_dir(out).map_or(true, |mut entries| entries.next().is_none());
+
+    for authority in AuthorityFolders::both(out) {
+        let key = authority.signer().join("ca.key");
+        if is_empty {
+            authority.create(&authority.current, None)?;
+        } else if !key.exists() {
+            return Err(file_error(&key, "is missing, and --out is not empty")
+                .with_next_step("put the CA back; for a new cluster, name an empty directory"));
+        }
+    }
+    Ok(is_empty)
+}
+
+/// The text ends with a newline, so that texts can be joined. It is empty if the file does not exist.
+pub fn read_pem(file: &Path) -> Result<String, Failure> {
+    if !file.exists() {
+        return Ok(String::new());
+    }
+    Ok(format!("{}\n", files::read_text(file, PEM_BYTES_MAX)?.trim_end()))
+}

@@ -1,0 +1,5 @@
+# Usage: sh renew.sh [--change-ca trust|switch|retire]
+# Renews the certificates of all hosts, people and programs in the plan, as of the last `claviger plan`. It needs no private key
+# except the CAs', and contacts no host. deploy.sh then installs the new files.
+here=$(dirname "$0")
+exec claviger plan "$here/$LAST_PLAN" --out "$here" --renew "$@"
