@@ -1,4 +1,4 @@
-# Runs the plan of the page for three hosts on loopback, and then grows that cluster. `make test-hosts` runs the installers.
+# Runs the plan of the page for three hosts on loopback, and then grows that cluster. upkeep.sh runs the installers.
 net=127.$((RANDOM % 200 + 20)).$((RANDOM % 250))
 sed -n '/^```toml/,/^```$/{/```/d;p}' "$TOP/deploy/three-hosts/README.md" |
   sed "s/claviger-\(.\).example.org/$net.\1/; s/^open_by.*/open_by = \"program\"/" > plan.toml
@@ -52,7 +52,7 @@ sed -i '1i auditors = ["ines"]' plan.toml
 run_page docs/plan.md 'Add a person or a program'
 claviger key policy --output json | jq --exit-status '.policy.rotate_after_backup == false'
 claviger doctor --skip disks --config acme/operator-ines/config.toml
-run_page docs/plan.md 'Renew the certificates'
+sh acme/renew.sh
 
 sed -i "/^3 = /a 4 = \"$net.4\"" plan.toml
 claviger plan plan.toml --out acme

@@ -100,6 +100,8 @@ impl RunbookShell {
                     Box::pin(self.follow_runbook(&block.code)).await;
                     self.wait_until_all_open().await;
                 }
+                // This cluster has no plan. `pages/cluster/upkeep.sh` runs these blocks.
+                "plan" => {}
                 "authority" => self.run_block_then_reload_certificates(name, &block).await,
                 "host" => self.start_new_node(&block.code).await,
                 "host survivor" => self.restart_survivor_after_its_exit(&block.code).await,
