@@ -48,9 +48,9 @@ pub fn check_exists_or_can_be_created(folder: &Path) -> Result<(), String> {
 /// Completes when the data folder is gone and the node must end. A node that is the only voter goes on: its open files
 /// hold the only copy of the keys, which can still be saved.
 pub async fn wait_until_gone_unless_only_voter(node: &Node, disk: Arc<RocksDisk>) -> FolderGone {
-    let (mut interval, mut logged) = (tokio::time::interval(CHECK_INTERVAL), false);
+    let mut logged = false;
     loop {
-        interval.tick().await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         // On a thread of its own: a disk that hangs delays this check, but no other task.
         let looking = disk.clone();
         if tokio::task::spawn_blocking(move || looking.is_folder_still_at_its_path()).await.unwrap_or(true) {

@@ -243,10 +243,10 @@ impl ShutdownSignals {
 
 /// Tells systemd's watchdog that the runtime still runs tasks.
 pub async fn run_watchdog_pings(every: Duration) {
-    let mut beat = tokio::time::interval(every);
     loop {
-        beat.tick().await;
         notify_systemd(&[NotifyState::Watchdog]);
+        // After a long pause, an interval would flood systemd with all missed pings.
+        tokio::time::sleep(every).await;
     }
 }
 
