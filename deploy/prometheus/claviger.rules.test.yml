@@ -549,6 +549,23 @@ tests:
           - labels: ALERTS{alertname="ClavigerDiskFull", alertstate="firing", severity="warning", job="claviger", cluster="acme", instance="node-3"}
             value: 1
 
+  - name: a disk is reported 60 days ahead, and again when only its reserve is left
+    interval: 2m
+    input_series:
+      - { series: 'claviger_disk_days_until_full{job="claviger", cluster="acme", instance="node-1"}', values: "61+0x40" }
+      - { series: 'claviger_disk_days_until_full{job="claviger", cluster="acme", instance="node-2"}', values: "59+0x40" }
+      - { series: 'claviger_disk_days_until_full{job="claviger", cluster="acme", instance="node-3"}', values: "0+0x40" }
+      - { series: 'claviger_disk_reserve_in_use{job="claviger", cluster="acme", instance="node-2"}', values: "0+0x40" }
+      - { series: 'claviger_disk_reserve_in_use{job="claviger", cluster="acme", instance="node-3"}', values: "1+0x40" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertname=~"ClavigerDisk.*", alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - labels: '{alertname="ClavigerDiskRunsOut", instance="node-2"}'
+            value: 1
+          - labels: '{alertname="ClavigerDiskReserveInUse", instance="node-3"}'
+            value: 1
+
   - name: free space is compared with the database, and old keys that stay and unreadable records fire
     interval: 1m
     input_series:

@@ -103,7 +103,7 @@ pub(super) fn hang_syncs(runner: &mut FaultRunner) -> Result<()> {
     runner.end_fault(hung_syncs > 0)
 }
 
-/// A new root key makes the nodes rewrite their databases, but one of them has too little space for that. It must go on serving.
+/// A new root key makes the nodes rewrite their databases, but one of them has too little space for that. It must stay up.
 pub(super) fn leave_little_space(runner: &mut FaultRunner) -> Result<()> {
     // The nodes take turns in the order of their numbers, so this member is the first.
     let victim = runner.members().into_iter().min().context("no member")?;

@@ -211,7 +211,7 @@ impl Testbed {
 }
 
 /// Parts of the messages with which a node reports a disk fault.
-const DISK_FAULT_MESSAGES: [&str; 10] = [
+const DISK_FAULT_MESSAGES: [&str; 11] = [
     "is damaged",
     "went back in time",
     "the disk failed",
@@ -221,6 +221,7 @@ const DISK_FAULT_MESSAGES: [&str; 10] = [
     "wanted to truncate applied entries",
     "belongs to",
     "No space left on device",
+    "the disk is full",
     "Input/output error",
 ];
 

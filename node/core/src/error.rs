@@ -531,7 +531,10 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::Stopping => "the node is stopping; ask another",
             UnavailableReason::Contended => "other calls keep changing the same data; try again",
             UnavailableReason::Behind => "the node has not reached that revision yet",
-            UnavailableReason::AuditLogFull => "the audit log cannot be written",
+            UnavailableReason::AuditLogFull => {
+                "the audit log cannot be written, because the node's disk is full or has failed; an operator must add \
+                 space, or limit the log with [audit] keep_bytes (runbook disk-full)"
+            }
             UnavailableReason::MembersChanging => {
                 "another change of members is under way; try again when it is done, or remove the node that it waits \
                  for"

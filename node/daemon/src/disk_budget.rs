@@ -78,8 +78,9 @@ impl BudgetMetrics {
         self.audit_size.set(budget.audit_bytes.cast_signed());
         self.history_days.set(budget.history_days);
 
-        let (caller, ratio) = budget.top_caller.map(|(caller, ratio)| (caller.to_string(), ratio)).unwrap_or_default();
         self.top_caller.clear();
-        self.top_caller.get_or_create(&[("caller", caller)]).set(ratio);
+        if let Some((caller, ratio)) = budget.top_caller {
+            self.top_caller.get_or_create(&[("caller", caller.to_string())]).set(ratio);
+        }
     }
 }

@@ -108,6 +108,7 @@ fn assert_metrics_match_docs(scrape: &str) {
     // These appear only later: with the first request, a barrier, a follower, an HSM, the first check of its keys, custodians, or
     // feature level 9.
     let later = [
+        "claviger_audit_top_caller_ratio",
         "claviger_clock_offset_seconds",
         "claviger_confirmed_backup_revision",
         "claviger_key_material_without_backup",

@@ -141,7 +141,8 @@ impl Node {
             env,
             ledger,
         });
-        let (audit, membership) = (AuditManager::new(service.clone()), Membership::new(service.clone()));
+        let audit = AuditManager::new(service.clone());
+        let membership = Membership::new(service.clone(), audit.clone());
         let unsealer = Unsealer::new(service.clone(), audit.clone(), membership.clone());
         watcher.set_unsealer(&unsealer);
         let health = GrpcHealth::new_with_data_plane_not_serving().await;

@@ -255,7 +255,10 @@ fn summary_text(summary: &AuditLogSummary, coverage: &SignedCoverage) -> String 
         summary.first
     );
     if coverage.removed > 0 {
-        text += &format!("the node removed records 1 to {}: they were older than its `keep_days`\n", coverage.removed);
+        text += &format!(
+            "the node removed records 1 to {}: they exceeded its `keep_days` or `keep_bytes`\n",
+            coverage.removed
+        );
     }
     if coverage.uncovered > 0 {
         let last = number + coverage.uncovered;

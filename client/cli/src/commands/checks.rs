@@ -5,6 +5,7 @@ pub mod backups;
 mod certificates;
 mod clocks;
 pub mod custody;
+pub mod disks;
 mod finding;
 pub mod keys;
 pub mod nodes;
@@ -29,7 +30,7 @@ pub async fn run_checks(
     status: &GatheredStatus,
     time_limit: Duration,
 ) -> Vec<(CheckKind, CheckResult)> {
-    let rights = match status.is_serving() {
+    let rights = match status.is_serving_cluster_roles() {
         true => OwnRights::fetch(client).await.map_err(|error| Failure::from(error).message),
         false => Err("No node can answer.".to_owned()),
     };
@@ -46,7 +47,7 @@ pub async fn run_checks(
             Err(Failure::new("No node has listed the members."))
         }
         CheckKind::Nodes => Ok(nodes::check_nodes(status, &members)),
-        CheckKind::Disks => Ok(nodes::check_disks(status)),
+        CheckKind::Disks => Ok(disks::check_disks(status, now)),
         CheckKind::Clocks => clocks::check_clocks(client).await,
         CheckKind::Versions => Ok(nodes::check_versions(&members, status.newest_cluster_status())),
         CheckKind::Restarts => {

@@ -112,6 +112,16 @@ impl GatheredStatus {
         self.views.iter().max_by_key(|view| (view.roster_epoch, view.revision, reached(view)))
     }
 
+    /// None if the node was not asked, or runs 0.4.0 or older.
+    pub fn disk_budget_of(&self, node: u64) -> Option<&v1::DiskBudget> {
+        self.views.iter().find(|view| view.node == node)?.disk_budget.as_ref()
+    }
+
+    /// A node with a full disk still serves cluster roles. If it could write nothing at all, it would not have sent its status.
+    pub fn is_serving_cluster_roles(&self) -> bool {
+        self.is_serving() || self.seal_statuses().any(|status| status.not_serving_reason == "book_full")
+    }
+
     /// The newest ceremony that accepts shares.
     pub fn running_ceremony(&self) -> Option<&v1::Ceremony> {
         let begun = |ceremony: &&v1::Ceremony| ceremony.open_time.map(|time| (time.seconds, time.nanos));

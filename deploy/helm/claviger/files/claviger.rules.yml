@@ -498,8 +498,8 @@ groups:
         annotations:
           summary: "Claviger node {{ $labels.instance }} cannot write its audit log and refuses callers"
           description: >-
-            A write or sync of the audit log failed, and the node answers no call that it cannot record. The node's log says which
-            failed. If the disk is full, free some space: the node stays open and answers again within seconds. If it does not, or
+            The disk is full, or a write or sync failed, and the node answers no call that it cannot record. The node's log says
+            which. If the disk is full, free some space: the node stays open and answers again within seconds. If it does not, or
             if a sync failed, check the kernel log for errors, then restart the node. `claviger operator status` shows whether the
             other nodes answer.
       - alert: ClavigerAuditUnsigned
@@ -661,9 +661,27 @@ groups:
         annotations:
           summary: "The disk of Claviger node {{ $labels.instance }} will be full in two days; {{ $value | humanize1024 }}B are left"
           description: >-
-            The audit log grows with every call. Let the node remove old records (`[audit] keep_days`), or move its older files away
-            after they pass `claviger audit verify`, and give the node a larger disk. Do not touch the newest three files or the
-            database.
+            `claviger doctor` shows how fast the audit log grows, and which caller writes most. Add space, or limit the log with
+            `[audit] keep_bytes`: deploy/runbooks/disk-full.md.
+      - alert: ClavigerDiskRunsOut
+        expr: claviger_disk_days_until_full < 60 unless claviger_disk_reserve_in_use == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of Claviger node {{ $labels.instance }} will be full in {{ $value | printf \"%.0f\" }} days"
+          description: >-
+            No limit stops the growth in time. `claviger doctor` names the caller that writes most. Add space, or limit the audit
+            log with `[audit] keep_bytes`: deploy/runbooks/disk-full.md.
+      - alert: ClavigerDiskReserveInUse
+        expr: claviger_disk_reserve_in_use == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of Claviger node {{ $labels.instance }} is full, and the node refuses the use of keys"
+          description: >-
+            The other nodes now get its calls, and fill faster. `claviger doctor`, backups and administrators' changes still work.
+            Do not restart the node; follow deploy/runbooks/disk-full.md.
       - alert: ClavigerDiskSmallForState
         expr: claviger_disk_free_bytes < 2 * claviger_database_size_bytes + 32 * 1024 * 1024
         for: 5m
@@ -691,7 +709,7 @@ groups:
         annotations:
           summary: "Claviger node {{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
           description: >-
-            A node with a full disk refuses every call as `book_full` until space is free. If its database cannot write, the node
+            A node with a full disk refuses programs as `book_full` until space is free. If its database cannot write, the node
             exits, and is sealed after a restart. Free space now, but do not delete the node's files. Check the other nodes with
             `claviger operator status`: they have the same load.
 

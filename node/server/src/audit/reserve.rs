@@ -4,7 +4,7 @@
 use super::rate_limit::is_subject_to_rate_limit;
 use super::{AuditLog, merge_or_push};
 use claviger_core::audit::{AuditRecord, CallDetails, OutcomeCode};
-use claviger_core::policy::Operation;
+use claviger_core::policy::{AccessRule, Operation};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -45,7 +45,8 @@ impl Reserve {
     pub fn move_refusals_to_totals(&self, records: &mut Vec<AuditRecord>) {
         let mut totals = self.totals.lock();
 
-        for record in records.extract_if(.., |record| is_subject_to_rate_limit(record) && !is_consent(record)) {
+        for record in records.extract_if(.., |record| is_subject_to_rate_limit(record) && !deserves_own_record(record))
+        {
             let anonymous =
                 AuditRecord { count: record.count, ..AuditRecord::new(record.node, record.time, record.outcome) };
             // Strangers and workloads can have any number of certificates.
@@ -65,10 +66,16 @@ impl Reserve {
     }
 }
 
-/// A consent needs no right, but a share.
-fn is_consent(record: &AuditRecord) -> bool {
-    record.outcome == OutcomeCode::Ok
-        && matches!(record.operation, Some(Operation::ConsentToRecovery | Operation::ConsentToResharing))
+/// True for records that a program cannot cause again and again while the reserve is in use.
+fn deserves_own_record(record: &AuditRecord) -> bool {
+    let Some(rule) = record.operation.and_then(AccessRule::for_operation) else { return false };
+
+    // A consent needs no right, but a share.
+    let is_consent = matches!(rule.operation, Operation::ConsentToRecovery | Operation::ConsentToResharing);
+    // Only cluster roles, and calls that were already in flight, get as far as a decision.
+    let was_decided = matches!(record.outcome, OutcomeCode::Denied | OutcomeCode::Refused(_));
+
+    (is_consent && record.outcome == OutcomeCode::Ok) || (was_decided && !rule.needs_no_right())
 }
 
 impl AuditLog {

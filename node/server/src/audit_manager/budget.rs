@@ -7,7 +7,7 @@ use claviger_core::spiffe::SpiffeId;
 use claviger_core::time::DAY_MS;
 use claviger_env::runtime;
 
-/// See the message `DiskBudget` in `seal.proto`.
+/// See the message `DiskBudget` in `cluster.proto`.
 pub struct DiskBudget {
     pub reserve_bytes: u64,
     pub is_reserve_in_use: bool,

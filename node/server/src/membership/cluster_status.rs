@@ -1,12 +1,13 @@
 //! The cluster's status, as an operator sees it, and leader transfer.
 
 use super::Membership;
+use crate::audit_manager::DiskBudget;
 use crate::service::{NodeStatusView, ReadOptions, RequestContext, SecondRegion, to_unavailable_error};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::name::{Lineage, NodeId};
 use claviger_core::policy::Cluster;
-use claviger_core::policy::action::{GetClusterStatus, TransferLeader};
+use claviger_core::policy::action::{GetClusterStatus, ListRoles, TransferLeader};
 use claviger_env::runtime;
 use claviger_ledger::{LedgerStatus, RaftRole};
 use futures_util::future::join_all;
@@ -31,6 +32,8 @@ pub struct ClusterView {
     pub second_region: Option<SecondRegion>,
     /// False for workloads, and for callers without any role: they see no addresses, process ids, disks and key hashes.
     pub shows_hosts: bool,
+    /// None for a caller without a cluster role. The top caller is only for callers who may list identities.
+    pub disk_budget: Option<DiskBudget>,
 }
 
 impl Membership {
@@ -54,6 +57,12 @@ impl Membership {
         let nodes = join_all(all.into_iter().map(|node| self.service.query_node_status(node))).await;
         let member_list_epoch = member_list.map_or(0, |member_list| member_list.epoch);
         let feature_level = FeatureLevel::from_view(&view);
+
+        let may_list_identities = rights.authorize::<ListRoles>(Cluster).is_ok();
+        let disk_budget = rights.has_cluster_role().then(|| self.audit.measure_disk_budget()).flatten();
+        let disk_budget = disk_budget
+            .map(|budget| DiskBudget { top_caller: budget.top_caller.filter(|_| may_list_identities), ..budget });
+
         Ok(ClusterView {
             lineage: self.service.ledger.lineage(),
             raft_status: self.service.ledger.status(),
@@ -62,6 +71,7 @@ impl Membership {
             member_list_epoch,
             feature_level,
             shows_hosts: ctx.caller()?.identity().is_ok() && rights.has_any_rights(),
+            disk_budget,
         })
     }
 

@@ -8,18 +8,20 @@ mod join;
 
 pub use cluster_status::ClusterView;
 
+use crate::audit_manager::AuditManager;
 use crate::service::{CallerLimit, Service};
 use std::sync::Arc;
 
 /// Shows and changes the member list, on one node.
 pub struct Membership {
     pub(crate) service: Arc<Service>,
+    audit: Arc<AuditManager>,
     /// Cluster status calls that are under way.
     status_call_limit: CallerLimit,
 }
 
 impl Membership {
-    pub(crate) fn new(service: Arc<Service>) -> Arc<Self> {
-        Arc::new(Membership { service, status_call_limit: CallerLimit::for_status_calls() })
+    pub(crate) fn new(service: Arc<Service>, audit: Arc<AuditManager>) -> Arc<Self> {
+        Arc::new(Membership { service, audit, status_call_limit: CallerLimit::for_status_calls() })
     }
 }

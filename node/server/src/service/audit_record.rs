@@ -139,6 +139,10 @@ impl Service {
         if let Some(operation) = record.operation {
             self.metrics.count_responses(operation, outcome, 1);
         }
+        // Any program can cause this record. Without an operation it is only counted, and leaves the reserve alone.
+        if self.audit_log.is_reserve_in_use() {
+            record.operation = None;
+        }
         // The request is refused even if the audit log cannot be written, so errors change nothing.
         let written = self.audit_log.write_rate_limited(vec![record], self.boottime()).await;
         if written.is_ok() && self.config.strict_audit {

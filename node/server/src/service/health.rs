@@ -28,7 +28,11 @@ impl Service {
             NodeSealState::Open if !self.probe.has_read_index_confirmed_within(2 * PROBE_EVERY + READ_VIEW_AGE_MAX) => {
                 Err(self.probe.current_failure().unwrap_or(UnavailableReason::NoQuorum))
             }
-            NodeSealState::Open => self.probe.current_failure().map_or(Ok(()), Err),
+            NodeSealState::Open => match self.probe.current_failure() {
+                Some(failure) => Err(failure),
+                None if self.audit_log.is_reserve_in_use() => Err(UnavailableReason::AuditLogFull),
+                None => Ok(()),
+            },
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Which callers come first when a listener is short of connections or requests.
+//! Which callers come first when a listener is short of connections or requests, or the disk is short of space.
 
 use super::Service;
 use claviger_core::name::IdentityKind;
-use claviger_core::policy::Caller;
+use claviger_core::policy::{AccessRule, AllowedCallers, Caller, Operation};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
@@ -15,6 +15,18 @@ pub enum Priority {
 }
 
 impl Service {
+    /// True if the call is served while the disk has only its reserve left. This authorizes nothing.
+    pub(super) fn may_use_disk_reserve(&self, caller: &Caller, operation: Operation) -> bool {
+        use AllowedCallers::{KeyUsers, ObjectUsers, ReEncrypters, Users};
+
+        let Some(rule) = AccessRule::for_operation(operation) else { return false };
+        let uses_key = matches!(rule.callers, Users(_) | ReEncrypters | KeyUsers | ObjectUsers(_));
+        // These ask for the status, or come with a share. An issuer's refresher is a program that writes.
+        let is_for_anyone = rule.needs_no_right() && operation != Operation::SetIssuerKeys;
+
+        !uses_key && (is_for_anyone || self.priority_of(caller) == Priority::ClusterRole)
+    }
+
     /// By this node's own records, so that it needs no quorum. This authorizes nothing.
     pub fn priority_of(&self, caller: &Caller) -> Priority {
         let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys().ok());

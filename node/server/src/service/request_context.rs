@@ -292,8 +292,12 @@ impl RequestContext {
     }
 
     /// Refuses callers that are not authenticated, and every request if the audit log cannot be written; sealing is never refused for that.
+    /// Also keeps programs out of the disk's reserve.
     pub fn authenticated(&self) -> Result<&RequestContext, Error> {
-        self.caller()?;
+        let caller = self.caller()?;
+        if self.service.audit_log.is_reserve_in_use() && !self.service.may_use_disk_reserve(caller, self.operation) {
+            return Err(UnavailableReason::AuditLogFull.into());
+        }
         if self.service.audit_log.is_unwritable() && !self.is_seal_operation() {
             return Err(UnavailableReason::AuditLogFull.into());
         }

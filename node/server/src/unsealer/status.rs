@@ -2,7 +2,6 @@
 
 use super::Unsealer;
 use crate::audit::DiskUsage;
-use crate::audit_manager::DiskBudget;
 use crate::service::{AutoUnsealState, RequestContext, ValidityPeriod};
 use claviger_core::cluster::member_list::ShareHolder;
 use claviger_core::custody::ceremony::CeremonyProgress;
@@ -51,8 +50,6 @@ pub struct SealStatus {
     pub short_lived_callers: BTreeMap<String, ValidityPeriod>,
     /// None for a caller without a cluster role.
     pub disk_usage: Option<DiskUsage>,
-    /// As `disk_usage`. Its top caller is only for callers who may list identities.
-    pub disk_budget: Option<DiskBudget>,
     pub has_recovery: bool,
     /// None on a sealed node, and for a caller without a cluster role.
     pub has_resharing: Option<bool>,
@@ -78,15 +75,11 @@ impl Unsealer {
         });
         let disk_usage = self.service.disk_usage.lock().filter(|_| has_role);
         let certificates = self.service.certificate_status.lock().own.clone();
-        let may_list_identities =
-            self.service.authorizer.authorize::<ListRoles>(caller, Cluster, &view, opened.as_deref()).is_ok();
-        let disk_budget = disk_usage.and_then(|_| self.audit.measure_disk_budget());
-        let disk_budget = disk_budget
-            .map(|budget| DiskBudget { top_caller: budget.top_caller.filter(|_| may_list_identities), ..budget });
-        let short_lived_callers = match may_list_identities {
-            true => self.service.certificate_status.lock().short_lived_callers.clone(),
-            false => BTreeMap::new(),
-        };
+        let short_lived_callers =
+            match self.service.authorizer.authorize::<ListRoles>(caller, Cluster, &view, opened.as_deref()) {
+                Ok(_) => self.service.certificate_status.lock().short_lived_callers.clone(),
+                Err(_) => BTreeMap::new(),
+            };
         let custodians = self.service.read_custodians_record(&view);
         let config = view.newest_config().map(|signed_config| &signed_config.config);
         Ok(SealStatus {
@@ -109,7 +102,6 @@ impl Unsealer {
             certificates,
             short_lived_callers,
             disk_usage,
-            disk_budget,
             has_recovery,
             has_resharing: resharing.map(|pending| pending.is_some()),
             version: self.service.config.version,

@@ -1,5 +1,7 @@
 //! The audit log of a real node: on a disk that fills up, and while other programs remove its files.
 
+mod budget;
+
 use claviger_harness::audit_log::{audit_log_files, verify_audit_log_in_folder};
 use claviger_harness::dev_node::{DevBanner, spawn_dev_node, wait_until_open_and_parse_banner};
 use claviger_harness::disk::SmallDisk;
@@ -54,8 +56,8 @@ fn full_audit_disk_refuses_calls_until_space_is_freed() {
     wait_until("calls are answered again", || try_encrypt_and_get_error(&program).is_none());
 
     let log = read_log(process.log());
-    assert_eq!(log.matches("make room on the disk").count(), 1, "{log}");
-    assert_eq!(log.matches("the audit log can be written again").count(), 1, "{log}");
+    assert_eq!(log.matches("the disk is full except for its reserve").count(), 1, "{log}");
+    assert_eq!(log.matches("the disk has free space again").count(), 1, "{log}");
     assert!(process.stop(WITHIN).unwrap().success());
     assert!(verify_and_count_audit_records(&program, &home) > 2);
 }

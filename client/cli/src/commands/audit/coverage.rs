@@ -45,8 +45,8 @@ impl SearchGaps {
 pub fn describe_cut_log(node: u64, start: &v1::AuditLogStart) -> Option<String> {
     (start.number > 1).then(|| {
         format!(
-            "the log of node {node} begins at {}, with record {}; earlier records are missing, because `keep_days` has \
-             deleted them or their audit-* files were moved or compressed",
+            "the log of node {node} begins at {}, with record {}; earlier records are missing, because `keep_days` or \
+             `keep_bytes` has deleted them or their audit-* files were moved or compressed",
             format_timestamp(start.time.as_ref()),
             start.number
         )

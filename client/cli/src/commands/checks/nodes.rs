@@ -1,4 +1,4 @@
-//! Checks of the nodes: their state, restarts, disks and versions. They need only the status, so they work while the cluster is sealed.
+//! Checks of the nodes: their state, restarts and versions. They need only the status, so they work while the cluster is sealed.
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, Severity};
@@ -8,12 +8,7 @@ use crate::commands::status::{
 };
 use crate::display::{pluralize, shell_quote};
 use claviger_client::v1::{GetClusterStatusResponse, GetSealStatusResponse, NodeStatus, SealState};
-use indicatif::HumanBytes;
 use std::collections::BTreeMap;
-
-/// The limits of the alerts ClavigerDiskFull and ClavigerDiskSmallForState.
-const FREE_BYTES_MIN: u64 = 1 << 30;
-const REWRITE_MARGIN_BYTES: u64 = 32 << 20;
 
 pub struct ReplicaCounts {
     pub voters: usize,
@@ -185,31 +180,6 @@ pub fn describe_unasked_members(
     let missing: Vec<u64> = status.members().map(|node| node.node).filter(|node| !has_reported(node)).collect();
     let needs = "Each node must be in --addr and run this release, and you need a role.";
     (!missing.is_empty()).then(|| format!("There is no report from {}. {needs}", format_nodes(missing.iter())))
-}
-
-pub fn check_disks(status: &GatheredStatus) -> CheckResult {
-    let by_node: BTreeMap<_, _> = status.seal_statuses().map(|seal| (seal.node, seal)).collect();
-    let least = by_node.values().filter_map(|seal| seal.disk_free_bytes).min();
-    CheckResult {
-        findings: by_node.into_values().filter_map(find_full_disk).collect(),
-        all_clear: least.map(|bytes| format!("The fullest disk has {} free.", HumanBytes(bytes))).unwrap_or_default(),
-        unchecked: describe_unasked_members(status, |seal| seal.disk_free_bytes.is_some()),
-    }
-}
-
-pub(super) fn find_full_disk(seal: &GetSealStatusResponse) -> Option<CheckFinding> {
-    // Removing destroyed keys rewrites the whole database.
-    let (free, for_rewrite) =
-        (seal.disk_free_bytes?, seal.database_bytes?.saturating_mul(2).saturating_add(REWRITE_MARGIN_BYTES));
-    let needed = for_rewrite.max(FREE_BYTES_MIN);
-    let message = format!(
-        "Node {} has only {} of free disk space, and needs {}. Enlarge the disk, or limit the audit log with [audit] keep_days.",
-        seal.node,
-        HumanBytes(free),
-        HumanBytes(needed)
-    );
-    let fix = on_host("sudo du -h /var/lib/claviger", seal.node);
-    (free < needed).then(|| Severity::critical_when(free < for_rewrite).finding(message, fix))
 }
 
 pub fn check_versions(members: &[NodeStatus], cluster: Option<&GetClusterStatusResponse>) -> CheckResult {

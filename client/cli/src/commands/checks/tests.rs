@@ -49,19 +49,6 @@ fn only_a_recent_confirmation_counts_as_a_backup() {
 }
 
 #[test]
-fn disk_needs_a_gibibyte_and_twice_the_database() {
-    let judge = |free_mib: u64, database_mib: u64| {
-        let (disk_free_bytes, database_bytes) = (Some(free_mib << 20), Some(database_mib << 20));
-        severities(nodes::find_full_disk(&v1::GetSealStatusResponse {
-            disk_free_bytes,
-            database_bytes,
-            ..Default::default()
-        }))
-    };
-    assert_eq!([judge(1_024, 1), judge(1_023, 1), judge(4_000, 2_000)], [vec![], vec![Warning], vec![Critical]]);
-}
-
-#[test]
 fn versions_of_unreachable_nodes_do_not_count() {
     let node = |version: &str| v1::NodeStatus {
         version: version.into(),

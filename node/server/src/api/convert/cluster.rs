@@ -1,6 +1,7 @@
 //! The cluster's status, its members and snapshots.
 
 use super::{ConvertResult, bad_request, take_idempotency_key};
+use crate::audit_manager::DiskBudget;
 use crate::membership::ClusterView;
 use crate::service::{BackupStatus, NodeStatusView, OptionalIdempotencyKey, SnapshotConfirmation};
 use crate::unsealer::RetireOutcome;
@@ -38,6 +39,7 @@ pub(in crate::api) fn get_cluster_status_response(cluster: ClusterView) -> v1::G
         roster_epoch: cluster.member_list_epoch,
         moving: cluster.raft_status.in_joint_consensus,
         feature_level: cluster.feature_level.0,
+        disk_budget: cluster.disk_budget.map(disk_budget_to_proto),
         second_region: cluster.second_region.map(|region| v1::SecondRegion {
             nodes: region.nodes.iter().map(|node| node.0).collect(),
             revision: region.revision,
@@ -92,6 +94,23 @@ pub(in crate::api) fn restore_snapshot_response(
         revision: header.revision,
         image: header.snapshot_id().0.to_vec().into(),
         node: node.0,
+    }
+}
+
+fn disk_budget_to_proto(budget: DiskBudget) -> v1::DiskBudget {
+    let (top_caller, top_caller_ratio) = budget.top_caller.unzip();
+    v1::DiskBudget {
+        reserve_bytes: budget.reserve_bytes,
+        reserve_in_use: budget.is_reserve_in_use,
+        days_until_full: budget.days_until_full,
+        audit_bytes: budget.audit_bytes,
+        audit_bytes_per_day: budget.audit_bytes_per_day,
+        history_days: budget.history_days,
+        top_caller: top_caller.map(|caller| caller.to_string()).unwrap_or_default(),
+        top_caller_ratio: top_caller_ratio.unwrap_or_default(),
+        keep_bytes: budget.retention.keep_bytes.unwrap_or_default(),
+        keep_days: budget.retention.keep_days.unwrap_or_default(),
+        keep_days_min: budget.retention.keep_days_min,
     }
 }
 
