@@ -109,7 +109,11 @@ def test_the_report_and_doctor_reach_every_node(cluster: ControlPlane, kubelet: 
 
 
 def test_renewed_certificates_reach_running_nodes(cluster: ControlPlane, kubelet: Kubelet):
+    cluster.shell("claviger cert renew pki/node-3/peer.pem --ca pki/peers --days 90")
     cluster.shell(read_block(OPERATIONS, "Renew certificates", "sh"))
+    for files, days in ("node-*/server.pem,operator-*/tls.crt", 760), ("node-*/peer.pem,custodian-*/tls.crt,service-backup/tls.crt", 3_600):
+        cluster.shell(f"for file in pki/{{{files}}}; do openssl x509 -in $file -checkend {days * 86_400}; done")
+
     for number in (1, 2, 3):
         kubelet.wait_until("a reload", lambda: "certificates were read again" in kubelet.pods[NAMESPACE, f"claviger-{number}-0"].log.read_text())
     wait_for_ready_nodes(kubelet, 1, 2, 3)

@@ -25,12 +25,15 @@
 {{- if $port }}{{ $_ := merge $config (dict (first $setting) (dict (last $setting) (printf "0.0.0.0:%d" (int $port)))) }}{{ end }}
 {{- end }}
 {{- if hasKey (get .Values.config "node" | default dict) "data_dir" }}{{ fail "config.node.data_dir would move the keys off the volume" }}{{ end }}
+{{- $auditDefaults := include "claviger.auditDefaults" . }}
+{{- with fromJson $auditDefaults }}{{ $_ := set $config "audit" . }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $fullname }}
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "claviger.labels" . | nindent 4 }}
+  annotations: { claviger/audit-defaults: {{ quote $auditDefaults }} }
 data:
   {{- /* Not toToml, which writes 90 as 90.0. Texts, numbers and lists of JSON are valid TOML. */}}
   clavigerd.toml: |
