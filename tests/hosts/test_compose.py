@@ -35,6 +35,7 @@ def test_compose_page(container_host: Machine) -> None:
     renewed = (host.home / "deploy/docker/pki/node-1/server.pem").read_text().splitlines()[1]
     host.wait_for(f"(openssl s_client -connect 127.0.0.1:7011 || true) | grep -F '{renewed}'")
     host.run("claviger operator status")
+    host.run(f"openssl x509 -in pki/node-3/server.pem -checkend {760 * 86_400}; openssl x509 -in pki/node-3/peer.pem -checkend {3_600 * 86_400}")
 
     # The engine still restarts a node after that reload. The node comes back sealed, with its volume.
     (container,) = json.loads(host.run("docker inspect claviger-node-1-1"))
