@@ -15,8 +15,8 @@ deploy() {
     return 1
   fi
 
-  set -- claviger_*.deb
-  [ -e "$1" ] && { [ -e "$folder/tls/peer.key" ] || [ -e "$folder/tls.key" ]; } || set --
+  if [ -e "$folder/tls/peer.key" ] || [ -e "$folder/tls.key" ]; then set -- claviger_*.deb; fi
+  [ -e "${1:-}" ] || set --
   case $host in *:*) destination="[$host]:" ;; *) destination=$host: ;; esac
 
   # A failed run may have left old keys or an old ticket there.
