@@ -61,6 +61,11 @@ fn the_steps_of_a_plan_build_a_safe_cluster_and_grow_it() {
     run_with_our_programs(Command::new(format!("{PAGE_SCRIPTS}/run")).arg(format!("{PAGE_SCRIPTS}/cluster/plan.sh")));
 }
 
+#[test]
+fn a_planned_cluster_is_renewed_changes_its_cas_and_is_taken_over() {
+    run_with_our_programs(Command::new(format!("{PAGE_SCRIPTS}/run")).arg(format!("{PAGE_SCRIPTS}/cluster/upkeep.sh")));
+}
+
 /// Setup before the commands of the page about the audit log.
 const AUDIT_SETUP: &str = r#"
 ```sh
