@@ -199,8 +199,11 @@ pub struct Approval {
 impl Approval {
     /// True if `custodian` signed this approval and is not the requester.
     pub fn is_valid_for(&self, pending: &PendingApproval, custodian: &CustodianKeys) -> bool {
-        let theirs = self.custodian == custodian.identity && pending.requester != custodian.identity;
-        theirs && verify(&custodian.signing, &pending.signed_bytes(), &self.signature)
+        pending.requester != custodian.identity && self.is_signed_by(pending, custodian)
+    }
+
+    pub fn is_signed_by(&self, pending: &PendingApproval, custodian: &CustodianKeys) -> bool {
+        self.custodian == custodian.identity && verify(&custodian.signing, &pending.signed_bytes(), &self.signature)
     }
 }
 

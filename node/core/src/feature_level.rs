@@ -51,6 +51,8 @@ impl FeatureLevel {
     pub const AWS_POLICY_TEXTS: FeatureLevel = FeatureLevel(9);
     /// The revision of the newest key material, the confirmed backup, the cluster's key policy, and rotations that wait.
     pub const SAFE_ROTATION: FeatureLevel = FeatureLevel(9);
+    /// Requests in which custodians appoint an administrator. Older nodes would show them as void.
+    pub const APPOINTMENTS: FeatureLevel = FeatureLevel(9);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(9);
 

@@ -1,13 +1,12 @@
 //! `claviger approval`: calls that wait until custodians approve them.
 
 mod consequences;
+mod sign;
 
 use crate::request_text::{fingerprint_lines, format_request_body};
 
 use crate::commands::credential;
 use crate::commands::custody::cluster_proof::VerifiedCluster;
-use crate::commands::custody::custodian_files;
-use crate::commands::custody::rollback_check::RollbackArgs;
 use crate::display::{format_expiry, format_timestamp, parse_spoken_id, pluralize};
 use crate::failure::Failure;
 use crate::output::{CommandReport, Printer, format_table};
@@ -24,12 +23,12 @@ use consequences::consequences_note;
 use prost::Message;
 use serde_json::json;
 use std::cmp::Reverse;
-use std::path::PathBuf;
 
 pub const EXAMPLES: &str = "\
 Some operations need the approval of several custodians. `claviger approval policy` lists them. When you run such a \
 command, it prints a request number. Read the number aloud to the custodians. After they approve the request, run the \
-same command again. The request expires after one day. You cannot approve your own request.
+same command again. The request expires after one day. You cannot approve your own request, unless you \
+appoint an administrator as a custodian.
 
 Examples:
   claviger operator join 4 --ticket node4.ticket
@@ -44,14 +43,6 @@ Examples:
   claviger approval list
   claviger approval list --output json";
 const SHOW_EXAMPLES: &str = "Examples:\n  claviger approval show 6f1c2a0b9d8e4f7730a1b2c3d4e5f607";
-const SIGN_EXAMPLES: &str = "\
-Without --yes, the command only shows the request. Read it first. Then talk to the requester in person or by phone, \
-not by email. Ask them to confirm the request and to read its number aloud. The number is a digest of the whole \
-request, so a different request has a different number.
-
-Examples:
-  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian
-  claviger approval sign 6f1c2a0b9d8e4f7730a1b2c3d4e5f607 --private-file alice.custodian --yes";
 const WITHDRAW_EXAMPLES: &str = "\
 Any administrator or custodian can withdraw a pending request. Tenant administrators can withdraw only their own \
 requests. The approvals of the request are removed too.
@@ -107,9 +98,9 @@ pub enum ApprovalVerb {
     /// Show a request in full, and verify its signatures.
     #[command(after_help = SHOW_EXAMPLES)]
     Show(RequestIdArgs),
-    /// Approve a request as a custodian.
-    #[command(after_help = SIGN_EXAMPLES)]
-    Sign(SignArgs),
+    /// Review and approve requests as a custodian.
+    #[command(after_help = sign::EXAMPLES)]
+    Sign(sign::SignArgs),
     /// Withdraw a pending request and its approvals.
     #[command(after_help = WITHDRAW_EXAMPLES)]
     Withdraw(RequestIdArgs),
@@ -124,21 +115,6 @@ pub struct RequestIdArgs {
     /// The request number that the original command printed.
     #[arg(value_name = "REQUEST", value_parser = parse_spoken_id::<RequestId>)]
     id: RequestId,
-}
-
-/// One call, and who approves it.
-#[derive(Args)]
-pub struct SignArgs {
-    #[command(flatten)]
-    call: RequestIdArgs,
-    /// The custodian's private file, NAME.custodian.
-    #[arg(long = "private-file", visible_alias = "identity", value_name = "FILE")]
-    identity: PathBuf,
-    /// Approve the request. Without this option, the command only shows it.
-    #[arg(long)]
-    yes: bool,
-    #[command(flatten)]
-    trust: RollbackArgs,
 }
 
 /// Which calls wait.
@@ -199,7 +175,7 @@ pub async fn run(verb: ApprovalVerb, settings: &CliSettings, out: &Printer) -> R
             let text = request.to_text()? + &request.fetch_credential_line(settings).await?;
             Ok(CommandReport::new(json, format!("{text}\nsignatures   {signatures}")))
         }
-        ApprovalVerb::Sign(args) => show_or_sign_request(&args, settings, out).await,
+        ApprovalVerb::Sign(args) => sign::run(&args, settings, out).await,
         ApprovalVerb::Withdraw(call) => {
             let revision = settings.new_client()?.withdraw_request(call.id.0).await?.revision;
             Ok(CommandReport::new(json!({ "revision": revision }), format!("request {} is withdrawn", call.id)))
@@ -437,58 +413,13 @@ fn verified_approvers(
             // The signature does not cover the time and the certificate.
             let (time, key) = (UnixMs(0), KeyHash([0; 32]));
             let approval = Approval { custodian, signature: Signature(signature), time, key };
-            holders.iter().any(|holder| approval.is_valid_for(pending, &holder.keys))
+            // Nodes store the requester's own signature only when custodians appoint an administrator.
+            let verify =
+                if pending.operation == Operation::SetRole { Approval::is_signed_by } else { Approval::is_valid_for };
+            holders.iter().any(|holder| verify(&approval, pending, &holder.keys))
         })
     };
     approvals.iter().filter(good).map(|one| one.custodian.clone()).collect()
-}
-
-async fn show_or_sign_request(
-    args: &SignArgs,
-    settings: &CliSettings,
-    out: &Printer,
-) -> Result<CommandReport, Failure> {
-    let private = custodian_files::read_private_key_file(&args.identity)?;
-    let (own, certificate_identity) = (&private.keys.identity, settings.new_client()?.identity().to_owned());
-    if certificate_identity != own.to_string() {
-        return Err(Failure::new(format!(
-            "the private file belongs to {own}, but your certificate names {certificate_identity}"
-        ))
-        .with_next_step("use the certificate of the custodian who signs"));
-    }
-    let (request, response) = find_request(&args.call.id, settings).await?;
-    let invalid_proof = || Failure::new("nothing is signed: the node sent no valid proof of its cluster's state");
-    let cluster = VerifiedCluster::from_proof(response.proof.as_ref()).ok_or_else(invalid_proof)?;
-    let ours = cluster.chain.lineage() == Some(request.pending.lineage);
-    let state = cluster.proven_state().filter(|_| ours).ok_or_else(invalid_proof)?;
-    state.check_rollback_and_save(&args.identity, args.trust, None)?;
-    if request.required_approvals == 0 {
-        return Err(Failure::new(format!(
-            "nothing is signed: this call does not wait any more: {}",
-            request.state_text()
-        ))
-        .with_next_step(
-            "if the call is still needed, the person who made it must run the command again, and read out the new \
-                 number",
-        ));
-    }
-    // Fails if this release cannot show the whole call: custodians sign only what they can read.
-    let text = request.to_text()? + &request.fetch_credential_line(settings).await?;
-    if !args.yes {
-        let how = "nothing is signed yet. If all of this is right, run the command again with --yes";
-        return Ok(CommandReport::new(
-            json!({ "request": request.to_json(), "signed": false }),
-            format!("{text}\n\n{how}"),
-        ));
-    }
-    out.print_progress(&text)?;
-    let signature = private.sign(&request.pending.signed_bytes()).0.to_vec().into();
-    let approved = v1::ApproveRequestRequest { approved_id: args.call.id.0.to_vec().into(), signature };
-    let after = ParsedApprovalRequest::from_proto(
-        settings.new_client()?.approve_request(approved).await?.request.unwrap_or_default(),
-    )?;
-    let json = json!({ "request": after.to_json(), "signed": true });
-    Ok(CommandReport::new(json, format!("\nsigned: {}{}", after.state_text(), after.next_step_hint())))
 }
 
 async fn set_policy(args: &PolicyArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {

@@ -45,6 +45,9 @@ is a comma-separated list of encrypt, decrypt, sign, verify, reencrypt and manag
 program create, change, rotate and disable the keys, and schedule their destruction. '*=administer' makes the identity \
 an administrator of the tenant.
 
+If no administrator is left, a custodian can grant the role administrator. The request waits until as many custodians \
+approve it as shares open the cluster. The custodian who asks can be one of them.
+
 Examples:
   claviger role grant spiffe://example.org/claviger/service/app invoices=decrypt
   claviger role grant 'spiffe://example.org/ns/shop/*' 'orders-*=encrypt,decrypt' --tenant shop

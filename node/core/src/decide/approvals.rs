@@ -18,7 +18,7 @@ use crate::encrypted_records::read_clear;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
 use crate::mutation;
-use crate::name::{Digest, RequestId, Signature};
+use crate::name::{Digest, Identity, RequestId, Signature};
 use crate::policy::{
     Action, ApproveRequest, DeniedRecord, Operation, Permit, RoleBinding, RoleKind, Safeguard, SetApprovalPolicy,
     WithdrawRequest,
@@ -111,7 +111,9 @@ pub fn enforce_approvals_and_confirmation<T>(
         Some(policy) => policy_covers_call(txn_ctx, policy, call)? || loosens_policy(policy, &decision.txn),
         None => false,
     };
-    let is_covered = wants || always_requires_approval(txn_ctx, request.operation)?;
+    let is_covered = wants
+        || is_appointment(txn_ctx, request.requester, request.operation)?
+        || always_requires_approval(txn_ctx, request.operation)?;
     if !is_covered || decision.changes_nothing || mutation!(ApprovalsNotCounted) {
         check_security_key_confirmation(txn_ctx, request)?;
         return Ok(ApprovalVerdict::Proceed(decision));
@@ -168,6 +170,20 @@ fn is_cluster_administrator(txn_ctx: &TxnContext<'_>, caller: &SpiffeId) -> Resu
     caller.as_identity().map_or(Ok(false), |identity| has_role(txn_ctx.view, identity, RoleKind::Administrator))
 }
 
+/// True if custodians appoint an administrator. That takes as many signatures as shares open the cluster, since those custodians could
+/// read every key anyway. The requester may be one of them.
+fn is_appointment(txn_ctx: &TxnContext<'_>, requester: &SpiffeId, operation: Operation) -> Result<bool, InternalError> {
+    Ok(operation == Operation::SetRole && !is_cluster_administrator(txn_ctx, requester)?)
+}
+
+fn may_approve(
+    txn_ctx: &TxnContext<'_>,
+    custodian: &Identity,
+    pending: &PendingApproval,
+) -> Result<bool, InternalError> {
+    Ok(pending.requester != *custodian || is_appointment(txn_ctx, &pending.requester, pending.operation)?)
+}
+
 /// True if the transaction loosens the policy, whichever call makes it.
 fn loosens_policy(policy: &ApprovalPolicy, txn: &Txn) -> bool {
     let loosens =
@@ -200,9 +216,13 @@ const SLOTS_FREELY_REMOVED: usize = 2;
 /// custodians if there are fewer.
 fn required_approvals(
     txn_ctx: &TxnContext<'_>,
-    call @ (_, operation): (&SpiffeId, Operation),
+    call @ (requester, operation): (&SpiffeId, Operation),
     holders: &Custodians,
 ) -> Result<usize, InternalError> {
+    if is_appointment(txn_ctx, requester, operation)? {
+        return Ok(holders.threshold.into());
+    }
+
     let by_policy = match read_approval_policy(txn_ctx)? {
         Some(policy) if operation == Operation::SetApprovalPolicy || policy_covers_call(txn_ctx, &policy, call)? => {
             usize::from(policy.required_approvals())
@@ -288,8 +308,9 @@ fn is_valid_approval(
 ) -> Result<bool, InternalError> {
     let role_binding = read_clear::<RoleBinding>(txn_ctx.view, &RoleBinding::record_key(&approval.custodian))?;
     let may = role_binding.is_some_and(|(role_binding, _)| role_binding.roles.contains(RoleKind::Custodian))
-        && txn_ctx.view.record(&DeniedRecord::record_key(&approval.key)).is_none();
-    Ok(may && holders.holders.iter().any(|holder| approval.is_valid_for(pending, &holder.keys)))
+        && txn_ctx.view.record(&DeniedRecord::record_key(&approval.key)).is_none()
+        && may_approve(txn_ctx, &approval.custodian, pending)?;
+    Ok(may && holders.holders.iter().any(|holder| approval.is_signed_by(pending, &holder.keys)))
 }
 
 /// Stores the call as a pending approval, and returns its number.
@@ -380,12 +401,12 @@ pub fn add_custodian_approval(
 ) -> Result<Decision<(ApprovalRecord, usize)>, Error> {
     let (holders, bearer) = (read_custodians(txn_ctx.view)?, permit.caller().identity()?.clone());
     let found = find_pending_by_id(txn_ctx, &holders, &req.id)?.ok_or(InvalidRequest::NotFound)?;
-    if found.pending.requester == bearer {
+    if !may_approve(txn_ctx, &bearer, &found.pending)? {
         return Err(InvalidRequest::OwnRequest.into());
     }
     let key = *permit.caller().key_hash();
     let approval = Approval { custodian: bearer, signature: req.signature, time: txn_ctx.display_time(), key };
-    if !holders.holders.iter().any(|holder| approval.is_valid_for(&found.pending, &holder.keys)) {
+    if !holders.holders.iter().any(|holder| approval.is_signed_by(&found.pending, &holder.keys)) {
         return Err(InvalidRequest::BadRequest("a signature of this call by a custodian who holds a share").into());
     }
     let after = found.clone().with_approval(approval);

@@ -13,6 +13,7 @@ use crate::decide::subject;
 use crate::drbg::Drbg;
 use crate::encrypted_records;
 use crate::error::{Error, InternalError, InvalidRequest};
+use crate::feature_level::FeatureLevel;
 use crate::name::{Digest, Identity, KeyHash};
 use crate::policy::{
     Action, AllowCertificate, DeleteRole, DeniedRecord, DenyCertificate, GrantRecord, KeyGrant, Permit, RoleBinding,
@@ -99,7 +100,7 @@ pub(crate) fn has_role(view: &dyn RecordView, identity: &Identity, kind: RoleKin
 /// administrator. The outcome is all that it has then.
 ///
 /// # Errors
-/// `BadRequest`, `RolesExclude`, `TooManyInRequest`, `LastAdministrator`, `TooFewCustodians`.
+/// `Denied`, `BadRequest`, `RolesExclude`, `TooManyInRequest`, `LastAdministrator`, `TooFewCustodians`.
 pub fn set_role(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetRole>,
@@ -107,7 +108,9 @@ pub fn set_role(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<CallerRoles>, Error> {
+    let role = if permit.has_role(RoleKind::Administrator) { role } else { role_of_appointee(txn_ctx, &permit, role)? };
     role.validate()?;
+
     let before = grants::read_grants_of(txn_ctx, &role.grantee)?;
     let kept = if role.kinds.contains(RoleKind::Administrator) { Vec::new() } else { rights_unknown_to_roles(&before) };
     let after =
@@ -119,6 +122,32 @@ pub fn set_role(
 
     write_roles_and_grants(txn_ctx, &mut draft, &permit, &before, &after, drbg)?;
     Ok(draft.finish_into_decision(metadata, &[], after, drbg))
+}
+
+/// The holder of a share may ask to make an identity an administrator, and for nothing else. The identity keeps its other roles.
+/// `enforce_approvals_and_confirmation` makes the call wait for a threshold of signatures.
+fn role_of_appointee(
+    txn_ctx: &TxnContext<'_>,
+    permit: &Permit<SetRole>,
+    asked: CallerRoles,
+) -> Result<CallerRoles, Error> {
+    let requester = permit.caller().identity()?;
+    let custodians =
+        encrypted_records::read_clear::<Custodians>(txn_ctx.view, &RecordKey::singleton(Table::Custodians))?;
+    let holds_share =
+        custodians.is_some_and(|(all, _)| all.holders.iter().any(|holder| holder.keys.identity == *requester));
+    if !holds_share || asked.kinds != RoleSet::from_kinds(&[RoleKind::Administrator]) || !asked.grants.is_empty() {
+        return Err(Error::Denied);
+    }
+    txn_ctx.require_feature_level(FeatureLevel::APPOINTMENTS)?;
+
+    let before = read_roles_and_grants(txn_ctx, &asked.grantee)?;
+    let before = before.and_then(|(role, _)| role.without_rights_unknown_to_roles());
+    let Some(before) = before else { return Ok(asked) };
+    if before.kinds.contains(RoleKind::Administrator) {
+        return Err(InvalidRequest::FailedPrecondition("this identity is an administrator already").into());
+    }
+    Ok(CallerRoles { kinds: before.kinds.with(RoleKind::Administrator), ..before })
 }
 
 fn rights_unknown_to_roles(grants: &[KeyGrant]) -> Vec<KeyGrant> {

@@ -212,7 +212,8 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(EncryptRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
     new_rule(DecryptRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
     new_rule(MacRaw, AllowedStates::Open, AllowedCallers::ObjectUsers(GrantUse::UseObjects)),
-    new_rule(SetRole, AllowedStates::Open, ADMINISTRATOR),
+    // A custodian can only ask for a new administrator: `decide::set_role` checks that.
+    new_rule(SetRole, AllowedStates::Open, AllowedCallers::ClusterRoles(&[Administrator, Custodian])),
     new_rule(DeleteRole, AllowedStates::Open, ADMINISTRATOR),
     new_rule(DenyCertificate, AllowedStates::Open, ADMINISTRATOR),
     new_rule(AllowCertificate, AllowedStates::Open, ADMINISTRATOR),

@@ -20,6 +20,8 @@ pub fn describe_required_right(operation: Operation) -> String {
         }
         // Every caller may sign for new shares; it is denied only if it finishes without some proofs.
         (Operation::ConsentToResharing, _) => describe_roles(&[RoleKind::Administrator]),
+        // The custodian's role allows only an appointment.
+        (Operation::SetRole, _) => describe_roles(&[RoleKind::Administrator]),
         (Operation::SetIssuerKeys, _) => "the certificate of that issuer's refresher".to_owned(),
         (_, AllowedCallers::Anyone | AllowedCallers::AnyCertificateOrToken) => "a certificate that is not denied".to_owned(),
         (_, AllowedCallers::AnyToken) => "a token, at a port for tokens".to_owned(),

@@ -115,7 +115,7 @@ fn each_role_is_allowed_exactly_its_operations() {
     assert_eq!(
         open(&[Custodian]),
         "GetSealStatus GetClusterStatus BeginUnseal GetCeremony OfferShare SealNode SealAll ListSlots ListShares ListTranscripts ProveShare GetResharing ConsentToResharing BeginRecovery GetRecovery \
-         ConsentToRecovery ListApprovals ApproveRequest WithdrawRequest"
+         ConsentToRecovery SetRole ListApprovals ApproveRequest WithdrawRequest"
     );
     assert_eq!(
         open(&[Auditor]),

@@ -8,7 +8,7 @@ use claviger_core::name::KeyHash;
 use claviger_core::policy::action::{
     AllowCertificate, DeleteRole, DenyCertificate, GetRole, ListDeniedCertificates, ListRoles, SetRole,
 };
-use claviger_core::policy::{Cluster, DeniedRecord};
+use claviger_core::policy::{Cluster, DeniedRecord, RoleKind};
 use claviger_core::record::Version;
 use claviger_core::spiffe::Grantee;
 
@@ -58,6 +58,11 @@ impl Service {
         ctx.set_audit_subject(role.grantee.to_string());
         let (_, version) = self
             .commit_change::<SetRole, ()>(ctx, Cluster, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                // Custodians cannot read roles, so they must not probe their revisions either.
+                if expected.is_some() && !permit.has_role(RoleKind::Administrator) {
+                    return Err(Error::Denied);
+                }
+
                 let before = decide::read_roles_and_grants(txn_ctx, &role.grantee)?;
                 check_role_has_expected_revision(expected, before.as_ref())?;
                 let before = before.map(|(role, _)| role);

@@ -1,5 +1,6 @@
 //! Runs every code block of the runbooks in `deploy/runbooks`, unchanged and in order.
 
+mod appointment;
 mod certificates;
 mod runbook_shell;
 
@@ -27,6 +28,8 @@ fn a_node_that_was_restarted_is_opened() {
         let is_sealed = |nodes: &[NodeStatus]| node_has_seal_state(nodes, 2, SealState::Sealed);
         shell.cluster.wait_for_node_statuses("sealed", is_sealed).await.unwrap();
         shell.follow_runbook("restarted").await;
+        // Its commands only read. `audit::budget` fills the disks.
+        shell.follow_runbook("disk-full").await;
         assert!(node_has_seal_state(&shell.node_statuses().await, 2, SealState::Open));
         check_all_open_nodes_decrypt(&shell.cluster).await.unwrap();
     });

@@ -1,6 +1,7 @@
 //! Tells custodians what a call leads to, where its fields do not show that.
 
 use crate::commands::credential;
+use claviger_client::v1;
 use claviger_core::policy::Operation;
 use prost::Message;
 
@@ -12,6 +13,9 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
         }
         Operation::SetIssuer => {
             return format!("\n({})", credential::issuer::explain_request(&Message::decode(body).unwrap_or_default()));
+        }
+        Operation::SetRole if gives_administrator_role(body) => {
+            "\n(An administrator can disable every key, and give any program the use of it. Check who has a certificate with this identity.)"
         }
         Operation::AllowCertificate => {
             "\n(key_hash may stand for a certificate or for a credential. `claviger role denied` names a credential to administrators and auditors.)"
@@ -51,4 +55,9 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
         _ => "",
     };
     note.to_owned()
+}
+
+fn gives_administrator_role(body: &[u8]) -> bool {
+    let role = v1::SetRoleRequest::decode(body).unwrap_or_default().role.unwrap_or_default();
+    role.kinds().any(|kind| kind == v1::RoleKind::Administrator)
 }

@@ -25,7 +25,13 @@ pub async fn grant_rights(
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
     check_grantee_can_hold(grantee, given)?;
-    let change = RightsChange::begin_for_single_rights(grantee, given, Operation::AddGrants, settings).await?;
+    let client = settings.new_client()?;
+    let caller = OwnRights::fetch(&client).await?;
+    if is_appointment(&caller, given) {
+        return appoint_administrator(&client, grantee).await;
+    }
+
+    let change = RightsChange::begin_for_single_rights(client, &caller, grantee, given, Operation::AddGrants).await?;
     let has = &change.before.own.rights;
     // An identity that becomes an administrator loses `administer` and `reencrypt`.
     let kept = filter_rights(has, |right| right.fits_in_role_message() || !given.contains(&ADMINISTRATOR));
@@ -34,13 +40,30 @@ pub async fn grant_rights(
     change.commit(&wanted).await
 }
 
+fn is_appointment(caller: &OwnRights, rights: &RightSet) -> bool {
+    caller.is_custodian() && !caller.may_change_roles() && rights.iter().eq([&ADMINISTRATOR])
+}
+
+/// Custodians cannot read roles, so the node adds the role to those that the identity has.
+async fn appoint_administrator(client: &Client, grantee: &Grantee) -> Result<CommandReport, Failure> {
+    let rights =
+        GranteeRights { rights: [ADMINISTRATOR].into(), ..GranteeRights::without_rights(&grantee.to_string()) };
+    let revision = client.set_role(rights.to_role()).await?.revision;
+
+    let json = json!({ "revision": revision, "added": [ADMINISTRATOR.to_string()], "removed": [] });
+    Ok(CommandReport::new(json, format!("the custodians have made {grantee} an administrator")))
+}
+
 pub async fn revoke_rights(
     grantee: &Grantee,
     taken: &RightSet,
     drop_custodian: bool,
     settings: &CliSettings,
 ) -> Result<CommandReport, Failure> {
-    let change = RightsChange::begin_for_single_rights(grantee, taken, Operation::RemoveGrants, settings).await?;
+    let client = settings.new_client()?;
+    let caller = OwnRights::fetch(&client).await?;
+    let change =
+        RightsChange::begin_for_single_rights(client, &caller, grantee, taken, Operation::RemoveGrants).await?;
     let has = &change.before.own.rights;
     if let Some(right) = taken.difference(has).next() {
         change.refuse_aliases(&(taken - has)).await?;
@@ -59,6 +82,10 @@ pub async fn replace_rights(
 ) -> Result<CommandReport, Failure> {
     check_grantee_can_hold(grantee, wanted)?;
     let (client, caller, tenants) = connect_to_replace(grantee, wanted, settings).await?;
+    if is_appointment(&caller, wanted) {
+        return appoint_administrator(&client, grantee).await;
+    }
+
     if let Some(tenants) = &tenants
         && let Some(right) = wanted.iter().find(|right| right.tenant().is_none_or(|tenant| !tenants.contains(tenant)))
     {
@@ -183,20 +210,19 @@ struct RightsChange {
 
 impl RightsChange {
     async fn begin_for_single_rights(
+        client: Client,
+        caller: &OwnRights,
         grantee: &Grantee,
         rights: &RightSet,
         grant_call: Operation,
-        settings: &CliSettings,
     ) -> Result<RightsChange, Failure> {
-        let client = settings.new_client()?;
-        let caller = OwnRights::fetch(&client).await?;
-        check_feature_level(&caller, grantee, rights)?;
+        check_feature_level(caller, grantee, rights)?;
         let (tenants, choice) = match caller.may_change_roles() || rights.iter().any(|right| right.tenant().is_none()) {
             true if caller.has_grant_calls() => (None, CallChoice::Fewest),
             true => (None, CallChoice::PreferRole),
             false => (Some(tenants_of(rights)), CallChoice::OnlyGrants),
         };
-        RightsChange::begin(client, &caller, grantee, tenants, choice, grant_call).await
+        RightsChange::begin(client, caller, grantee, tenants, choice, grant_call).await
     }
 
     /// If the caller may not read the rights in `tenants`, the error names `grant_call`.

@@ -409,3 +409,50 @@ fn requiring_approval_for_join_tickets_deletes_existing_tickets() {
     .unwrap();
     assert_eq!(cluster.count_live_records(Table::Ticket), 0);
 }
+
+/// The body of the call is "appoint".
+fn try_set_role_as(cluster: &mut TestCluster, by: &str, role: CallerRoles) -> Result<(), Error> {
+    let mut drbg = cluster.fork_drbg();
+    let metadata = metadata_with_idempotency_key(drbg.fresh::<1>().into_bytes()[0], "appoint");
+    let permit = cluster.try_permit_for(by, Cluster)?;
+    let decided = set_role(&cluster.txn_ctx(), permit, role, metadata.clone(), &mut drbg)?;
+    enforce_approvals_and_apply(cluster, (by, Operation::SetRole), &metadata, decided)
+}
+
+#[test]
+fn appointment_needs_the_threshold_whatever_the_policy_says_and_keeps_other_roles() {
+    let alice = custodian_identity("alice");
+    let appoint = |cluster: &mut TestCluster| {
+        let role = make_role(&alice.to_string(), &[RoleKind::Administrator]);
+        missing_approval_count_in_answer(try_set_role_as(cluster, &alice.to_string(), role))
+    };
+
+    for mut cluster in [TestCluster::new(), cluster_with_role_approvals()] {
+        cluster.put_clear(FeatureLevel::record_key(), FeatureLevel::APPOINTMENTS.to_bytes());
+        assert_eq!(appoint(&mut cluster), 3);
+
+        let pending = newest_pending_call_with_body(&cluster, "appoint");
+        for (name, missing) in [("alice", 2), ("alice", 2), ("bob", 1), ("dave", 0)] {
+            sign_and_approve(&mut cluster, name, &pending).unwrap();
+            assert_eq!(appoint(&mut cluster), missing);
+        }
+        for kind in [RoleKind::Administrator, RoleKind::Custodian] {
+            assert!(has_role(cluster.txn_ctx().view, &alice, kind).unwrap());
+        }
+    }
+}
+
+#[test]
+fn only_the_holder_of_a_share_appoints_and_only_an_administrator() {
+    let mut cluster = TestCluster::new();
+    let alice = custodian_identity("alice").to_string();
+    for kinds in [&[RoleKind::Auditor][..], &[RoleKind::Administrator, RoleKind::Auditor], &[]] {
+        assert_eq!(try_set_role_as(&mut cluster, &alice, make_role(SECOND, kinds)), Err(Error::Denied));
+    }
+
+    try_set_role_as(&mut cluster, ADMIN, make_role(SECOND, &[RoleKind::Custodian])).unwrap();
+    assert_eq!(
+        try_set_role_as(&mut cluster, SECOND, make_role(SECOND, &[RoleKind::Administrator])),
+        Err(Error::Denied)
+    );
+}
