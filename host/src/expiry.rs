@@ -1,9 +1,26 @@
 //! When a certificate is due for renewal. Nodes and the command line warn by the same rule.
 
-/// True in the last sixth of a certificate's life: 15 days of 90. Tools that renew by themselves do so earlier, cert-manager after
-/// two thirds and SPIRE after half. All times have one unit.
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// The longest warning before a certificate or a credential expires.
+pub const WARNING_MS_MAX: u64 = 60 * DAY_MS;
+/// A new CA must reach every caller, and people may meet only once a year.
+const CA_WARNING_MS_MAX: u64 = 365 * DAY_MS;
+
+/// The longest warning for the file of a node's setting, such as `tls.peers.ca`.
+pub fn longest_warning_ms(setting: &str) -> u64 {
+    if setting.rsplit('.').next() == Some("ca") { CA_WARNING_MS_MAX } else { WARNING_MS_MAX }
+}
+
+/// Up to the last sixth of a lifetime: 15 days of 90. Tools that renew by themselves do so earlier, cert-manager after two thirds and
+/// SPIRE after half.
+pub fn warning_period_ms(lifetime_ms: u64, longest_ms: u64) -> u64 {
+    (lifetime_ms / 6).min(longest_ms)
+}
+
+/// For a certificate that is no CA. All times are in milliseconds.
 pub fn is_renewal_due(valid_from: u64, expires_at: u64, now: u64) -> bool {
-    expires_at.saturating_sub(now) < expires_at.saturating_sub(valid_from) / 6
+    expires_at.saturating_sub(now) < warning_period_ms(expires_at.saturating_sub(valid_from), WARNING_MS_MAX)
 }
 
 #[cfg(test)]
@@ -11,10 +28,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_of_90_days_is_due_in_its_last_15() {
-        assert_eq!(
-            [100, 175, 176, 190, 200].map(|now| is_renewal_due(100, 190, now)),
-            [false, false, true, true, true]
-        );
+    fn a_certificate_is_due_in_its_last_sixth_but_not_before_its_last_60_days() {
+        let is_due = |days: u64, today: u64| is_renewal_due(0, days * DAY_MS, today * DAY_MS);
+        assert_eq!([0, 75, 76, 90, 100].map(|today| is_due(90, today)), [false, false, true, true, true]);
+        assert_eq!([765, 766].map(|today| is_due(825, today)), [false, true]);
     }
 }

@@ -35,6 +35,17 @@ impl fmt::Display for BackupFailure {
 impl From<Error> for BackupFailure {
     fn from(error: Error) -> BackupFailure {
         let hint = match &error {
+            Error::Denied { message } if message.contains("has expired") => {
+                "renew this program's certificate (deploy/runbooks/renew-certificates.md)"
+            }
+            Error::Denied { message }
+                if message.contains("your certificate") || message.contains("has denied the certificate") =>
+            {
+                "give this program another certificate, from a CA that the nodes trust, and check this host's clock"
+            }
+            Error::Unavailable { tried, .. } if tried.iter().any(|node| node.outcome.contains("has expired")) => {
+                "a node's certificate has expired: renew it (deploy/runbooks/renew-certificates.md)"
+            }
             Error::Denied { .. } => {
                 "an administrator lets it save snapshots: `claviger role set URI --kind auditor`; `claviger cert show FILE` shows the URI"
             }

@@ -205,6 +205,8 @@ mod tests {
         const HARMLESS: &[&str] = &[
             "FILE",
             "DIR",
+            "STEP",
+            "COMMAND",
             "PREFIX",
             "URI",
             "NAME",

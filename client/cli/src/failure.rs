@@ -83,16 +83,19 @@ impl Failure {
 
     /// Prints the error to standard error, also as JSON: scripts take the standard output for a result, such as a ciphertext.
     pub fn print(&self, format: OutputFormat) -> ExitCode {
+        let _ = writeln!(std::io::stderr().lock(), "{}", self.to_text(format)); // ignored: there is no other place to report it
+        ExitCode::from(self.exit)
+    }
+
+    pub fn to_text(&self, format: OutputFormat) -> String {
         let Failure { message, reason, next, .. } = self;
-        let text = match (format, next) {
+        match (format, next) {
             (OutputFormat::Json, _) => {
                 json!({ "error": { "reason": reason, "message": message, "next": next } }).to_string()
             }
             (OutputFormat::Table | OutputFormat::Csv, Some(next)) => format!("claviger: {message}\n  next: {next}"),
             (OutputFormat::Table | OutputFormat::Csv, None) => format!("claviger: {message}"),
-        };
-        let _ = writeln!(std::io::stderr().lock(), "{text}"); // ignored: there is no other place to report it
-        ExitCode::from(self.exit)
+        }
     }
 
     fn sealed(message: String, next: &str) -> Self {
@@ -265,6 +268,7 @@ const NO_CLUSTER_HINT: &str = "if the node had data before: check that its disk 
                           a snapshot: `claviger operator snapshot restore FILE`; to add the node to a cluster: start it with --join TICKET";
 const UNREACHABLE_HINT: &str =
     "check --addr and that the nodes run; if they do, they may refuse your certificate: `claviger cert show FILE`";
+const EXPIRED_NODE_HINT: &str = "a node's certificate has expired: renew it (deploy/runbooks/renew-certificates.md)";
 const WRONG_PORT_HINT: &str = "correct the ports in --addr (CLAVIGER_ADDR): a certificate needs the port for clients, a token that of `[tokens] grpc`";
 const OTHER_AUTHORITY_HINT: &str = "these nodes have certificates from another CA: --addr (CLAVIGER_ADDR) and --tls-ca \
                                (CLAVIGER_CA) must belong to the same cluster";
@@ -285,6 +289,7 @@ fn unavailable_failure(message: String, why: Why, tried: &[Tried]) -> Failure {
         Why::Unreachable => {
             let tried = attempts();
             let how = match () {
+                () if tried.contains("certificate has expired") => EXPIRED_NODE_HINT,
                 () if tried.contains("not from the configured CA") => OTHER_AUTHORITY_HINT,
                 () if ["this port ", "HTTP/2", "NoApplicationProtocol"].iter().any(|part| tried.contains(part)) => {
                     WRONG_PORT_HINT

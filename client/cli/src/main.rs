@@ -106,7 +106,7 @@ fn output_format_for_usage_error() -> OutputFormat {
 fn run_command_and_print_result(cli: Cli) -> ExitCode {
     let settings = match CliSettings::load(&cli.global) {
         Ok(settings) => settings,
-        Err(failure) => return failure.with_reason("config").print(cli.global.output.unwrap_or_default()),
+        Err(failure) => return report_bad_settings(&cli, failure.with_reason("config")),
     };
     if settings.output == OutputFormat::Csv && !cli.verb.supports_csv() {
         let failure = Failure::new("only `claviger audit search` writes CSV");
@@ -125,6 +125,16 @@ fn run_command_and_print_result(cli: Cli) -> ExitCode {
     };
     let has_token = matches!(settings.token_path(), Ok(Some(_)));
     if has_token { failure.adapt_advice_to_token() } else { failure }.print(settings.output)
+}
+
+/// A scheduled `doctor` must not fail unnoticed.
+fn report_bad_settings(cli: &Cli, failure: Failure) -> ExitCode {
+    let format = cli.global.output.unwrap_or_default();
+    let exit = failure.print(format);
+    if let Verb::Doctor(args) = &cli.verb {
+        drop(args.notify.deliver(Err(failure), format));
+    }
+    exit
 }
 
 /// A current-thread runtime is enough: a command waits for the network most of the time.

@@ -421,6 +421,10 @@ pub enum UnavailableReason {
     NotInitialized,
     /// No majority of nodes can be reached.
     NoQuorum,
+    /// As `NoQuorum`, on a node whose certificate for peers has expired.
+    PeerCertificateExpired,
+    /// Only in health checks: callers refuse the node before they send a call.
+    ServerCertificateExpired,
     /// The deadline passed; nothing was changed.
     Deadline,
     Overloaded,
@@ -500,7 +504,9 @@ impl UnavailableReason {
         match self {
             UnavailableReason::Sealed => UnavailableKind::Sealed,
             UnavailableReason::NotInitialized => UnavailableKind::NotInitialized,
-            UnavailableReason::NoQuorum => UnavailableKind::NoQuorum,
+            UnavailableReason::NoQuorum
+            | UnavailableReason::PeerCertificateExpired
+            | UnavailableReason::ServerCertificateExpired => UnavailableKind::NoQuorum,
             UnavailableReason::Deadline => UnavailableKind::Deadline,
             UnavailableReason::Overloaded => UnavailableKind::Overloaded,
             UnavailableReason::Stopping => UnavailableKind::Stopping,
@@ -526,6 +532,8 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::Sealed => "the node is sealed; custodians must open it",
             UnavailableReason::NotInitialized => "this node belongs to no cluster yet",
             UnavailableReason::NoQuorum => "no majority of nodes can be reached",
+            UnavailableReason::PeerCertificateExpired => "the node's certificate in [tls.peers] has expired, so the other nodes refuse it; renew it",
+            UnavailableReason::ServerCertificateExpired => "the node's certificate in [tls.clients] has expired; renew it",
             UnavailableReason::Deadline => "the deadline passed; nothing was changed",
             UnavailableReason::Overloaded => "the node is overloaded; try again",
             UnavailableReason::Stopping => "the node is stopping; ask another",

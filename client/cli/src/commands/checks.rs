@@ -10,6 +10,7 @@ mod finding;
 pub mod keys;
 pub mod nodes;
 pub mod objects;
+mod people;
 #[cfg(test)]
 mod tests;
 
@@ -69,10 +70,14 @@ pub async fn run_checks(
             reader()?;
             backups::check_backups(client, &members, now, time_limit).await
         }
-        CheckKind::Certificates => {
-            Ok(certificates::check_certificates(reader().ok().map(|rights| (client, rights)), settings, status, now)
-                .await)
-        }
+        CheckKind::Certificates => Ok(certificates::check_certificates(
+            reader().ok().map(|rights| (client, rights)),
+            settings,
+            status,
+            now,
+            time_limit,
+        )
+        .await),
         CheckKind::Administrators => access::check_administrators(client, reader()?).await,
         CheckKind::Credentials => access::check_credentials(client, reader()?, now).await,
         CheckKind::Issuers => access::check_issuers(client, reader()?).await,

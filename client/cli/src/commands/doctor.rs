@@ -1,5 +1,7 @@
 //! `claviger doctor`: the findings of all checks as one list, worst first.
 
+mod notify;
+
 use crate::commands::checks::{CheckFinding, CheckKind, CheckResult, Severity, run_checks};
 use crate::commands::status::GatheredStatus;
 use crate::display::pluralize;
@@ -21,6 +23,7 @@ could not make every check. It exits 2 if no node in --addr is open.
 Examples:
   claviger doctor
   claviger doctor --output json
+  claviger doctor --notify /usr/local/bin/tell-operators
   claviger doctor --skip versions    # during an upgrade";
 
 const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
@@ -33,9 +36,15 @@ pub struct DoctorArgs {
     /// Leave out these checks, separated by commas.
     #[arg(long, value_name = "NAME", value_enum, value_delimiter = ',')]
     skip: Vec<CheckKind>,
+    #[command(flatten)]
+    pub notify: notify::NotifyArgs,
 }
 
 pub async fn run(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    args.notify.deliver(examine_cluster(args, settings).await, settings.output)
+}
+
+async fn examine_cluster(args: &DoctorArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
     let client = settings.new_client()?;
     let status = GatheredStatus::gather(&client).await?;
     let lineages: BTreeSet<_> = status.seal_statuses().map(|node| &node.lineage).filter(|id| !id.is_empty()).collect();

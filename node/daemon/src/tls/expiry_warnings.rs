@@ -1,8 +1,8 @@
-//! Notices certificates that connect shortly before they expire, and logs each owner once an hour.
+//! Logs certificates that expire soon: those that connect once an hour, and the node's own once a day.
 
-use claviger_core::time::UnixMs;
+use claviger_core::time::{DAY_MS, UnixMs};
 use claviger_host::expiry;
-use claviger_server::LeafCertificate;
+use claviger_server::{LeafCertificate, ValidityPeriod};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,5 +30,42 @@ impl ExpiryWarnings {
             logged_at.insert(uri, Instant::now());
         }
         true
+    }
+}
+
+#[derive(Default)]
+pub(super) struct OwnExpiryWarnings {
+    /// The last log line about each setting.
+    logged: BTreeMap<&'static str, LoggedExpiry>,
+}
+
+struct LoggedExpiry {
+    time: UnixMs,
+    had_expired: bool,
+}
+
+impl OwnExpiryWarnings {
+    pub(super) fn warn_if_due(&mut self, setting: &'static str, period: ValidityPeriod, now: UnixMs) {
+        let expires_at = period.expires_at;
+        let left_ms = expires_at.ms_since(now);
+        if left_ms >= expiry::warning_period_ms(period.lifetime_ms(), expiry::longest_warning_ms(setting)) {
+            self.logged.remove(setting);
+            return;
+        }
+
+        let has_expired = expires_at < now;
+        let is_logged = |last: &LoggedExpiry| last.had_expired == has_expired && last.time.0.abs_diff(now.0) < DAY_MS;
+        if self.logged.get(setting).is_some_and(is_logged) {
+            return;
+        }
+        self.logged.insert(setting, LoggedExpiry { time: now, had_expired: has_expired });
+
+        let runbook = "deploy/runbooks/renew-certificates.md";
+        if has_expired {
+            tracing::error!(setting, %expires_at, runbook, "this node's own certificate or CA has expired; renew it, without a restart");
+        } else {
+            let days_left = left_ms / DAY_MS;
+            tracing::warn!(setting, %expires_at, days_left, runbook, "this node's own certificate or CA expires soon; renew it");
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! TLS configs that are reloaded when their files change. A file that cannot be used keeps its old content.
 
+use super::expiry_warnings::OwnExpiryWarnings;
 use super::{KeyFileError, TlsConfigs};
 use crate::config::DaemonConfig;
 use arc_swap::ArcSwap;
@@ -95,14 +96,20 @@ impl LiveTls {
         (self.reload_failures.load(Relaxed), !self.reload_failed.load(Relaxed))
     }
 
-    /// Reloads the files when one of them has changed, or on `hangup`, and tells `reloaded` whether that has failed. Never ends.
+    /// Reloads the files when one of them has changed, or on `hangup`, and tells `reloaded` whether that has failed. Also logs
+    /// certificates that expire. Never ends.
     pub async fn reload_on_file_change_or_sighup(
         self: Arc<Self>,
         mut hangup: tokio::signal::unix::Signal,
         reloaded: impl Fn(bool),
     ) {
         let mut seen = self.first_stamps.clone();
+        let mut warnings = OwnExpiryWarnings::default();
         loop {
+            for (setting, period) in &self.configs().expiries {
+                warnings.warn_if_due(setting, *period, self.clock.now());
+            }
+
             tokio::select! {
                 biased;
                 _ = hangup.recv() => {}

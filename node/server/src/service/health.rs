@@ -19,6 +19,11 @@ const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);
 impl Service {
     /// The reason that a call which uses a key would fail with now, if any.
     pub fn check_health(&self) -> Result<(), UnavailableReason> {
+        self.check_own_state().map_err(|reason| self.name_expired_peer_certificate(reason))?;
+        self.check_server_certificate()
+    }
+
+    fn check_own_state(&self) -> Result<(), UnavailableReason> {
         match self.current_seal_state() {
             _ if *self.stopping.borrow() => Err(UnavailableReason::Stopping),
             NodeSealState::Uninitialized => Err(UnavailableReason::NotInitialized),
@@ -89,5 +94,10 @@ impl ClusterProbe {
 
 /// The reason as `docs/errors.md` names it; empty for a healthy node.
 pub(crate) fn not_serving_reason(health: Result<(), UnavailableReason>) -> &'static str {
-    health.err().map_or("", |error| error.kind().as_str())
+    match health {
+        Ok(()) => "",
+        Err(UnavailableReason::PeerCertificateExpired) => "peer_certificate_expired",
+        Err(UnavailableReason::ServerCertificateExpired) => "server_certificate_expired",
+        Err(reason) => reason.kind().as_str(),
+    }
 }

@@ -501,6 +501,11 @@ impl RequestContext {
 
     /// As [`RequestContext::audit_answer`], with an error message that names the caller or the key.
     pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, ServiceError> {
+        let answer = answer.map_err(|error| match error {
+            Error::Unavailable(reason) => self.service.name_expired_peer_certificate(reason).into(),
+            other => other,
+        });
+
         let message = match &answer {
             Err(Error::Denied) => {
                 let keys = self.state.lock().keys.names.clone();

@@ -47,7 +47,7 @@ pub struct SealStatus {
     /// Its certificates and CAs, by their setting.
     pub certificates: Vec<(&'static str, ValidityPeriod)>,
     /// Empty for a caller who may not list identities.
-    pub short_lived_callers: BTreeMap<String, ValidityPeriod>,
+    pub caller_certificates: BTreeMap<String, ValidityPeriod>,
     /// None for a caller without a cluster role.
     pub disk_usage: Option<DiskUsage>,
     pub has_recovery: bool,
@@ -75,9 +75,9 @@ impl Unsealer {
         });
         let disk_usage = self.service.disk_usage.lock().filter(|_| has_role);
         let certificates = self.service.certificate_status.lock().own.clone();
-        let short_lived_callers =
+        let caller_certificates =
             match self.service.authorizer.authorize::<ListRoles>(caller, Cluster, &view, opened.as_deref()) {
-                Ok(_) => self.service.certificate_status.lock().short_lived_callers.clone(),
+                Ok(_) => self.service.certificate_status.lock().caller_certificates.clone(),
                 Err(_) => BTreeMap::new(),
             };
         let custodians = self.service.read_custodians_record(&view);
@@ -100,7 +100,7 @@ impl Unsealer {
             sealed_reason: if opened.is_some() { String::new() } else { self.auto_unseal.blocked_reason() },
             rehearsal: self.service.ledger.is_restore_rehearsal(),
             certificates,
-            short_lived_callers,
+            caller_certificates,
             disk_usage,
             has_recovery,
             has_resharing: resharing.map(|pending| pending.is_some()),

@@ -17,6 +17,7 @@ mod dev;
 mod doctor;
 mod doctor_dates;
 mod examples;
+mod expiry;
 mod fairness;
 mod false_comfort;
 mod fat_stick;

@@ -8,6 +8,7 @@ use crate::failure::Failure;
 use crate::rights::read::{OwnRights, list_grantees};
 use claviger_client::{Client, v1};
 use claviger_core::time::{DAY_MS, UnixMs};
+use claviger_host::expiry::{WARNING_MS_MAX, warning_period_ms};
 
 pub const UNUSED_DAYS_MAX: u64 = 90;
 
@@ -41,22 +42,21 @@ pub async fn check_credentials(client: &Client, rights: &OwnRights, now: UnixMs)
     let all = if rights.has_grant_calls() { credential::fetch_all(client).await?.0 } else { Vec::new() };
     let findings = all.iter().filter_map(|one| find_credential_risk(one, &all, now));
     let findings = findings.map(|finding| finding.about(FindingSubject::Credentials)).collect();
-    Ok(CheckResult::new(findings, "No credential expires within 14 days."))
+    Ok(CheckResult::new(findings, "No credential expires soon."))
 }
 
 pub(super) fn find_credential_risk(one: &v1::Credential, all: &[v1::Credential], now: UnixMs) -> Option<CheckFinding> {
     let expiry = |of: &v1::Credential| of.expire_time.map(|time| to_unix_ms(Some(&time)));
     let name = format!("The credential {} of {}", one.id, short_identity(&one.identity));
     let delete = format!("claviger credential delete {}", shell_quote(&one.id));
-    let Some(time) = expiry(one).filter(|time| time.0.abs_diff(now.0) < EXPIRES_SOON_MS) else {
+    let Some(time) = expiry(one).filter(|time| is_expiring(one, now) && now.ms_since(*time) < EXPIRES_SOON_MS) else {
         return match is_unused(one, now) {
             true => Some(Note.finding(format!("{name} was not used for {UNUSED_DAYS_MAX} days."), delete)),
             false => never_expires(one).then(|| Note.finding(format!("{name} never expires."), replace_command(one))),
         };
     };
     let is_successor = |other: &v1::Credential| {
-        (&other.identity, &other.subject) == (&one.identity, &one.subject)
-            && expiry(other).is_none_or(|end| end.ms_since(now) >= EXPIRES_SOON_MS)
+        (&other.identity, &other.subject) == (&one.identity, &one.subject) && !is_expiring(other, now)
     };
     let message = format!("{name} {}.", describe_expiry(time, now));
     let finding = match all.iter().any(is_successor) {
@@ -64,6 +64,13 @@ pub(super) fn find_credential_risk(one: &v1::Credential, all: &[v1::Credential],
         false => Warning.finding(message, replace_command(one)),
     };
     Some(finding.due_at(time))
+}
+
+/// As for certificates, but for at least two weeks: no tool replaces a credential by itself.
+fn is_expiring(credential: &v1::Credential, now: UnixMs) -> bool {
+    let Some(end) = credential.expire_time.map(|time| to_unix_ms(Some(&time))) else { return false };
+    let lifetime_ms = end.ms_since(to_unix_ms(credential.create_time.as_ref()));
+    end.ms_since(now) < warning_period_ms(lifetime_ms, WARNING_MS_MAX).max(EXPIRES_SOON_MS)
 }
 
 /// Creates a credential like `old`. A subject cannot have two credentials with the same claims.

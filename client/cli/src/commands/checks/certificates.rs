@@ -1,26 +1,29 @@
-//! Checks when the certificates of the nodes and of recent callers expire, and which people are locked out.
+//! Checks when the certificates of the nodes and of recent callers expire.
 
 use super::finding::Severity::{Critical, Note, Warning};
 use super::finding::{CheckFinding, CheckResult, EXPIRES_SOON_MS, FindingSubject, Severity, describe_expiry};
 use super::nodes::describe_unasked_members;
+use super::people::find_locked_out_people;
 use crate::commands::audit::logs::{LogQuery, WHOLE_PERIOD};
 use crate::commands::audit::scan::{fetch_newest, scan};
 use crate::commands::status::GatheredStatus;
 use crate::display::{shell_quote, short_identity, to_timestamp, to_unix_ms};
 use crate::failure::Failure;
-use crate::rights::read::{OwnRights, list_grantees};
+use crate::rights::read::OwnRights;
 use crate::settings::CliSettings;
 use crate::x509;
 use claviger_client::{Client, v1};
 use claviger_core::spiffe::SpiffeId;
 use claviger_core::time::{DAY_MS, UnixMs};
-use claviger_host::expiry::is_renewal_due;
+use claviger_host::expiry::{self, is_renewal_due};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A busy cluster has too many records in a day to wait for all.
 const CALLERS_TIME_MAX: Duration = Duration::from_secs(3);
-const RENEW: &str = "claviger cert renew FILE --ca DIR";
+pub(super) const RENEW: &str =
+    "claviger cert renew FILE --ca DIR  # with a plan, run its renew.sh and deploy.sh instead";
+const CHANGE_CA: &str = "sh PLAN_DIRECTORY/renew.sh --change-ca trust  # see deploy/runbooks/change-authority.md";
 
 /// `auditor` is None if the caller cannot read the audit log.
 pub async fn check_certificates(
@@ -28,17 +31,25 @@ pub async fn check_certificates(
     settings: &CliSettings,
     status: &GatheredStatus,
     now: UnixMs,
+    time_limit: Duration,
 ) -> CheckResult {
-    let mut result = CheckResult::new(Vec::new(), "No certificate of a node or a recent caller is due for renewal.");
+    let mut result =
+        CheckResult::new(Vec::new(), "No certificate of a node, a person or a recent caller is due for renewal.");
     result.unchecked = describe_unasked_members(status, |seal| seal.certificate_expire_time.is_some());
     let callers = match auditor {
         Some((client, rights)) => {
-            tokio::try_join!(find_expiring_callers(client, status, now), find_denied_people(client, rights))
+            tokio::try_join!(
+                find_expiring_callers(client, status, now),
+                find_locked_out_people(client, rights, status, now, time_limit)
+            )
         }
         None => Err(Failure::new("The certificates of other callers were not checked.")),
     };
     match callers {
-        Ok((expiring, denied)) => result.findings.extend(expiring.into_iter().chain(denied)),
+        Ok((mut recent, people)) => {
+            recent.retain(|one| one.subject.is_none() || people.iter().all(|person| person.subject != one.subject));
+            result.findings.extend(people.into_iter().chain(recent));
+        }
         Err(failure) => {
             (result.all_clear, result.unchecked) =
                 ("No certificate of a node is due for renewal.".into(), Some(failure.message));
@@ -58,20 +69,29 @@ pub async fn check_certificates(
     result
 }
 
-/// None until the last sixth of the lifetime. Without `start`, only the time that is left counts.
-pub(super) fn judge_expiry(start: Option<UnixMs>, end: UnixMs, now: UnixMs) -> Option<Severity> {
+/// None until the warning period, which lasts up to `longest_warning_ms`. Without `start`, only the time that is left counts.
+pub(super) fn judge_expiry(
+    start: Option<UnixMs>,
+    end: UnixMs,
+    longest_warning_ms: u64,
+    now: UnixMs,
+) -> Option<Severity> {
     let left_ms = end.ms_since(now);
-    let is_soon = left_ms < EXPIRES_SOON_MS;
-    let is_due = start.map_or(is_soon, |start| is_renewal_due(start.0, end.0, now.0));
+    let lifetime_ms = start.map_or(u64::MAX, |start| end.ms_since(start));
     // Two days of 90, and the same part of a shorter lifetime.
-    let critical_ms = start.map_or(u64::MAX, |start| end.ms_since(start) / 45).min(2 * DAY_MS);
+    let critical_ms = (lifetime_ms / 45).min(2 * DAY_MS);
 
-    match is_due {
-        _ if left_ms <= critical_ms => Some(Critical),
-        true if is_soon => Some(Warning),
-        true => Some(Note),
-        false => None,
+    if left_ms <= critical_ms {
+        return Some(Critical);
     }
+    (left_ms < expiry::warning_period_ms(lifetime_ms, longest_warning_ms)).then_some(Warning)
+}
+
+/// Nodes before 0.5.0 report no lifetimes. Most of their callers have 90 days, which must not be due after 30.
+pub(super) fn is_caller_due(status: &GatheredStatus, caller: &str, end: UnixMs, now: UnixMs) -> bool {
+    let knows_lifetimes = status.seal_statuses().all(|seal| !seal.certificates.is_empty());
+    let longest_ms = if knows_lifetimes { expiry::WARNING_MS_MAX } else { EXPIRES_SOON_MS };
+    judge_expiry(find_start_of_certificate(status, caller, end), end, longest_ms, now).is_some()
 }
 
 fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<CheckFinding> {
@@ -81,20 +101,24 @@ fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<C
 
     let find = |certificate: &v1::CertificateValidity| {
         let end = to_unix_ms(Some(&certificate.expire_time?));
-        let severity = judge_expiry(certificate.start_time.map(|time| to_unix_ms(Some(&time))), end, now)?;
+        let start = certificate.start_time.map(|time| to_unix_ms(Some(&time)));
+        let longest_ms = start.map_or(EXPIRES_SOON_MS, |_| expiry::longest_warning_ms(&certificate.name));
+        let severity = judge_expiry(start, end, longest_ms, now)?;
+
         let which = match certificate.name.as_str() {
             "" => "`clavigerd check` says which".to_owned(),
             setting => format!("Its setting is {setting}"),
         };
         let message = format!("A certificate or CA of node {} {}. {which}.", seal.node, describe_expiry(end, now));
-        Some(severity.finding(message, RENEW).due_at(end))
+        let fix = if longest_ms > expiry::WARNING_MS_MAX { CHANGE_CA } else { RENEW };
+        Some(severity.finding(message, fix).due_at(end))
     };
     all.iter().filter_map(find).collect()
 }
 
-/// The start of a caller's certificate, if a node knows that the certificate is short-lived.
+/// The start of a caller's certificate, if a node remembers it.
 fn find_start_of_certificate(status: &GatheredStatus, caller: &str, end: UnixMs) -> Option<UnixMs> {
-    let mut known = status.seal_statuses().flat_map(|seal| &seal.short_lived_callers);
+    let mut known = status.seal_statuses().flat_map(|seal| &seal.caller_certificates);
     let found = known.find(|one| one.name == caller && to_unix_ms(one.expire_time.as_ref()) == end)?;
     Some(to_unix_ms(found.start_time.as_ref()))
 }
@@ -127,29 +151,9 @@ async fn find_expiring_callers(
         // A restarted node has forgotten the lifetimes. A certificate that was renewed today then counts as short-lived.
         let start = find_start_of_certificate(status, &caller, last);
         let is_judged = (start.is_some() || first == last) && matches!(caller.parse(), Ok(SpiffeId::Claviger(_)));
-        if is_judged && caller != client.identity() && judge_expiry(start, last, now).is_some() {
+        if is_judged && caller != client.identity() && is_caller_due(status, &caller, last, now) {
             let message = format!("The certificate of {} {}.", short_identity(&caller), describe_expiry(last, now));
             findings.push(Warning.finding(message, RENEW).due_at(last).about(FindingSubject::Caller(caller)));
-        }
-    }
-    Ok(findings)
-}
-
-/// Custodians and administrators who have used only denied certificates lately. Only the audit log ties a key to a person.
-async fn find_denied_people(client: &Client, rights: &OwnRights) -> Result<Vec<CheckFinding>, Failure> {
-    let denied: Vec<String> = client.denied_certificates().await?.key_hashes.iter().map(hex::encode).collect();
-    let roles = if denied.is_empty() { Vec::new() } else { list_grantees(client, rights, None).await?.0 };
-    let mut findings = Vec::new();
-    for role in
-        roles.iter().filter(|role| role.has_role(v1::RoleKind::Custodian) || role.has_role(v1::RoleKind::Administrator))
-    {
-        let search = v1::AuditSearch { caller: role.grantee.clone(), ..Default::default() };
-        let records = fetch_newest(client, search.into(), 100).await;
-        if !records.is_empty() && records.iter().all(|record| denied.contains(&record.key_hash)) {
-            let name = short_identity(&role.grantee);
-            let message = format!("The certificate of {name} is denied, and no new one has been used.");
-            let fix = format!("claviger whoami  # as {name}, with a certificate for a new key");
-            findings.push(Warning.finding(message, fix).about(FindingSubject::Caller(role.grantee.clone())));
         }
     }
     Ok(findings)

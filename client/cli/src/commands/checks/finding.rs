@@ -83,7 +83,7 @@ impl CheckFinding {
 }
 
 /// The console links to the page about it.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub enum FindingSubject {
     Key(String),
     Caller(String),

@@ -59,15 +59,20 @@ pub fn check_nodes(status: &GatheredStatus, members: &[NodeStatus]) -> CheckResu
         let message = format!("Node {node} has missed changes, and may use disabled keys. Stop it, and replace it.");
         findings.push(Critical.finding(message, on_host("sudo systemctl stop clavigerd", node)));
     }
-    for node in members.iter().filter(|node| !node.reachable).map(|node| node.node) {
+    // A node with an expired certificate has its finding above.
+    let has_expired = |node| {
+        status.seal_statuses().any(|seal| seal.node == node && seal.not_serving_reason == "peer_certificate_expired")
+    };
+    for node in members.iter().filter(|node| !node.reachable && !has_expired(node.node)).map(|node| node.node) {
         findings.push(
             severity.finding(format!("Node {node} cannot be reached."), on_host("systemctl status clavigerd", node)),
         );
     }
     if members.iter().all(|node| node.reachable) {
         for (address, why) in status.nodes.iter().filter_map(|(address, seal)| Some((address, seal.as_ref().err()?))) {
-            let message =
-                format!("All members run, but {address} does not respond ({why}). Check --addr and the firewall.");
+            let advice =
+                if why.contains("has expired") { "Renew that certificate" } else { "Check --addr and the firewall" };
+            let message = format!("All members run, but {address} does not respond ({why}). {advice}.");
             findings.push(Warning.finding(message, "claviger operator status"));
         }
         let links = status.describe_broken_links().into_iter();

@@ -102,11 +102,25 @@ fn wrong_clock_is_named_and_a_slow_answer_is_no_offset() {
 fn certificate_is_judged_by_its_lifetime() {
     let judge = |lifetime_days: Option<u64>, hours_left: u64| {
         let end = NOW.plus_ms(hours_left * DAY_MS / 24);
-        certificates::judge_expiry(lifetime_days.map(|days| UnixMs(end.0 - days * DAY_MS)), end, NOW)
+        certificates::judge_expiry(lifetime_days.map(|days| UnixMs(end.0 - days * DAY_MS)), end, 60 * DAY_MS, NOW)
     };
     assert_eq!([23, 3, 0].map(|hours| judge(Some(1), hours)), [None, Some(Warning), Some(Critical)]);
-    for lifetime in [Some(90), None] {
-        assert_eq!([16, 13, 1].map(|days| judge(lifetime, days * 24)), [None, Some(Warning), Some(Critical)]);
+    assert_eq!([16, 13, 1].map(|days| judge(Some(90), days * 24)), [None, Some(Warning), Some(Critical)]);
+    for lifetime in [Some(825), None] {
+        assert_eq!([61, 59, 1].map(|days| judge(lifetime, days * 24)), [None, Some(Warning), Some(Critical)]);
     }
-    assert_eq!(judge(Some(825), 100 * 24), Some(Note));
+}
+
+#[test]
+fn long_lived_credential_is_reported_60_days_ahead() {
+    let judge = |end| {
+        let credential = v1::Credential {
+            create_time: day(200),
+            last_use_time: day(999),
+            expire_time: day(end),
+            ..Default::default()
+        };
+        severities(access::find_credential_risk(&credential, &[], NOW))
+    };
+    assert_eq!([1_061, 1_059].map(judge), [vec![], vec![Warning]]);
 }

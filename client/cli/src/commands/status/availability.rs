@@ -28,8 +28,10 @@ pub fn not_serving_reason_in_words(reason: &str) -> &str {
     match reason {
         "not_founded" => "not initialized",
         "no_quorum" => "no majority of the voters confirms a leader",
+        "peer_certificate_expired" => "the certificate in [tls.peers] has expired",
+        "server_certificate_expired" => "the certificate in [tls.clients] has expired",
         "behind" => "not caught up with the others",
-        "book_full" => "the audit log cannot be written",
+        "book_full" => "the disk is full or has failed, see the runbook disk-full",
         DIVERGED => "its state differs from the cluster's",
         other => other,
     }

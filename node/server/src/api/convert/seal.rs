@@ -78,8 +78,8 @@ pub(in crate::api) fn get_seal_status_response(status: SealStatus) -> v1::GetSea
             .min()
             .map(super::timestamp_to_proto),
         certificates: status.certificates.iter().map(|(name, period)| validity_to_proto(name, period)).collect(),
-        short_lived_callers: status
-            .short_lived_callers
+        caller_certificates: status
+            .caller_certificates
             .iter()
             .map(|(name, period)| validity_to_proto(name, period))
             .collect(),

@@ -1,0 +1,86 @@
+//! Passes the result of `doctor` to the operator's command, which tells a person.
+
+use crate::failure::{EXIT_FAILED, Failure};
+use crate::output::{CommandReport, warn};
+use crate::output_format::OutputFormat;
+use clap::Args;
+use std::io::{self, Write};
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// A timer does not start its unit again while the last run hangs.
+const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
+const TEST_HEADING: &str = "This is a test of the notifications of claviger doctor.";
+
+#[derive(Args)]
+pub struct NotifyArgs {
+    /// Run this shell command unless all is well, also if no node responds. It gets the report on standard input.
+    #[arg(long, value_name = "COMMAND", value_parser = parse_command)]
+    notify: Option<String>,
+    /// Run the --notify command even if all is well, and exit 0 if that command succeeds.
+    #[arg(long, requires = "notify")]
+    notify_test: bool,
+}
+
+fn parse_command(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("an empty command would tell no person") } else { Ok(text.to_owned()) }
+}
+
+impl NotifyArgs {
+    /// Returns `result`, with the exit status that `doctor` then has.
+    pub fn deliver(
+        &self,
+        result: Result<CommandReport, Failure>,
+        format: OutputFormat,
+    ) -> Result<CommandReport, Failure> {
+        let Some(command) = &self.notify else { return result };
+        let exit = result.as_ref().map_or_else(|failure| failure.exit, |report| report.exit);
+        if exit == 0 && !self.notify_test {
+            return result;
+        }
+
+        let exit = match run_with_input(command, self.format_message(&result, format)) {
+            Ok(()) if self.notify_test => 0,
+            Ok(()) => exit,
+            // The command may hold the secret address of a webhook, so it is not repeated.
+            Err(error) => {
+                warn(&format!("the --notify command failed, so no person may have been told: {error}"));
+                EXIT_FAILED
+            }
+        };
+        result.map(|report| CommandReport { exit, ..report }).map_err(|failure| Failure { exit, ..failure })
+    }
+
+    fn format_message(&self, result: &Result<CommandReport, Failure>, format: OutputFormat) -> String {
+        let text = match (result, format) {
+            (Ok(report), OutputFormat::Json) => return format!("{}\n", report.json),
+            (Err(failure), OutputFormat::Json) => return format!("{}\n", failure.to_text(format)),
+            (Ok(report), _) => report.text.trim_end().to_owned(),
+            (Err(failure), _) => format!("The cluster cannot be checked.\n\n{}", failure.to_text(format)),
+        };
+        if self.notify_test { format!("{TEST_HEADING}\n\n{text}\n") } else { format!("{text}\n") }
+    }
+}
+
+fn run_with_input(command: &str, input: String) -> io::Result<()> {
+    // Our standard output holds only the report.
+    let mut child = Command::new("sh").args(["-c", command]).stdin(Stdio::piped()).stdout(io::stderr()).spawn()?;
+
+    // A command need not read its input, so only its exit status counts.
+    let mut stdin = child.stdin.take().expect("a piped input");
+    thread::spawn(move || stdin.write_all(input.as_bytes()));
+
+    let started = Instant::now();
+    while started.elapsed() < COMMAND_TIME_MAX {
+        match child.try_wait()? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(io::Error::other(status.to_string())),
+            None => thread::sleep(Duration::from_millis(20)),
+        }
+    }
+
+    child.kill()?;
+    child.wait()?;
+    Err(io::Error::other(format!("it was stopped after {} seconds", COMMAND_TIME_MAX.as_secs())))
+}
