@@ -269,6 +269,13 @@ fn refuses_recovery_from_a_snapshot_without_asking_its_members() {
         let consent = ["custodian", "consent", path(&share), "--identity", path(&ada.private)];
         let shown = cluster.cli_at_node_as(9, &ada.credentials).unwrap().must(&consent).unwrap().text();
         assert!(shown.contains("NOT ASKED   nodes 1, 2, 3"), "a custodian reads it before they sign: {shown}");
+
+        let digest = asked.split_whitespace().last().unwrap();
+        let rehearsal = [&consent[..], &["--rehearsal", "--mandate", digest]].concat();
+        let refused = cluster.cli_at_node_as(9, &ada.credentials).unwrap().run(&rehearsal).unwrap();
+        assert!(refused.stderr.contains("this is a real mandate"), "{}", refused.stderr);
+        assert!(new.must(&["operator", "recover"]).unwrap().text().contains("agreed: nobody"));
+
         // With the members' addresses in its configuration, the node finds that they still run.
         let node = cluster.node_mut(9).unwrap();
         node.kill().unwrap();

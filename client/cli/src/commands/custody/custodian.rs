@@ -151,6 +151,9 @@ pub struct ConsentArgs {
     /// the mandate.
     #[arg(long, value_name = "DIGEST")]
     mandate: Option<String>,
+    /// Refuse the mandate unless it only rehearses a restore.
+    #[arg(long)]
+    rehearsal: bool,
 }
 
 /// New keys.
@@ -200,8 +203,9 @@ pub async fn run(verb: CustodianVerb, settings: &CliSettings, out: &Printer) -> 
             offer_share::offer_share((&bring.share, &bring.identity), (ceremony, stay), trust, settings, out).await
         }
         CustodianVerb::Rehearse(args) => prove_share::prove_share_to_cluster(&args, settings).await,
-        CustodianVerb::Consent(ConsentArgs { bring, mandate }) => {
-            recovery::show_or_sign_recovery_mandate(&bring.share, &bring.identity, mandate.as_deref(), settings, out)
+        CustodianVerb::Consent(ConsentArgs { bring, mandate, rehearsal }) => {
+            let digest = mandate.as_deref();
+            recovery::show_or_sign_recovery_mandate(&bring.share, &bring.identity, digest, rehearsal, settings, out)
                 .await
         }
         CustodianVerb::Accept(args) => reshare::accept_new_shares(&args, settings, out).await,

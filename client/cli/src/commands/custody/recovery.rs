@@ -113,6 +113,7 @@ pub async fn show_or_sign_recovery_mandate(
     share: &Path,
     identity: &Path,
     typed_digest: Option<&str>,
+    only_rehearsal: bool,
     settings: &CliSettings,
     out: &Printer,
 ) -> Result<CommandReport, Failure> {
@@ -123,6 +124,13 @@ pub async fn show_or_sign_recovery_mandate(
     let v1::GetRecoveryResponse { recovery, proof } = node.recovery().await.map_err(recovery_failure)?;
     let response = v1::BeginRecoveryResponse { recovery, proof };
     let (mandate, cluster) = verify_mandate(&response, Some(&opened))?;
+    if only_rehearsal && !mandate.is_rehearsal() {
+        return Err(Failure::new("nothing is signed: this is a real mandate, which would replace the running cluster")
+            .with_next_step(
+                "ask the operator to start again on an empty node, with `claviger operator recover --rehearsal`",
+            ));
+    }
+
     let mut description = describe_mandate(
         &mandate,
         &cluster.chain,
