@@ -172,6 +172,13 @@ test-hosts: setup-hosts $(if $(FROM),,setup-demo) ## The package under systemd, 
 	$(if $(FROM),,$(PROGRAMS))
 	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(TARGET)/ci))" tools/pytest hosts -k "$(ONLY)"
 
+.PHONY: test-years
+## FROM=folder of built programs
+test-years: setup-hosts setup-demo ## Age a cluster by twelve years, and count the commands that people type (root)
+	tests/hosts/setup "$(TOOLS)/hosts"
+	$(if $(FROM),,$(PROGRAMS))
+	CLAVIGER_TEST_PROGRAMS="$(abspath $(or $(FROM),$(TARGET)/ci))" tools/pytest years -k "$(ONLY)"
+
 ##@ Simulator and fuzzer
 
 # The simulator has planted bugs compiled in, so it lies in a folder of its own. SIM_PROFILE=--release, or nothing for a

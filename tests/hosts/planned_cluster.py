@@ -8,6 +8,7 @@ from pages import read_blocks, read_section
 
 PAGE = "deploy/three-hosts/README.md"
 PLAN = read_section(PAGE, "Write the plan", "toml")
+START_BACKUPS = "Configure the cluster, and start the backups"
 CUSTODIANS = "ada", "ben", "cleo", "dan", "eve"
 SERVICE = "spiffe://example.org/claviger/service"
 
@@ -21,8 +22,12 @@ class PlannedCluster:
         """Follows the page up to the step that starts the nodes."""
         self.workstation, self.backup = boot("workstation"), boot("backup")
         self.hosts = {n: boot(f"claviger-{n}") for n in (1, 2, 3)}
+        self.mailbox = self.backup.write("/var/spool/mailbox", "")
+        self.mailbox.chmod(0o666)
+        self.backup.write("/usr/local/bin/mail", "#!/bin/sh\ncat >> /var/spool/mailbox\n").chmod(0o755)
+
         self.workstation.copy_to_home(package)
-        self.workstation.run(f"sudo dpkg -i claviger_*.deb\ncat > plan.toml <<'END'\n{plan}\nEND")
+        self.workstation.run(f"command -v claviger || sudo dpkg -i claviger_*.deb\ncat > plan.toml <<'END'\n{plan}\nEND")
         self.follow("Write the plan")
         self.workstation.run("cp -r acme/custodian-* .")
         self.run_as_custodians(read_section(PAGE, "Collect the custodians' public files"), *CUSTODIANS)
@@ -61,6 +66,15 @@ class PlannedCluster:
         for request in requests:
             self.run_as_custodians(f"claviger approval sign {request} --yes --private-file $NAME.custodian", *CUSTODIANS[:3])
         self.workstation.run(lines)
+
+    def run_daily_doctor(self) -> str:
+        """Starts the unit of the daily timer, and returns the mail that it has sent."""
+        self.mailbox.write_text("")
+        unit = self.backup.run("systemctl --quiet is-active claviger-doctor.timer; systemctl show --value --property Unit claviger-doctor.timer")
+        self.backup.attempt(f"sudo systemctl reset-failed; sudo systemctl start {unit}")
+
+        print(mail := self.mailbox.read_text())
+        return mail
 
     def issue_certificate(self, service: str) -> None:
         self.workstation.run(f"claviger cert issue --ca acme/callers --out {service} --uri {SERVICE}/{service}")

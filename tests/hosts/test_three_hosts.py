@@ -4,11 +4,11 @@ import os
 import re
 from pathlib import Path
 
+from control_plane import wait_until
 from host_fixtures import Boot
 from pages import read_blocks, read_section
-from planned_cluster import PAGE, PLAN, PlannedCluster, address
+from planned_cluster import PAGE, PLAN, START_BACKUPS, PlannedCluster, address
 
-START_BACKUPS = "Configure the cluster, and start the backups"
 # Needs a file and a secret variable, as the client of a key store does.
 UNWRAP_PROGRAM = """
 [hsm]
@@ -18,8 +18,6 @@ program = ["openssl", "enc", "-d", "-aes-256-cbc", "-pbkdf2", "-pass", "env:UNWR
 
 def renew_certificates(cluster: PlannedCluster) -> None:
     cluster.workstation.run(read_section("docs/plan.md", "Renew the certificates"))
-    cluster.follow("Start the nodes")
-    cluster.follow(START_BACKUPS)
     renewed = (cluster.workstation.home / "acme/host-1/tls/server.pem").read_text().splitlines()[1]
     cluster.workstation.wait_for(f"(openssl s_client -connect {address(1)} || true) | grep -F '{renewed}'")
     cluster.hosts[2].run("sudo systemctl reload clavigerd")
@@ -49,20 +47,29 @@ def test_page_with_reboot_backup_and_restore(boot: Boot, package: Path) -> None:
     cluster.backup.wait_for("sudo journalctl --unit claviger-backup | grep 'read back and checked'")
     cluster.follow("Check")
 
-    cluster.workstation.run("rm acme/{custodian-*,operator-piet}/tls.key")
-    renew_certificates(cluster)
-    cluster.follow("Check")
+    assert "acme" in cluster.mailbox.read_text(), "the installation sends a test message"
+    assert cluster.run_daily_doctor() == ""
 
-    cluster.backup.reboot()
+    cluster.follow("Lock the directory away")
+    renew_certificates(cluster)
+    cluster.workstation.run("claviger doctor")
+
     cluster.hosts[2].reboot()
+    # The timer makes up for the checks that it has missed while its host was down.
+    cluster.mailbox.write_text("")
+    cluster.backup.run("sudo touch --date '2 days ago' /var/lib/systemd/timers/stamp-claviger-doctor.timer")
+    cluster.backup.reboot()
+    wait_until("the timer reports the sealed node", lambda: "sealed" in cluster.mailbox.read_text())
     assert cluster.workstation.attempt("claviger operator status").returncode == 2
     cluster.open_by_runbook()
     cluster.check_decrypts(2)
-    cluster.follow("Check")
+    cluster.workstation.run("claviger doctor")
     cluster.backup.run("systemctl is-active claviger-backup")
 
     for host in cluster.hosts.values():
         host.destroy()
+    assert "cannot be checked" in cluster.run_daily_doctor()
+
     restore(cluster, boot)
     cluster.check_decrypts(4)
     cluster.workstation.run("sed -i '/^[123] = /d' plan.toml; claviger plan plan.toml --out acme")
@@ -73,7 +80,7 @@ def test_page_with_reboot_backup_and_restore(boot: Boot, package: Path) -> None:
 
 def install_with_program(cluster: PlannedCluster, n: int, token: str) -> None:
     """Steps 1 to 3 of "Nodes that open themselves" in docs/plan.md."""
-    install = f"grep -E '^ +(scp|ssh) .*host-{n}' acme/STEPS.txt > install; sh -e install"
+    install = f"sh acme/deploy.sh host-{n}"
     assert "installed, but not started" in cluster.workstation.attempt(install).stderr
     cluster.hosts[n].run(f"""
         openssl rand 32 | UNWRAP_TOKEN={token} openssl enc -aes-256-cbc -pbkdf2 -pass env:UNWRAP_TOKEN -out slot-{n}.wrapped
