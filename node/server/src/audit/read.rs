@@ -193,7 +193,7 @@ mod tests {
     }
 
     fn rotate(log: &AuditLog) {
-        log.rotate_file_if_older_than(UnixMs(u64::MAX), &test_signing_key()).unwrap();
+        crate::audit::tests::begin_next_file(log);
     }
 
     /// The gaps and the records up to `end`, and where they end.

@@ -2,6 +2,7 @@
 
 use super::query::RecordQuery;
 use super::reopen::{files_contain_head, recover_log_end};
+use super::retention::{OldFiles, RetentionClock, select_old_files};
 use super::{AuditLog, AuditLogFailed, FILE_NAME_PREFIX, WriterState};
 use claviger_core::audit::{
     AuditLogErrorKind, AuditLogHead, AuditLogPosition, AuditLogReader, AuditRecord, OutcomeCode, RecordFilter,
@@ -249,7 +250,13 @@ fn audit_log_continues_in_its_last_file_if_no_new_file_can_be_created() {
     assert_eq!((read_all_records(&disk).len(), disk.file_contents_by_name().len()), (2, 2));
 }
 
-pub(super) fn find_files_older_than(log: &AuditLog, now: UnixMs, head: u64) -> Option<retention::OldFiles> {
+/// Does nothing if the newest file has no record.
+pub(super) fn begin_next_file(log: &AuditLog) {
+    let newest = log.list_files(&[], &test_signing_key()).unwrap().pop().unwrap();
+    log.rotate_file_when_due(&newest, Default::default(), UnixMs(u64::MAX)).unwrap();
+}
+
+pub(super) fn find_files_older_than(log: &AuditLog, now: UnixMs, head: u64) -> Option<OldFiles> {
     let files = log.list_files(&[], &test_signing_key()).unwrap();
     let retention = crate::config::AuditRetention { keep_days: Some(0), ..Default::default() };
     select_old_files(&files, retention, RetentionClock { now, earliest: now }, head)

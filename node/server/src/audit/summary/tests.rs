@@ -126,7 +126,7 @@ impl TestLog {
     }
 
     fn rotate(&self) {
-        self.log.rotate_file_if_older_than(UnixMs(u64::MAX), &test_signing_key()).unwrap();
+        crate::audit::tests::begin_next_file(&self.log);
     }
 
     async fn summarize(&self) {
