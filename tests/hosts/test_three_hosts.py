@@ -73,6 +73,7 @@ def test_page_with_reboot_backup_and_restore(boot: Boot, package: Path) -> None:
     restore(cluster, boot)
     cluster.check_decrypts(4)
     cluster.workstation.run("sed -i '/^[123] = /d' plan.toml; claviger plan plan.toml --out acme")
+    cluster.workstation.run("cp acme/operator-olga/config.toml ~/.config/claviger/")
     cluster.follow(START_BACKUPS)
     # A single voter is the only problem left.
     cluster.workstation.run("claviger doctor --skip nodes")

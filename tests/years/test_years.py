@@ -13,7 +13,7 @@ SMALL_DISK_MIB = 64
 # 5,000 items of the load added 2.38 MiB to the audit log.
 AUDIT_RECORD_BYTES = 490
 # `doctor` warns below 1 GiB of free space.
-QUIET_DISK_MIB = 1024 + 96
+QUIET_DISK_MIB = 1024 + 256
 MISSED_YEAR = 3
 CA_STEPS = {7: "trust", 8: "switch", 9: "retire"}
 CHANGES = {
