@@ -48,7 +48,7 @@ create_keys() {
   done 3<<< "$keys"
 
   [ "$unfinished" = 0 ] || fail "$unfinished of the new keys are missing; let custodians approve the requests above, and run this command again"
-  echo "Give each program its file from $directory, if there is one."
+  echo "Give each program a copy of its file from $directory, if there is one. delete-old needs the files here."
 }
 
 # Whether the credential $1 exists, and meets the jq condition $2.
@@ -59,6 +59,8 @@ has_credential() {
 delete_old_keys() {
   local file old new unused=()
   [ -d "$directory" ] || fail "$directory does not exist; name the directory that \`create\` has written"
+  compgen -G "$directory/*.CLAV*.token" > /dev/null ||
+    echo "No old key is deleted, because $directory has no new keys. If you moved them, use \`claviger credential delete\`." >&2
 
   for file in "$directory"/*.CLAV*.token; do
     old=${file%.token}

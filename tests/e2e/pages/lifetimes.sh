@@ -35,10 +35,16 @@ claviger plan short.toml --out short
 bootstrap new-pki --renew --days 30
 [ "$(days_left new-pki/custodian-ada/tls.crt)" = 30 ]
 
+cp -r acme upgraded
+claviger plan plan.toml --out upgraded
+grep '^1. Renew the certificates now' upgraded/STEPS.txt
+
 # All certificates of 0.4.0 have expired, and piet has left. The renewal needs only the CAs' keys.
 go_to_day 500
 rm acme/host-*/tls/*.key acme/*/tls.key
 sed -i 's/, "piet"//' plan.toml
+sh upgraded/renew.sh 2> said
+grep 'plan.toml differs' said
 cp acme/host-1/clavigerd.toml released.toml
 [ "$(states claviger plan plan.toml --out acme)" = expired ]
 [ "$(states bootstrap pki)" = expired ]
@@ -75,7 +81,11 @@ fails_with '--change-ca trust' sh acme/renew.sh --change-ca switch
 sh acme/renew.sh --change-ca trust
 cp acme/callers-next/ca.crt next.crt
 fails_with '--change-ca switch' sh acme/renew.sh --change-ca retire
-for step in trust switch switch retire retire; do sh acme/renew.sh --change-ca $step; done
+mv acme/custodian-ada moved
+for step in trust switch; do sh acme/renew.sh --change-ca $step; done
+fails_with 'custodian-ada.*may still need the old CA' sh acme/renew.sh --change-ca retire
+mv moved acme/custodian-ada
+for step in switch retire retire; do sh acme/renew.sh --change-ca $step; done
 check_lifetimes acme 3650
 cmp next.crt acme/service-app/ca.crt
 

@@ -109,12 +109,19 @@ fn apply_plan(args: &PlanArgs, plan: &ClusterPlan, out: &Path) -> Result<Command
         create_directory(out)?;
     }
 
+    if args.change_ca == Some(CaChangeStep::Retire) {
+        renewal::check_no_folder_is_missing(plan, out)?;
+    }
+
     let renews = is_renewal && prepare_authorities(out, args.change_ca)?;
     let folders = write_folders(plan, last.as_ref(), out, renews)?;
     let mut steps = match &initial {
         None => steps::list_first_steps(plan, out),
         Some(initial) => steps::list_later_steps(plan, initial, out),
     };
+    if !is_renewal && plan.certificate_days().is_none() {
+        steps.splice(..0, renewal::overdue_renewal_step(out, &folders));
+    }
     write_scripts(plan, initial.as_ref().unwrap_or(plan), out, &steps)?;
 
     let mut warnings = renewal::list_warnings(out, &folders, renews)?;

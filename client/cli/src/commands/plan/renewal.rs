@@ -1,5 +1,6 @@
 //! The warnings and the remaining steps of a renewal, a change of the CAs and a takeover.
 
+use super::cluster_plan::{ClusterPlan, caller_folder, host_folder};
 use super::folders::PlannedFolder;
 use super::steps::{PlanStep, delete_keys_step, new_step, script_command};
 use crate::clock;
@@ -8,6 +9,7 @@ use crate::commands::cert::directory::CertificateState;
 use crate::commands::cert::lifetime::RENEWED_DAYS_MAX;
 use crate::display::pluralize;
 use crate::failure::Failure;
+use crate::files::file_error;
 use claviger_core::time::DAY_MS;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,6 +40,32 @@ pub fn check_can_sign(out: &Path) -> Result<(), Failure> {
             .with_next_step(format!("change the CAs with `{next}`")));
     }
     Ok(())
+}
+
+/// The owner of a missing folder has no certificate from the new CA, and would be locked out.
+pub fn check_no_folder_is_missing(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
+    let mut names: Vec<String> = plan.nodes().map(|(number, _)| host_folder(number)).collect();
+    for (kind, name) in plan.callers() {
+        names.push(caller_folder(kind, &name));
+    }
+
+    let Some(missing) = names.iter().map(|name| out.join(name)).find(|folder| !folder.exists()) else { return Ok(()) };
+    Err(file_error(&missing, "is missing, so its owner may still need the old CA").with_next_step(format!(
+        "put a copy back without its private keys, run `{}`, and send the owner the new files",
+        change_command(out, CaChangeStep::Switch)
+    )))
+}
+
+/// For certificates that will not reach next year's appointment, such as the 90 days of version 0.4.0.
+pub fn overdue_renewal_step(out: &Path, folders: &[PlannedFolder]) -> Option<PlanStep> {
+    let first_expiry = folders.iter().filter_map(|folder| folder.certificate_expiry).min()?;
+    let days = first_expiry.ms_since(clock::now()) / DAY_MS;
+
+    let text = format!(
+        "Renew the certificates now, and follow the script's steps. The first one has {} left.",
+        pluralize(days, "day")
+    );
+    (days < 365).then(|| new_step(text, [script_command(out, "renew.sh")]))
 }
 
 pub fn list_warnings(out: &Path, folders: &[PlannedFolder], renews: bool) -> Result<Vec<String>, Failure> {

@@ -54,8 +54,9 @@ fn deploy_command(out: &Path, nodes: impl IntoIterator<Item = u32>) -> String {
 pub fn delete_keys_step(out: &Path) -> PlanStep {
     let out = shell_quote(&out.to_string_lossy());
     let text = format!(
-        "When all nodes run and all owners have their files, delete their private keys here. Your own files belong in\n\
-         ~/.config/claviger. Then lock {out} away: its CA keys can issue any certificate. Once a year, run its renew.sh."
+        "Keep your own key: mkdir -p ~/.config/claviger && cp -i {out}/operator-NAME/* ~/.config/claviger/\n\
+         When all nodes run and all owners have their files, delete their private keys here.\n\
+         Then lock {out} away: its CA keys can issue any certificate. Once a year, run its renew.sh."
     );
     new_step(text, [format!("rm -f {out}/host-*/tls/*.key {out}/*/tls.key")])
 }
@@ -202,11 +203,12 @@ pub fn list_custodian_steps(plan: &ClusterPlan, name: &Segment) -> Vec<PlanStep>
             [],
         ),
         new_step(
-            "When the administrator reads you a request number, look at the request. To approve it, add --yes.",
-            [format!("claviger approval sign REQUEST {options}")],
+            "When the administrator reads you a request number, review the waiting requests, and approve that one.",
+            [format!("claviger approval sign --all {options}")],
         ),
         new_step(
-            "Runbooks and messages leave out --config. To use their commands as they are, make these files your default.",
+            "Runbooks and messages leave out --config. To use their commands as they are, make these files your default.\n\
+             Repeat this whenever you get new files.",
             ["mkdir -p ~/.config/claviger && cp -i config.toml ca.crt tls.crt tls.key ~/.config/claviger/".into()],
         ),
     ]

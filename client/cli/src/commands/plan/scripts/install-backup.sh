@@ -9,7 +9,6 @@ test_notify() {
     echo "The daily check writes only to this host's journal. To reach a person, set notify in the plan." >&2
     return
   fi
-  claviger doctor --help | grep -q -e --notify || fail "this host's claviger is too old for notify. Upgrade the package, and run this script again"
 
   set --
   while IFS= read -r line; do set -- "$@" -p "$line"; done << END
@@ -20,9 +19,12 @@ END
   echo "The daily check has sent a test message. Make sure that it has arrived."
 }
 
+[ ! -s "$here/notify" ] || claviger doctor --help | grep -q -e --notify ||
+  fail "this host's claviger is too old for notify. Upgrade the package, and run this script again"
 check_cas "$here/ca.crt" $etc/ca.crt
 [ -e "$here/tls.key" ] || { [ -e $etc/backup.key ] && has_same_key "$here/tls.crt" $etc/backup.crt; } ||
-  fail "this host lacks the backup's key, so no file was changed. For a new key, delete service-backup/tls.crt, and run \`claviger plan\` again"
+  fail "this host lacks the backup's key, so no file was changed. First deny the old key, in the plan's directory:
+\`claviger role deny --file service-backup/tls.crt\`. For a new key, then delete that file, and run \`claviger plan\` again"
 
 install_cas "$here/ca.crt" $etc/ca.crt 644 root
 install -m 644 "$here/tls.crt" $etc/backup.crt

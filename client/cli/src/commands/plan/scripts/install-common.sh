@@ -12,7 +12,7 @@ fail_with_log() {
 # Installs a configuration file, unless it was edited on this host. A copy of the plan's last version shows that.
 install_config() {
   if [ -e "$2" ] && ! cmp -s "$2" "$2.planned" && ! cmp -s "$2" "$here/$1"; then
-    echo "$2 was edited on this host, so it is kept. Compare it with $2.planned" >&2
+    echo "$2 was edited on this host, so it is kept. It misses the plan's changes until you replace it with $2.planned" >&2
   else
     install -D -m "$3" -g "$4" "$here/$1" "$2"
   fi
@@ -56,7 +56,7 @@ has_same_key() {
 
 [ "$(id -u)" = 0 ] || fail "run this script with sudo"
 if ! command -v clavigerd > /dev/null; then
-  [ $# = 1 ] || fail "Claviger is not installed. Pass exactly one package: sudo sh $0 claviger_VERSION.deb"
+  [ $# = 1 ] || fail "Claviger is not installed. Install it on this host, or pass exactly one package: sudo sh $0 claviger_VERSION.deb"
   dpkg --install "$1"
 elif [ $# != 0 ]; then
   echo "Keeping the installed $(clavigerd --version)."

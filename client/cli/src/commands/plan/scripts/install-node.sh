@@ -20,6 +20,9 @@ elif [ ! -e "$here/tls/peer.key" ]; then
 fi
 [ -e "$here/tls/server.key" ] || has_same_key "$here/tls/server.pem" $tls/server.pem ||
   fail "this host has another server key, so no file was changed. For a new key, delete host-$NODE/tls/server.pem, and run \`claviger plan\` again"
+if grep -q '^keep_bytes\|^keep_days_min' "$here/clavigerd.toml" && clavigerd --version | grep -q '^clavigerd 0\.[1-4]\.'; then
+  fail "this host's clavigerd could not start with the plan's [audit] limits, so no file was changed. Upgrade the package first"
+fi
 for name in peers-ca.pem callers-ca.pem; do check_cas "$here/tls/$name" $tls/$name; done
 
 for name in peers-ca.pem callers-ca.pem; do install_cas "$here/tls/$name" $tls/$name 600 claviger; done
