@@ -59,7 +59,12 @@ pub(super) fn find_credential_risk(one: &v1::Credential, all: &[v1::Credential],
         (&other.identity, &other.subject) == (&one.identity, &one.subject) && !is_expiring(other, now)
     };
     let message = format!("{name} {}.", describe_expiry(time, now));
+    let is_still_needed =
+        one.last_use_time.is_some() && !all.iter().any(|other| is_successor(other) && other.last_use_time.is_some());
     let finding = match all.iter().any(is_successor) {
+        true if is_still_needed => {
+            Warning.finding(message + " The program has never used its replacement.", "claviger credential list")
+        }
         true => Note.finding(message + " Delete it when the program uses its other credential.", delete),
         false => Warning.finding(message, replace_command(one)),
     };
@@ -77,7 +82,10 @@ fn is_expiring(credential: &v1::Credential, now: UnixMs) -> bool {
 fn replace_command(old: &v1::Credential) -> String {
     let tenant = if old.tenant.is_empty() { String::new() } else { format!(" --tenant {}", shell_quote(&old.tenant)) };
     let create = format!("claviger credential create {}{tenant}", shell_quote(&old.identity));
-    let Some(subject) = &old.subject else { return create + " -o FILE" };
+    let Some(subject) = &old.subject else {
+        let days = to_unix_ms(old.expire_time.as_ref()).ms_since(to_unix_ms(old.create_time.as_ref())).div_ceil(DAY_MS);
+        return if days >= 365 { format!("{create} --expires {days} -o FILE") } else { create + " -o FILE" };
+    };
     let claims =
         subject.claims.iter().map(|(name, value)| format!(" --claim {}", shell_quote(&format!("{name}={value}"))));
     format!(

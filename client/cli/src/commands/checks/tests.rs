@@ -124,3 +124,21 @@ fn long_lived_credential_is_reported_60_days_ahead() {
     };
     assert_eq!([1_061, 1_059].map(judge), [vec![], vec![Warning]]);
 }
+
+#[test]
+fn replacement_counts_only_after_the_program_has_used_it() {
+    let old = v1::Credential {
+        create_time: day(200),
+        last_use_time: day(999),
+        expire_time: day(1_025),
+        ..Default::default()
+    };
+    assert!(access::find_credential_risk(&old, &[], NOW).unwrap().fix.contains("--expires 825"));
+
+    let judge = |last_use_time| {
+        let new =
+            v1::Credential { create_time: day(990), last_use_time, expire_time: day(1_815), ..Default::default() };
+        severities(access::find_credential_risk(&old, &[new], NOW))
+    };
+    assert_eq!([None, day(999)].map(judge), [[Warning], [Note]]);
+}
