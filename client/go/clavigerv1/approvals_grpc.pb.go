@@ -38,7 +38,8 @@ type ApprovalsClient interface {
 	// Returns the approval policy, the pending calls and the executed calls. Tenant administrators see only their own calls, and do
 	// not get the fields `custodians` and `proof`.
 	ListApprovals(ctx context.Context, in *ListApprovalsRequest, opts ...grpc.CallOption) (*ListApprovalsResponse, error)
-	// Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests.
+	// Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests,
+	// unless they appoint an administrator with SetRole.
 	ApproveRequest(ctx context.Context, in *ApproveRequestRequest, opts ...grpc.CallOption) (*ApproveRequestResponse, error)
 	// Withdraws a pending call and discards its approvals. If the caller sends the call again, it needs new approvals. Tenant
 	// administrators can withdraw only their own calls.
@@ -107,7 +108,8 @@ type ApprovalsServer interface {
 	// Returns the approval policy, the pending calls and the executed calls. Tenant administrators see only their own calls, and do
 	// not get the fields `custodians` and `proof`.
 	ListApprovals(context.Context, *ListApprovalsRequest) (*ListApprovalsResponse, error)
-	// Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests.
+	// Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests,
+	// unless they appoint an administrator with SetRole.
 	ApproveRequest(context.Context, *ApproveRequestRequest) (*ApproveRequestResponse, error)
 	// Withdraws a pending call and discards its approvals. If the caller sends the call again, it needs new approvals. Tenant
 	// administrators can withdraw only their own calls.

@@ -133,7 +133,9 @@ type GetClusterStatusResponse struct {
 	// members run a release that supports the next level.
 	FeatureLevel uint32 `protobuf:"varint,9,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	// Unset if the cluster has only one region.
-	SecondRegion  *SecondRegion `protobuf:"bytes,10,opt,name=second_region,json=secondRegion,proto3" json:"second_region,omitempty"`
+	SecondRegion *SecondRegion `protobuf:"bytes,10,opt,name=second_region,json=secondRegion,proto3" json:"second_region,omitempty"`
+	// Unset if the caller has no cluster role.
+	DiskBudget    *DiskBudget `protobuf:"bytes,11,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -238,6 +240,149 @@ func (x *GetClusterStatusResponse) GetSecondRegion() *SecondRegion {
 	return nil
 }
 
+func (x *GetClusterStatusResponse) GetDiskBudget() *DiskBudget {
+	if x != nil {
+		return x.DiskBudget
+	}
+	return nil
+}
+
+// How the audit log uses the disk of the responding node.
+type DiskBudget struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The free space that the node keeps for Raft and for callers with a cluster role.
+	ReserveBytes uint64 `protobuf:"varint,1,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
+	// True while only the reserve is left, so that the node refuses the use of keys.
+	ReserveInUse bool `protobuf:"varint,2,opt,name=reserve_in_use,json=reserveInUse,proto3" json:"reserve_in_use,omitempty"`
+	// The days until only the reserve is left, at the recent rate. Unset if the growth stops before that.
+	DaysUntilFull *float64 `protobuf:"fixed64,3,opt,name=days_until_full,json=daysUntilFull,proto3,oneof" json:"days_until_full,omitempty"`
+	// The size of the audit files, without their summaries.
+	AuditBytes uint64 `protobuf:"varint,4,opt,name=audit_bytes,json=auditBytes,proto3" json:"audit_bytes,omitempty"`
+	// How much the node has recently written to its audit log.
+	AuditBytesPerDay uint64 `protobuf:"varint,5,opt,name=audit_bytes_per_day,json=auditBytesPerDay,proto3" json:"audit_bytes_per_day,omitempty"`
+	// The age of the oldest audit record.
+	HistoryDays float64 `protobuf:"fixed64,6,opt,name=history_days,json=historyDays,proto3" json:"history_days,omitempty"`
+	// The identity that caused most of the recent audit records. Only administrators and auditors get it.
+	TopCaller string `protobuf:"bytes,7,opt,name=top_caller,json=topCaller,proto3" json:"top_caller,omitempty"`
+	// That caller's estimated part of the recent audit records, from 0 to 1.
+	TopCallerRatio float64 `protobuf:"fixed64,8,opt,name=top_caller_ratio,json=topCallerRatio,proto3" json:"top_caller_ratio,omitempty"`
+	// The node's `[audit] keep_bytes`, or 0 for no limit.
+	KeepBytes uint64 `protobuf:"varint,9,opt,name=keep_bytes,json=keepBytes,proto3" json:"keep_bytes,omitempty"`
+	// The node's `[audit] keep_days`, or 0 for no limit.
+	KeepDays uint64 `protobuf:"varint,10,opt,name=keep_days,json=keepDays,proto3" json:"keep_days,omitempty"`
+	// The node's `[audit] keep_days_min`.
+	KeepDaysMin   uint64 `protobuf:"varint,11,opt,name=keep_days_min,json=keepDaysMin,proto3" json:"keep_days_min,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskBudget) Reset() {
+	*x = DiskBudget{}
+	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskBudget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskBudget) ProtoMessage() {}
+
+func (x *DiskBudget) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
+func (*DiskBudget) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DiskBudget) GetReserveBytes() uint64 {
+	if x != nil {
+		return x.ReserveBytes
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetReserveInUse() bool {
+	if x != nil {
+		return x.ReserveInUse
+	}
+	return false
+}
+
+func (x *DiskBudget) GetDaysUntilFull() float64 {
+	if x != nil && x.DaysUntilFull != nil {
+		return *x.DaysUntilFull
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetAuditBytes() uint64 {
+	if x != nil {
+		return x.AuditBytes
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetAuditBytesPerDay() uint64 {
+	if x != nil {
+		return x.AuditBytesPerDay
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetHistoryDays() float64 {
+	if x != nil {
+		return x.HistoryDays
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetTopCaller() string {
+	if x != nil {
+		return x.TopCaller
+	}
+	return ""
+}
+
+func (x *DiskBudget) GetTopCallerRatio() float64 {
+	if x != nil {
+		return x.TopCallerRatio
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetKeepBytes() uint64 {
+	if x != nil {
+		return x.KeepBytes
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetKeepDays() uint64 {
+	if x != nil {
+		return x.KeepDays
+	}
+	return 0
+}
+
+func (x *DiskBudget) GetKeepDaysMin() uint64 {
+	if x != nil {
+		return x.KeepDaysMin
+	}
+	return 0
+}
+
 // The members that would take over if most voters were lost.
 type SecondRegion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -250,7 +395,7 @@ type SecondRegion struct {
 
 func (x *SecondRegion) Reset() {
 	*x = SecondRegion{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -262,7 +407,7 @@ func (x *SecondRegion) String() string {
 func (*SecondRegion) ProtoMessage() {}
 
 func (x *SecondRegion) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[2]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -275,7 +420,7 @@ func (x *SecondRegion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecondRegion.ProtoReflect.Descriptor instead.
 func (*SecondRegion) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SecondRegion) GetNodes() []uint64 {
@@ -361,7 +506,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -373,7 +518,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[3]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -386,7 +531,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -621,7 +766,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +778,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[4]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +791,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 type TransferLeaderResponse struct {
@@ -659,7 +804,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +816,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[5]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +829,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TransferLeaderResponse) GetNode() uint64 {
@@ -707,7 +852,7 @@ type CreateJoinTicketRequest struct {
 
 func (x *CreateJoinTicketRequest) Reset() {
 	*x = CreateJoinTicketRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +864,7 @@ func (x *CreateJoinTicketRequest) String() string {
 func (*CreateJoinTicketRequest) ProtoMessage() {}
 
 func (x *CreateJoinTicketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[6]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +877,7 @@ func (x *CreateJoinTicketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTicketRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTicketRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CreateJoinTicketRequest) GetNode() uint64 {
@@ -769,7 +914,7 @@ type CreateJoinTicketResponse struct {
 
 func (x *CreateJoinTicketResponse) Reset() {
 	*x = CreateJoinTicketResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +926,7 @@ func (x *CreateJoinTicketResponse) String() string {
 func (*CreateJoinTicketResponse) ProtoMessage() {}
 
 func (x *CreateJoinTicketResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[7]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +939,7 @@ func (x *CreateJoinTicketResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTicketResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTicketResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CreateJoinTicketResponse) GetTicket() string {
@@ -837,7 +982,7 @@ type SetMemberRoleRequest struct {
 
 func (x *SetMemberRoleRequest) Reset() {
 	*x = SetMemberRoleRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -849,7 +994,7 @@ func (x *SetMemberRoleRequest) String() string {
 func (*SetMemberRoleRequest) ProtoMessage() {}
 
 func (x *SetMemberRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[8]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -862,7 +1007,7 @@ func (x *SetMemberRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberRoleRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetMemberRoleRequest) GetNode() uint64 {
@@ -917,7 +1062,7 @@ type SetMemberRoleResponse struct {
 
 func (x *SetMemberRoleResponse) Reset() {
 	*x = SetMemberRoleResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -929,7 +1074,7 @@ func (x *SetMemberRoleResponse) String() string {
 func (*SetMemberRoleResponse) ProtoMessage() {}
 
 func (x *SetMemberRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[9]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -942,7 +1087,7 @@ func (x *SetMemberRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetMemberRoleResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SetMemberRoleResponse) GetRosterEpoch() uint64 {
@@ -969,7 +1114,7 @@ type RetireMemberRequest struct {
 
 func (x *RetireMemberRequest) Reset() {
 	*x = RetireMemberRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +1126,7 @@ func (x *RetireMemberRequest) String() string {
 func (*RetireMemberRequest) ProtoMessage() {}
 
 func (x *RetireMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[10]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +1139,7 @@ func (x *RetireMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireMemberRequest.ProtoReflect.Descriptor instead.
 func (*RetireMemberRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RetireMemberRequest) GetNode() uint64 {
@@ -1024,7 +1169,7 @@ type RetireMemberResponse struct {
 
 func (x *RetireMemberResponse) Reset() {
 	*x = RetireMemberResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +1181,7 @@ func (x *RetireMemberResponse) String() string {
 func (*RetireMemberResponse) ProtoMessage() {}
 
 func (x *RetireMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[11]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +1194,7 @@ func (x *RetireMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireMemberResponse.ProtoReflect.Descriptor instead.
 func (*RetireMemberResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RetireMemberResponse) GetRosterEpoch() uint64 {
@@ -1081,7 +1226,7 @@ type SaveSnapshotRequest struct {
 
 func (x *SaveSnapshotRequest) Reset() {
 	*x = SaveSnapshotRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1093,7 +1238,7 @@ func (x *SaveSnapshotRequest) String() string {
 func (*SaveSnapshotRequest) ProtoMessage() {}
 
 func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[12]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1106,7 +1251,7 @@ func (x *SaveSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 type SaveSnapshotResponse struct {
@@ -1119,7 +1264,7 @@ type SaveSnapshotResponse struct {
 
 func (x *SaveSnapshotResponse) Reset() {
 	*x = SaveSnapshotResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1276,7 @@ func (x *SaveSnapshotResponse) String() string {
 func (*SaveSnapshotResponse) ProtoMessage() {}
 
 func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[13]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1289,7 @@ func (x *SaveSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SaveSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SaveSnapshotResponse) GetData() []byte {
@@ -1167,7 +1312,7 @@ type ConfirmSnapshotRequest struct {
 
 func (x *ConfirmSnapshotRequest) Reset() {
 	*x = ConfirmSnapshotRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1324,7 @@ func (x *ConfirmSnapshotRequest) String() string {
 func (*ConfirmSnapshotRequest) ProtoMessage() {}
 
 func (x *ConfirmSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[14]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1337,7 @@ func (x *ConfirmSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ConfirmSnapshotRequest) GetLineage() []byte {
@@ -1219,7 +1364,7 @@ type ConfirmSnapshotResponse struct {
 
 func (x *ConfirmSnapshotResponse) Reset() {
 	*x = ConfirmSnapshotResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1376,7 @@ func (x *ConfirmSnapshotResponse) String() string {
 func (*ConfirmSnapshotResponse) ProtoMessage() {}
 
 func (x *ConfirmSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[15]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1389,7 @@ func (x *ConfirmSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ConfirmSnapshotResponse) GetRecorded() bool {
@@ -1267,7 +1412,7 @@ type BackupPoint struct {
 
 func (x *BackupPoint) Reset() {
 	*x = BackupPoint{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1424,7 @@ func (x *BackupPoint) String() string {
 func (*BackupPoint) ProtoMessage() {}
 
 func (x *BackupPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[16]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1437,7 @@ func (x *BackupPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPoint.ProtoReflect.Descriptor instead.
 func (*BackupPoint) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BackupPoint) GetGeneration() uint64 {
@@ -1324,7 +1469,7 @@ type GetBackupStatusRequest struct {
 
 func (x *GetBackupStatusRequest) Reset() {
 	*x = GetBackupStatusRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[17]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1336,7 +1481,7 @@ func (x *GetBackupStatusRequest) String() string {
 func (*GetBackupStatusRequest) ProtoMessage() {}
 
 func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[17]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1349,7 +1494,7 @@ func (x *GetBackupStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupStatusRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 type GetBackupStatusResponse struct {
@@ -1369,7 +1514,7 @@ type GetBackupStatusResponse struct {
 
 func (x *GetBackupStatusResponse) Reset() {
 	*x = GetBackupStatusResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[18]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1526,7 @@ func (x *GetBackupStatusResponse) String() string {
 func (*GetBackupStatusResponse) ProtoMessage() {}
 
 func (x *GetBackupStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[18]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1539,7 @@ func (x *GetBackupStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetBackupStatusResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetBackupStatusResponse) GetConfirmed() *BackupPoint {
@@ -1449,7 +1594,7 @@ type RestoreSnapshotRequest struct {
 
 func (x *RestoreSnapshotRequest) Reset() {
 	*x = RestoreSnapshotRequest{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[19]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1461,7 +1606,7 @@ func (x *RestoreSnapshotRequest) String() string {
 func (*RestoreSnapshotRequest) ProtoMessage() {}
 
 func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[19]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1474,7 +1619,7 @@ func (x *RestoreSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestoreSnapshotRequest) GetData() []byte {
@@ -1501,7 +1646,7 @@ type RestoreSnapshotResponse struct {
 
 func (x *RestoreSnapshotResponse) Reset() {
 	*x = RestoreSnapshotResponse{}
-	mi := &file_claviger_v1_cluster_proto_msgTypes[20]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1658,7 @@ func (x *RestoreSnapshotResponse) String() string {
 func (*RestoreSnapshotResponse) ProtoMessage() {}
 
 func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_cluster_proto_msgTypes[20]
+	mi := &file_claviger_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1671,7 @@ func (x *RestoreSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_claviger_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RestoreSnapshotResponse) GetLineage() []byte {
@@ -1569,7 +1714,7 @@ var File_claviger_v1_cluster_proto protoreflect.FileDescriptor
 const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x19claviger/v1/cluster.proto\x12\vclaviger.v1\x1a\x18claviger/v1/common.proto\x1a\x16claviger/v1/keys.proto\x1a\x16claviger/v1/seal.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x19\n" +
-	"\x17GetClusterStatusRequest\"\xdf\x02\n" +
+	"\x17GetClusterStatusRequest\"\x99\x03\n" +
 	"\x18GetClusterStatusResponse\x12\x18\n" +
 	"\alineage\x18\x01 \x01(\fR\alineage\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +
@@ -1581,7 +1726,27 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x06moving\x18\b \x01(\bR\x06moving\x12#\n" +
 	"\rfeature_level\x18\t \x01(\rR\ffeatureLevel\x12>\n" +
 	"\rsecond_region\x18\n" +
-	" \x01(\v2\x19.claviger.v1.SecondRegionR\fsecondRegion\"@\n" +
+	" \x01(\v2\x19.claviger.v1.SecondRegionR\fsecondRegion\x128\n" +
+	"\vdisk_budget\x18\v \x01(\v2\x17.claviger.v1.DiskBudgetR\n" +
+	"diskBudget\"\xb4\x03\n" +
+	"\n" +
+	"DiskBudget\x12#\n" +
+	"\rreserve_bytes\x18\x01 \x01(\x04R\freserveBytes\x12$\n" +
+	"\x0ereserve_in_use\x18\x02 \x01(\bR\freserveInUse\x12+\n" +
+	"\x0fdays_until_full\x18\x03 \x01(\x01H\x00R\rdaysUntilFull\x88\x01\x01\x12\x1f\n" +
+	"\vaudit_bytes\x18\x04 \x01(\x04R\n" +
+	"auditBytes\x12-\n" +
+	"\x13audit_bytes_per_day\x18\x05 \x01(\x04R\x10auditBytesPerDay\x12!\n" +
+	"\fhistory_days\x18\x06 \x01(\x01R\vhistoryDays\x12\x1d\n" +
+	"\n" +
+	"top_caller\x18\a \x01(\tR\ttopCaller\x12(\n" +
+	"\x10top_caller_ratio\x18\b \x01(\x01R\x0etopCallerRatio\x12\x1d\n" +
+	"\n" +
+	"keep_bytes\x18\t \x01(\x04R\tkeepBytes\x12\x1b\n" +
+	"\tkeep_days\x18\n" +
+	" \x01(\x04R\bkeepDays\x12\"\n" +
+	"\rkeep_days_min\x18\v \x01(\x04R\vkeepDaysMinB\x12\n" +
+	"\x10_days_until_full\"@\n" +
 	"\fSecondRegion\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc3\b\n" +
@@ -1724,67 +1889,69 @@ func file_claviger_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_claviger_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_claviger_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_claviger_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                  // 0: claviger.v1.MemberRole
 	(*GetClusterStatusRequest)(nil),  // 1: claviger.v1.GetClusterStatusRequest
 	(*GetClusterStatusResponse)(nil), // 2: claviger.v1.GetClusterStatusResponse
-	(*SecondRegion)(nil),             // 3: claviger.v1.SecondRegion
-	(*NodeStatus)(nil),               // 4: claviger.v1.NodeStatus
-	(*TransferLeaderRequest)(nil),    // 5: claviger.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),   // 6: claviger.v1.TransferLeaderResponse
-	(*CreateJoinTicketRequest)(nil),  // 7: claviger.v1.CreateJoinTicketRequest
-	(*CreateJoinTicketResponse)(nil), // 8: claviger.v1.CreateJoinTicketResponse
-	(*SetMemberRoleRequest)(nil),     // 9: claviger.v1.SetMemberRoleRequest
-	(*SetMemberRoleResponse)(nil),    // 10: claviger.v1.SetMemberRoleResponse
-	(*RetireMemberRequest)(nil),      // 11: claviger.v1.RetireMemberRequest
-	(*RetireMemberResponse)(nil),     // 12: claviger.v1.RetireMemberResponse
-	(*SaveSnapshotRequest)(nil),      // 13: claviger.v1.SaveSnapshotRequest
-	(*SaveSnapshotResponse)(nil),     // 14: claviger.v1.SaveSnapshotResponse
-	(*ConfirmSnapshotRequest)(nil),   // 15: claviger.v1.ConfirmSnapshotRequest
-	(*ConfirmSnapshotResponse)(nil),  // 16: claviger.v1.ConfirmSnapshotResponse
-	(*BackupPoint)(nil),              // 17: claviger.v1.BackupPoint
-	(*GetBackupStatusRequest)(nil),   // 18: claviger.v1.GetBackupStatusRequest
-	(*GetBackupStatusResponse)(nil),  // 19: claviger.v1.GetBackupStatusResponse
-	(*RestoreSnapshotRequest)(nil),   // 20: claviger.v1.RestoreSnapshotRequest
-	(*RestoreSnapshotResponse)(nil),  // 21: claviger.v1.RestoreSnapshotResponse
-	(SealState)(0),                   // 22: claviger.v1.SealState
-	(*timestamppb.Timestamp)(nil),    // 23: google.protobuf.Timestamp
-	(*KeyPolicy)(nil),                // 24: claviger.v1.KeyPolicy
+	(*DiskBudget)(nil),               // 3: claviger.v1.DiskBudget
+	(*SecondRegion)(nil),             // 4: claviger.v1.SecondRegion
+	(*NodeStatus)(nil),               // 5: claviger.v1.NodeStatus
+	(*TransferLeaderRequest)(nil),    // 6: claviger.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),   // 7: claviger.v1.TransferLeaderResponse
+	(*CreateJoinTicketRequest)(nil),  // 8: claviger.v1.CreateJoinTicketRequest
+	(*CreateJoinTicketResponse)(nil), // 9: claviger.v1.CreateJoinTicketResponse
+	(*SetMemberRoleRequest)(nil),     // 10: claviger.v1.SetMemberRoleRequest
+	(*SetMemberRoleResponse)(nil),    // 11: claviger.v1.SetMemberRoleResponse
+	(*RetireMemberRequest)(nil),      // 12: claviger.v1.RetireMemberRequest
+	(*RetireMemberResponse)(nil),     // 13: claviger.v1.RetireMemberResponse
+	(*SaveSnapshotRequest)(nil),      // 14: claviger.v1.SaveSnapshotRequest
+	(*SaveSnapshotResponse)(nil),     // 15: claviger.v1.SaveSnapshotResponse
+	(*ConfirmSnapshotRequest)(nil),   // 16: claviger.v1.ConfirmSnapshotRequest
+	(*ConfirmSnapshotResponse)(nil),  // 17: claviger.v1.ConfirmSnapshotResponse
+	(*BackupPoint)(nil),              // 18: claviger.v1.BackupPoint
+	(*GetBackupStatusRequest)(nil),   // 19: claviger.v1.GetBackupStatusRequest
+	(*GetBackupStatusResponse)(nil),  // 20: claviger.v1.GetBackupStatusResponse
+	(*RestoreSnapshotRequest)(nil),   // 21: claviger.v1.RestoreSnapshotRequest
+	(*RestoreSnapshotResponse)(nil),  // 22: claviger.v1.RestoreSnapshotResponse
+	(SealState)(0),                   // 23: claviger.v1.SealState
+	(*timestamppb.Timestamp)(nil),    // 24: google.protobuf.Timestamp
+	(*KeyPolicy)(nil),                // 25: claviger.v1.KeyPolicy
 }
 var file_claviger_v1_cluster_proto_depIdxs = []int32{
-	4,  // 0: claviger.v1.GetClusterStatusResponse.nodes:type_name -> claviger.v1.NodeStatus
-	3,  // 1: claviger.v1.GetClusterStatusResponse.second_region:type_name -> claviger.v1.SecondRegion
-	22, // 2: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
-	0,  // 3: claviger.v1.NodeStatus.wanted:type_name -> claviger.v1.MemberRole
-	23, // 4: claviger.v1.NodeStatus.clock_time:type_name -> google.protobuf.Timestamp
-	0,  // 5: claviger.v1.SetMemberRoleRequest.role:type_name -> claviger.v1.MemberRole
-	17, // 6: claviger.v1.ConfirmSnapshotRequest.point:type_name -> claviger.v1.BackupPoint
-	17, // 7: claviger.v1.GetBackupStatusResponse.confirmed:type_name -> claviger.v1.BackupPoint
-	24, // 8: claviger.v1.GetBackupStatusResponse.key_policy:type_name -> claviger.v1.KeyPolicy
-	1,  // 9: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
-	5,  // 10: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
-	7,  // 11: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
-	9,  // 12: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
-	11, // 13: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
-	13, // 14: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
-	15, // 15: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
-	18, // 16: claviger.v1.Cluster.GetBackupStatus:input_type -> claviger.v1.GetBackupStatusRequest
-	20, // 17: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
-	2,  // 18: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
-	6,  // 19: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
-	8,  // 20: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
-	10, // 21: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
-	12, // 22: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
-	14, // 23: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
-	16, // 24: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
-	19, // 25: claviger.v1.Cluster.GetBackupStatus:output_type -> claviger.v1.GetBackupStatusResponse
-	21, // 26: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
-	18, // [18:27] is the sub-list for method output_type
-	9,  // [9:18] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	5,  // 0: claviger.v1.GetClusterStatusResponse.nodes:type_name -> claviger.v1.NodeStatus
+	4,  // 1: claviger.v1.GetClusterStatusResponse.second_region:type_name -> claviger.v1.SecondRegion
+	3,  // 2: claviger.v1.GetClusterStatusResponse.disk_budget:type_name -> claviger.v1.DiskBudget
+	23, // 3: claviger.v1.NodeStatus.state:type_name -> claviger.v1.SealState
+	0,  // 4: claviger.v1.NodeStatus.wanted:type_name -> claviger.v1.MemberRole
+	24, // 5: claviger.v1.NodeStatus.clock_time:type_name -> google.protobuf.Timestamp
+	0,  // 6: claviger.v1.SetMemberRoleRequest.role:type_name -> claviger.v1.MemberRole
+	18, // 7: claviger.v1.ConfirmSnapshotRequest.point:type_name -> claviger.v1.BackupPoint
+	18, // 8: claviger.v1.GetBackupStatusResponse.confirmed:type_name -> claviger.v1.BackupPoint
+	25, // 9: claviger.v1.GetBackupStatusResponse.key_policy:type_name -> claviger.v1.KeyPolicy
+	1,  // 10: claviger.v1.Cluster.GetClusterStatus:input_type -> claviger.v1.GetClusterStatusRequest
+	6,  // 11: claviger.v1.Cluster.TransferLeader:input_type -> claviger.v1.TransferLeaderRequest
+	8,  // 12: claviger.v1.Cluster.CreateJoinTicket:input_type -> claviger.v1.CreateJoinTicketRequest
+	10, // 13: claviger.v1.Cluster.SetMemberRole:input_type -> claviger.v1.SetMemberRoleRequest
+	12, // 14: claviger.v1.Cluster.RetireMember:input_type -> claviger.v1.RetireMemberRequest
+	14, // 15: claviger.v1.Cluster.SaveSnapshot:input_type -> claviger.v1.SaveSnapshotRequest
+	16, // 16: claviger.v1.Cluster.ConfirmSnapshot:input_type -> claviger.v1.ConfirmSnapshotRequest
+	19, // 17: claviger.v1.Cluster.GetBackupStatus:input_type -> claviger.v1.GetBackupStatusRequest
+	21, // 18: claviger.v1.Cluster.RestoreSnapshot:input_type -> claviger.v1.RestoreSnapshotRequest
+	2,  // 19: claviger.v1.Cluster.GetClusterStatus:output_type -> claviger.v1.GetClusterStatusResponse
+	7,  // 20: claviger.v1.Cluster.TransferLeader:output_type -> claviger.v1.TransferLeaderResponse
+	9,  // 21: claviger.v1.Cluster.CreateJoinTicket:output_type -> claviger.v1.CreateJoinTicketResponse
+	11, // 22: claviger.v1.Cluster.SetMemberRole:output_type -> claviger.v1.SetMemberRoleResponse
+	13, // 23: claviger.v1.Cluster.RetireMember:output_type -> claviger.v1.RetireMemberResponse
+	15, // 24: claviger.v1.Cluster.SaveSnapshot:output_type -> claviger.v1.SaveSnapshotResponse
+	17, // 25: claviger.v1.Cluster.ConfirmSnapshot:output_type -> claviger.v1.ConfirmSnapshotResponse
+	20, // 26: claviger.v1.Cluster.GetBackupStatus:output_type -> claviger.v1.GetBackupStatusResponse
+	22, // 27: claviger.v1.Cluster.RestoreSnapshot:output_type -> claviger.v1.RestoreSnapshotResponse
+	19, // [19:28] is the sub-list for method output_type
+	10, // [10:19] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_cluster_proto_init() }
@@ -1795,14 +1962,15 @@ func file_claviger_v1_cluster_proto_init() {
 	file_claviger_v1_common_proto_init()
 	file_claviger_v1_keys_proto_init()
 	file_claviger_v1_seal_proto_init()
-	file_claviger_v1_cluster_proto_msgTypes[3].OneofWrappers = []any{}
+	file_claviger_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
+	file_claviger_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_cluster_proto_rawDesc), len(file_claviger_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -42,6 +42,9 @@ type RolesClient interface {
 	//
 	// This call cannot set the rights `reencrypt` and `administer`. The identity keeps those two rights, unless the call makes it an
 	// administrator.
+	//
+	// From feature level 9 on, the holder of a share can also make this call, with only the administrator's role in it. The identity then
+	// keeps its other roles, which the response does not show. The call waits until a threshold of custodians approves it.
 	SetRole(ctx context.Context, in *SetRoleRequest, opts ...grpc.CallOption) (*SetRoleResponse, error)
 	// Returns the roles and rights of one identity. The response omits the rights `reencrypt` and `administer`. Use ListGrants to see
 	// them.
@@ -197,6 +200,9 @@ type RolesServer interface {
 	//
 	// This call cannot set the rights `reencrypt` and `administer`. The identity keeps those two rights, unless the call makes it an
 	// administrator.
+	//
+	// From feature level 9 on, the holder of a share can also make this call, with only the administrator's role in it. The identity then
+	// keeps its other roles, which the response does not show. The call waits until a threshold of custodians approves it.
 	SetRole(context.Context, *SetRoleRequest) (*SetRoleResponse, error)
 	// Returns the roles and rights of one identity. The response omits the rights `reencrypt` and `administer`. Use ListGrants to see
 	// them.

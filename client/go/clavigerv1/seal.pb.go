@@ -228,11 +228,11 @@ type GetSealStatusResponse struct {
 	HasResharing *bool `protobuf:"varint,29,opt,name=has_resharing,json=hasResharing,proto3,oneof" json:"has_resharing,omitempty"`
 	// The node's own certificates, and the CA that expires first in each CA file.
 	Certificates []*CertificateValidity `protobuf:"bytes,40,rep,name=certificates,proto3" json:"certificates,omitempty"`
-	// The newest certificates of up to 1,024 callers that have connected since the node started, if they last less than 12 weeks.
-	// Workloads are left out. Only administrators and auditors get this list.
-	ShortLivedCallers []*CertificateValidity `protobuf:"bytes,41,rep,name=short_lived_callers,json=shortLivedCallers,proto3" json:"short_lived_callers,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The newest certificates of up to 1,024 callers that have connected since the node started, if they last less than 360 days or
+	// belong to a custodian. Workloads are left out. Only administrators and auditors get this list.
+	CallerCertificates []*CertificateValidity `protobuf:"bytes,41,rep,name=caller_certificates,json=callerCertificates,proto3" json:"caller_certificates,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *GetSealStatusResponse) Reset() {
@@ -461,9 +461,9 @@ func (x *GetSealStatusResponse) GetCertificates() []*CertificateValidity {
 	return nil
 }
 
-func (x *GetSealStatusResponse) GetShortLivedCallers() []*CertificateValidity {
+func (x *GetSealStatusResponse) GetCallerCertificates() []*CertificateValidity {
 	if x != nil {
-		return x.ShortLivedCallers
+		return x.CallerCertificates
 	}
 	return nil
 }
@@ -3820,7 +3820,7 @@ var File_claviger_v1_seal_proto protoreflect.FileDescriptor
 const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\n" +
 	"\x16claviger/v1/seal.proto\x12\vclaviger.v1\x1a\x1bclaviger/v1/approvals.proto\x1a\x18claviger/v1/common.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x16\n" +
-	"\x14GetSealStatusRequest\"\xb4\t\n" +
+	"\x14GetSealStatusRequest\"\xb5\t\n" +
 	"\x15GetSealStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12,\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x16.claviger.v1.SealStateR\x05state\x12\x18\n" +
@@ -3855,8 +3855,8 @@ const file_claviger_v1_seal_proto_rawDesc = "" +
 	"\x0edatabase_bytes\x18\x1b \x01(\x04H\x02R\rdatabaseBytes\x88\x01\x01\x12&\n" +
 	"\fhas_recovery\x18\x1c \x01(\bH\x03R\vhasRecovery\x88\x01\x01\x12(\n" +
 	"\rhas_resharing\x18\x1d \x01(\bH\x04R\fhasResharing\x88\x01\x01\x12D\n" +
-	"\fcertificates\x18( \x03(\v2 .claviger.v1.CertificateValidityR\fcertificates\x12P\n" +
-	"\x13short_lived_callers\x18) \x03(\v2 .claviger.v1.CertificateValidityR\x11shortLivedCallersB\n" +
+	"\fcertificates\x18( \x03(\v2 .claviger.v1.CertificateValidityR\fcertificates\x12Q\n" +
+	"\x13caller_certificates\x18) \x03(\v2 .claviger.v1.CertificateValidityR\x12callerCertificatesB\n" +
 	"\n" +
 	"\b_servingB\x12\n" +
 	"\x10_disk_free_bytesB\x11\n" +
@@ -4216,7 +4216,7 @@ var file_claviger_v1_seal_proto_depIdxs = []int32{
 	5,  // 2: claviger.v1.GetSealStatusResponse.held:type_name -> claviger.v1.HeldShare
 	61, // 3: claviger.v1.GetSealStatusResponse.certificate_expire_time:type_name -> google.protobuf.Timestamp
 	4,  // 4: claviger.v1.GetSealStatusResponse.certificates:type_name -> claviger.v1.CertificateValidity
-	4,  // 5: claviger.v1.GetSealStatusResponse.short_lived_callers:type_name -> claviger.v1.CertificateValidity
+	4,  // 5: claviger.v1.GetSealStatusResponse.caller_certificates:type_name -> claviger.v1.CertificateValidity
 	61, // 6: claviger.v1.CertificateValidity.start_time:type_name -> google.protobuf.Timestamp
 	61, // 7: claviger.v1.CertificateValidity.expire_time:type_name -> google.protobuf.Timestamp
 	6,  // 8: claviger.v1.InitializeRequest.custodians:type_name -> claviger.v1.CustodianKeys

@@ -52,6 +52,7 @@ async fn nodes_and_clients_name_an_expired_certificate() {
     let old_caller = cluster.callers.issue("service", "backup").unwrap();
     renew(&cluster, &old_caller.cert, "ca-callers", 1, -60);
     let backup = cluster.cli_as(&old_caller).with_program(binary("claviger-backup").unwrap());
+    fs::create_dir(cluster.folder.join("backups")).unwrap();
     assert_output(
         &backup.with("CLAVIGER_BACKUP_TO", cluster.folder.join("backups")),
         "once",

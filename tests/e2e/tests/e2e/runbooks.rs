@@ -452,15 +452,19 @@ fn restore_rehearsal_does_not_disturb_the_running_cluster() {
 fn every_runbook_is_in_the_list_and_followed_by_a_test() {
     let folder = format!("{}/../../deploy/runbooks", env!("CARGO_MANIFEST_DIR"));
     let list = std::fs::read_to_string(Path::new(&folder).join("README.md")).unwrap();
-    let here = concat!(include_str!("runbooks.rs"), include_str!("runbooks/certificates.rs"));
-    let appointment = include_str!("../../../years/appointment.py");
+    let here = concat!(
+        include_str!("runbooks.rs"),
+        include_str!("runbooks/appointment.rs"),
+        include_str!("runbooks/certificates.rs")
+    );
+    let scripts = concat!(include_str!("../../../years/appointment.py"), include_str!("../../pages/cluster/upkeep.sh"));
     for entry in std::fs::read_dir(&folder).unwrap() {
         let file = entry.unwrap().file_name().into_string().unwrap();
         let name = file.trim_end_matches(".md");
         assert!(name == "README" || list.contains(&format!("({file})")), "{file} is not in the list");
         assert!(
             name == "README"
-                || appointment.contains(&format!("\"deploy/runbooks/{file}\""))
+                || scripts.contains(&format!("deploy/runbooks/{file}"))
                 || here.contains(&format!("follow_runbook(\"{name}\")")),
             "{file} is followed by no test"
         );

@@ -54,7 +54,8 @@ class ApprovalsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ApproveRequest(self, request, context):
-        """Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests.
+        """Approves one pending call. The custodian signs the approval with their own key. Custodians cannot approve their own requests,
+        unless they appoint an administrator with SetRole.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -58,6 +58,32 @@ class CreateJoinTicketResponse(_message.Message):
     ticket: str
     def __init__(self, ticket: _Optional[str] = ..., expires_ms: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
+class DiskBudget(_message.Message):
+    __slots__ = ["audit_bytes", "audit_bytes_per_day", "days_until_full", "history_days", "keep_bytes", "keep_days", "keep_days_min", "reserve_bytes", "reserve_in_use", "top_caller", "top_caller_ratio"]
+    AUDIT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    AUDIT_BYTES_PER_DAY_FIELD_NUMBER: _ClassVar[int]
+    DAYS_UNTIL_FULL_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_DAYS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEEP_DAYS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_DAYS_MIN_FIELD_NUMBER: _ClassVar[int]
+    RESERVE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RESERVE_IN_USE_FIELD_NUMBER: _ClassVar[int]
+    TOP_CALLER_FIELD_NUMBER: _ClassVar[int]
+    TOP_CALLER_RATIO_FIELD_NUMBER: _ClassVar[int]
+    audit_bytes: int
+    audit_bytes_per_day: int
+    days_until_full: float
+    history_days: float
+    keep_bytes: int
+    keep_days: int
+    keep_days_min: int
+    reserve_bytes: int
+    reserve_in_use: bool
+    top_caller: str
+    top_caller_ratio: float
+    def __init__(self, reserve_bytes: _Optional[int] = ..., reserve_in_use: bool = ..., days_until_full: _Optional[float] = ..., audit_bytes: _Optional[int] = ..., audit_bytes_per_day: _Optional[int] = ..., history_days: _Optional[float] = ..., top_caller: _Optional[str] = ..., top_caller_ratio: _Optional[float] = ..., keep_bytes: _Optional[int] = ..., keep_days: _Optional[int] = ..., keep_days_min: _Optional[int] = ...) -> None: ...
+
 class GetBackupStatusRequest(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
@@ -83,7 +109,8 @@ class GetClusterStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetClusterStatusResponse(_message.Message):
-    __slots__ = ["feature_level", "leader", "lineage", "moving", "node", "nodes", "revision", "roster_epoch", "second_region", "term"]
+    __slots__ = ["disk_budget", "feature_level", "leader", "lineage", "moving", "node", "nodes", "revision", "roster_epoch", "second_region", "term"]
+    DISK_BUDGET_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
@@ -94,6 +121,7 @@ class GetClusterStatusResponse(_message.Message):
     ROSTER_EPOCH_FIELD_NUMBER: _ClassVar[int]
     SECOND_REGION_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
+    disk_budget: DiskBudget
     feature_level: int
     leader: int
     lineage: bytes
@@ -104,7 +132,7 @@ class GetClusterStatusResponse(_message.Message):
     roster_epoch: int
     second_region: SecondRegion
     term: int
-    def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ..., second_region: _Optional[_Union[SecondRegion, _Mapping]] = ...) -> None: ...
+    def __init__(self, lineage: _Optional[bytes] = ..., node: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeStatus, _Mapping]]] = ..., revision: _Optional[int] = ..., roster_epoch: _Optional[int] = ..., moving: bool = ..., feature_level: _Optional[int] = ..., second_region: _Optional[_Union[SecondRegion, _Mapping]] = ..., disk_budget: _Optional[_Union[DiskBudget, _Mapping]] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
     __slots__ = ["address", "allow_stale_ms", "applied_index", "auto_unseal", "clock_time", "commit", "disk", "feature_level", "feature_level_max", "hsm_keys_missing", "key_hash", "last_log_index", "links", "location", "matched_index", "node", "not_serving_reason", "pid", "reachable", "refuses", "reload_failed", "revision", "role", "seated", "serving", "state", "term", "unlocked_slots", "unreadable_records", "version", "votes", "wanted"]

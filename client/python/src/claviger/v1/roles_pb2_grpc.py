@@ -79,6 +79,9 @@ class RolesServicer(object):
 
         This call cannot set the rights `reencrypt` and `administer`. The identity keeps those two rights, unless the call makes it an
         administrator.
+
+        From feature level 9 on, the holder of a share can also make this call, with only the administrator's role in it. The identity then
+        keeps its other roles, which the response does not show. The call waits until a threshold of custodians approves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -235,8 +235,9 @@ class GetSealStatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetSealStatusResponse(_message.Message):
-    __slots__ = ["auto_unseal", "ceremony", "certificate_expire_time", "certificates", "cluster", "commit", "database_bytes", "disk_free_bytes", "generation", "has_recovery", "has_resharing", "held", "hsm", "lineage", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "serving", "share_epoch", "shares", "short_lived_callers", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for"]
+    __slots__ = ["auto_unseal", "caller_certificates", "ceremony", "certificate_expire_time", "certificates", "cluster", "commit", "database_bytes", "disk_free_bytes", "generation", "has_recovery", "has_resharing", "held", "hsm", "lineage", "node", "not_serving_reason", "region", "rehearsal", "seal_epoch", "serving", "share_epoch", "shares", "slot_kind", "state", "stays_sealed", "threshold", "version", "waits_for"]
     AUTO_UNSEAL_FIELD_NUMBER: _ClassVar[int]
+    CALLER_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     CEREMONY_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_EXPIRE_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -258,7 +259,6 @@ class GetSealStatusResponse(_message.Message):
     SERVING_FIELD_NUMBER: _ClassVar[int]
     SHARES_FIELD_NUMBER: _ClassVar[int]
     SHARE_EPOCH_FIELD_NUMBER: _ClassVar[int]
-    SHORT_LIVED_CALLERS_FIELD_NUMBER: _ClassVar[int]
     SLOT_KIND_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     STAYS_SEALED_FIELD_NUMBER: _ClassVar[int]
@@ -266,6 +266,7 @@ class GetSealStatusResponse(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     auto_unseal: str
+    caller_certificates: _containers.RepeatedCompositeFieldContainer[CertificateValidity]
     ceremony: Ceremony
     certificate_expire_time: _timestamp_pb2.Timestamp
     certificates: _containers.RepeatedCompositeFieldContainer[CertificateValidity]
@@ -287,14 +288,13 @@ class GetSealStatusResponse(_message.Message):
     serving: bool
     share_epoch: int
     shares: int
-    short_lived_callers: _containers.RepeatedCompositeFieldContainer[CertificateValidity]
     slot_kind: str
     state: SealState
     stays_sealed: str
     threshold: int
     version: str
     waits_for: str
-    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., disk_free_bytes: _Optional[int] = ..., database_bytes: _Optional[int] = ..., has_recovery: bool = ..., has_resharing: bool = ..., certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ..., short_lived_callers: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node: _Optional[int] = ..., state: _Optional[_Union[SealState, str]] = ..., cluster: _Optional[str] = ..., region: _Optional[str] = ..., lineage: _Optional[bytes] = ..., generation: _Optional[int] = ..., seal_epoch: _Optional[int] = ..., threshold: _Optional[int] = ..., shares: _Optional[int] = ..., slot_kind: _Optional[str] = ..., ceremony: _Optional[_Union[Ceremony, _Mapping]] = ..., version: _Optional[str] = ..., waits_for: _Optional[str] = ..., share_epoch: _Optional[int] = ..., held: _Optional[_Union[HeldShare, _Mapping]] = ..., hsm: _Optional[str] = ..., auto_unseal: _Optional[str] = ..., stays_sealed: _Optional[str] = ..., commit: _Optional[str] = ..., rehearsal: bool = ..., serving: bool = ..., not_serving_reason: _Optional[str] = ..., certificate_expire_time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., disk_free_bytes: _Optional[int] = ..., database_bytes: _Optional[int] = ..., has_recovery: bool = ..., has_resharing: bool = ..., certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ..., caller_certificates: _Optional[_Iterable[_Union[CertificateValidity, _Mapping]]] = ...) -> None: ...
 
 class HeldShare(_message.Message):
     __slots__ = ["checksum", "index"]
