@@ -83,11 +83,13 @@ pub(super) fn fill_disk(runner: &mut FaultRunner) -> Result<()> {
     runner.hold_fault()?;
     runner.cluster.volume(victim)?.free()?;
     interrupt::sleep(EXIT_TIME_MAX)?;
-    let has_noticed = find_disk_fault_line(&runner.cluster.read_log(victim)?[log_start..]).is_some();
-    if has_noticed && runner.cluster.process(victim)?.exit_status()?.is_some() {
+
+    let log = runner.cluster.read_log(victim)?.split_off(log_start);
+    let has_failed = find_disk_fault_line(&log).is_some();
+    if has_failed && runner.cluster.process(victim)?.exit_status()?.is_some() {
         runner.cluster.start_nodes(&[victim])?;
     }
-    runner.end_fault(has_noticed)
+    runner.end_fault(has_failed || log.contains("the disk is full except for its reserve"))
 }
 
 /// The syncs of one voter, usually the leader, do not return for a while.
