@@ -16,9 +16,8 @@ start_node() {
 find_step() { grep "^     claviger .*$1" "$2"; }
 as_custodians() { for name in "${@:2}"; do (cd "acme/custodian-$name"; sh -c "$(find_step "$1" STEPS.txt)"); done; }
 approve_all() {
-  for request in $(claviger approval list --output json | jq -r '.requests[] | select(.wanted > 0) | .request'); do
-    for name in ada ben cleo; do (cd acme/custodian-$name; sh -c "$(find_step sign STEPS.txt | sed "s/REQUEST/$request --yes/")"); done
-  done
+  requests=$(claviger approval list --output json | jq -r '[.requests[] | select(.wanted > 0) | .request] | join(" ")')
+  for name in ada ben cleo; do (cd acme/custodian-$name; sh -c "$(find_step sign STEPS.txt | sed "s/--all/$requests --yes/")"); done
 }
 fails_with() { if "${@:2}" > said 2>&1; then false; fi; cat said; grep -q "$1" said; }
 
