@@ -48,13 +48,15 @@ pub async fn render_page(client: &Client, settings: &CliSettings, query: &Query)
     }
 }
 
-/// True for the successful calls that looking at the console causes. None of them returns key material.
+/// True for the calls that looking at the console causes, unless they were refused. None of them returns key material.
 fn is_console_read(record: &v1::AuditPage) -> bool {
     use Operation::{
         GetCaller, GetClusterStatus, GetKey, GetRecovery, GetResharing, GetSealStatus, ReadAudit, TailAudit,
     };
     let reads = [GetCaller, GetClusterStatus, GetKey, GetRecovery, GetResharing, GetSealStatus, ReadAudit, TailAudit];
-    record.outcome == "ok"
+
+    // The console hangs up when a check takes too long, or when the viewer leaves the page.
+    matches!(record.outcome.as_str(), "ok" | "deadline")
         && (record.operation.starts_with("List") || reads.iter().any(|read| read.as_str() == record.operation))
 }
 
