@@ -174,6 +174,10 @@ mod tests {
 
     #[test]
     fn read_of_an_older_version_is_invalid_for_both_checkers() {
+        if claviger_needs::skip_without("go") {
+            return;
+        }
+
         assert_valid(&check(&history_after_rotation([register_call(Operation::GetKey, 5_000, 2)])));
         let verdict =
             check(&history_after_rotation([Call { node: Some(3), ..register_call(Operation::GetKey, 5_000, 1) }]));
@@ -183,6 +187,10 @@ mod tests {
 
     #[test]
     fn stale_read_may_be_two_seconds_old() {
+        if claviger_needs::skip_without("go") {
+            return;
+        }
+
         let stale = |began_ms| Call { allow_stale_ms: 2_000, ..register_call(Operation::GetKey, began_ms, 1) };
         assert_valid(&check(&history_after_rotation([stale(5_900)])));
         assert_violation(&check(&history_after_rotation([stale(6_100)])), "a stale GetKey");
@@ -190,6 +198,10 @@ mod tests {
 
     #[test]
     fn unknown_change_may_take_effect_late_and_failed_change_may_not() {
+        if claviger_needs::skip_without("go") {
+            return;
+        }
+
         let with_disable = |outcome| {
             let disable = Call { outcome, ..successful_call(ClientKind::Register, Operation::DisableKey, 5_000) };
             let encrypt = |began_ms| successful_call(ClientKind::Register, Operation::Encrypt, began_ms);
@@ -202,6 +214,10 @@ mod tests {
 
     #[test]
     fn recovery_may_lose_the_last_change() {
+        if claviger_needs::skip_without("go") {
+            return;
+        }
+
         let mut history = history_after_rotation([register_call(Operation::GetKey, 9_000, 1)]);
         history.faults.push(recovery_fault(1, 5_000..8_000));
         assert_valid(&check(&history));

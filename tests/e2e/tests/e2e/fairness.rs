@@ -19,10 +19,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::Code;
+
+/// `cargo test` would run these floods at the same time, and each would measure the others.
+static TURN: Mutex<()> = Mutex::const_new(());
 
 const LIST: &str = "/claviger.v1.Keys/ListKeys";
 const STATUS: &str = "/claviger.v1.Cluster/GetClusterStatus";
@@ -105,6 +108,7 @@ async fn measure_other_caller_during_flood(cluster: &ProcessCluster, call: (&str
 
 #[test]
 fn two_thousand_lists_of_one_caller_do_not_keep_others_waiting() {
+    let _turn = TURN.blocking_lock();
     block_on_test_with_timeout(async {
         let cluster = start_node_with_full_page_of_keys("lists").await;
         let waits = measure_other_caller_during_flood(&cluster, (LIST, &list_request())).await;
@@ -114,6 +118,7 @@ fn two_thousand_lists_of_one_caller_do_not_keep_others_waiting() {
 
 #[test]
 fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
+    let _turn = TURN.blocking_lock();
     block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "looks").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
@@ -139,6 +144,7 @@ fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
 /// One caller stops reading, while another reads a decrypted file slowly the whole time.
 #[test]
 fn node_bounds_unread_responses_and_closes_their_connection() {
+    let _turn = TURN.blocking_lock();
     block_on_test_with_timeout(async {
         let cluster = start_node_with_full_page_of_keys("unread").await;
         let pid = cluster.node(1).unwrap().pid().unwrap();
@@ -229,6 +235,7 @@ fn signal_node(cluster: &ProcessCluster, node: u64, signal: Signal) {
 /// stream it reads every response.
 #[test]
 fn node_bounds_unread_stream_items_and_ends_the_stream_with_a_reason() {
+    let _turn = TURN.blocking_lock();
     block_on_test_with_timeout(async {
         let cluster = ProcessCluster::start_open(3, "items").await.unwrap();
         ensure_key(&cluster, TEST_KEY).await.unwrap();
