@@ -3,7 +3,7 @@
 
 use crate::prng::derive_seed;
 use age::x25519;
-use bech32::{ToBase32, Variant};
+use bech32::{Bech32, Hrp};
 use claviger_core::cluster::member_list::CustodianKeys;
 use claviger_core::crypto::{SigningKey, key_encoding, sign};
 use claviger_core::custody::consent::Consent;
@@ -136,7 +136,7 @@ impl CustodianCredentials {
 pub fn custodian_credentials(seed: u64, number: u8) -> CustodianCredentials {
     let principal = SimPrincipal::new(seed, "custodian", &format!("holder{number}"));
     let secret = derive_seed(seed, &format!("age {number}"));
-    let text = bech32::encode("age-secret-key-", secret.to_base32(), Variant::Bech32).expect("a good prefix");
+    let text = bech32::encode::<Bech32>(Hrp::parse_unchecked("age-secret-key-"), &secret).expect("32 bytes fit");
     let age: x25519::Identity = text.to_uppercase().parse().expect("the text form of an age identity");
     let signing = signing_key_from_seed(derive_seed(seed, &format!("custodian {number}")));
     let keys = CustodianKeys::with_signed_duties(principal.identity().clone(), age.to_public().to_string(), &signing);

@@ -28,7 +28,7 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::AckBeforeSync | Mutant::MarkNotRead | Mutant::TermForgottenEarly => Invariant::NoNodeFailure,
         Mutant::HeldBatchDropped => Invariant::StateAgreement,
         // Raft stops when a follower lacks entries that it has acknowledged.
-        Mutant::PrefixWithoutEntries => Invariant::NoNodeFailure,
+        Mutant::NoElectionBackoff => Invariant::StableLeader,
         Mutant::OpenedUnproven => Invariant::SnapshotTrust,
         Mutant::ReadWithoutBarrier | Mutant::ReliesNotCompared => Invariant::Linearizable,
         Mutant::AliasNameNotWatched | Mutant::AliasReadWithoutBarrier => Invariant::Linearizable,
@@ -81,7 +81,7 @@ pub fn needs_hsm_keys(mutant: Mutant) -> bool {
 }
 
 pub fn needs_leadership_checks(mutant: Mutant) -> bool {
-    matches!(mutant, Mutant::CampaignWithoutPreVote | Mutant::CutLeaderStays)
+    matches!(mutant, Mutant::CampaignWithoutPreVote | Mutant::CutLeaderStays | Mutant::NoElectionBackoff)
 }
 
 pub fn needs_safe_rotation(mutant: Mutant) -> bool {

@@ -270,7 +270,7 @@ impl RunPlan {
             client_timeout_ms_max: prng.log_uniform(2_000, 60_000),
             answer_lost_once_in: *prng.pick(&[0, 20, 100]).expect("not empty"),
             timings: with_random_retention_and_chunk_size(
-                draw_random_ledger_timings(&prng),
+                maybe_use_default_timeouts(draw_random_ledger_timings(&prng), &Prng::new(seed, "default timeouts")),
                 &Prng::new(seed, "snapshots"),
             ),
             request_wait: Duration::from_millis(prng.log_uniform(2_000, 30_000)),
@@ -485,6 +485,15 @@ fn draw_random_ledger_timings(prng: &Prng) -> LedgerTimings {
         checkpoint_entries: prng.log_uniform(10, 300),
         tick_ms: prng.log_uniform(2_000, 60_000),
         ..LedgerTimings::default()
+    }
+}
+
+fn maybe_use_default_timeouts(timings: LedgerTimings, prng: &Prng) -> LedgerTimings {
+    let LedgerTimings { heartbeat_ms, election_min_ms, election_max_ms, .. } = LedgerTimings::default();
+    if prng.is_true_once_in(4) {
+        LedgerTimings { heartbeat_ms, election_min_ms, election_max_ms, ..timings }
+    } else {
+        timings
     }
 }
 

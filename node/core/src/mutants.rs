@@ -169,8 +169,8 @@ mutants! {
     CampaignWithoutPreVote "campaign-without-pre-vote";
     /// A leader keeps the lead as long as any member calls it.
     CutLeaderStays "cut-leader-stays";
-    /// A new leader sends no entries after the common prefix, but counts them as replicated.
-    PrefixWithoutEntries "prefix-without-entries";
+    /// Elections get no more time on slow disks.
+    NoElectionBackoff "no-election-backoff";
 }
 
 #[cfg(feature = "mutants")]

@@ -7,7 +7,7 @@ use crate::rollback_check::DiskFacts;
 use bytes::Bytes;
 use claviger_proto::peer::v1 as pb;
 use openraft::entry::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{EmptyNode, LogId as RaftLogId};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,7 +78,7 @@ where
 
 fn fuzz_raft_wire(bytes: &[u8]) {
     check_wire_round_trip::<AppendEntriesRequest<Types>>(bytes);
-    check_wire_round_trip::<AppendEntriesResponse<Types>>(bytes);
+    check_wire_round_trip::<crate::raft::wire::AppendReply>(bytes);
     check_wire_round_trip::<VoteRequest<Types>>(bytes);
     check_wire_round_trip::<VoteResponse<Types>>(bytes);
     check_wire_round_trip::<TransferLeaderRequest<Types>>(bytes);

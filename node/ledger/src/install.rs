@@ -11,7 +11,7 @@ use claviger_env::runtime;
 use futures_util::future::{Either, select};
 use futures_util::poll;
 use openraft::RaftState;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -71,7 +71,7 @@ impl SnapshotInstaller {
     pub async fn submit_append_in_order(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<AppendEntriesResponse<Types>, FrameRejection> {
+    ) -> Result<AppendResult<Types>, FrameRejection> {
         let raft = &self.0.raft;
         self.record_leader(&request.vote);
         if request.entries.is_empty() {

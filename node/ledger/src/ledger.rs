@@ -15,10 +15,10 @@ use crate::node_files::NodeFiles;
 use crate::peer_handler::LedgerFrameHandler;
 use crate::peers::Peers;
 use crate::propose::Proposer;
-use crate::raft::Raft;
 use crate::raft::log::RaftLog;
 use crate::raft::snapshot_receiver::SnapshotReceiver;
 use crate::raft::store::SharedState;
+use crate::raft::{Raft, quorum_answer_age};
 use crate::read_index::ReadIndex;
 use crate::rollback_check::RollbackCheck;
 use crate::types::{
@@ -46,6 +46,12 @@ use std::time::Duration;
 /// Longest wait for a leader change before the read index is requested again. It doubles while nothing changes.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Far less than an election takes, and more than a write takes on a fast disk.
+const JUST_CONFIRMED: Duration = Duration::from_millis(10);
+/// One in the log and one in the state, and each may wait for an earlier sync.
+const SYNCS_PER_ENTRY_MAX: u32 = 4;
+/// Callers should not wait for a node with a slower disk, but try another one.
+const USABLE_SYNC_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// A handle to this node's replica of the ledger. Cheap to clone.
 #[derive(Clone)]
@@ -68,6 +74,7 @@ struct LedgerParts {
     hand_over: Arc<HandOver>,
     rollback_check: Arc<RollbackCheck>,
     halt: HaltHandle,
+    disk_sync_time: Mutex<Option<Duration>>,
     /// Held while the genesis is changed.
     genesis_lock: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<runtime::JoinHandle<()>>>,
@@ -162,7 +169,7 @@ impl Ledger {
     }
 
     /// As [`Ledger::wait_for_read_index`], but fails earlier if no leader is confirmed within `stall`, or if this node then applies nothing
-    /// for that long.
+    /// for that long. A slow disk gets up to three times as long.
     pub async fn wait_for_read_index_or_stall(
         &self,
         stall: Duration,
@@ -185,9 +192,8 @@ impl Ledger {
         let mut position = *self.0.shared_state.applied_position.borrow();
         while position.index < confirmed.index {
             let applied = position.index;
-            position = self
-                .wait_for_position(deadline.min(runtime::now() + stall), |r| (r.index > applied).then_some(*r))
-                .await?;
+            let stalled_at = runtime::now() + stall + self.slow_disk_allowance().min(stall * 2);
+            position = self.wait_for_position(deadline.min(stalled_at), |r| (r.index > applied).then_some(*r)).await?;
         }
         let divergence = &self.0.shared_state.divergence;
         if divergence.is_state_in_doubt() {
@@ -200,6 +206,33 @@ impl Ledger {
         }
         self.0.read_index.mark_caught_up(&confirmed);
         Ok(AppliedPosition { started_at: confirmed.started_at, ..position })
+    }
+
+    pub fn set_disk_sync_time(&self, time: Duration) {
+        *self.0.disk_sync_time.lock() = Some(time);
+    }
+
+    /// How long this node's syncs have recently taken. `None` if they are not measured.
+    pub fn disk_sync_time(&self) -> Option<Duration> {
+        *self.0.disk_sync_time.lock()
+    }
+
+    /// How long this node may need to apply a committed entry, only because its disk is slow.
+    pub fn slow_disk_allowance(&self) -> Duration {
+        let sync_time = self.disk_sync_time().filter(|time| *time <= USABLE_SYNC_TIME_MAX);
+        sync_time.unwrap_or_default() * SYNCS_PER_ENTRY_MAX
+    }
+
+    /// True if this node leads, a majority has followed it a moment ago, and no follower shows more than this node's view. This relies on
+    /// a clock, so it may save a round trip before a transaction, but never before an answer.
+    pub fn has_just_confirmed_lead(&self) -> bool {
+        let Some(announced) = self.0.shared_state.announced_commit.latest() else { return false };
+        let is_own_term = self.0.log.durable_vote().is_some_and(|vote| vote.leader_id == announced.leader_id);
+
+        is_own_term
+            && quorum_answer_age(&self.0.raft).is_some_and(|age| age <= JUST_CONFIRMED)
+            && self.view().applied_position().index >= announced.index
+            && self.last_confirmed_round_start().is_some()
     }
 
     /// True if the last read index round found no leader with a majority.

@@ -3,7 +3,7 @@
 
 use crate::peers::Peers;
 use crate::raft::store::SharedState;
-use crate::raft::{LeaderId, LogId, Raft, Vote};
+use crate::raft::{LeaderId, Raft};
 use claviger_core::cluster::member_list::MemberList;
 use claviger_core::name::NodeId;
 use claviger_env::runtime;
@@ -76,7 +76,13 @@ impl MembershipReconciler {
         if !self.raft.is_leader() || self.peers.pending_mandate().is_some() {
             return Ok(None);
         }
-        let Some(lead) = self.own_committed_leader_id() else { return Ok(None) };
+
+        // Until a leader has applied an entry of its own term, its member list may be outdated.
+        let lead = self.raft.metrics().borrow_watched().vote.leader_id;
+        if self.raft.metrics().borrow_watched().last_applied.is_none_or(|last| last.leader_id != lead) {
+            return Ok(None);
+        }
+
         let member_list = self.shared_state.view.read().member_list().cloned();
         let Some(step) = member_list.and_then(|member_list| {
             next_membership_step(&member_list, &self.current_membership(), self.peers.own_node_id())
@@ -86,13 +92,6 @@ impl MembershipReconciler {
         tracing::info!(?step, "changing Raft's membership to match the member list");
         let taken = runtime::timeout(STEP_TIMEOUT, self.execute_step(step.clone(), lead)).await;
         taken.map_err(|_| "it has not been confirmed yet")?.map(|()| Some(step))
-    }
-
-    /// The leader id under which this node may change the membership.
-    fn own_committed_leader_id(&self) -> Option<LeaderId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        leader_id_if_own_term_committed(&metrics.vote, metrics.cluster_committed.as_ref())
     }
 
     fn current_membership(&self) -> CurrentMembership {
@@ -129,14 +128,6 @@ impl MembershipReconciler {
         let still = [Precondition::CommittedLeaderId { committed_leader_id: lead }];
         self.raft.change_membership_if(change, true, still).await.map(drop).map_err(|why| why.to_string())
     }
-}
-
-/// The leader id of `vote`, if an entry of its own term is committed. Before that, a membership change of an earlier leader could still be
-/// committed beside a new one, by a majority that shares no node with the other: acknowledged writes would be lost. openraft checks this
-/// itself from 0.10.2 on.
-fn leader_id_if_own_term_committed(vote: &Vote, committed: Option<&LogId>) -> Option<LeaderId> {
-    let own = committed.is_some_and(|last| last.leader_id == vote.leader_id);
-    (vote.committed && own).then_some(vote.leader_id)
 }
 
 /// The next step towards the member list. `None` if the membership matches it, or a new voter has not caught up yet.
@@ -196,18 +187,6 @@ mod tests {
         let voters = voters.iter().map(|v| node_set(v)).collect();
         let by_log_length = caught_up.iter().copied().map(NodeId).collect();
         CurrentMembership { voters, nodes: node_set(nodes), caught_up: node_set(caught_up), by_log_length }
-    }
-
-    #[test]
-    fn refuses_to_change_the_membership_before_an_entry_of_its_own_term_is_committed() {
-        let at = |term, index| LogId::new(LeaderId { term, node_id: 1 }, index);
-        let leads = Vote::new_committed(3, 1);
-        assert_eq!(
-            [None, Some(at(2, 9))].map(|last| leader_id_if_own_term_committed(&leads, last.as_ref())),
-            [None, None]
-        );
-        assert_eq!(leader_id_if_own_term_committed(&leads, Some(&at(3, 10))), Some(leads.leader_id));
-        assert_eq!(leader_id_if_own_term_committed(&Vote::new(3, 1), Some(&at(3, 10))), None, "it is a candidate");
     }
 
     #[test]

@@ -7,8 +7,9 @@ use crate::divergence::{DivergenceSign, contradicts};
 use crate::install::SnapshotInstaller;
 use crate::leader_exit::LeaderExitWatch;
 use crate::peers::{FrameRejection, Peers};
+use crate::raft::network::last_log_id_of_request;
 use crate::raft::snapshot_receiver::{ReceiveOutcome, SnapshotReceiver, offered_last_log_id};
-use crate::raft::wire::{InvalidMessage, WireFormat, decode_required};
+use crate::raft::wire::{AppendReply, InvalidMessage, WireFormat, decode_required};
 use crate::raft::{LogId, Membership, Proposal, Raft, Snapshot, SnapshotMeta, Types, Vote, vote_to_ballot};
 use crate::read_index::ReadIndex;
 use crate::rollback_check::RollbackCheck;
@@ -23,10 +24,11 @@ use claviger_proto::peer::v1 as pb;
 use claviger_proto::peer::v1::{barrier_reply, propose_reply, raft_reply, raft_request};
 use openraft::entry::EntryPayload;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tracing::Instrument;
 
 /// Longest time for a forwarded proposal to be applied here. After that, its sender is told that the outcome is unknown.
 const PROPOSAL_MS_MAX: u64 = 10_000;
@@ -131,6 +133,10 @@ impl LedgerFrameHandler {
         let entries = request.entries.iter().map(|entry| entry.log_id);
         self.check_against_committed(from, &request.vote, request.leader_commit, entries.chain(request.prev_log_id))?;
         self.discovery.leaders.record_leader_message(from, request.leader_commit.map(|last| last.index));
+        if let Some(commit) = request.leader_commit {
+            self.discovery.log.election_backoff().record_commit(commit);
+        }
+
         for entry in &request.entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
                 // Entries of earlier leaders were checked when they were proposed. A new leader reports no commit before the first one of its own
@@ -148,9 +154,15 @@ impl LedgerFrameHandler {
             request.leader_commit = request.leader_commit.max(request.entries.last().map(|entry| entry.log_id));
         }
         self.rollback_check.memory.record_vote(from, vote_to_ballot(&request.vote));
-        let answer = self.installer.submit_append_in_order(request).await?;
-        let applied = self.discovery.log.last_applied().filter(|_| answer.is_conflict());
-        Ok(pb::RaftAppendReply { applied: applied.map(|last| last.to_wire()), ..answer.to_wire() })
+
+        let last = last_log_id_of_request(&request);
+        let reply = match self.installer.submit_append_in_order(request).await? {
+            Ok(stored) if stored == last => AppendReply::Success,
+            Ok(stored) => AppendReply::Partial(stored),
+            Err(AppendError::Conflict { .. }) => AppendReply::Conflict(self.discovery.log.last_applied()),
+            Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
+        };
+        Ok(reply.to_wire())
     }
 
     /// Refuses a leader whose log contradicts what this node has committed. Raft would take the two logs for equal.
@@ -206,12 +218,18 @@ impl LedgerFrameHandler {
         vote: pb::RaftVoteRequest,
         is_pre_vote: bool,
     ) -> Result<pb::RaftVoteReply, FrameRejection> {
-        let request = VoteRequest::<Types>::from_wire(vote).map_err(to_unreadable_rejection)?;
+        let mut request = VoteRequest::<Types>::from_wire(vote).map_err(to_unreadable_rejection)?;
         self.check_vote_is_plausible(from, &request.vote)?;
+
         if !is_pre_vote {
+            // A transfer overrides the lease of this node's leader, unless that leader was elected after the transfer began.
+            let earlier_vote = Some(self.own_vote()).filter(|own| own.leader_id.term < request.vote.leader_id.term);
+            request.leadership_transfer_from = request.leadership_transfer_from.and(earlier_vote);
             return Ok(self.raft.vote(request).await.map_err(to_stopped_rejection)?.to_wire());
         }
+
         let mut response = self.raft.pre_vote(request.clone()).await.map_err(to_stopped_rejection)?;
+        response.vote_granted &= !self.discovery.log.election_backoff().is_pausing();
         response.vote_granted |= self.leader_exit.overrides_refusal(&request, &response);
         Ok(response.to_wire())
     }
@@ -255,7 +273,8 @@ impl LedgerFrameHandler {
             return Ok(self.newer_vote_reply());
         }
         let handler = self.clone();
-        runtime::spawn(async move { handler.receive_part_and_install(vote, part).await })
+        let span = tracing::error_span!("peer", node = from.0, kind = %"Snapshot");
+        runtime::spawn(async move { handler.receive_part_and_install(vote, part).await }.instrument(span))
             .await
             .map_err(|_| FrameRejection::Stopped)?
     }
@@ -310,6 +329,8 @@ impl LedgerFrameHandler {
         if !self.peers.is_batch_admissible(&signed) {
             return Err(FrameRejection::Unsigned);
         }
+
+        self.discovery.shared_state.commit_delay.record_waiting_follower(from);
         let limit = Duration::from_millis(PROPOSAL_MS_MAX);
         let (verdict, leader) = match propose_batch_to_local_raft(&self.raft, request.batch, limit).await {
             WriteOutcome::Applied => (propose_reply::Verdict::Applied, None),
@@ -344,6 +365,8 @@ impl LedgerFrameHandler {
         if let Some(leads) = request.leads {
             return self.answer_whether_following_leader(from, leads);
         }
+
+        self.discovery.shared_state.commit_delay.record_waiting_follower(from);
         let leader = self.read_index.leader();
         let (verdict, index) = if leader != Some(self.peers.own_node_id()) {
             (barrier_reply::Verdict::NotLeader, 0)

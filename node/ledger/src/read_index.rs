@@ -299,8 +299,8 @@ impl ReadIndex {
     /// No node shows an entry after this log index, unless there is a newer leader. `None` until this leader has told others a
     /// commit of its own term: until then it may not know everything that earlier leaders have committed.
     ///
-    /// Other nodes show only commits that this leader told them, and it notes each commit before it tells it. After a restart it does not
-    /// continue to lead (`enable_leader_restore`), because it would no longer know what it told before.
+    /// Other nodes show only commits that this leader told them, and it notes each commit before it tells it. It forgets them at a
+    /// restart, but then it can lead only in a new term.
     fn highest_visible_index(&self, vote: &Vote) -> Option<u64> {
         let announced =
             self.shared_state.announced_commit.latest().filter(|told| *told.committed_leader_id() == vote.leader_id)?;

@@ -57,6 +57,7 @@ pub(crate) fn new_certificate(uri: &str) -> Vec<u8> {
 impl TestPerson {
     pub(crate) fn new(name: &str) -> TestPerson {
         let uri = format!("spiffe://test/claviger/{name}");
+        #[expect(deprecated, reason = "custodians' files have X25519 keys")]
         let (identity, age) = (uri.parse().unwrap(), x25519::Identity::generate());
         TestPerson { identity, der: new_certificate(&uri), age }
     }

@@ -91,7 +91,7 @@ async fn crash_leader_and_time_failover(cluster: &mut LedgerCluster) -> Duration
 
 #[test]
 fn failover_completes_with_slow_syncs() {
-    for (sync_ms, within_ms) in [(0, 700), (50, 1_200), (80, 10_000)] {
+    for (sync_ms, within_ms) in [(0, 700), (50, 1_200), (80, 1_500), (400, 4_000), (1_000, 8_000)] {
         let took = block_on_with_simulated_time(async {
             crash_leader_and_time_failover(&mut start_cluster_with_io_limits(1, sync_ms * 1_000, 0).await).await
         });
@@ -223,5 +223,25 @@ fn far_node_replicates_every_write_despite_two_percent_frame_loss() {
             timed_write(&cluster, number, 1).await;
             wait_until_replicated(&cluster, far, number).await;
         }
+    });
+}
+
+#[test]
+fn leader_that_pauses_for_less_than_the_election_timeout_stays() {
+    block_on_with_simulated_time(async {
+        let cluster = start_cluster_with_io_limits(7, 0, 0).await;
+        let leader = cluster.leader().unwrap();
+        let ledger = cluster.ledger_of_node(leader).unwrap();
+        let context = cluster.runtime_context_of_node(leader).unwrap();
+        let term = ledger.status().term;
+
+        for _ in 0..10 {
+            tokio::time::sleep(Duration::from_millis(2_017)).await;
+            context.suspend();
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            context.resume();
+        }
+
+        assert_eq!(ledger.status().term, term);
     });
 }

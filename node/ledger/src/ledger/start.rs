@@ -89,6 +89,7 @@ impl Ledger {
             log: log.clone(),
             shared_state: shared_state.clone(),
             memory: memory.clone(),
+            missed_heartbeats: Default::default(),
         };
         let raft = Raft::new(node.0, raft_config, network, log.clone(), store).await;
         let raft = raft.map_err(|fatal| StartFailed::Raft(fatal.to_string()))?;
@@ -209,6 +210,7 @@ impl LedgerParts {
             hand_over,
             rollback_check,
             halt,
+            disk_sync_time: Mutex::default(),
             genesis_lock,
             tasks,
         }
@@ -241,6 +243,7 @@ impl LedgerParts {
         *self.tasks.lock() = vec![
             runtime::spawn(self.disk.clone().flush_when_idle_forever(self.halt.clone())),
             runtime::spawn(self.handler.leader_exit.clone().campaign_after_each_exit()),
+            runtime::spawn(self.shared_state.quorum_watch.clone().run_forever(self.raft.clone(), self.log.clone())),
             runtime::spawn(purger.purge_log_forever()),
             runtime::spawn(old_keys.run()),
             runtime::spawn(self.log.clone().write_watermarks_forever()),
@@ -316,8 +319,8 @@ async fn halt_when_raft_stops(
 }
 
 /// openraft's election timeout, in milliseconds, with which a follower asks for votes after a silence within the configured
-/// range. openraft adds the leader's lease, which is as long as the longest timeout. A candidate waits for votes only as long as
-/// the shortest timeout, and a voter syncs its disk twice before it answers: so the shortest is close to the longest.
+/// range. openraft adds the leader's lease, which is as long as the longest timeout. The shortest is close to the longest, because a
+/// pre-vote must arrive within it.
 fn election_timeout_range(timings: &LedgerTimings) -> Range<u64> {
     let (least, most) = (timings.election_min_ms, timings.election_max_ms);
     let (middle, spread) = ((least + most) / 2, most.saturating_sub(least) / 6);
@@ -327,11 +330,10 @@ fn election_timeout_range(timings: &LedgerTimings) -> Range<u64> {
 }
 
 fn raft_config(config: &LedgerConfig) -> Result<Arc<Config>, StartFailed> {
-    let LedgerTimings { heartbeat_ms, election_max_ms, .. } = config.timings;
     let election_timeout = election_timeout_range(&config.timings);
     let raft = Config {
         cluster_name: config.cluster.to_string(),
-        heartbeat_interval: heartbeat_ms,
+        heartbeat_interval: config.timings.heartbeat_ms,
         election_timeout_min: election_timeout.start,
         election_timeout_max: election_timeout.end,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.timings.snapshot_entries),
@@ -341,9 +343,8 @@ fn raft_config(config: &LedgerConfig) -> Result<Arc<Config>, StartFailed> {
         enable_pre_vote: Some(true),
         // The rollback check enables elections, once other nodes have reported what they know of this disk.
         enable_elect: false,
-        // Read index rounds rely on this: after a restart, a leader no longer knows which commits it has told others.
+        // A restarted leader would stand for election at once, before its rollback check.
         enable_leader_restore: Some(false),
-        quorum_loss_probe_interval: Some(2 * election_max_ms),
         ..Config::default()
     };
     raft.validate().map(Arc::new).map_err(|e| StartFailed::Config(e.to_string()))

@@ -1,6 +1,7 @@
 //! Raft's log and vote on the node's disk. Entries can be read from memory at once, and count as stored when the disk has confirmed them.
 //! Writes are never retried: a failed write halts the node.
 
+use super::election_backoff::ElectionBackoff;
 use super::log_cache::LogCache;
 use super::log_size::LogSize;
 use super::wire::{InvalidMessage, WireFormat, decode, encode};
@@ -17,7 +18,7 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogId as RaftLogId, OptionalSend};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -45,6 +46,7 @@ struct RaftLogState {
     halt: HaltHandle,
     watermarks: Arc<WatermarkWriter>,
     cache: Mutex<LogCache>,
+    election_backoff: Mutex<ElectionBackoff>,
     /// One more than the last applied index. Applied entries must never be truncated.
     applied_end: AtomicU64,
     /// Notified when more entries have become durable.
@@ -76,6 +78,7 @@ impl RaftLog {
             halt,
             watermarks,
             cache,
+            election_backoff: Mutex::default(),
             applied_end,
             durable_notify,
             watermark_notify,
@@ -151,6 +154,7 @@ impl RaftLog {
     pub fn set_applied(&self, last: LogId) {
         self.0.applied_end.fetch_max(last.index + 1, Ordering::Relaxed);
         self.0.cache.lock().set_applied(last);
+        self.election_backoff().record_commit(last);
         self.0.durable_notify.notify_waiters();
     }
 
@@ -218,6 +222,10 @@ impl RaftLog {
     /// The last durable vote. No leader or candidate learns of a vote before it is stored here.
     pub fn durable_vote(&self) -> Option<Vote> {
         self.0.cache.lock().vote
+    }
+
+    pub fn election_backoff(&self) -> MutexGuard<'_, ElectionBackoff> {
+        self.0.election_backoff.lock()
     }
 
     /// True if nothing was ever appended.
@@ -362,11 +370,16 @@ impl RaftLogStorage<Types> for RaftLog {
             self.0.cache.lock().vote = Some(*vote);
             return Ok(());
         }
+
+        let began = runtime::now();
         let mut batch = Batch::default();
         batch.put(Space::Raft, VOTE_KEY, encode(vote));
         self.write_to_disk_or_halt(batch).await?;
         self.0.cache.lock().vote = Some(*vote);
-        self.write_watermark(WatermarkUrgency::Now).await
+        self.write_watermark(WatermarkUrgency::Now).await?;
+
+        self.election_backoff().record_vote(vote.leader_id.term, runtime::now() - began);
+        Ok(())
     }
 
     // `committed` is not saved: after a restart, reads wait for a read index, and the leader says what is committed.
@@ -436,6 +449,8 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let end = upto.index + 1;
+        let only_frees_space = self.last_applied() >= Some(upto) && self.0.cache.lock().durable >= Some(upto);
+
         let mut batch = Batch::default();
         add_purge_to_batch(&upto, &mut batch);
         let written = {
@@ -445,6 +460,14 @@ impl RaftLogStorage<Types> for RaftLog {
             cache.last = cache.last.max(Some(upto));
             self.0.disk.write(batch)
         };
+
+        // Raft sends and answers no heartbeat until this call returns.
+        if only_frees_space {
+            let log = self.clone();
+            runtime::spawn(async move { written.await.map_err(|failed| log.halt_on_disk_error(failed)) });
+            return Ok(());
+        }
+
         written.await.map_err(|failed| self.halt_on_disk_error(failed))?;
         self.set_covered_by_snapshot(upto);
         Ok(())

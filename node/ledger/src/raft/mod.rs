@@ -1,11 +1,13 @@
 //! openraft, and everything that depends on it: its types, runtime, log, state machine and network.
 
 mod append_times;
-mod common_prefix;
+pub(crate) mod commit_delay;
+pub(crate) mod election_backoff;
 pub(crate) mod log;
 mod log_cache;
 pub(crate) mod log_size;
 pub(crate) mod network;
+pub(crate) mod quorum_watch;
 pub(crate) mod restore;
 mod runtime;
 pub(crate) mod snapshot;
@@ -23,6 +25,7 @@ use openraft::type_config::alias;
 use openraft_rt::WatchReceiver;
 use std::fmt;
 use std::pin::pin;
+use std::time::Duration;
 
 openraft::declare_raft_types!(
     /// The types that this cluster's Raft runs on.
@@ -76,6 +79,12 @@ pub(crate) fn ballot_to_leader_id(ballot: Ballot) -> LeaderId {
 
 pub(crate) fn log_id_to_watermark_position(id: &LogId) -> WatermarkPosition {
     WatermarkPosition { leader: leader_id_to_ballot(&id.leader_id), index: id.index }
+}
+
+/// How long ago this leader sent the newest message that a majority has answered. `None` on other nodes, and before the first answer.
+pub(crate) fn quorum_answer_age(raft: &Raft) -> Option<Duration> {
+    let sent_at = raft.metrics().borrow_watched().last_quorum_acked?;
+    Some(openraft_rt::Instant::elapsed(&*sent_at))
 }
 
 /// Runs a call to `leader`, and gives it up as soon as another leader is known. A leader that is cut off or paused never answers.

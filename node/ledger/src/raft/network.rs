@@ -1,11 +1,10 @@
 //! Raft's calls to other nodes, as frames. Every call has a deadline.
 
-use super::common_prefix::CommonPrefix;
 use super::log::{RaftLog, entry_size_in_bytes};
 use super::snapshot::SnapshotContent;
 use super::snapshot_sender::{SnapshotChunker, SnapshotSender};
 use super::store::SharedState;
-use super::wire::{InvalidMessage, WireFormat, decode_required};
+use super::wire::{AppendReply, InvalidMessage, WireFormat, decode_required};
 use super::{LogId, Snapshot, Types, Vote, log_id_to_watermark_position, vote_to_ballot};
 use crate::peers::{FrameRejection, Peers};
 use crate::rollback_check::DiskFactsStore;
@@ -14,32 +13,41 @@ use claviger_core::codec::Canonical;
 use claviger_core::name::{Digest, NodeId};
 use claviger_core::snapshot::CHUNKS_MAX;
 use claviger_env::network::PeerCallFailed;
+use claviger_env::runtime;
 use claviger_proto::peer::v1 as pb;
 use claviger_proto::peer::v1::{raft_reply, raft_request};
+use futures_util::Stream;
 use futures_util::future::{Either, select};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, RemoteError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, EmptyNode, OptionalSend};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Longest wait for the answer to an append, in milliseconds, without the time to transfer its bytes. It allows for a round trip to another
-/// continent and the syncs of a slow disk. openraft sends nothing else to that node meanwhile.
+/// continent. openraft sends nothing else to that node meanwhile.
 const APPEND_CALL_MS: u64 = 1_000;
+/// How much longer an append waits for a node that keeps answering heartbeats, because only its disk can be slow.
+const SLOW_APPEND_WAIT: Duration = Duration::from_secs(3);
+/// Longest wait for the answer to a heartbeat, in heartbeat intervals. openraft sends that node no other heartbeat meanwhile.
+const HEARTBEAT_CALL_INTERVALS: u32 = 2;
+/// Longest wait for a vote. A voter syncs its disk twice before it answers, and may have to store its own candidacy first.
+const VOTE_CALL_WAIT: Duration = Duration::from_secs(10);
 /// Throughput that a link needs for a node to follow the log, in bytes per millisecond: 4 Mbit/s.
 const LINK_BYTES_PER_MS_MIN: u64 = 500;
 /// Longest wait for the answer to the end of a snapshot, in milliseconds. The other node verifies and installs the snapshot meanwhile.
 const SNAPSHOT_CALL_MS: u64 = 30_000;
 /// Longest wait until a chunk is durable on the other node, in milliseconds. After that, the transfer continues where it was interrupted.
 const CHUNK_CALL_MS: u64 = 5_000;
-/// The leader's guess at the log that it has in common with a follower, and the follower's correction.
-const PREFIXES_TRIED_MAX: usize = 2;
 const UNREADABLE: &str = "the peer's answer cannot be read";
 
 /// Creates Raft's clients for other nodes. Heartbeats and snapshots have clients of their own, so that none of them
@@ -50,24 +58,33 @@ pub(crate) struct RaftClientFactory {
     pub shared_state: Arc<SharedState>,
     /// Records what other nodes acknowledge.
     pub memory: Arc<DiskFactsStore>,
+    pub missed_heartbeats: BTreeMap<u64, Arc<AtomicU64>>,
 }
 
 impl RaftNetworkFactory<Types> for RaftClientFactory {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> RaftClient {
-        RaftClient { prefix: CommonPrefix::from_last_applied(&self.log), ..self.client_for(target) }
+        self.client_for(target)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, _: &EmptyNode) -> RaftClient {
-        self.client_for(target)
+        RaftClient { sends_heartbeats: true, ..self.client_for(target) }
     }
 }
 
 impl RaftClientFactory {
-    fn client_for(&self, target: u64) -> RaftClient {
-        let (peers, shared_state, memory) = (self.peers.clone(), self.shared_state.clone(), self.memory.clone());
-        RaftClient { peers, shared_state, memory, target: NodeId(target), mismatched_snapshot: None, prefix: None }
+    fn client_for(&mut self, target: u64) -> RaftClient {
+        RaftClient {
+            peers: self.peers.clone(),
+            shared_state: self.shared_state.clone(),
+            memory: self.memory.clone(),
+            target: NodeId(target),
+            mismatched_snapshot: None,
+            log: self.log.clone(),
+            sends_heartbeats: false,
+            missed_heartbeats: self.missed_heartbeats.entry(target).or_default().clone(),
+        }
     }
 }
 
@@ -78,8 +95,10 @@ pub(crate) struct RaftClient {
     target: NodeId,
     /// A snapshot of which the other node has a part that does not match. The transfer begins again from the start.
     mismatched_snapshot: Option<Digest>,
-    /// `None` for heartbeats, and if no common prefix was found.
-    prefix: Option<CommonPrefix>,
+    log: RaftLog,
+    sends_heartbeats: bool,
+    /// Heartbeats that the target has not answered in time. All clients for one target share the count.
+    missed_heartbeats: Arc<AtomicU64>,
 }
 
 type RaftRpcError = RPCError<Types>;
@@ -119,32 +138,58 @@ impl RaftClient {
         }
     }
 
-    /// With a conflict, also returns the last entry that the other node has applied.
-    async fn send_append(
+    async fn send_heartbeat(
         &self,
-        request: AppendEntriesRequest<Types>,
-    ) -> Result<(AppendEntriesResponse<Types>, Option<LogId>), RaftRpcError> {
-        let (vote, previous) = (request.vote, request.prev_log_id);
-        let end = last_log_id_of_request(&request);
-        self.shared_state.announced_commit.record(request.leader_commit);
-        // openraft's own limit is shorter than a heartbeat interval. It is meant only for heartbeats, where openraft enforces it itself.
-        let deadline = append_timeout_for_size(request.entries.iter().map(entry_size_in_bytes).sum());
-        let body = raft_request::Body::Append(request.to_wire());
-        let (answer, applied) = match self.send_request_as_rpc(RPCTypes::AppendEntries, body, deadline).await? {
-            raft_reply::Body::Append(reply) => {
-                (decode_reply_field(Some(reply))?, decode_reply_field(reply.applied).ok())
-            }
-            _ => return Err(unreadable_reply_error()),
-        };
-        match &answer {
-            AppendEntriesResponse::Success => self.record_acknowledgement(&vote, end.as_ref()),
-            AppendEntriesResponse::PartialSuccess(matched) => self.record_acknowledgement(&vote, matched.as_ref()),
-            AppendEntriesResponse::Conflict if self.has_lost_acknowledged_entries(&vote, previous.as_ref()) => {
-                return Err(peer_rolled_back_error());
-            }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+        body: raft_request::Body,
+        interval: Duration,
+    ) -> Result<raft_reply::Body, RaftRpcError> {
+        let limit = interval * HEARTBEAT_CALL_INTERVALS;
+        let reply = self.send_request_as_rpc(RPCTypes::AppendEntries, body, limit).await;
+        self.missed_heartbeats.fetch_add(reply.is_err().into(), Relaxed);
+        reply
+    }
+
+    async fn send_entries(&self, body: raft_request::Body, bytes: usize) -> Result<raft_reply::Body, RaftRpcError> {
+        let limit = append_timeout_for_size(bytes);
+        let missed_before = self.missed_heartbeats.load(Relaxed);
+        let mut call = pin!(self.send_request_as_rpc(RPCTypes::AppendEntries, body, limit + SLOW_APPEND_WAIT));
+
+        match runtime::timeout(limit, &mut call).await {
+            Ok(reply) => reply,
+            Err(_) if bytes > 0 && self.missed_heartbeats.load(Relaxed) == missed_before => call.await,
+            Err(_) => Err(self.to_rpc_error(RPCTypes::AppendEntries, limit, PeerCallFailed::TimedOut)),
         }
-        Ok((answer, applied))
+    }
+
+    /// Records what the peer has acknowledged, and translates its reply for openraft.
+    fn accept_append_reply(
+        &self,
+        request: &AppendEntriesRequest<Types>,
+        reply: AppendReply,
+    ) -> Result<AppendResult<Types>, RaftRpcError> {
+        let sent = request.prev_log_id..=last_log_id_of_request(request);
+        let stored = match reply {
+            AppendReply::Success => *sent.end(),
+            AppendReply::Partial(stored) if sent.contains(&stored) => stored,
+            AppendReply::Partial(_) => return Err(unreadable_reply_error()),
+            AppendReply::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
+            AppendReply::Conflict(applied) => {
+                let log_id = request.prev_log_id.ok_or_else(unreadable_reply_error)?;
+                if self.has_lost_acknowledged_entries(&request.vote, &log_id) {
+                    return Err(peer_rolled_back_error());
+                }
+
+                // openraft continues after the applied entry. Without a hint it bisects the log, at one round trip for each step.
+                // A purged entry is no hint: it would cause a snapshot, although the peer's log may reach further.
+                let hint = applied
+                    .filter(|_| applied >= self.log.last_purged())
+                    .map(|applied| ConflictHint::new(vec![applied]));
+                return Ok(Err(AppendError::Conflict { log_id, hint }));
+            }
+        };
+
+        self.record_acknowledgement(&request.vote, stored.as_ref());
+        Ok(Ok(stored))
     }
 
     /// Records that the peer follows this leader and holds the log up to `upto`.
@@ -161,10 +206,10 @@ impl RaftClient {
 
     /// True if the peer lacks entries that it has acknowledged to this leader. Raft must not learn of that: it would never bring that node up to
     /// date, or would stop. The node itself halts when the rollback check tells it what it held.
-    fn has_lost_acknowledged_entries(&self, vote: &Vote, missing: Option<&LogId>) -> bool {
+    fn has_lost_acknowledged_entries(&self, vote: &Vote, missing: &LogId) -> bool {
         let acknowledged = self.memory.facts_about(self.target).acknowledged;
         let held = acknowledged.filter(|(to, _)| *to == vote_to_ballot(vote)).map(|(_, held)| held.index);
-        let lost = missing.is_some_and(|missing| held >= Some(missing.index));
+        let lost = held >= Some(missing.index);
         if lost {
             tracing::error!(node = self.target.0, "a node has lost log entries that it had acknowledged");
         }
@@ -282,27 +327,33 @@ impl RaftNetworkV2<Types> for RaftClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RaftRpcError> {
-        for _ in 0..PREFIXES_TRIED_MAX {
-            let Some(later) = self.prefix.as_ref().and_then(|prefix| prefix.request_after_prefix(&request)) else {
-                break;
-            };
-            let last = last_log_id_of_request(&later);
-            let (answer, applied) = self.send_append(later).await?;
-            let prefix = self.prefix.take();
-            match answer {
-                AppendEntriesResponse::Success => {
-                    self.prefix = prefix.zip(last).map(|(prefix, last)| prefix.extend_to(last));
-                    return Ok(answer);
-                }
-                AppendEntriesResponse::HigherVote(_) => return Ok(answer),
-                AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {
-                    self.prefix = prefix.zip(applied).and_then(|(prefix, applied)| prefix.shorten_to(applied));
-                }
-            }
+        option: RPCOption,
+    ) -> Result<AppendResult<Types>, RaftRpcError> {
+        if self.shared_state.quorum_watch.is_quiet(&request.vote) {
+            return Err(held_back_error());
         }
-        Ok(self.send_append(request).await?.0)
+
+        self.shared_state.announced_commit.record(request.leader_commit);
+        let body = raft_request::Body::Append(request.to_wire());
+        let reply = match self.sends_heartbeats {
+            true => self.send_heartbeat(body, option.hard_ttl()).await?,
+            false => self.send_entries(body, request.entries.iter().map(entry_size_in_bytes).sum()).await?,
+        };
+
+        let raft_reply::Body::Append(reply) = reply else { return Err(unreadable_reply_error()) };
+        self.accept_append_reply(&request, decode_reply_field(Some(reply))?)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RaftRpcError>>, RaftRpcError>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let requests = self.shared_state.commit_delay.merge_commits(self.target, requests);
+        stream_append_sequential(self, requests, option)
     }
 
     async fn vote(
@@ -312,9 +363,8 @@ impl RaftNetworkV2<Types> for RaftClient {
     ) -> Result<VoteResponse<Types>, RaftRpcError> {
         let vote = request.vote;
         let body = raft_request::Body::Vote(request.to_wire());
-        // As long as openraft waits, because a voter syncs its disk twice before it answers.
         let answer: VoteResponse<Types> =
-            match self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl()).await? {
+            match self.send_request_as_rpc(RPCTypes::Vote, body, option.hard_ttl().max(VOTE_CALL_WAIT)).await? {
                 raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply))?,
                 _ => return Err(unreadable_reply_error()),
             };
@@ -329,6 +379,10 @@ impl RaftNetworkV2<Types> for RaftClient {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RaftRpcError> {
+        if !self.log.election_backoff().may_campaign() {
+            return Err(held_back_error());
+        }
+
         let body = raft_request::Body::PreVote(request.to_wire());
         match self.send_request_as_rpc(RPCTypes::Vote, body, option.soft_ttl()).await? {
             raft_reply::Body::Vote(reply) => decode_reply_field(Some(reply)),
@@ -370,6 +424,8 @@ impl RaftNetworkV2<Types> for RaftClient {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RaftRpcError> {
+        self.log.election_backoff().record_transfer();
+
         let expected = request.last_log_id().copied();
         let body = raft_request::Body::Transfer(request.to_wire());
         match self.send_request_as_rpc(RPCTypes::TransferLeader, body, option.soft_ttl()).await? {
@@ -381,7 +437,7 @@ impl RaftNetworkV2<Types> for RaftClient {
 }
 
 /// The entry up to which a follower that accepts this request has the leader's log.
-fn last_log_id_of_request(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
+pub(crate) fn last_log_id_of_request(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
@@ -396,6 +452,10 @@ fn decode_reply_field<T: WireFormat>(field: Option<T::Message>) -> Result<T, Raf
 
 fn to_unreachable_error<E: std::error::Error + 'static>(failed: &E) -> RaftRpcError {
     RPCError::Unreachable(Unreachable::new(failed))
+}
+
+fn held_back_error() -> RaftRpcError {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error("the message was not sent, to let an election finish")))
 }
 
 fn peer_rolled_back_error() -> RaftRpcError {

@@ -86,6 +86,15 @@ impl openraft_rt::Instant for RaftInstant {
     fn now() -> Self {
         RaftInstant(runtime::now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        // The operators saturate.
+        Some(*self + duration).filter(|later| *later - *self == duration)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        Some(*self - duration).filter(|earlier| *self - *earlier == duration)
+    }
 }
 
 impl Add<Duration> for RaftInstant {

@@ -1,7 +1,9 @@
 //! The state machine as openraft sees it. It applies entries and stores their effects in one batch. After that, in this order: the
 //! view changes, caches drop changed records, waiting callers wake.
 
+use super::commit_delay::CommitDelay;
 use super::log::{RaftLog, entry_size_in_bytes};
+use super::quorum_watch::QuorumWatch;
 use super::snapshot::{ReceivedSnapshot, SnapshotContent};
 use super::snapshot_sender::SnapshotSender;
 use super::wire::{decode, encode};
@@ -54,6 +56,8 @@ pub(crate) struct SharedState {
     /// The snapshot that is being sent. Kept between two attempts, so that the second one can continue where the first was interrupted.
     pub outgoing_snapshot: Mutex<Option<Arc<SnapshotSender>>>,
     pub announced_commit: AnnouncedCommit,
+    pub commit_delay: CommitDelay,
+    pub quorum_watch: QuorumWatch,
     pub divergence: DivergenceSigns,
 }
 
@@ -235,6 +239,8 @@ impl StateMachineStore {
             state_copies: StateCopies::new(state_copy),
             outgoing_snapshot: Mutex::default(),
             announced_commit: AnnouncedCommit::default(),
+            commit_delay: CommitDelay::default(),
+            quorum_watch: QuorumWatch::default(),
             divergence: DivergenceSigns::new(),
         };
         let store = StateMachineStore {

@@ -8,7 +8,7 @@ use claviger_core::txn::BATCH_BYTES_MAX;
 use claviger_proto::peer::v1 as pb;
 use claviger_proto::peer::v1::{raft_append_reply, raft_entry};
 use openraft::entry::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{EmptyNode, LogId as RaftLogId};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,25 +163,42 @@ impl WireFormat for AppendEntriesRequest<Types> {
     }
 }
 
-impl WireFormat for AppendEntriesResponse<Types> {
+/// A follower's answer to an append. Unlike openraft's own type, it does not repeat the log ids of the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AppendReply {
+    Success,
+    /// The follower has stored the log only up to this entry.
+    Partial(Option<LogId>),
+    /// The follower lacks the previous entry, and has applied the log up to this one.
+    Conflict(Option<LogId>),
+    HigherVote(Vote),
+}
+
+impl WireFormat for AppendReply {
     type Message = pb::RaftAppendReply;
     fn to_wire(&self) -> pb::RaftAppendReply {
         use raft_append_reply::Verdict;
-        let (verdict, matched, vote) = match self {
-            AppendEntriesResponse::Success => (Verdict::Success, None, None),
-            AppendEntriesResponse::PartialSuccess(matched) => (Verdict::Partial, *matched, None),
-            AppendEntriesResponse::Conflict => (Verdict::Conflict, None, None),
-            AppendEntriesResponse::HigherVote(vote) => (Verdict::HigherVote, None, Some(vote.to_wire())),
-        };
-        pb::RaftAppendReply { verdict: verdict.into(), matched: matched.map(|l| l.to_wire()), vote, applied: None }
+        let only = |verdict: Verdict| pb::RaftAppendReply { verdict: verdict.into(), ..Default::default() };
+        match self {
+            AppendReply::Success => only(Verdict::Success),
+            AppendReply::Partial(last) => {
+                pb::RaftAppendReply { matched: last.map(|id| id.to_wire()), ..only(Verdict::Partial) }
+            }
+            AppendReply::Conflict(last) => {
+                pb::RaftAppendReply { applied: last.map(|id| id.to_wire()), ..only(Verdict::Conflict) }
+            }
+            AppendReply::HigherVote(vote) => {
+                pb::RaftAppendReply { vote: Some(vote.to_wire()), ..only(Verdict::HigherVote) }
+            }
+        }
     }
     fn from_wire(m: pb::RaftAppendReply) -> Result<Self, InvalidMessage> {
         use raft_append_reply::Verdict;
         match m.verdict() {
-            Verdict::Success => Ok(AppendEntriesResponse::Success),
-            Verdict::Partial => Ok(AppendEntriesResponse::PartialSuccess(decode_optional(m.matched)?)),
-            Verdict::Conflict => Ok(AppendEntriesResponse::Conflict),
-            Verdict::HigherVote => Ok(AppendEntriesResponse::HigherVote(decode_required(m.vote)?)),
+            Verdict::Success => Ok(AppendReply::Success),
+            Verdict::Partial => Ok(AppendReply::Partial(decode_optional(m.matched)?)),
+            Verdict::Conflict => Ok(AppendReply::Conflict(decode_optional(m.applied)?)),
+            Verdict::HigherVote => Ok(AppendReply::HigherVote(decode_required(m.vote)?)),
             Verdict::Unspecified => Err(InvalidMessage),
         }
     }
@@ -190,12 +207,16 @@ impl WireFormat for AppendEntriesResponse<Types> {
 impl WireFormat for VoteRequest<Types> {
     type Message = pb::RaftVoteRequest;
     fn to_wire(&self) -> pb::RaftVoteRequest {
-        let last = self.last_log_id.as_ref().map(WireFormat::to_wire);
-        pb::RaftVoteRequest { vote: Some(self.vote.to_wire()), last, leadership_transfer: self.leadership_transfer }
+        pb::RaftVoteRequest {
+            vote: Some(self.vote.to_wire()),
+            last: self.last_log_id.as_ref().map(WireFormat::to_wire),
+            leadership_transfer: self.leadership_transfer_from.is_some(),
+        }
     }
+    /// The message does not say which leader has transferred the lead. The candidate's vote stands in, until the receiver replaces it.
     fn from_wire(m: pb::RaftVoteRequest) -> Result<Self, InvalidMessage> {
         let mut request = VoteRequest::new(decode_required(m.vote)?, decode_optional(m.last)?);
-        request.leadership_transfer = m.leadership_transfer;
+        request.leadership_transfer_from = m.leadership_transfer.then_some(request.vote);
         Ok(request)
     }
 }

@@ -90,7 +90,7 @@ pub(super) async fn send_heartbeat_with_revision_to_node_2(cluster: &LedgerTestC
     send_append_to_node_2(cluster, None, revision).await.unwrap();
 }
 
-type Payload = EntryPayload<Proposal, u64, EmptyNode>;
+type Payload = EntryPayload<Proposal, crate::raft::Membership>;
 
 /// Sends an append to node 2, as from its leader, which claims to have `revision`. Fails if node 2 refuses it.
 async fn send_append_to_node_2(

@@ -90,15 +90,68 @@ fn leader_whose_disk_hangs_stays_without_a_majority_of_working_disks() {
 #[test]
 fn lead_stays_while_all_disks_are_slow() {
     run_with_paused_time(async {
-        // With shorter timeouts, Raft itself would hold elections.
-        let (heartbeat_ms, election_min_ms, election_max_ms) = (4_000, 20_000, 30_000);
-        let timings = LedgerTimings { heartbeat_ms, election_min_ms, election_max_ms, ..LedgerTimings::default() };
-        let cluster = LedgerTestCluster::start_initialized_with_timings(timings).await;
-        runtime::sleep(LIMIT).await;
+        let (cluster, ..) = start_stable_cluster().await;
         let before = (leaders_seen(&cluster), cluster.node(1).status().term);
         cluster.disks.values().for_each(|disk| disk.set_sync_delay(Duration::from_millis(2_500)));
         runtime::sleep(LIMIT * 24).await;
         assert_eq!((leaders_seen(&cluster), cluster.node(1).status().term), before);
+    });
+}
+
+#[test]
+fn lead_stays_while_slow_disks_store_and_purge_entries() {
+    run_with_paused_time(async {
+        let timings = LedgerTimings { snapshot_entries: 5, log_entries_kept: 1, ..LedgerTimings::default() };
+        let cluster = LedgerTestCluster::start_initialized_with_timings(timings).await;
+        runtime::sleep(LIMIT).await;
+        let term = cluster.node(1).status().term;
+
+        cluster.disks.values().for_each(|disk| disk.set_sync_delay(Duration::from_secs(1)));
+        for id in 10..40 {
+            cluster.propose_via_node(1, empty_txn(&cluster.node(1), id)).await;
+        }
+
+        assert!(cluster.node(1).metrics().purged_index > 20);
+        assert_eq!(cluster.node(1).status().term, term);
+    });
+}
+
+#[test]
+fn slow_disks_elect_a_leader_and_the_next_failover_is_fast_again() {
+    for sync_ms in [[150, 150], [400, 400], [1_000, 1_000], [0, 1_000], [1_000, 0], [100, 700]] {
+        run_with_paused_time(async {
+            let (cluster, old, followers) = start_stable_cluster().await;
+            let term = cluster.node(old).status().term;
+            for (follower, ms) in followers.iter().zip(sync_ms) {
+                cluster.disks[follower].set_sync_delay(Duration::from_millis(ms));
+            }
+
+            cluster.set_isolated_nodes(&[old]);
+            let survivor = cluster.node(followers[0]);
+            assert!(survivor.wait_for_read_index(Duration::from_secs(12)).await.is_ok(), "{sync_ms:?}");
+            assert!(survivor.status().term <= term + 2, "{sync_ms:?}");
+
+            cluster.disks.values().for_each(|disk| disk.set_sync_delay(Duration::ZERO));
+            cluster.set_isolated_nodes(&[]);
+            cluster.node(old).wait_for_read_index(LIMIT).await.unwrap();
+            cluster.set_isolated_nodes(&[leader_seen_by(&cluster, old)]);
+            assert!(cluster.node(old).wait_for_read_index(Duration::from_millis(800)).await.is_ok(), "{sync_ms:?}");
+        });
+    }
+}
+
+#[test]
+fn each_leader_can_transfer_the_lead_on_slow_disks() {
+    run_with_paused_time(async {
+        let (cluster, ..) = start_stable_cluster().await;
+        cluster.disks.values().for_each(|disk| disk.set_sync_delay(Duration::from_millis(400)));
+
+        for _ in 0..4 {
+            let old = leader_seen_by(&cluster, 1);
+            assert_eq!(cluster.node(old).transfer_leader(LIMIT).await, Ok(()));
+            runtime::sleep(LIMIT).await;
+            assert_ne!(leader_seen_by(&cluster, 1), old);
+        }
     });
 }
 

@@ -388,6 +388,7 @@ pub(crate) fn validate_custodian_keys(custodians: &[CustodianKeys]) -> Result<()
     Ok(())
 }
 
+#[expect(deprecated, reason = "custodians' files have X25519 keys")]
 fn parse_age_recipient(custodian: &CustodianKeys) -> Result<age::x25519::Recipient, InvalidRequest> {
     custodian.recipient.parse().map_err(|_| BAD_RECIPIENT)
 }

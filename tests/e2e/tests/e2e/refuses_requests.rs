@@ -425,6 +425,7 @@ fn refuses_a_second_init() {
         assert_eq!(result.code, 1, "{}", result.stderr);
         let custodians = cluster.custodians.iter().map(|c| CustodianKeys {
             identity: c.uri(),
+            #[expect(deprecated, reason = "custodians' files have X25519 keys")]
             recipient: age::x25519::Identity::generate().to_public().to_string(),
             signing_key: vec![7; 32].into(),
             duties: vec![7; 64].into(),

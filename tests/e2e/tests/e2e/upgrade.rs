@@ -1,5 +1,7 @@
 //! A rolling upgrade from the real programs of 0.4.0, under load. `make test-upgrade` builds them, and runs this test.
 
+mod mixed_raft;
+
 use crate::feature_level::{assert_node_cannot_raise_level, set_hold};
 use claviger_harness::approval::{approve_as_custodians, parse_approval_id};
 use claviger_harness::audit_log::{verify_audit_log_in_folder, verify_audit_log_of_node};
@@ -41,6 +43,11 @@ struct Upgrade {
     access_key: CreatedCredential,
     /// One encrypts, and one creates keys.
     workers: [LoadWorker; 2],
+}
+
+fn find_old_programs() -> PathBuf {
+    let folder = std::env::var_os("CLAVIGER_TEST_OLD_PROGRAMS");
+    folder.expect("CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of 0.4.0").into()
 }
 
 #[track_caller]
@@ -270,9 +277,7 @@ impl Upgrade {
 #[test]
 #[ignore = "needs the programs of 0.4.0: make test-upgrade"]
 fn cluster_of_the_last_release_is_upgraded_node_by_node_and_loses_no_call_and_no_right() {
-    let old_programs = std::env::var_os("CLAVIGER_TEST_OLD_PROGRAMS").map(PathBuf::from);
-    let old_programs =
-        old_programs.expect("CLAVIGER_TEST_OLD_PROGRAMS must name the folder with the programs of 0.4.0");
+    let old_programs = find_old_programs();
     block_on_test_with_timeout(async {
         let mut upgrade = Upgrade::start(&old_programs).await;
         let old_ciphertext = encrypt_as_service(&upgrade.cluster, 3, TEST_KEY, b"from 0.4.0").await.unwrap();

@@ -81,6 +81,7 @@ pub fn generate_and_write_key_files(
             "your share may need these keys: choose another directory for new ones; --force renames the old files",
         )
     })?;
+    #[expect(deprecated, reason = "custodians' files have X25519 keys")]
     let age = x25519::Identity::generate();
     let seed = Zeroizing::new(random::fresh_random_bytes::<32>().into_bytes());
     let keys = CustodianKeys::with_signed_duties(identity, age.to_public().to_string(), &signing_key_from_seed(&seed));
@@ -161,6 +162,7 @@ pub fn read_public_key_file(path: &Path) -> Result<CustodianKeys, Failure> {
 
 fn parse_public_key_file(text: &str) -> Option<CustodianKeys> {
     let [identity, recipient, signing, duties] = custodian_file_format::parse_fields(text, PUBLIC_TITLE, PUBLIC_NAMES)?;
+    #[expect(deprecated, reason = "custodians' files have X25519 keys")]
     recipient.parse::<x25519::Recipient>().ok()?;
     let keys = CustodianKeys {
         identity: identity.parse().ok()?,

@@ -18,6 +18,7 @@ pub fn create_custodian_with_shares(folder: &Path) -> (PathBuf, Vec<ShareFile>) 
     let context = ShareContext::new(Lineage([7; 32]), "main".parse().unwrap(), 1, 3, 5).unwrap();
     let mut drbg = Drbg::from_seed(Fresh::from_entropy([1; 32]));
     let shares = share::deal(&Secret32::from_fresh(Fresh::from_entropy([2; 32])), &context, &mut drbg);
+    #[expect(deprecated, reason = "custodians' files have X25519 keys")]
     let recipient: x25519::Recipient = keys.recipient.parse().unwrap();
     let file = |share: &Share| ShareFile {
         cluster: "demo".parse().unwrap(),

@@ -1,0 +1,100 @@
+//! Gives a slow election the time that it needs, although openraft's timeouts are fixed.
+//!
+//! The candidate and its voters store their votes one after another, and answer nothing meanwhile. On slow disks that outlasts the
+//! election timeout, so each election would be cut short by the next one. After storing a vote, a node therefore pauses: it neither asks
+//! for pre-votes nor grants them. The pause grows with the time that the vote took to store, and with each election that has failed.
+//! It ends when the new leader has committed an entry, so the loss of a working leader is always noticed after the configured timeout.
+
+use super::LogId;
+use claviger_core::mutation;
+use claviger_env::runtime::{self, Instant};
+use std::time::Duration;
+
+/// Another node's vote takes up to four syncs, if both of its own wait for earlier ones. This node's vote may have taken only one.
+const PAUSE_PER_STORE_TIME: u32 = 5;
+/// The pause after one failed election. It doubles with each further one, and exceeds the default timeout after the second.
+const FIRST_FAILURE_PAUSE: Duration = Duration::from_millis(150);
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The longest vote on a disk with syncs of one second.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(4);
+
+#[derive(Default)]
+pub(crate) struct ElectionBackoff {
+    /// The term of the last vote that was stored since the start.
+    term: u64,
+    /// The newest term that is known to have a committed entry.
+    committed_term: u64,
+    /// Terms in a row before `term` that had none.
+    failures: u32,
+    pause_end: Option<Instant>,
+    /// Until when this node leaves the election to others, because it has given up the lead.
+    transfer_end: Option<Instant>,
+}
+
+impl ElectionBackoff {
+    pub fn record_vote(&mut self, term: u64, store_time: Duration) {
+        if term > self.term {
+            self.failures = if self.has_succeeded() { 0 } else { self.failures.saturating_add(1) };
+            self.term = term;
+        }
+
+        let for_failures = FIRST_FAILURE_PAUSE * (2_u32.saturating_pow(self.failures) / 2);
+        let pause = for_failures.max(store_time * PAUSE_PER_STORE_TIME).min(PAUSE_MAX);
+        self.pause_end = Some(runtime::now() + pause);
+        self.transfer_end = None;
+    }
+
+    pub fn record_commit(&mut self, entry: LogId) {
+        self.committed_term = self.committed_term.max(entry.leader_id.term);
+    }
+
+    /// openraft would ask for the lead again after one election timeout, while the successor is still storing its vote.
+    pub fn record_transfer(&mut self) {
+        self.transfer_end = Some(runtime::now() + TRANSFER_PAUSE);
+    }
+
+    /// True while the election of this node's last vote may still succeed, and must not be disturbed.
+    pub fn is_pausing(&self) -> bool {
+        !self.remaining_pause().is_zero() && !mutation!(NoElectionBackoff)
+    }
+
+    pub fn may_campaign(&self) -> bool {
+        !self.is_pausing() && self.transfer_end.is_none_or(|end| end.remaining().is_zero())
+    }
+
+    fn remaining_pause(&self) -> Duration {
+        self.pause_end.filter(|_| !self.has_succeeded()).map_or(Duration::ZERO, Instant::remaining)
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.committed_term >= self.term
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::LeaderId;
+    use crate::tests::run_with_paused_time;
+
+    #[test]
+    fn pause_doubles_with_each_failed_election_and_ends_with_a_commit() {
+        run_with_paused_time(async {
+            let mut backoff = ElectionBackoff::default();
+
+            let mut pauses = Vec::new();
+            for term in 2..=99 {
+                backoff.record_vote(term, Duration::from_millis(1));
+                pauses.push(backoff.remaining_pause().as_millis());
+            }
+            assert_eq!(pauses[..4], [5, 150, 300, 600]);
+            assert_eq!(pauses.last(), Some(&8_000));
+
+            backoff.record_commit(LogId::new(LeaderId { term: 99, node_id: 1 }, 7));
+            assert!(backoff.may_campaign());
+
+            backoff.record_vote(100, Duration::from_millis(1));
+            assert_eq!(backoff.remaining_pause().as_millis(), 5);
+        });
+    }
+}
