@@ -8,7 +8,7 @@ use crate::codec::Canonical;
 use crate::crypto::kdf::{KdfContext, label};
 use crate::crypto::kem::{self, KemSecret};
 use crate::crypto::lthash::LtHash;
-use crate::crypto::{AWS_LC, Algorithms, sha256};
+use crate::crypto::{AWS_LC, Algorithms, RUST_CRYPTO, sha256};
 use crate::custody::share::{self, ShareContext};
 use crate::drbg::{Drbg, Fresh};
 use crate::error::InternalError;
@@ -23,6 +23,8 @@ use crate::secret::Secret32;
 pub fn self_test_all_algorithms() -> Result<(), InternalError> {
     unplanted(|| {
         test_algorithm_table(&AWS_LC)?;
+        test_algorithm_table(&RUST_CRYPTO)?;
+        compare_implementations(&AWS_LC, &RUST_CRYPTO)?;
         test_x_wing()?;
         test_shamir()?;
         test_state_hash()?;
@@ -35,6 +37,20 @@ fn test_algorithm_table(algorithms: &Algorithms) -> Result<(), InternalError> {
     test_hashes(algorithms)?;
     test_aead(algorithms)?;
     test_ed25519(algorithms)
+}
+
+/// The standards' examples are too short to reach the code that works on many blocks at once.
+fn compare_implementations(one: &Algorithms, other: &Algorithms) -> Result<(), InternalError> {
+    let seal_and_sign = |algorithms: &Algorithms| {
+        let mut text = vec![0x5a; 2_053];
+        let tag = (algorithms.aead_seal)(&[1; 32], &[2; 12], &[3; 77], &mut text);
+        (tag, (algorithms.ed25519_sign)(&[4; 32], &text))
+    };
+
+    ensure_known_answer(
+        seal_and_sign(one) == seal_and_sign(other),
+        "the two implementations of AES-256-GCM or Ed25519 disagree",
+    )
 }
 
 fn test_hashes(algorithms: &Algorithms) -> Result<(), InternalError> {

@@ -1,4 +1,4 @@
-//! The algorithms on aws-lc-rs, which nodes use.
+//! The algorithms on aws-lc-rs, for callers' data, records and transactions.
 
 use super::{Algorithms, TAG_BYTES, signing::is_canonical_and_not_small_order};
 use crate::secret::{Secret32, SecretBytes};

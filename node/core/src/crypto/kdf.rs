@@ -4,7 +4,7 @@
 //! 32-byte salt, key = KDF(K, label, ctx salt, 32), AES-256-GCM under a nonce of zeroes with AAD = ctx salt. A key that is used
 //! once needs no nonce. A key repeats only if two random 32-byte salts are equal.
 
-use crate::crypto::{AeadKey, NONCE_BYTES, TAG_BYTES, hkdf_expand};
+use crate::crypto::{Algorithms, CUSTODY, DEFAULT, NONCE_BYTES, TAG_BYTES, hkdf_expand};
 use crate::drbg::Fresh;
 use crate::secret::{Secret, Secret32, SecretBytes};
 use zeroize::Zeroizing;
@@ -184,7 +184,7 @@ pub(crate) fn seal_and_append_to(
     out.extend_from_slice(&salt);
     let start = out.len();
     out.extend_from_slice(plaintext);
-    let tag = key.seal_in_place(&[0; NONCE_BYTES], &aad, &mut out[start..]);
+    let tag = (implementation_for(label).aead_seal)(key.expose(), &[0; NONCE_BYTES], &aad, &mut out[start..]);
     out.extend_from_slice(&tag);
 }
 
@@ -192,7 +192,14 @@ pub(crate) fn seal_and_append_to(
 pub fn open_with_single_use_key(key: &Secret32, label: Label, ctx: &KdfContext, sealed: &[u8]) -> Option<SecretBytes> {
     let (salt, body) = sealed.split_first_chunk::<SALT_BYTES>()?;
     let (key, aad, _) = derive_single_use_key(key, label, ctx, *salt);
-    key.open(&[0; NONCE_BYTES], &aad, body)
+    (implementation_for(label).aead_open)(key.expose(), &[0; NONCE_BYTES], &aad, body)
+}
+
+fn implementation_for(label: Label) -> &'static Algorithms {
+    match label {
+        label::RECORD | label::BUCKET | label::MATERIAL => DEFAULT,
+        _ => CUSTODY,
+    }
 }
 
 /// The key for one salt, and its AAD: ctx salt.
@@ -201,13 +208,13 @@ fn derive_single_use_key(
     label: Label,
     ctx: &KdfContext,
     salt: [u8; 32],
-) -> (AeadKey, Vec<u8>, [u8; 32]) {
+) -> (Secret32, Vec<u8>, [u8; 32]) {
     let mut aad = Vec::with_capacity(ctx.0.len() + SALT_BYTES);
     aad.extend_from_slice(&ctx.0);
     aad.extend_from_slice(&salt);
     let mut okm = Zeroizing::new([0; 32]);
     derive_into(key, label, &aad, okm.as_mut());
-    (AeadKey::new(&Secret::from_zeroizing(okm)), aad, salt)
+    (Secret::from_zeroizing(okm), aad, salt)
 }
 
 #[cfg(test)]

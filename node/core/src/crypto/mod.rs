@@ -60,8 +60,10 @@ pub type AeadSeal = fn(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], in_out: &mu
 /// `sealed` is the ciphertext followed by its tag.
 pub type AeadOpen = fn(key: &[u8; 32], nonce: &[u8; 12], aad: &[u8], sealed: &[u8]) -> Option<SecretBytes>;
 
-/// The implementation that nodes use.
+/// For callers' data, records, transactions and all hashes, because it is faster.
 const DEFAULT: &Algorithms = &AWS_LC;
+/// Encrypts slots, the keyring, and shares and root keys in transit. Makes and verifies the signatures of configs, custodians and nodes.
+const CUSTODY: &Algorithms = &RUST_CRYPTO;
 
 /// SHA-256 over the concatenated parts. The caller must make sure that no two lists of parts give the same bytes.
 pub fn sha256(parts: &[&[u8]]) -> Digest {

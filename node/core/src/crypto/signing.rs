@@ -1,6 +1,6 @@
 //! Signatures: the cluster's own are Ed25519, over a domain label followed by the content.
 
-use super::{DEFAULT, aws_lc};
+use super::{CUSTODY, DEFAULT, aws_lc};
 use crate::name::{Signature, VerifyingKey};
 use crate::secret::Secret32;
 use crate::txn::{SignedBatch, TxnBatch, TxnKey};
@@ -31,13 +31,13 @@ impl SigningKey {
 
 /// `message` must start with the domain label of its kind.
 pub fn sign(key: &SigningKey, message: &[u8]) -> Signature {
-    Signature(aws_lc::ed25519_sign(&key.pair, message))
+    Signature((CUSTODY.ed25519_sign)(key.seed.expose(), message))
 }
 
 /// Verifies a signature strictly: s must be reduced (RFC 8032 §5.1.7), and neither the key nor R may have small order or a
 /// non-canonical encoding. So two implementations never disagree about a signature, and no signature fits two messages.
 pub fn verify(key: &VerifyingKey, message: &[u8], signature: &Signature) -> bool {
-    (DEFAULT.ed25519_verify)(&key.0, message, &signature.0)
+    (CUSTODY.ed25519_verify)(&key.0, message, &signature.0)
 }
 
 /// ECDSA with P-256 and SHA-256, for security keys that have no Ed25519. `key` is an uncompressed point; `signature` is r, then s.
@@ -47,13 +47,14 @@ pub fn verify_p256(key: &[u8; 65], message: &[u8], signature: &[u8; 64]) -> bool
 
 /// Signs a batch with the transaction key T.
 pub fn sign_batch(key: &SigningKey, batch: TxnBatch) -> SignedBatch {
-    let signature = sign(key, &batch.signed_bytes());
+    let signature = Signature(aws_lc::ed25519_sign(&key.pair, &batch.signed_bytes()));
     SignedBatch { batch, signature }
 }
 
 /// True if the batch names this transaction key and is signed with it.
 pub fn verify_batch(signed: &SignedBatch, key: &TxnKey) -> bool {
-    signed.batch.signer == key.number && verify(&key.public, &signed.batch.signed_bytes(), &signed.signature)
+    signed.batch.signer == key.number
+        && (DEFAULT.ed25519_verify)(&key.public.0, &signed.batch.signed_bytes(), &signed.signature.0)
 }
 
 /// True if 32 bytes encode a y below the field's prime that belongs to no point of small order. The library checks that there is
