@@ -6,6 +6,7 @@ use crate::{
     files::AppendFileFolder,
     folder::{LockedFolder, OpenFailed, SentinelFile, system_error},
     pin::RocksView,
+    sync_times::SyncTimes,
     tables::Tables,
     writer::{BatchSink, FatalHook, GroupCommitWriter},
 };
@@ -24,6 +25,7 @@ pub struct RocksDisk {
     tables: Arc<Tables>,
     files: AppendFileFolder,
     ballast: Arc<Ballast>,
+    sync_times: Arc<SyncTimes>,
     path: PathBuf,
     sentinel_files: [SentinelFile; 2],
 }
@@ -38,19 +40,25 @@ impl RocksDisk {
     pub fn open(path: &Path, fatal: FatalHook) -> Result<RocksDisk, OpenFailed> {
         let folder = LockedFolder::create_and_lock(path)?;
         let ballast = Arc::new(Ballast::new(path));
-        let files = AppendFileFolder::new(folder.create_subfolder("files")?, ballast.clone());
+        let sync_times = Arc::new(SyncTimes::default());
+        let files = AppendFileFolder::new(folder.create_subfolder("files")?, ballast.clone(), sync_times.clone());
         let tables = Arc::new(Tables::open(folder)?);
-        let writer = GroupCommitWriter::start(SyncedTables(tables.clone()), fatal);
+        let writer =
+            GroupCommitWriter::start(SyncedTables { tables: tables.clone(), times: sync_times.clone() }, fatal);
         let writer = writer.map_err(|e| system_error(path, "cannot start the writer of", &e))?;
         // Our own lock, and that of RocksDB.
         let sentinel_files = [SentinelFile::new(path.join("lock"))?, SentinelFile::new(path.join("tables/LOCK"))?];
-        Ok(RocksDisk { writer, tables, files, ballast, path: path.to_owned(), sentinel_files })
+        Ok(RocksDisk { writer, tables, files, ballast, sync_times, path: path.to_owned(), sentinel_files })
     }
 
     /// True if the open files are still those at the folder's path. Otherwise the folder was deleted, moved or covered
     /// by a mount: writes then succeed, but are lost when the process ends.
     pub fn is_folder_still_at_its_path(&self) -> bool {
         self.sentinel_files.iter().all(SentinelFile::is_same_file_at_path)
+    }
+
+    pub fn sync_times(&self) -> &SyncTimes {
+        &self.sync_times
     }
 
     pub fn path(&self) -> &Path {
@@ -93,11 +101,14 @@ fn run_on_own_thread<E: From<DiskFailed> + Send + 'static>(
     })
 }
 
-struct SyncedTables(Arc<Tables>);
+struct SyncedTables {
+    tables: Arc<Tables>,
+    times: Arc<SyncTimes>,
+}
 
 impl BatchSink for SyncedTables {
     fn write(&mut self, group: &[Batch]) -> Result<(), DiskFailed> {
-        self.0.write_batches_and_sync(group)
+        self.times.measure(|| self.tables.write_batches_and_sync(group))
     }
 }
 

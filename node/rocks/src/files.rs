@@ -2,6 +2,7 @@
 
 use crate::ballast::Ballast;
 use crate::folder::sync_folder;
+use crate::sync_times::SyncTimes;
 use claviger_env::disk::{AppendFile, BoxFuture, DiskFailed};
 use std::{
     collections::BTreeMap,
@@ -11,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Longest name of a file, in bytes.
 const FILE_NAME_BYTES_MAX: usize = 128;
@@ -19,17 +21,18 @@ const FILE_NAME_BYTES_MAX: usize = 128;
 pub(crate) struct AppendFileFolder {
     folder: PathBuf,
     ballast: Arc<Ballast>,
+    sync_times: Arc<SyncTimes>,
     /// Open files. A second `open` returns the same object, so that all appends to a file have one order.
     open: Mutex<BTreeMap<String, Weak<OpenAppendFile>>>,
 }
 
 impl AppendFileFolder {
     /// The folder must exist.
-    pub(crate) fn new(folder: PathBuf, ballast: Arc<Ballast>) -> AppendFileFolder {
-        AppendFileFolder { folder, ballast, open: Mutex::default() }
+    pub(crate) fn new(folder: PathBuf, ballast: Arc<Ballast>, sync_times: Arc<SyncTimes>) -> AppendFileFolder {
+        AppendFileFolder { folder, ballast, sync_times, open: Mutex::default() }
     }
 
-    /// Opens a file, and creates it if it does not exist.
+    /// Opens a file, and creates it if it does not exist. Its name becomes durable with its first sync.
     pub(crate) fn open(&self, name: &str) -> Result<Arc<OpenAppendFile>, DiskFailed> {
         self.check_name(name, "opening a file")?;
         let mut open = lock(&self.open);
@@ -37,18 +40,13 @@ impl AppendFileFolder {
             return Ok(file);
         }
         let path = self.folder.join(name);
-        let file = append_open_options().create(true).open(&path);
-        let file = file.and_then(|f| sync_folder(&self.folder).map(|()| f));
-        let file = Arc::new(OpenAppendFile::new(
-            file.map_err(|e| to_disk_error("opening a file", &e))?,
-            path,
-            self.ballast.clone(),
-        )?);
+        let file = append_open_options().create(true).open(&path).map_err(|e| to_disk_error("opening a file", &e))?;
+        let file = Arc::new(OpenAppendFile::new(file, path, self)?);
         open.insert(name.to_owned(), Arc::downgrade(&file));
         Ok(file)
     }
 
-    /// None if the file does not exist. Unlike [`AppendFileFolder::open`], this does not sync the folder.
+    /// None if the file does not exist.
     pub(crate) fn open_existing(&self, name: &str) -> Result<Option<Arc<OpenAppendFile>>, DiskFailed> {
         self.check_name(name, "opening a file")?;
         let mut open = lock(&self.open);
@@ -60,7 +58,7 @@ impl AppendFileFolder {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file.map_err(|e| to_disk_error("opening a file", &e))?,
         };
-        let file = Arc::new(OpenAppendFile::new(file, path, self.ballast.clone())?);
+        let file = Arc::new(OpenAppendFile::new(file, path, self)?);
         open.insert(name.to_owned(), Arc::downgrade(&file));
         Ok(Some(file))
     }
@@ -87,13 +85,23 @@ impl AppendFileFolder {
             return Err(DiskFailed { operation: DOING, cause: "it is open".into() });
         }
         open.remove(name);
-        let gone = fs::remove_file(self.folder.join(name)).and_then(|()| sync_folder(&self.folder));
-        gone.map_err(|e| to_disk_error(DOING, &e))
+        fs::remove_file(self.folder.join(name)).map_err(|e| to_disk_error(DOING, &e))?;
+        drop(open);
+
+        block_only_this_task(|| sync_folder(&self.folder)).map_err(|e| to_disk_error(DOING, &e))
     }
 
     fn check_name(&self, name: &str, operation: &'static str) -> Result<(), DiskFailed> {
         let good = is_valid_file_name(name);
         if good { Ok(()) } else { Err(DiskFailed { operation, cause: "not a file name: [a-z0-9._-]+".into() }) }
+    }
+}
+
+/// Moves the runtime's other tasks to another thread first. Raft's heartbeats must not wait for a slow disk.
+fn block_only_this_task<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
     }
 }
 
@@ -113,6 +121,7 @@ fn append_open_options() -> fs::OpenOptions {
 pub(crate) struct OpenAppendFile {
     path: PathBuf,
     ballast: Arc<Ballast>,
+    sync_times: Arc<SyncTimes>,
     state: Arc<Mutex<AppendFileState>>,
 }
 
@@ -120,17 +129,28 @@ struct AppendFileState {
     /// Replaced by a new file when the old one was deleted and written again.
     file: Arc<fs::File>,
     length: u64,
+    /// The file's folder, until a sync has made the file's name durable.
+    unsynced_folder: Option<Arc<fs::File>>,
     /// The first error after which the content of the file is uncertain. All later calls return it.
     failed: Option<DiskFailed>,
 }
 
 impl OpenAppendFile {
-    fn new(file: fs::File, path: PathBuf, ballast: Arc<Ballast>) -> Result<OpenAppendFile, DiskFailed> {
+    fn new(file: fs::File, path: PathBuf, folder: &AppendFileFolder) -> Result<OpenAppendFile, DiskFailed> {
         let length = file.metadata().map_err(|e| to_disk_error("opening a file", &e))?.len();
+        // Opened now, because a failed sync is final, and the process may have no descriptor left by then.
+        let parent = fs::File::open(&folder.folder).map_err(|e| to_disk_error("opening a file", &e))?;
+
         Ok(OpenAppendFile {
             path,
-            ballast,
-            state: Arc::new(Mutex::new(AppendFileState { file: Arc::new(file), length, failed: None })),
+            ballast: folder.ballast.clone(),
+            sync_times: folder.sync_times.clone(),
+            state: Arc::new(Mutex::new(AppendFileState {
+                file: Arc::new(file),
+                length,
+                unsynced_folder: Some(Arc::new(parent)),
+                failed: None,
+            })),
         })
     }
 }
@@ -212,8 +232,9 @@ impl AppendFile for OpenAppendFile {
 
     fn sync(&self) -> BoxFuture<'static, Result<(), DiskFailed>> {
         let state = self.state.clone();
+        let times = self.sync_times.clone();
         Box::pin(async move {
-            let done = tokio::task::spawn_blocking(move || sync_file(&state)).await;
+            let done = tokio::task::spawn_blocking(move || sync_file(&state, &times)).await;
             done.unwrap_or_else(|e| Err(to_disk_error(SYNCING, &io::Error::other(e))))
         })
     }
@@ -264,13 +285,21 @@ const COPIED_BYTES: usize = 1 << 20;
 
 /// After a failed sync, the system may have discarded the unwritten data. A later sync that succeeds would prove
 /// nothing, so the first error is final.
-fn sync_file(state: &Mutex<AppendFileState>) -> Result<(), DiskFailed> {
+fn sync_file(state: &Mutex<AppendFileState>, times: &SyncTimes) -> Result<(), DiskFailed> {
     let file = {
         let state = lock(state);
         state.check_not_failed()?;
         state.file.clone()
     };
-    file.sync_data().map_err(|e| lock(state).record_permanent_failure(to_disk_error(SYNCING, &e)))
+    let to_permanent_failure = |e| lock(state).record_permanent_failure(to_disk_error(SYNCING, &e));
+    times.measure(|| file.sync_data()).map_err(to_permanent_failure)?;
+
+    let unsynced_folder = lock(state).unsynced_folder.clone();
+    if let Some(folder) = unsynced_folder {
+        folder.sync_all().map_err(to_permanent_failure)?;
+        lock(state).unsynced_folder = None;
+    }
+    Ok(())
 }
 
 fn to_disk_error(operation: &'static str, cause: &io::Error) -> DiskFailed {
@@ -290,9 +319,9 @@ mod tests {
     async fn refuses_everything_after_a_sync_that_failed() {
         // fdatasync always fails on a pipe: a simple way to test this without a broken disk.
         let (_reader, writer) = io::pipe().unwrap();
-        let ballast = Arc::new(Ballast::new(Path::new("")));
+        let folder = AppendFileFolder::new(".".into(), Arc::new(Ballast::new(Path::new(""))), Arc::default());
         let file =
-            OpenAppendFile::new(fs::File::from(std::os::fd::OwnedFd::from(writer)), PathBuf::new(), ballast).unwrap();
+            OpenAppendFile::new(fs::File::from(std::os::fd::OwnedFd::from(writer)), PathBuf::new(), &folder).unwrap();
         file.append(b"page").unwrap();
         let first = file.sync().await.unwrap_err();
         assert_eq!(first.operation, SYNCING);
