@@ -7,11 +7,25 @@ use claviger_env::disk::BoxFuture;
 use claviger_env::network::{Frame, FrameKind, PeerCertificate, PeerListener};
 use prost::Message;
 use std::sync::Arc;
+use tracing::{Instrument, Level};
 
 pub(crate) struct NodePeerHandler(pub(crate) Arc<Unsealer>);
 
 impl PeerListener for NodePeerHandler {
     fn handle(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
+        // Every call causes such frames, and a span would add to the cost of each.
+        let is_frequent = matches!(frame.kind, FrameKind::Raft | FrameKind::Propose | FrameKind::ReadIndex);
+        if is_frequent && !tracing::enabled!(Level::DEBUG) {
+            return self.dispatch(from, frame);
+        }
+
+        let span = tracing::error_span!("peer", node = from.claimed_id.0, kind = ?frame.kind);
+        Box::pin(self.dispatch(from, frame).instrument(span))
+    }
+}
+
+impl NodePeerHandler {
+    fn dispatch(&self, from: PeerCertificate, frame: Frame) -> BoxFuture<'static, Result<Bytes, String>> {
         let unsealer = self.0.clone();
         let service = unsealer.service.clone();
         // Nodes of the real cluster must learn nothing from a rehearsal, not even its generation.

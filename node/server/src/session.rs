@@ -27,7 +27,7 @@ macro_rules! call {
             let $ctx = begun.authenticated()?;
             $work
         };
-        let answer = answer.await;
+        let answer = begun.in_span(answer).await;
         session.finish_request(begun, answer).await
     }};
 }

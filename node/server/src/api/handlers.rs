@@ -20,7 +20,8 @@ macro_rules! implement_service {
                 request: tonic::Request<<claviger_proto::rpc::$rpc as claviger_proto::rpc::Rpc>::Request>,
             ) -> super::GrpcResult<<claviger_proto::rpc::$rpc as claviger_proto::rpc::Rpc>::Response> {
                 let (ctx, req) = self.begin_request(request, claviger_core::policy::Operation::$rpc);
-                let answer = async { self.$part.$method(ctx.authenticated()?, $parse(req)?).await.map($respond) }.await;
+                let answer = async { self.$part.$method(ctx.authenticated()?, $parse(req)?).await.map($respond) };
+                let answer = ctx.in_span(answer).await;
                 self.audit_and_respond(ctx, answer).await
             })+
 

@@ -12,6 +12,7 @@ use claviger_env::runtime::{self, Instant};
 use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use std::time::Duration;
+use tracing::Instrument;
 
 /// Signatures that wait for the HSM. One caller cannot fill the queue.
 const WAITING_CALLS: CallsMax = CallsMax { per_key: 48, per_id: 56, node: 64 };
@@ -52,7 +53,7 @@ impl Service {
         request: HsmSignRequest,
     ) -> Result<Vec<u8>, Error> {
         let _admission = self.hsm_signing.callers.try_admit(ctx.caller()?)?;
-        match self.request_hsm_signature(request).await {
+        match self.request_hsm_signature(request).instrument(ctx.span()).await {
             Ok(signature) => Ok(signature.into_bytes()),
             Err(why @ HsmKeyFailed::Unsupported(_)) => {
                 self.hsm_inventory.check_soon(name);

@@ -1,6 +1,7 @@
 //! One request, from its arrival to its audit record. No answer is sent before its record is written.
 
 mod records;
+mod span;
 
 use super::audit_items::{AuditItems, AuditedKeys, KeyNames};
 use super::audit_versions::UsedVersions;

@@ -23,6 +23,7 @@ use claviger_env::{entropy, runtime};
 use claviger_ledger::LedgerView;
 use std::sync::Arc;
 use std::time::Duration;
+use tracing::Instrument;
 
 /// How long a ceremony waits for its shares, in milliseconds.
 pub(super) const CEREMONY_MS: u64 = 3_600_000;
@@ -179,6 +180,7 @@ impl Unsealer {
 
     /// Accepts a share for the ceremony on this node. The last share opens the root key, then this node, and every peer that proves its
     /// identity.
+    #[tracing::instrument(name = "ceremony", level = "error", skip_all, fields(id = %offer.ceremony))]
     pub(crate) async fn accept_share_and_try_open(
         self: &Arc<Self>,
         offer: &ShareOffer,
@@ -196,8 +198,9 @@ impl Unsealer {
         // The shares are used up, so the opening must continue even if the caller of the last one disconnects.
         let unsealer = self.clone();
         let since = (seal_history, share_age);
-        let opening =
-            runtime::spawn(async move { unsealer.finish_any_recovery_and_open(root, seal_epoch, since).await });
+        let opening = runtime::spawn(
+            async move { unsealer.finish_any_recovery_and_open(root, seal_epoch, since).await }.in_current_span(),
+        );
         opening.await.map_err(|_| UnavailableReason::Stopping)??;
         let unsealer = self.clone();
         let handing = runtime::spawn(async move {
