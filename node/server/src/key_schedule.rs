@@ -245,7 +245,8 @@ async fn commit_scheduled_change(
     let intent = ctx.build_intent_audit_record();
     let decided = match (decide_scheduled_change(service, due, clocks, &intent, None).await, due) {
         (Err(why), ScheduledChange::Rotation(key, _)) if why == NEEDS_RSA_KEY => {
-            let rsa_key = service.workers.generate_rsa(key.algorithm, service.config.request_wait).await?;
+            let rsa_key =
+                service.workers.generate_rsa(&key.name.tenant, key.algorithm, service.config.request_wait).await?;
             decide_scheduled_change(service, due, clocks, &intent, Some(&rsa_key)).await
         }
         (decided, _) => decided,

@@ -16,6 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const STREAMS: CallsMax = CallsMax { per_key: 64, per_id: 224, node: 256 };
 /// Lists and batches that run at once. Each takes as much CPU time as hundreds of encryptions.
 const LONG_CALLS: CallsMax = CallsMax { per_key: 4, per_id: 64, node: Semaphore::MAX_PERMITS };
+/// Changes that wait for Raft. Another caller's change queues behind them, and every read waits until their batch is applied.
+const CHANGES: CallsMax = CallsMax { per_key: 128, per_id: 256, node: Semaphore::MAX_PERMITS };
 /// Cluster status calls that run at once. They need no right. Each asks every node, over the connections that the nodes also use for
 /// read index rounds, and a node takes 512 requests from one peer.
 const STATUS_CALLS: CallsMax = CallsMax { per_key: 32, per_id: 64, node: 128 };
@@ -146,6 +148,7 @@ pub(crate) struct CallLimits {
     pub streams: CallerLimit,
     /// Lists and batches in flight.
     pub long_calls: CallerLimit,
+    pub changes: CallerLimit,
     /// Bytes of pipeline items on all streams of each key, and of each ID.
     pub pipeline_bytes_per_caller: PerCaller<AtomicUsize>,
     /// Each running snapshot export holds a clone, so the reference count limits them.
@@ -157,6 +160,7 @@ impl CallLimits {
         CallLimits {
             streams: CallerLimit::for_streams(),
             long_calls: CallerLimit::for_long_calls(),
+            changes: CallerLimit::new(CHANGES),
             pipeline_bytes_per_caller: PerCaller::default(),
             snapshot_exports: Arc::default(),
         }
@@ -179,6 +183,9 @@ impl Service {
         let mut limit = ctx.await_freshness(read).await?;
         let entered = runtime::timeout(ctx.time_left(), self.limits.long_calls.await_admission(caller)).await;
         let admission = entered.map_err(|_| UnavailableReason::Overloaded)??;
+
+        // A call may compute without waiting for anything. All calls of one round would then run back to back, and never reach the limit.
+        runtime::yield_now().await;
         if !limit.has_half_of_max_age_left(self.boottime()) {
             limit = ctx.await_freshness(read).await?;
         }

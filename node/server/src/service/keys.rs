@@ -191,7 +191,7 @@ impl Service {
             // Boxed, so that the futures of other changes stay small.
             return Box::pin(commit).await;
         }
-        let key = self.workers.generate_rsa(algorithm, ctx.time_left()).await?;
+        let key = self.workers.generate_rsa(&name.tenant, algorithm, ctx.time_left()).await?;
         self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
             decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, metadata, drbg)
         })

@@ -2,10 +2,11 @@
 
 use super::caller_access::CallerAccess;
 use super::caller_limit::CallsMax;
-use super::{Admission, AgeLimit, CallerLimit, ReadOptions, ReadView, Service};
+use super::{Admission, AgeLimit, CallerLimit, PerCaller, ReadOptions, ReadView, Service};
 use claviger_core::algorithm::Algorithm;
-use claviger_core::crypto::private;
+use claviger_core::crypto::{private, sha256};
 use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::name::{KeyHash, Segment};
 use claviger_core::policy::Caller;
 use claviger_core::secret::SecretBytes;
 use claviger_env::runtime;
@@ -22,6 +23,8 @@ pub(crate) struct WorkerPool {
     threads: Arc<Semaphore>,
     /// A thread of its own, because a new RSA key takes as long as a thousand signatures.
     generator: Arc<Semaphore>,
+    /// Lets only one key of each tenant into the queue of `generator`, so that tenants take turns.
+    generating_tenants: PerCaller<Semaphore>,
 }
 
 /// A reserved worker thread, with a read index that is fresh enough for a long computation.
@@ -44,15 +47,23 @@ impl WorkerPool {
             }),
             threads: Arc::new(Semaphore::new(threads)),
             generator: Arc::new(Semaphore::new(1)),
+            generating_tenants: PerCaller::default(),
         }
     }
 
     /// `Overloaded` if the generation cannot begin within `wait`.
-    pub(crate) async fn generate_rsa(&self, algorithm: Algorithm, wait: Duration) -> Result<SecretBytes, Error> {
-        let thread = runtime::timeout(wait, self.generator.clone().acquire_owned())
-            .await
-            .map_err(|_| UnavailableReason::Overloaded)?;
-        let (key, _) = runtime::run_blocking(move || (private::generate_rsa(algorithm), thread)).await;
+    pub(crate) async fn generate_rsa(
+        &self,
+        tenant: &Segment,
+        algorithm: Algorithm,
+        wait: Duration,
+    ) -> Result<SecretBytes, Error> {
+        let tenant = KeyHash(sha256(&[tenant.as_str().as_bytes()]).0);
+        let queue = self.generating_tenants.get_or_create(tenant, || Semaphore::new(1));
+        let permits = async { (queue.acquire_owned().await, self.generator.clone().acquire_owned().await) };
+        let permits = runtime::timeout(wait, permits).await.map_err(|_| UnavailableReason::Overloaded)?;
+
+        let (key, _) = runtime::run_blocking(move || (private::generate_rsa(algorithm), permits)).await;
         Ok(key?)
     }
 }
