@@ -233,6 +233,10 @@ pub enum FaultClass {
     DayPasses,
     /// The syncs of one node do not return.
     DiskHangs,
+    /// The syncs of all nodes take up to a second.
+    SlowDisks,
+    /// As `SlowDisks`, and `nodes` are killed.
+    SlowElection,
     /// One node has too little free space to rewrite its database.
     LittleSpace,
     /// No answers are expected until `recovered`.

@@ -27,6 +27,8 @@ pub enum Situation {
     PlannedChange,
     WrongClock,
     DiskHangs,
+    SlowDisks,
+    SlowElection,
     LittleSpace,
     DegradedLinks,
     /// Every member is open again and has caught up.
@@ -50,6 +52,11 @@ impl Situation {
             Situation::SeveralNodesLost => (4_000, 4_000, 12_000),
             // `docs/health.md` gives a leader five seconds to hand over. Then the bounds of a lost node apply.
             Situation::DiskHangs => (7_000, 7_000, 11_000),
+            // A change waits for up to two batches before it, and each batch for two syncs in the log and two in the state.
+            Situation::SlowDisks if client == ClientKind::LibraryWrite => (12_000, 12_000, 12_000),
+            Situation::SlowDisks => (6_000, 6_000, 6_000),
+            // An election takes about ten syncs, one after another.
+            Situation::SlowElection => (20_000, 20_000, 20_000),
             // The library's deadline.
             Situation::DegradedLinks => (10_000, 10_000, 10_000),
             Situation::NoAnswerExpected => return None,
@@ -218,6 +225,8 @@ fn classify_fault(history: &History, fault: &Fault, host: &str, region: Option<R
         FaultClass::DegradedLinks => Situation::DegradedLinks,
         FaultClass::WrongClock | FaultClass::DayPasses => Situation::WrongClock,
         FaultClass::DiskHangs => Situation::DiskHangs,
+        FaultClass::SlowDisks => Situation::SlowDisks,
+        FaultClass::SlowElection => Situation::SlowElection,
         FaultClass::LittleSpace => Situation::LittleSpace,
         FaultClass::NoMajority => Situation::NoAnswerExpected,
     }

@@ -61,7 +61,11 @@ impl<'a> LabCluster<'a> {
             backups: None,
             operator: Operator::new(run, home.path()),
             clocks: needs_clocks.then(|| Clocks::create(run, home)).transpose()?,
-            hanging_sync_library: nemeses.contains(&Nemesis::DiskHang).then(compile_hanging_sync).transpose()?,
+            hanging_sync_library: nemeses
+                .iter()
+                .any(|nemesis| nemesis.delays_syncs())
+                .then(compile_hanging_sync)
+                .transpose()?,
             old_nodes: run.nodes.iter().filter(is_old).map(|node| node.id).collect(),
             home,
             members: Members::default(),

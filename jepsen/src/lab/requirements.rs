@@ -32,7 +32,7 @@ pub fn list_missing(workloads: &[Workload], nemeses: &[Nemesis]) -> Vec<String> 
     if workloads.contains(&Workload::Truth) && !prometheus_path().is_file() {
         programs.push(("prometheus", "prometheus"));
     }
-    let preloads_library = |nemesis: &Nemesis| nemesis.needs_clock() || *nemesis == Nemesis::DiskHang;
+    let preloads_library = |nemesis: &Nemesis| nemesis.needs_clock() || nemesis.delays_syncs();
     if nemeses.iter().any(preloads_library) || workloads.contains(&Workload::Irreversible) {
         programs.push(("cc", "gcc"));
     }

@@ -1,4 +1,4 @@
-//! Faults of the nodes' disks: power cuts, damaged files, hanging syncs, and too little space.
+//! Faults of the nodes' disks: power cuts, damaged files, slow or hanging syncs, and too little space.
 
 use super::process::signal_nodes;
 use super::runner::{FaultRunner, format_nodes};
@@ -18,6 +18,9 @@ use std::time::Duration;
 
 /// A node reads these files whole when it starts, so it must notice any damage.
 const DAMAGE_TARGETS: [DamageTarget; 3] = [DamageTarget::WriteAhead, DamageTarget::Manifest, DamageTarget::Watermark];
+const SLOW_SYNC_MS: [u32; 3] = [150, 400, 1_000];
+/// Longer than any gap that the checker allows on slow disks.
+const SLOW_TIME: Duration = Duration::from_secs(25);
 /// How long a node may take to end after a write has failed.
 const EXIT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Enough for the writes of some minutes, but less than the 32 MiB that a node wants before it rewrites its database.
@@ -103,6 +106,56 @@ pub(super) fn hang_syncs(runner: &mut FaultRunner) -> Result<()> {
     let hung_syncs = fs::metadata(&file)?.len();
     fs::remove_file(&file)?;
     runner.end_fault(hung_syncs > 0)
+}
+
+pub(super) fn slow_down_all(runner: &mut FaultRunner) -> Result<()> {
+    let sync_ms = *SLOW_SYNC_MS.choose(&mut runner.prng).context("no sync time")?;
+    runner.begin_fault(FaultClass::SlowDisks, &runner.members(), format!("every sync takes {sync_ms} ms"));
+
+    delay_syncs(runner, sync_ms)?;
+    interrupt::sleep(SLOW_TIME)?;
+    let took_effect = end_sync_delay(runner)?;
+    runner.end_fault(took_effect)
+}
+
+pub(super) fn slow_down_all_and_kill_leader(runner: &mut FaultRunner) -> Result<()> {
+    let sync_ms = *SLOW_SYNC_MS.choose(&mut runner.prng).context("no sync time")?;
+    let leader = runner.leader;
+    runner.begin_fault(
+        FaultClass::SlowElection,
+        &[leader],
+        format!("every sync takes {sync_ms} ms, and leader {leader} is killed"),
+    );
+
+    delay_syncs(runner, sync_ms)?;
+    runner.cluster.kill_nodes(&[leader])?;
+    interrupt::sleep(SLOW_TIME)?;
+
+    let took_effect = end_sync_delay(runner)?;
+    runner.cluster.start_nodes(&[leader])?;
+    runner.end_fault(took_effect)
+}
+
+fn delay_syncs(runner: &FaultRunner, sync_ms: u32) -> Result<()> {
+    for node in runner.members() {
+        // A sync that found the file empty would hang.
+        let file = runner.cluster.hang_file(node);
+        let draft = file.with_extension("new");
+        fs::write(&draft, sync_ms.to_string())?;
+        fs::rename(draft, file)?;
+    }
+    Ok(())
+}
+
+/// True if most members had a sync delayed.
+fn end_sync_delay(runner: &FaultRunner) -> Result<bool> {
+    let mut delayed = 0;
+    for node in runner.members() {
+        let file = runner.cluster.hang_file(node);
+        delayed += usize::from(fs::read(&file)?.ends_with(b"s"));
+        fs::remove_file(file)?;
+    }
+    Ok(delayed > runner.members().len() / 2)
 }
 
 /// A new root key makes the nodes rewrite their databases, but one of them has too little space for that. It must stay up.

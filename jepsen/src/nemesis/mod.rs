@@ -49,6 +49,8 @@ pub enum Nemesis {
     DiskFull,
     DiskLow,
     DiskHang,
+    DiskSlow,
+    DiskSlowKill,
     ClockOne,
     ClockMost,
     ClockLong,
@@ -78,6 +80,10 @@ impl Nemesis {
     /// True if the nodes' data must lie on loop devices.
     pub fn needs_volumes(self) -> bool {
         matches!(self, Nemesis::DiskPowerCut | Nemesis::DiskFull | Nemesis::DiskLow)
+    }
+
+    pub fn delays_syncs(self) -> bool {
+        matches!(self, Nemesis::DiskHang | Nemesis::DiskSlow | Nemesis::DiskSlowKill)
     }
 
     pub fn needs_clock(self) -> bool {
@@ -116,6 +122,8 @@ impl Nemesis {
             DiskFull => disk::fill_disk(runner),
             DiskLow => disk::leave_little_space(runner),
             DiskHang => disk::hang_syncs(runner),
+            DiskSlow => disk::slow_down_all(runner),
+            DiskSlowKill => disk::slow_down_all_and_kill_leader(runner),
             ClockOne | ClockMost | ClockLong => clock::jump_clocks(runner),
             ClockDay => clock::skip_a_day(runner),
             MemberReplace => operations::replace_member(runner),
