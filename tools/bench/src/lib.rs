@@ -17,6 +17,7 @@ pub mod growth;
 pub mod hsm;
 pub mod meter;
 pub mod openbao;
+pub mod overload;
 pub mod pkcs11;
 pub mod pkcs11_host;
 pub mod protocols;
@@ -66,6 +67,8 @@ pub enum BenchPart {
     Failover,
     /// Calls through Transit and failovers, against OpenBao's.
     Openbao,
+    /// Floods by one tenant: their rate, elections, and the latency of another tenant.
+    Overload,
     /// Many keys.
     Growth,
     /// How long a new key is in no backup.
@@ -102,9 +105,9 @@ pub struct BenchPlan {
     /// Threads of each server process, ours and etcd's, because three nodes and their callers share one machine. 0 uses
     /// their defaults.
     pub threads: usize,
-    /// The same for the part `openbao`.
+    /// The same for the parts `openbao` and `overload`.
     pub openbao_threads: usize,
-    /// The node that the parts `openbao`, `teams` and `builds` measure: a name beside this program, or an absolute path.
+    /// The node that the parts `openbao`, `overload`, `teams` and `builds` measure: a name beside this program, or an absolute path.
     pub clavigerd: String,
     /// The node that the part `builds` compares it with.
     pub other_clavigerd: Option<String>,
@@ -207,6 +210,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
     if has(BenchPart::Openbao) {
         print_line(format_args!("bench: Transit, against OpenBao"));
         transit::measure_against_openbao(plan, results).await?;
+    }
+    if has(BenchPart::Overload) {
+        print_line(format_args!("bench: floods by one tenant"));
+        overload::measure_floods(plan, results).await?;
     }
     if has(BenchPart::Growth) {
         print_line(format_args!("bench: many keys"));

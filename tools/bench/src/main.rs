@@ -37,13 +37,13 @@ struct BenchArgs {
     /// Cases whose names hold this: to look at one with a profiler.
     #[arg(long = "case", value_name = "TEXT", default_value = "")]
     named: String,
-    /// Threads of every server process, ours and the other system's; 0 leaves it to them [default: 1, but 0 for `openbao`].
+    /// Threads of every server process, ours and the other system's; 0 leaves it to them [default: 1, but 0 for `openbao` and `overload`].
     #[arg(long)]
     threads: Option<usize>,
     /// Parts of it alone. Without this, all but `regions`, `teams`, `builds` and `audit`.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<BenchPart>,
-    /// The node that `openbao`, `teams` and `builds` measure [default: the one beside this program].
+    /// The node that `openbao`, `overload`, `teams` and `builds` measure [default: the one beside this program].
     #[arg(long, value_name = "FILE", value_parser = resolve_program)]
     clavigerd: Option<String>,
     /// The other build of the node, for `builds`.

@@ -30,6 +30,9 @@ const KILLS_MAX: usize = 3;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ELECTION_TIMEOUT_NOTE: &str = "5000 to 10000 ms";
 
+/// The highest value of the setting.
+const ALLOW_STALE_MS: u32 = 2_000;
+
 /// Our rate, divided by OpenBao's.
 const RATE_AIM: f64 = 5.0;
 /// Our time without writes, divided by OpenBao's: the aim and the floor.
@@ -138,7 +141,9 @@ pub async fn measure_against_openbao(plan: &BenchPlan, results: &mut BenchResult
     let Some(version) = find_peer_version("bao", "version")? else { return Ok(()) };
     results.add_peer("openbao", &version, plan.openbao_threads, ELECTION_TIMEOUT_NOTE);
     let mut openbao = OpenBaoCluster::start(plan.openbao_threads).await?;
-    let (mut cluster, token) = start_claviger(plan).await?;
+    measure_stale_encryptions(plan, &TransitNodes::of_openbao(&openbao).await?, results).await?;
+
+    let (mut cluster, token) = start_claviger(plan, 0).await?;
     let sides = [TransitNodes::of_claviger(&cluster, &token).await?, TransitNodes::of_openbao(&openbao).await?];
     measure_rates(plan, &sides, results).await?;
     if plan.case_filter.is_empty() {
@@ -149,9 +154,10 @@ pub async fn measure_against_openbao(plan: &BenchPlan, results: &mut BenchResult
 }
 
 /// Returns the cluster, and an access key with the same rights as OpenBao's token.
-async fn start_claviger(plan: &BenchPlan) -> Result<(ProcessCluster, String)> {
+async fn start_claviger(plan: &BenchPlan, allow_stale_ms: u32) -> Result<(ProcessCluster, String)> {
     let mut cluster = prepare_cluster(NODES as u64, &plan.clavigerd, plan.openbao_threads)?;
     for node in &mut cluster.nodes {
+        node.environment.push(("CLAVIGERD_PROTOCOLS_ALLOW_STALE_MS".into(), allow_stale_ms.to_string()));
         node.enable_token_ports()?;
     }
     cluster.start_open_and_grant_roles().await?;
@@ -189,6 +195,32 @@ async fn measure_rates(plan: &BenchPlan, sides: &[TransitNodes; 2], results: &mu
         let [ours, theirs] = ["Claviger", "OpenBao"].map(|system| call.case_name(system, in_flight));
         let ratio = results.median_ratio([&ours, &theirs], |sample| sample.rate);
         results.add_ratio(name, ratio, Some(1.0), RATE_AIM, floor);
+    }
+    Ok(())
+}
+
+/// Single encryptions on nodes that answer from their own data, as OpenBao's do.
+async fn measure_stale_encryptions(plan: &BenchPlan, theirs: &TransitNodes, results: &mut BenchResults) -> Result<()> {
+    let plan = BenchPlan { rounds: plan.rounds.min(ROUNDS_MAX), ..plan.clone() };
+    let duration = plan.call_duration * DURATION_FACTOR;
+    let (cluster, token) = start_claviger(&plan, ALLOW_STALE_MS).await?;
+    let ours = TransitNodes::of_claviger(&cluster, &token).await?;
+
+    let comparisons = [
+        (TransitCall::EncryptAtLeader, "stale_encrypt_vs_openbao_1"),
+        (TransitCall::EncryptAtFollower, "stale_follower_vs_openbao_1"),
+    ];
+    for (node, (call, name)) in comparisons.into_iter().enumerate() {
+        let names = ["Claviger, stale", "OpenBao, stale"].map(|system| call.case_name(system, 1));
+        let mut cases = Vec::new();
+        for (name, nodes) in names.iter().zip([&ours, theirs]) {
+            let target = TransitTarget::connect(nodes, node).await?;
+            cases.push(BenchCase::new(name, move || target.clone().measure(call, 1, duration)));
+        }
+
+        measure_alternately(&plan, cases, results).await?;
+        let ratio = results.median_ratio([&names[0], &names[1]], |sample| sample.rate);
+        results.add_ratio(name, ratio, Some(1.0), RATE_AIM, 3.0);
     }
     Ok(())
 }
