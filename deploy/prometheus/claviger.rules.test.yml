@@ -584,6 +584,20 @@ tests:
           - labels: '{instance="node-2"}'
             value: 3
 
+  - name: a disk that stays slow is told, one stall is not
+    interval: 1m
+    input_series:
+      - { series: 'claviger_disk_sync_duration_seconds_count{job="claviger", cluster="acme", instance="node-1"}', values: "0+100x20" }
+      - { series: 'claviger_disk_sync_duration_seconds_sum{job="claviger", cluster="acme", instance="node-1"}', values: "0+0.2x9 90+0.2x10" }
+      - { series: 'claviger_disk_sync_duration_seconds_count{job="claviger", cluster="acme", instance="node-2"}', values: "0+100x20" }
+      - { series: 'claviger_disk_sync_duration_seconds_sum{job="claviger", cluster="acme", instance="node-2"}', values: "0+40x20" }
+    promql_expr_test:
+      - expr: max by (instance) (max_over_time(ALERTS{alertname="ClavigerDiskSlow", alertstate="firing"}[20m]))
+        eval_time: 20m
+        exp_samples:
+          - labels: '{instance="node-2"}'
+            value: 1
+
   - name: a peer that lags is told after five minutes, replicas that differ at once
     interval: 1m
     input_series:

@@ -500,8 +500,10 @@ type NodeStatus struct {
 	UnreadableRecords uint64 `protobuf:"varint,35,opt,name=unreadable_records,json=unreadableRecords,proto3" json:"unreadable_records,omitempty"`
 	// The node's setting `[node] feature_level_max`, above which the cluster's feature level does not rise. 0 if it is not set.
 	FeatureLevelMax uint32 `protobuf:"varint,36,opt,name=feature_level_max,json=featureLevelMax,proto3" json:"feature_level_max,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// How long the node's disk has recently taken for a sync, in microseconds. Unset if the node is unreachable, or older than 0.5.0.
+	DiskSyncUs    *uint64 `protobuf:"varint,37,opt,name=disk_sync_us,json=diskSyncUs,proto3,oneof" json:"disk_sync_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -754,6 +756,13 @@ func (x *NodeStatus) GetUnreadableRecords() uint64 {
 func (x *NodeStatus) GetFeatureLevelMax() uint32 {
 	if x != nil {
 		return x.FeatureLevelMax
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetDiskSyncUs() uint64 {
+	if x != nil && x.DiskSyncUs != nil {
+		return *x.DiskSyncUs
 	}
 	return 0
 }
@@ -1749,7 +1758,7 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\x10_days_until_full\"@\n" +
 	"\fSecondRegion\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc3\b\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xfb\b\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
@@ -1786,10 +1795,13 @@ const file_claviger_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"clock_time\x18\" \x01(\v2\x1a.google.protobuf.TimestampR\tclockTime\x12-\n" +
 	"\x12unreadable_records\x18# \x01(\x04R\x11unreadableRecords\x12*\n" +
-	"\x11feature_level_max\x18$ \x01(\rR\x0ffeatureLevelMaxB\x13\n" +
+	"\x11feature_level_max\x18$ \x01(\rR\x0ffeatureLevelMax\x12%\n" +
+	"\fdisk_sync_us\x18% \x01(\x04H\x02R\n" +
+	"diskSyncUs\x88\x01\x01B\x13\n" +
 	"\x11_hsm_keys_missingB\n" +
 	"\n" +
-	"\b_serving\"\x17\n" +
+	"\b_servingB\x0f\n" +
+	"\r_disk_sync_us\"\x17\n" +
 	"\x15TransferLeaderRequest\",\n" +
 	"\x16TransferLeaderResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\"v\n" +

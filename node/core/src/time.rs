@@ -63,6 +63,9 @@ fn date_from_days_since_1970(days: u64) -> (u64, u64, u64) {
 
 pub const DAY_MS: u64 = 86_400_000;
 
+/// A disk counts as slow if its syncs take longer. The alert ClavigerDiskSlow has the same limit.
+pub const SLOW_SYNC: std::time::Duration = std::time::Duration::from_millis(100);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,7 @@
 //! Limits the connections of one listener, or its requests. A flood leaves room for other callers, and for an
 //! administrator who must seal the node. [`crate::shares`] has the rules.
 
-use crate::shares::{Holder, LimitReached, ShareRules, Shares};
+use crate::shares::{Holder, LimitReached, Load, ShareRules, Shares};
 use crate::traffic::{GaugeGuard, ListenerMetrics};
 use claviger_server::service::Service;
 use parking_lot::Mutex;
@@ -73,6 +73,12 @@ impl ConnectionLimit {
         };
         let caller = holder.caller().map(|caller| caller.id().to_string());
         tracing::warn!(caller, "a connection was refused: {reason}");
+    }
+}
+
+impl ConnectionPermit {
+    pub fn load(&self) -> Load {
+        self.limit.shares.load(&self.holder)
     }
 }
 

@@ -20,6 +20,7 @@ type FloatGauge = Gauge<f64, AtomicU64>;
 pub fn start_tasks(config: &DaemonConfig, node: &Arc<Node>, disk: &Arc<RocksDisk>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(report_disk_usage_forever(node.clone(), disk.clone()));
+    tasks.spawn(crate::slow_disk::report_sync_time_forever(node.clone(), disk.clone()));
     tasks.spawn(node.audit().clone().enforce_budget_forever());
 
     if let Some(file) = config.file.clone() {

@@ -6,6 +6,7 @@ use crate::{
     connection_limit::{self, ConnectionLimit},
     listen::{Request, Response},
     outgoing::{CallResources, OutgoingBody},
+    pacing::{Pacer, Turn},
     shares::{Holder, LimitReached, ToHolder},
     traffic::{self, ListenerMetrics},
 };
@@ -37,6 +38,7 @@ pub struct InFlightLimit {
     seal: Arc<ConnectionLimit>,
     messages: Arc<ByteBudget>,
     answers: Arc<ByteBudget>,
+    pacer: Arc<Pacer>,
     traffic: ListenerMetrics,
 }
 
@@ -58,6 +60,7 @@ impl InFlightLimit {
             seal: ConnectionLimit::new(SEAL_MAX, Some(SEAL_PER_KEY_MAX), service.clone()),
             messages: ByteBudget::for_requests(service.clone()),
             answers: ByteBudget::for_responses(service),
+            pacer: Pacer::new(),
             traffic,
         }
     }
@@ -65,6 +68,15 @@ impl InFlightLimit {
     /// A permit for one more request. None if there are too many, which is counted.
     pub fn try_acquire(&self, holder: &Holder) -> Option<RequestPermit> {
         self.count_admitted_or_turned_away(self.general.try_acquire(holder))
+    }
+
+    /// Like `try_acquire`, and waits until the request may begin.
+    pub async fn admit(&self, holder: &Holder) -> Option<RequestPermit> {
+        let permit = self.try_acquire(holder)?;
+        if let Some(turn) = self.pacer.turn_for(permit.share.load()) {
+            turn.await;
+        }
+        Some(permit)
     }
 
     /// Like `try_acquire`, under the limit that applies to `path`.
@@ -90,7 +102,7 @@ impl InFlightLimit {
             self.traffic.requests_turned_away.inc();
             return None;
         };
-        Some(RequestPermit { _permit: permit, _counted: traffic::GaugeGuard::new(&self.traffic.requests) })
+        Some(RequestPermit { share: permit, _counted: traffic::GaugeGuard::new(&self.traffic.requests) })
     }
 }
 
@@ -135,8 +147,10 @@ where
             true => request,
             false => request.map(|body| tonic::body::Body::new(BodyLimit::new(body, message.clone()))),
         };
+
+        let turn = self.limit.pacer.turn_for(permit.share.load());
         let held = CallResources { _permit: permit, message, answer, unread, sent };
-        PermitHoldingFuture { answer: Box::pin(self.inner.call(request)), held: Some(held) }.left_future()
+        PermitHoldingFuture { turn, answer: Box::pin(self.inner.call(request)), held: Some(held) }.left_future()
     }
 }
 
@@ -146,6 +160,8 @@ pub fn too_many_requests_response() -> Response {
 
 /// A call that passes its permit to the body of its response.
 pub struct PermitHoldingFuture<F> {
+    /// None once the call has begun.
+    turn: Option<Turn>,
     answer: Pin<Box<F>>,
     /// None once the body has it.
     held: Option<CallResources>,
@@ -153,13 +169,18 @@ pub struct PermitHoldingFuture<F> {
 
 /// Counts one request until it is dropped.
 pub struct RequestPermit {
-    _permit: connection_limit::ConnectionPermit,
+    share: connection_limit::ConnectionPermit,
     _counted: traffic::GaugeGuard,
 }
 
 impl<F: Future<Output = Result<Response, E>>, E> Future for PermitHoldingFuture<F> {
     type Output = Result<Response, E>;
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some(turn) = &mut self.turn {
+            std::task::ready!(turn.poll_unpin(cx));
+            self.turn = None;
+        }
+
         let answer = std::task::ready!(self.answer.as_mut().poll(cx));
         let held = self.held.take().expect("polled until it was ready");
         Poll::Ready(answer.map(|a| a.map(|body| tonic::body::Body::new(OutgoingBody::new(body, held)))))

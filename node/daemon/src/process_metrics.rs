@@ -75,6 +75,8 @@ impl ProcessMetrics {
 pub fn metrics_renderer(node: Arc<Node>, tls: Arc<LiveTls>, disk: Arc<RocksDisk>) -> metrics_server::MetricsRenderer {
     let metrics = node.metrics().with_prefixed_registry(ProcessMetrics::register);
     let budget_metrics = node.metrics().with_prefixed_registry(BudgetMetrics::register);
+    node.metrics().with_prefixed_registry(|registry| crate::slow_disk::register_metric(registry, &disk));
+
     Arc::new(move || {
         metrics.update(&tls, &disk);
         if let Some(budget) = node.audit().measure_disk_budget() {

@@ -71,6 +71,13 @@ pub enum LimitReached {
     PerId,
 }
 
+/// How much of a limit is taken: in all, and by one SPIFFE ID.
+#[derive(Clone, Copy)]
+pub struct Load {
+    pub total: usize,
+    pub of_id: usize,
+}
+
 pub struct Shares {
     rules: ShareRules,
     /// Knows the callers' rights. None at the port for peers.
@@ -111,6 +118,11 @@ impl Shares {
         *taken.per_key.entry(holder.key).or_default() += more;
         *taken.per_id.entry(holder.id()).or_default() += more;
         Ok(())
+    }
+
+    pub fn load(&self, holder: &Holder) -> Load {
+        let taken = self.taken.lock();
+        Load { total: taken.all, of_id: taken.per_id.get(&holder.id()).copied().unwrap_or(0) }
     }
 
     pub fn release(&self, holder: &Holder, amount: usize) {

@@ -14,6 +14,8 @@ pub enum DiskFault {
     SyncFails,
     /// Every write fails with ENOSPC.
     Full,
+    /// Every sync takes a second.
+    Slow,
 }
 
 /// A disk that works until it is told to fail.
@@ -28,6 +30,7 @@ impl FaultyDisk {
         let library = compile_preload_library(folder, "shim", &source)?;
         let (variable, flag) = match fault {
             DiskFault::SyncFails => ("CLAVIGER_SHIM_EIO", folder.join("sync-fails")),
+            DiskFault::Slow => ("CLAVIGER_SHIM_SLOW", folder.join("disk-slow")),
             DiskFault::Full => ("CLAVIGER_SHIM_ENOSPC", folder.join("disk-full")),
         };
         node.environment.push(("LD_PRELOAD".into(), library));

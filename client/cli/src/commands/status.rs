@@ -437,6 +437,7 @@ fn cluster_json(c: &v1::GetClusterStatusResponse) -> Value {
             "auto_unseal": n.auto_unseal, "opens_itself": opens_itself(&n.auto_unseal), "hsm_keys_missing": n.hsm_keys_missing,
             "term": n.term, "last_log_index": n.last_log_index, "applied_index": n.applied_index, "revision": n.revision,
             "version": n.version, "pid": n.pid, "feature_level": n.feature_level, "feature_level_max": n.feature_level_max,
+            "disk_sync_us": n.disk_sync_us,
             "location": n.location, "commit": n.commit, "reload_failed": n.reload_failed,
             "serving": n.serving, "not_serving_reason": n.not_serving_reason, "allow_stale_ms": n.allow_stale_ms,
         })

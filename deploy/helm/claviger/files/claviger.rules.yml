@@ -416,7 +416,7 @@ groups:
         annotations:
           summary: "The leader of Claviger cluster {{ $labels.cluster }} changed {{ $value | printf \"%.0f\" }} times in 15 minutes"
           description: >-
-            Each change stops all callers for a moment. Nodes lose heartbeats: a slow network, a slow disk, or a starved processor.
+            Each change stops all callers for a moment. Nodes lose heartbeats: a slow network, a disk that hangs, or a starved processor.
             `claviger operator status --watch` shows who leads. Where the network is slow, raise election_min_ms, election_max_ms
             and heartbeat_ms of [raft] together.
       - alert: ClavigerElectionsFail
@@ -651,6 +651,16 @@ groups:
           description: >-
             It would not start with them either. `journalctl -u clavigerd` names the file and what is wrong with it; put good ones
             there, and the node reads them within five seconds. `claviger cert show` shows what a file says.
+      - alert: ClavigerDiskSlow
+        expr: rate(claviger_disk_sync_duration_seconds_sum[5m]) / rate(claviger_disk_sync_duration_seconds_count[5m]) > 0.1
+        for: 6m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of Claviger node {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a sync"
+          description: >-
+            Calls, changes and elections take longer, and may fail above one second. Check what else uses the disk, and whether its
+            provider throttles it. `claviger doctor` shows which other nodes are affected.
       - alert: ClavigerDiskFilling
         expr: |
           claviger_disk_free_bytes < 10 * 1024 * 1024 * 1024

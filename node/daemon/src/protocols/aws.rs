@@ -12,6 +12,7 @@ use claviger_aws::{ANSWER_ID_HEADER, AwsReply, AwsRequest, BODY_BYTES_MAX, Reply
 use claviger_core::audit::OutcomeCode;
 use claviger_env::entropy::Entropy;
 use claviger_server::{ClientConnection, Session};
+use futures_util::future::OptionFuture;
 use hyper::Request;
 use hyper::body::Incoming;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
     let format = ReplyFormat::new(request.method().as_str(), query, request.headers(), random);
     let admission = connection.admission.as_ref();
     let admitted = admission.and_then(|admission| admission.caller()).map(ClientConnection::to_holder);
-    let mut reply = match admitted.map(|holder| connection.in_flight.try_acquire(&holder)) {
+    let permit = OptionFuture::from(admitted.as_ref().map(|holder| connection.in_flight.admit(holder)));
+    let mut reply = match permit.await {
         Some(None) => format.overloaded(),
         _permit => read_body_and_dispatch(request, connection, &format).await,
     };

@@ -46,7 +46,7 @@ async fn answer_requests(
         if session.current_seal_state() != NodeSealState::Open {
             return Ok(());
         }
-        let permit = in_flight.try_acquire(&session.connection.to_holder());
+        let permit = in_flight.admit(&session.connection.to_holder()).await;
         let response = match permit {
             Some(_) => claviger_kmip::handle_request(session, &request).await,
             None => claviger_kmip::encode_refusal(session, KmipFailure::overloaded()),

@@ -56,7 +56,7 @@ async fn handle_request(request: Request<Incoming>, connection: &HttpConnection)
         }
     }
     let holder = session.connection.to_holder();
-    let reply = match connection.in_flight.try_acquire(&holder) {
+    let reply = match connection.in_flight.admit(&holder).await {
         Some(_permit) => read_body_and_dispatch(connection, &session, &head, body, token).await,
         None => overloaded_reply(),
     };

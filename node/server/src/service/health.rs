@@ -5,7 +5,8 @@ use crate::seal::Seal;
 use claviger_core::error::UnavailableReason;
 use claviger_core::policy::NodeSealState;
 use claviger_env::clock::Clock;
-use claviger_ledger::Ledger;
+use claviger_env::runtime;
+use claviger_ledger::{Ledger, LedgerUnavailable};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ impl Service {
             NodeSealState::Sealed => Err(UnavailableReason::Sealed),
             NodeSealState::Open if self.audit_log.is_unwritable() => Err(UnavailableReason::AuditLogFull),
             // The probe has not ended yet: the process has just started, or was paused.
-            NodeSealState::Open if !self.probe.has_read_index_confirmed_within(2 * PROBE_EVERY + READ_VIEW_AGE_MAX) => {
+            NodeSealState::Open if self.probe.is_overdue() => {
                 Err(self.probe.current_failure().unwrap_or(UnavailableReason::NoQuorum))
             }
             NodeSealState::Open => match self.probe.current_failure() {
@@ -60,7 +61,7 @@ impl ClusterProbe {
     pub(crate) async fn run_once(&self, seal: &Seal) -> bool {
         let failure = match self.has_read_index_confirmed_within(PROBE_EVERY) {
             true => None,
-            false => self.ledger.wait_for_read_index(READ_VIEW_AGE_MAX).await.err().map(to_unavailable_reason),
+            false => self.read_fresh_state().await.err().map(to_unavailable_reason),
         };
         let before = std::mem::replace(&mut *self.failure.lock(), failure);
         if seal.is_open() {
@@ -71,6 +72,18 @@ impl ClusterProbe {
             }
         }
         failure.is_none()
+    }
+
+    /// On a slow disk, the read index can be too old when it has been applied. A call then asks again, and so does the probe.
+    async fn read_fresh_state(&self) -> Result<(), LedgerUnavailable> {
+        let deadline = runtime::now() + READ_VIEW_AGE_MAX + 2 * self.ledger.slow_disk_allowance();
+        while !deadline.remaining().is_zero() {
+            self.ledger.wait_for_read_index_or_stall(READ_VIEW_AGE_MAX, deadline.remaining()).await?;
+            if self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX) {
+                return Ok(());
+            }
+        }
+        Err(LedgerUnavailable::Behind)
     }
 
     /// How long a caller waits for a leader, and for progress in applying the log.
@@ -85,6 +98,13 @@ impl ClusterProbe {
     fn current_failure(&self) -> Option<UnavailableReason> {
         let failure = *self.failure.lock();
         failure.filter(|_| !self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX))
+    }
+
+    /// A slow disk may have delayed both the last probe and the current one.
+    fn is_overdue(&self) -> bool {
+        !self.has_read_index_confirmed_within(
+            2 * PROBE_EVERY + 3 * self.ledger.slow_disk_allowance() + READ_VIEW_AGE_MAX,
+        )
     }
 
     fn has_read_index_confirmed_within(&self, limit: Duration) -> bool {

@@ -148,6 +148,7 @@ impl Service {
             last_log_term: end.map_or(0, |end| end.term),
             last_log_leader: end.map_or(0, |end| end.leader),
             feature_level: self.config.feature_level.0,
+            disk_sync_us: self.ledger.disk_sync_time().map(|time| time.as_micros() as u64),
             feature_level_max: self.config.feature_level_max.map(|level| level.0),
             clock_ms: clock.now.0,
             clock_leapt: clock.since_jump.is_some(),

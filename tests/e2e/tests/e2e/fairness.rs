@@ -8,8 +8,8 @@ use claviger_harness::metrics::read_metric;
 use claviger_harness::pki::{TestCredentials, path};
 use claviger_harness::process::LOOK_EVERY;
 use claviger_proto::v1::{
-    CreateKeyRequest, EncryptRequest, GetClusterStatusRequest, GetKeyRequest, ListKeysRequest, PipelineRequest,
-    TailAuditRequest, pipeline_request::Ask, pipeline_response::Outcome,
+    Algorithm, CreateKeyRequest, EncryptRequest, GetClusterStatusRequest, GetKeyRequest, ListKeysRequest,
+    PipelineRequest, TailAuditRequest, pipeline_request::Ask, pipeline_response::Outcome,
 };
 use futures_util::{StreamExt, future::try_join_all, stream};
 use prost::Message;
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -138,6 +138,28 @@ fn two_thousand_status_or_audit_tail_calls_do_not_keep_others_waiting() {
         let tail = TailAuditRequest { last: RECORDS, ..Default::default() };
         let waits = measure_other_caller_during_flood(&cluster, (TAIL, &tail)).await;
         assert!(waits.len() >= 20, "{} calls of another were answered while {} tails were", waits.len(), 2 * CALLS);
+    });
+}
+
+#[test]
+fn rsa_key_of_another_tenant_overtakes_forty_that_wait() {
+    let _turn = TURN.blocking_lock();
+    block_on_test_with_timeout(async {
+        let cluster = ProcessCluster::start_open(1, "rsa-turns").await.unwrap();
+        let connection = cluster.connect(1, &cluster.administrator).await.unwrap();
+        let create = |name: String| {
+            let mut keys = connection.keys();
+            let request =
+                CreateKeyRequest { name, algorithm: Algorithm::RsaSignPss3072Sha256.into(), ..Default::default() };
+            async move { keys.create_key(request).await }
+        };
+
+        let mut flood: JoinSet<_> = (0..40).map(|number| create(format!("tenants/default/keys/k{number}"))).collect();
+        flood.join_next().await.unwrap().unwrap().unwrap();
+        create("tenants/other/keys/k".into()).await.unwrap();
+
+        while flood.try_join_next().is_some() {}
+        assert!(flood.len() >= 25, "only {} keys still wait", flood.len());
     });
 }
 

@@ -5,10 +5,11 @@ use super::finding::{CheckFinding, CheckResult, Severity};
 use super::nodes::{describe_unasked_members, on_host};
 use crate::commands::status::GatheredStatus;
 use crate::display::{pluralize, short_identity};
-use claviger_client::v1::{DiskBudget, GetSealStatusResponse};
-use claviger_core::time::{DAY_MS, UnixMs};
+use claviger_client::v1::{DiskBudget, GetSealStatusResponse, NodeStatus};
+use claviger_core::time::{DAY_MS, SLOW_SYNC, UnixMs};
 use indicatif::HumanBytes;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The limits of the alerts ClavigerDiskFull, ClavigerDiskSmallForState and ClavigerDiskRunsOut.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -21,10 +22,12 @@ const EDIT_SETTINGS: &str = "sudoedit /etc/claviger/clavigerd.toml";
 pub fn check_disks(status: &GatheredStatus, now: UnixMs) -> CheckResult {
     let least = each_node(status).filter_map(|seal| seal.disk_free_bytes).min();
     let problems = each_node(status).flat_map(|seal| judge_node(seal, status.disk_budget_of(seal.node), now));
+    let members = status.newest_cluster_status().into_iter().flat_map(|cluster| &cluster.nodes);
+    let slow_disks = members.filter_map(find_slow_disk);
     let notes = each_node(status).filter_map(|seal| Some(note_budget(seal.node, status.disk_budget_of(seal.node)?)));
 
     CheckResult {
-        findings: problems.chain(notes).collect(),
+        findings: problems.chain(slow_disks).chain(notes).collect(),
         all_clear: least.map(|bytes| format!("The fullest disk has {} free.", HumanBytes(bytes))).unwrap_or_default(),
         unchecked: describe_unasked_members(status, |seal| seal.disk_free_bytes.is_some()),
     }
@@ -58,6 +61,17 @@ fn find_filling_disk(node: u64, budget: &DiskBudget, now: UnixMs) -> Option<Chec
 
     let finding = Severity::critical_when(days < CRITICAL_DAYS).finding(message, on_host(EDIT_SETTINGS, node));
     Some(finding.due_at(now.plus_ms((days * DAY_MS as f64) as u64)))
+}
+
+fn find_slow_disk(member: &NodeStatus) -> Option<CheckFinding> {
+    let sync_time = member.disk_sync_us.map(Duration::from_micros).filter(|time| *time > SLOW_SYNC)?;
+    let message = format!(
+        "The disk of node {} is slow: a sync takes {} ms, which delays changes and elections. Check what else uses the disk, and \
+         whether its provider throttles it.",
+        member.node,
+        sync_time.as_millis()
+    );
+    Some(Warning.finding(message, on_host("vmstat 1 5", member.node)))
 }
 
 fn find_small_disk(seal: &GetSealStatusResponse) -> Option<CheckFinding> {

@@ -157,6 +157,7 @@ fn node_status_to_proto(node: NodeStatusView) -> v1::NodeStatus {
         disk: node.member.as_ref().map_or_else(Vec::new, |member| member.disk.0.to_vec()).into(),
         links: report.links,
         feature_level: if reachable { FeatureLevel::from_reported(report.feature_level).0 } else { 0 },
+        disk_sync_us: report.disk_sync_us,
         feature_level_max: report.feature_level_max.unwrap_or(0),
         refuses: node.refuses,
         location: node.location.map_or_else(String::new, |location| location.to_string()),
