@@ -150,6 +150,13 @@ impl LedgerRig {
         self.start_uninitialized_with_signer().await
     }
 
+    /// The only voter leads as soon as it has stored its vote.
+    async fn restart_with_slow_election(&self, ledger: Ledger) -> Ledger {
+        let ledger = self.restart(ledger).await;
+        self.disk.set_sync_delay(Duration::from_millis(200));
+        ledger
+    }
+
     fn fatal_errors(&self) -> Vec<FatalError> {
         self.fatals.0.lock().clone()
     }
@@ -362,7 +369,7 @@ fn timed_out_txn_is_dropped_from_a_shared_batch() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
         let ledger = rig.start_initialized().await;
-        let ledger = rig.restart(ledger).await;
+        let ledger = rig.restart_with_slow_election(ledger).await;
         assert_eq!(ledger.status().leader, None);
         let impatient = ledger.propose(empty_txn(&ledger, 0xa1), Duration::from_millis(20));
         let patient = ledger.propose(empty_txn(&ledger, 0xa2), LIMIT);
@@ -379,7 +386,7 @@ fn dropped_proposals_leave_no_state_behind() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
         let ledger = rig.start_initialized().await;
-        let ledger = rig.restart(ledger).await;
+        let ledger = rig.restart_with_slow_election(ledger).await;
         let proposals = (0..20).map(|n| {
             let (ledger, txn) = (ledger.clone(), empty_txn(&ledger, 0xb0 + n));
             runtime::spawn(async move { ledger.propose(txn, LIMIT * 100).await })
