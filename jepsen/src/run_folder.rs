@@ -243,6 +243,13 @@ pub enum FaultClass {
     NoMajority,
 }
 
+impl FaultClass {
+    /// True if a node that works may take longer than the probes and the pinned clients wait.
+    pub fn slows_all_disks(self) -> bool {
+        matches!(self, FaultClass::SlowDisks | FaultClass::SlowElection)
+    }
+}
+
 /// The result of a recovery by mandate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoveryResult {

@@ -191,6 +191,12 @@ fn split_run_into_periods(history: &History, client: ClientKind, host: &str) -> 
             {
                 Situation::NoAnswerExpected
             }
+            // Commits do not wait for learners, so these can lag by several syncs. That is longer than these clients wait for a call.
+            Situation::SlowDisks | Situation::SlowElection
+                if knows_one_region && !fault.members.voters.iter().any(is_near) =>
+            {
+                Situation::NoAnswerExpected
+            }
             situation => situation,
         };
         periods.push(Period { time: time.clone(), situation });

@@ -26,7 +26,8 @@ pub fn check(history: &History) -> CheckerVerdict {
         for span in spans.into_iter().flatten() {
             let due = observations
                 .iter()
-                .filter(|seen| seen.serving.is_some() && span.covers_after_delay(seen, SIGNAL_DELAY_MAX));
+                .filter(|seen| seen.serving.is_some() && span.covers_after_delay(seen, SIGNAL_DELAY_MAX))
+                .filter(|seen| span.works || !is_on_slow_disks(history, seen));
             let count = if has_worked { due.clone().count() } else { 0 };
             compared += count;
             compared_in_failure += if span.works { 0 } else { count };
@@ -52,6 +53,12 @@ pub fn check(history: &History) -> CheckerVerdict {
 fn follows_skipped_day(history: &History, seen: &Observation) -> bool {
     let mut days = history.faults.iter().filter(|fault| fault.class == FaultClass::DayPasses);
     days.any(|day| day.began <= seen.ended && seen.began <= day.healed + SIGNAL_DELAY_MAX)
+}
+
+/// A probe gives up after two seconds. On slow disks, that does not show that the encryption would have failed.
+fn is_on_slow_disks(history: &History, seen: &Observation) -> bool {
+    let mut faults = history.faults.iter().filter(|fault| fault.class.slows_all_disks());
+    faults.any(|fault| fault.began <= seen.ended && seen.began <= fault.healed)
 }
 
 fn describe_disagreement(
