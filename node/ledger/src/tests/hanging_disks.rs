@@ -2,10 +2,11 @@
 
 use super::leadership::{leader_seen_by, start_stable_cluster};
 use super::split_brain::LedgerTestCluster;
-use super::{LIMIT, empty_txn, run_with_paused_time};
+use super::{LIMIT, MemoryDisk, empty_txn, run_with_paused_time};
 use crate::{LedgerTimings, LedgerUnavailable, RaftRole};
 use claviger_core::name::TxnId;
 use claviger_env::runtime;
+use std::sync::Arc;
 use std::time::Duration;
 
 const HANGS: Duration = Duration::MAX;
@@ -138,6 +139,88 @@ fn slow_disks_elect_a_leader_and_the_next_failover_is_fast_again() {
             assert!(cluster.node(old).wait_for_read_index(Duration::from_millis(800)).await.is_ok(), "{sync_ms:?}");
         });
     }
+}
+
+#[test]
+fn one_slow_follower_delays_no_call_at_the_other_nodes() {
+    run_with_paused_time(async {
+        let (cluster, leader, [slow, fast]) = start_stable_cluster().await;
+        let term = cluster.node(leader).status().term;
+        cluster.disks[&slow].set_sync_delay(Duration::from_secs(1));
+
+        for id in 10..=250 {
+            let node = if id % 2 == 0 { leader } else { fast };
+            let began = runtime::now();
+            cluster.propose_via_node(node, empty_txn(&cluster.node(node), id)).await;
+            cluster.node(node).wait_for_read_index(LIMIT).await.unwrap();
+
+            let waited = runtime::now() - began;
+            assert!(waited < Duration::from_millis(50), "change {id} took {waited:?}");
+            runtime::sleep(Duration::from_millis(50)).await;
+        }
+
+        cluster.node(slow).wait_for_read_index(LIMIT).await.unwrap();
+        assert_eq!(cluster.node(slow).status().term, term);
+    });
+}
+
+#[test]
+fn lagging_voter_ends_its_pause_when_it_hears_of_a_commit() {
+    run_with_paused_time(async {
+        let (cluster, old, [lagging, new]) = start_stable_cluster().await;
+        cluster.set_isolated_nodes(&[lagging]);
+        for id in 10..=250 {
+            cluster.propose_via_node(old, empty_txn(&cluster.node(old), id)).await;
+        }
+        cluster.node(old).transfer_leader(LIMIT).await.unwrap();
+        cluster.node(new).wait_for_read_index(LIMIT).await.unwrap();
+
+        // The new leader is lost again while the lagging voter still stores its vote.
+        cluster.disks[&lagging].set_sync_delay(Duration::from_secs(1));
+        cluster.set_isolated_nodes(&[]);
+        runtime::sleep(Duration::from_millis(1_500)).await;
+        cluster.set_isolated_nodes(&[new]);
+        cluster.disks[&lagging].set_sync_delay(Duration::ZERO);
+        assert!(cluster.node(lagging).status().last_log_index < 250, "it has no entry of the new leader");
+
+        cluster.node(old).wait_for_read_index(Duration::from_secs(2)).await.unwrap();
+    });
+}
+
+#[test]
+fn follower_whose_log_is_ahead_of_its_state_needs_no_snapshot() {
+    run_with_paused_time(async {
+        let timings = LedgerTimings { snapshot_entries: 5, log_entries_kept: 10, ..LedgerTimings::default() };
+        let mut cluster = LedgerTestCluster::start_initialized_with_timings(timings).await;
+        runtime::sleep(LIMIT).await;
+        let old = leader_seen_by(&cluster, 1);
+        let slow = old % 3 + 1;
+        let new = slow % 3 + 1;
+
+        cluster.disks[&slow].set_sync_delay(Duration::from_secs(1));
+        for id in 10..70 {
+            cluster.propose_via_node(old, empty_txn(&cluster.node(old), id)).await;
+        }
+        while cluster.node(slow).status().last_log_index < cluster.node(old).status().last_log_index {
+            runtime::sleep(Duration::from_millis(10)).await;
+        }
+
+        // It crashes before it has applied these entries.
+        cluster.set_isolated_nodes(&[slow]);
+        let crashed = MemoryDisk::from_files(cluster.disks[&slow].file_contents_by_name());
+        *crashed.pairs.lock() = cluster.disks[&slow].pairs.lock().clone();
+        cluster.stop_node_and_clear_fatal_errors(slow).await;
+        cluster.disks.insert(slow, Arc::new(crashed));
+
+        cluster.propose_via_node(old, empty_txn(&cluster.node(old), 70)).await;
+        cluster.node(old).transfer_leader(LIMIT).await.unwrap();
+        let restarted = cluster.start_node(slow).await;
+        assert!(restarted.applied_position().index < cluster.node(new).metrics().purged_index);
+
+        cluster.set_isolated_nodes(&[]);
+        restarted.wait_for_read_index(LIMIT).await.unwrap();
+        assert_eq!(restarted.metrics().snapshots_installed, 0);
+    });
 }
 
 #[test]

@@ -59,6 +59,25 @@ fn leader_stays_while_a_follower_leaves_and_returns() {
     });
 }
 
+/// The follower has the shorter log, so only the quiet leader can serve.
+#[test]
+fn leader_without_a_majority_serves_again_soon_after_a_follower_returns() {
+    for away_ms in (600..4_000).step_by(300) {
+        run_with_paused_time(async {
+            let (cluster, leader, [behind, lost]) = start_stable_cluster().await;
+            cluster.set_isolated_nodes(&[behind]);
+            cluster.propose_via_node(leader, empty_txn(&cluster.node(leader), 9)).await;
+
+            cluster.set_isolated_nodes(&[behind, lost]);
+            runtime::sleep(Duration::from_millis(away_ms)).await;
+            cluster.set_isolated_nodes(&[lost]);
+
+            let read = cluster.node(behind).wait_for_read_index(Duration::from_secs(2)).await;
+            assert!(read.is_ok(), "after {away_ms} ms: {read:?}");
+        });
+    }
+}
+
 #[test]
 fn leader_whose_process_ends_is_replaced_before_the_timeout() {
     // The follower that asks first may have the shorter log.
