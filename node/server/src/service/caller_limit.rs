@@ -212,6 +212,8 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_cluster::{TestCluster, run_with_paused_clock, unseal_with_shares};
+    use claviger_core::policy::Operation;
     use futures_util::FutureExt;
 
     fn new_caller(path: &str, key: usize) -> Caller {
@@ -268,5 +270,22 @@ mod tests {
         assert!(enter(2).is_some());
         held.pop();
         assert!(enter(1).is_some());
+    }
+
+    #[test]
+    fn administrator_seals_all_nodes_during_a_flood_of_changes_from_the_same_certificate() {
+        run_with_paused_clock(async {
+            let cluster = TestCluster::start_initialized_and_sealed().await;
+            let node = cluster.node(1);
+            unseal_with_shares(&cluster, &node).await.unwrap();
+
+            let ctx = node.service().begin_request_for_certificate(Some(&cluster.admin.der), Operation::SealAll);
+            let mut flood = Vec::new();
+            for _ in 0..CHANGES.per_key {
+                flood.push(node.service().limits.changes.await_admission(ctx.caller().unwrap()).await.unwrap());
+            }
+
+            node.unsealer().seal_all(&ctx, ()).await.unwrap();
+        });
     }
 }
