@@ -81,6 +81,8 @@ impl OpenedCredential {
 
 #[derive(Clone)]
 struct AcceptedJwt {
+    /// The header and the claims, as they were signed. They prove nothing without the signature.
+    message: Arc<str>,
     id: CredentialId,
     /// Has the versions of the records that the JWT was checked against.
     caller: Caller,
@@ -96,7 +98,7 @@ type CredentialExpiries = ([Version; 2], Vec<(UnixMs, CredentialUse)>);
 pub(crate) struct CredentialCache {
     credentials: RwLock<BTreeMap<CredentialId, Arc<OpenedCredential>>>,
     issuers: RwLock<(Version, Arc<Issuers>)>,
-    /// By their SHA-256.
+    /// By the SHA-256 of their signature. Hashing a whole JWT takes about three times as long.
     jwts: RwLock<BTreeMap<Digest, AcceptedJwt>>,
     unstored_uses: Mutex<CredentialUses>,
     pub expiries: Mutex<CredentialExpiries>,
@@ -194,16 +196,19 @@ impl Authenticator<'_> {
     }
 
     fn verify_jwt(&self, token: &str) -> Result<Proof, FailedAuthentication> {
-        let digest = sha256(&[token.as_bytes()]);
+        let (message, signature) = token.rsplit_once('.').ok_or(TokenRefused::Malformed)?;
+        let digest = sha256(&[signature.as_bytes()]);
         let credentials =
             self.view.collection_version(&Collection { table: Table::Credential, tenant: TenantTag::default() });
-        let cached = self.cache.jwts.read().get(&digest).cloned();
+
+        let cached = self.cache.jwts.read().get(&digest).filter(|accepted| *accepted.message == *message).cloned();
         if let Some(accepted) = cached.filter(|accepted| accepted.credentials == credentials)
             && let Some(opened) = self.open_credential(&accepted.id)?.filter(|opened| opened.caller == accepted.caller)
         {
             let end = accepted.validity.check(self.now).map_err(|reason| opened.refuse(reason))?;
             return Ok((opened, Some(end)));
         }
+
         let issuers = self.open_issuers()?;
         let signed = jwt::verify_signature(token, &issuers)?;
         let all = self.open_credentials_of_subject(&signed)?;
@@ -214,12 +219,13 @@ impl Authenticator<'_> {
         let end = validity.check(self.now).map_err(refuse)?;
         signed.check_audience().map_err(refuse)?;
         let opened = all[selected.map_err(|(_, reason)| refuse(reason))?].clone();
+
         let mut jwts = self.cache.jwts.write();
         if jwts.len() >= CACHED_JWTS_MAX {
             jwts.clear();
         }
         let (id, caller) = (opened.credential.id, opened.caller.clone());
-        jwts.insert(digest, AcceptedJwt { id, caller, credentials, validity });
+        jwts.insert(digest, AcceptedJwt { message: message.into(), id, caller, credentials, validity });
         Ok((opened, Some(end)))
     }
 

@@ -163,6 +163,28 @@ fn jwt_needs_signature_time_audience_subject_and_claims() {
 }
 
 #[test]
+fn refuses_a_jwt_that_is_joined_from_parts_of_accepted_ones() {
+    run_with_paused_clock(async {
+        let node = TestNode::start_open_with_keys().await;
+        let key = TestKey::new("k");
+        node.set_issuer("prod", &[key.jwk()]).await.unwrap();
+        node.create_subject().await.unwrap();
+
+        let first = key.sign(json!({}), &node.good_claims());
+        let second = key.sign(json!({}), &changed(node.good_claims(), json!({ "jti": "second" })));
+        node.authenticate(&first).await.unwrap();
+        node.authenticate(&second).await.unwrap();
+
+        let (message, _) = first.rsplit_once('.').unwrap();
+        let (_, signature) = second.rsplit_once('.').unwrap();
+        let joined = node.authenticate(&format!("{message}.{signature}")).await;
+        assert_eq!(joined.err(), Some(TokenRefused::Invalid.into()));
+
+        node.authenticate(&second).await.unwrap();
+    });
+}
+
+#[test]
 fn rsa_key_verifies_only_its_own_algorithm_if_it_names_one() {
     run_with_paused_clock(async {
         let (node, pair) =
