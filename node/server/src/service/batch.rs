@@ -135,7 +135,7 @@ impl Service {
             if attempts.must_repeat(parsed_answers.filter_map(|(answer, _)| answer.as_ref().err())) {
                 continue;
             }
-            if self.is_still_fresh(read_view.age_limit()) {
+            if self.has_time_to_send(read_view.age_limit()) {
                 ctx.bind_answer_to_read_view(&read_view);
                 ctx.set_item_outcomes(answers.iter().map(|answer| {
                     (OutcomeCode::from_result(answer), answer.as_ref().map_or([0, 0], VersionedOutput::used_versions))

@@ -155,7 +155,7 @@ impl Service {
             let read = ReadOptions { min_revision: req.min_revision(), allow_stale_ms: 0 };
             let read_view = ctx.await_read_view(read).await?;
             let processor = req.authorize_and_create_processor(&CallerAccess::new(self, caller, &read_view))?;
-            if self.is_still_fresh(read_view.age_limit()) {
+            if self.has_time_to_send(read_view.age_limit()) {
                 ctx.bind_output_to_read_view(&read_view, [processor.header().header().version, 0]);
                 return Ok(self.new_chunk_stream(
                     ctx.begin_part(A::Processor::CHUNK_OPERATION),

@@ -249,7 +249,7 @@ impl Service {
                 continue;
             }
             let output = output?;
-            if self.is_still_fresh(read_view.age_limit()) {
+            if self.has_time_to_send(read_view.age_limit()) {
                 ctx.bind_output_to_read_view(&read_view, output.used_versions());
                 return Ok((output, read_view.revision()));
             }

@@ -121,6 +121,8 @@ use std::time::Duration;
 const READ_VIEW_AGE_MAX: Duration = Duration::from_secs(2);
 /// The largest `allow_stale_ms` that a caller can ask for; larger values are lowered to it.
 pub const STALE_MS_MAX: u32 = 2_000;
+/// The time that a computed answer needs for its audit record. An answer that becomes too old meanwhile can only be refused.
+const SEND_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
@@ -226,7 +228,7 @@ impl Service {
     /// Waits until this node's records are as fresh as `read` asks. Returns how old an answer made from them may become.
     pub(crate) async fn await_freshness(&self, read: ReadOptions, timeouts: ReadTimeouts) -> Result<AgeLimit, Error> {
         let stale = Duration::from_millis(read.allow_stale_ms.min(STALE_MS_MAX).into());
-        let recent = self.confirmed_round_start_within(stale);
+        let recent = self.confirmed_round_start_within(stale.min(READ_VIEW_AGE_MAX - SEND_TIME));
         let position = match recent.filter(|_| self.has_applied_revision(read.min_revision)) {
             Some(started_at) => AppliedPosition { started_at, ..self.ledger.applied_position() },
             None if mutation!(ReadWithoutBarrier) => {
@@ -278,6 +280,11 @@ impl Service {
     /// True if an answer may still be sent. Check this last.
     pub(crate) fn is_still_fresh(&self, limit: AgeLimit) -> bool {
         limit.is_fresh_at(self.boottime())
+    }
+
+    /// True if an answer will still be fresh after its audit record is written. If not, compute it again with a newer view.
+    fn has_time_to_send(&self, limit: AgeLimit) -> bool {
+        limit.is_fresh_at(self.boottime() + SEND_TIME)
     }
 
     pub(crate) fn elapsed_since(&self, since: Duration) -> Duration {

@@ -2,6 +2,7 @@
 //! audit log behind real gRPC messages. Only connections are missing.
 
 mod algorithms;
+mod answer_age;
 mod audit;
 mod batch;
 mod chunks;
