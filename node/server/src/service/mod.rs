@@ -37,6 +37,7 @@ mod key_versions;
 mod keys;
 mod node_status;
 mod objects;
+mod overlapping_rounds;
 pub(crate) mod peer_calls;
 mod pipeline;
 mod priority;
@@ -113,6 +114,7 @@ use claviger_core::policy::{AccessRule, Action, Caller, Cluster, NodeSealState, 
 use claviger_env::watch;
 use claviger_ledger::LedgerEnv;
 use claviger_ledger::{AppliedPosition, Ledger, LedgerUnavailable, LedgerView};
+use overlapping_rounds::{OVERLAP_SYNC_TIME_MIN, await_overlapping_rounds};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -236,7 +238,11 @@ impl Service {
             }
             None => {
                 let ReadTimeouts { leader, total } = timeouts;
-                let reached = self.ledger.wait_for_read_index_or_stall(leader, total).await;
+                let start_round = || self.ledger.wait_for_read_index_or_stall(leader, total);
+                let reached = match self.ledger.disk_sync_time().is_some_and(|time| time > OVERLAP_SYNC_TIME_MIN) {
+                    true => Box::pin(await_overlapping_rounds(start_round)).await,
+                    false => start_round().await,
+                };
                 reached.map_err(|error| self.read_index_error(error, timeouts))?
             }
         };
