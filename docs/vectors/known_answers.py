@@ -13,10 +13,10 @@ from cryptography.hazmat.backends.openssl.backend import backend
 from cryptography.hazmat.primitives import hashes, hmac, keywrap
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, mldsa, mlkem, padding, rsa, x25519
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from cryptography.hazmat.primitives.padding import PKCS7
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
-from make import check_xwing, sha256, xwing_encapsulate, xwing_public
+from make import check_xwing, hkdf_expand, mac, sha256, xwing_encapsulate, xwing_public
 
 # Three AES blocks, so that CBC chains.
 MESSAGE = b"Each algorithm must give its known answer first."
@@ -35,6 +35,7 @@ HEAD = f"""\
 # key agreement     the same                                   encapsulation          shared secret
 # wrapping key      the same                                   wrapped key            one-time key 32, the key
 # raw AES           IV; for GCM also the associated data       plaintext              ciphertext
+# Transit ciphers   nonce, which is also the context           plaintext              ciphertext, MAC 32
 #
 # To save time, all RSA keys but the wrapping key have 2048 bits, also where the name says 4096."""
 
@@ -62,9 +63,9 @@ def oaep(hash):
 def macs():
     for hash in SHA256, SHA384, SHA512:
         key = os.urandom(hash.digest_size)
-        mac = hmac.HMAC(key, hash)
-        mac.update(MESSAGE)
-        yield f"HMAC_{hash.name.upper()}", key, sha256(), MESSAGE, mac.finalize()
+        state = hmac.HMAC(key, hash)
+        state.update(MESSAGE)
+        yield f"HMAC_{hash.name.upper()}", key, sha256(), MESSAGE, state.finalize()
 
 
 def signatures():
@@ -118,8 +119,20 @@ def raw_modes():
         yield f"RAW_AES_{bits}_CBC", key, iv, MESSAGE, cbc(MESSAGE)
 
 
+def transit_keys():
+    for name, cipher, size in ("AES_128_GCM", AESGCM, 16), ("AES_256_GCM", AESGCM, 32), ("CHACHA20_POLY1305", ChaCha20Poly1305, 32):
+        for mode in "", "_DERIVED", "_CONVERGENT":
+            key, hmac_key, context = os.urandom(size), os.urandom(32), os.urandom(12)
+            derived = hkdf_expand(mac(bytes(32), key), context, size + 32)
+            nonce = mac(derived[size:], MESSAGE)[:12] if mode == "_CONVERGENT" else context
+            ciphertext = nonce + cipher(derived[:size] if mode else key).encrypt(nonce, MESSAGE, None)
+            yield f"TRANSIT_{name}{mode}", key + hmac_key, context, MESSAGE, ciphertext + mac(hmac_key, MESSAGE)
+    key = os.urandom(200)
+    yield "TRANSIT_HMAC", key, sha256(), MESSAGE, mac(key, MESSAGE)
+
+
 if __name__ == "__main__":
     assert backend.openssl_version_text().startswith("OpenSSL "), "the answers must not come from a library that a node uses"
     print(HEAD)
-    for name, *fields in *macs(), *signatures(), *decryptions(), *agreements(), *raw_modes():
+    for name, *fields in *macs(), *signatures(), *decryptions(), *agreements(), *raw_modes(), *transit_keys():
         print(name, *(field.hex() for field in fields))

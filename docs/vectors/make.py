@@ -481,7 +481,8 @@ def materials():
     short = rsa_key(2048)
     rsa_keys = [(number, usage, 0, 1, short) for number, usage in [(11, 3), (15, 3), (19, 12), (30, 3), (33, 12)]]
     p521 = (36, 3, 0, 1, bytes(range(66)))  # the leading zero byte is stored
-    return sorted([*seeds, *portable, *rsa_keys, (29, 32, 0, 1, rsa_key(4096)), p521])
+    transit = [(number, 396, 0, 2, bytes(range(48 if number < 41 else 64))) for number in range(38, 47)] + [(47, 384, 0, 2, fill(0x88))]
+    return sorted([*seeds, *portable, *transit, *rsa_keys, (29, 32, 0, 1, rsa_key(4096)), p521])
 
 
 def managed_object(ring, keys):

@@ -484,6 +484,7 @@ impl EncryptJob {
         let EncryptJob { sim, key, name, plaintext, context_value, read } = self;
         let request = EncryptRequest {
             name,
+            version: 0,
             plaintext: SecretBytes::from_vec(plaintext.clone()),
             context: encryption_context(context_value.as_deref()),
             read,

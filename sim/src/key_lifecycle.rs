@@ -133,8 +133,13 @@ impl KeyLifecycleWorkload {
                 })
                 .await;
         } else if !self.ciphertexts.contains_key(&key.primary) {
-            let request =
-                EncryptRequest { name, plaintext: SecretBytes::from_vec(b"for a while".to_vec()), context, read };
+            let request = EncryptRequest {
+                name,
+                version: 0,
+                plaintext: SecretBytes::from_vec(b"for a while".to_vec()),
+                context,
+                read,
+            };
             let call = self.new_call(Operation::Encrypt);
             let done = call
                 .run_on_node(node, |process, ctx| {

@@ -166,6 +166,7 @@ impl Program {
         let allow_stale_ms = if self.prng.is_true_once_in(8) { self.prng.in_range(1..2_000) as u32 } else { 0 };
         EncryptRequest {
             name: key_name(),
+            version: 0,
             plaintext: SecretBytes::from_vec(b"with a token".to_vec()),
             context: EncryptionContext::empty(),
             read: ReadOptions { min_revision: 0, allow_stale_ms },

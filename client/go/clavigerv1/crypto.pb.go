@@ -367,8 +367,8 @@ type DecryptRequest struct {
 	Context    []*ContextPair         `protobuf:"bytes,3,rep,name=context,proto3" json:"context,omitempty"`
 	// Leave this unset in a batch item. The batch's own `read` applies to all items.
 	Read *ReadOptions `protobuf:"bytes,4,opt,name=read,proto3" json:"read,omitempty"`
-	// The key version to decrypt with. Set it only for RSA keys, because RSA ciphertexts do not contain a version number. 0 means the
-	// primary version.
+	// The key version to decrypt with. Set it only for RSA and TRANSIT keys, whose ciphertexts do not contain a version number. 0
+	// means the primary version.
 	Version       uint32 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -513,7 +513,7 @@ type ReEncryptRequest struct {
 	NewContext *EncryptionContext `protobuf:"bytes,5,opt,name=new_context,json=newContext,proto3" json:"new_context,omitempty"`
 	// Leave this unset in a batch item. The batch's own `read` applies to all items.
 	Read *ReadOptions `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
-	// The version of the source key. Set it only for RSA keys. 0 means the primary version.
+	// The version of the source key. Set it only for RSA and TRANSIT keys. 0 means the primary version.
 	SourceVersion uint32 `protobuf:"varint,7,opt,name=source_version,json=sourceVersion,proto3" json:"source_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -74,6 +74,20 @@ const (
 	Algorithm_ALGORITHM_EC_SIGN_P521_SHA512   Algorithm = 36
 	// New signatures have a low s. Verify also accepts a high s.
 	Algorithm_ALGORITHM_EC_SIGN_SECP256K1_SHA256 Algorithm = 37
+	// The TRANSIT algorithms keep the formats of Vault's Transit engine. Only ImportKey creates such keys, at feature level 9. Use them
+	// with Encrypt and Decrypt, which needs the `version`. The context can have only the pairs `context` and `associated_data`, with
+	// values in Base64. Sign and Verify compute HMACs.
+	Algorithm_ALGORITHM_TRANSIT_AES_128_GCM                  Algorithm = 38
+	Algorithm_ALGORITHM_TRANSIT_AES_128_GCM_DERIVED          Algorithm = 39
+	Algorithm_ALGORITHM_TRANSIT_AES_128_GCM_CONVERGENT       Algorithm = 40
+	Algorithm_ALGORITHM_TRANSIT_AES_256_GCM                  Algorithm = 41
+	Algorithm_ALGORITHM_TRANSIT_AES_256_GCM_DERIVED          Algorithm = 42
+	Algorithm_ALGORITHM_TRANSIT_AES_256_GCM_CONVERGENT       Algorithm = 43
+	Algorithm_ALGORITHM_TRANSIT_CHACHA20_POLY1305            Algorithm = 44
+	Algorithm_ALGORITHM_TRANSIT_CHACHA20_POLY1305_DERIVED    Algorithm = 45
+	Algorithm_ALGORITHM_TRANSIT_CHACHA20_POLY1305_CONVERGENT Algorithm = 46
+	// Only for Sign and Verify.
+	Algorithm_ALGORITHM_TRANSIT_HMAC Algorithm = 47
 )
 
 // Enum value maps for Algorithm.
@@ -117,46 +131,66 @@ var (
 		35: "ALGORITHM_RSA_DECRYPT_OAEP_4096",
 		36: "ALGORITHM_EC_SIGN_P521_SHA512",
 		37: "ALGORITHM_EC_SIGN_SECP256K1_SHA256",
+		38: "ALGORITHM_TRANSIT_AES_128_GCM",
+		39: "ALGORITHM_TRANSIT_AES_128_GCM_DERIVED",
+		40: "ALGORITHM_TRANSIT_AES_128_GCM_CONVERGENT",
+		41: "ALGORITHM_TRANSIT_AES_256_GCM",
+		42: "ALGORITHM_TRANSIT_AES_256_GCM_DERIVED",
+		43: "ALGORITHM_TRANSIT_AES_256_GCM_CONVERGENT",
+		44: "ALGORITHM_TRANSIT_CHACHA20_POLY1305",
+		45: "ALGORITHM_TRANSIT_CHACHA20_POLY1305_DERIVED",
+		46: "ALGORITHM_TRANSIT_CHACHA20_POLY1305_CONVERGENT",
+		47: "ALGORITHM_TRANSIT_HMAC",
 	}
 	Algorithm_value = map[string]int32{
-		"ALGORITHM_UNSPECIFIED":                  0,
-		"ALGORITHM_AES_256_GCM":                  1,
-		"ALGORITHM_HMAC_SHA256":                  2,
-		"ALGORITHM_HMAC_SHA384":                  3,
-		"ALGORITHM_HMAC_SHA512":                  4,
-		"ALGORITHM_EC_SIGN_ED25519":              5,
-		"ALGORITHM_EC_SIGN_P256_SHA256":          6,
-		"ALGORITHM_EC_SIGN_P384_SHA384":          7,
-		"ALGORITHM_PQ_SIGN_ML_DSA_44":            8,
-		"ALGORITHM_PQ_SIGN_ML_DSA_65":            9,
-		"ALGORITHM_PQ_SIGN_ML_DSA_87":            10,
-		"ALGORITHM_RSA_SIGN_PSS_2048_SHA256":     11,
-		"ALGORITHM_RSA_SIGN_PSS_3072_SHA256":     12,
-		"ALGORITHM_RSA_SIGN_PSS_4096_SHA256":     13,
-		"ALGORITHM_RSA_SIGN_PSS_4096_SHA512":     14,
-		"ALGORITHM_RSA_SIGN_PKCS1_2048_SHA256":   15,
-		"ALGORITHM_RSA_SIGN_PKCS1_3072_SHA256":   16,
-		"ALGORITHM_RSA_SIGN_PKCS1_4096_SHA256":   17,
-		"ALGORITHM_RSA_SIGN_PKCS1_4096_SHA512":   18,
-		"ALGORITHM_RSA_DECRYPT_OAEP_2048_SHA256": 19,
-		"ALGORITHM_RSA_DECRYPT_OAEP_3072_SHA256": 20,
-		"ALGORITHM_RSA_DECRYPT_OAEP_4096_SHA256": 21,
-		"ALGORITHM_RSA_DECRYPT_OAEP_4096_SHA512": 22,
-		"ALGORITHM_ML_KEM_768":                   23,
-		"ALGORITHM_ML_KEM_1024":                  24,
-		"ALGORITHM_KEM_XWING":                    25,
-		"ALGORITHM_ECDH_X25519":                  26,
-		"ALGORITHM_ECDH_P256":                    27,
-		"ALGORITHM_ECDH_P384":                    28,
-		"ALGORITHM_RSA_OAEP_4096_SHA256_AES_256": 29,
-		"ALGORITHM_RSA_SIGN_2048":                30,
-		"ALGORITHM_RSA_SIGN_3072":                31,
-		"ALGORITHM_RSA_SIGN_4096":                32,
-		"ALGORITHM_RSA_DECRYPT_OAEP_2048":        33,
-		"ALGORITHM_RSA_DECRYPT_OAEP_3072":        34,
-		"ALGORITHM_RSA_DECRYPT_OAEP_4096":        35,
-		"ALGORITHM_EC_SIGN_P521_SHA512":          36,
-		"ALGORITHM_EC_SIGN_SECP256K1_SHA256":     37,
+		"ALGORITHM_UNSPECIFIED":                          0,
+		"ALGORITHM_AES_256_GCM":                          1,
+		"ALGORITHM_HMAC_SHA256":                          2,
+		"ALGORITHM_HMAC_SHA384":                          3,
+		"ALGORITHM_HMAC_SHA512":                          4,
+		"ALGORITHM_EC_SIGN_ED25519":                      5,
+		"ALGORITHM_EC_SIGN_P256_SHA256":                  6,
+		"ALGORITHM_EC_SIGN_P384_SHA384":                  7,
+		"ALGORITHM_PQ_SIGN_ML_DSA_44":                    8,
+		"ALGORITHM_PQ_SIGN_ML_DSA_65":                    9,
+		"ALGORITHM_PQ_SIGN_ML_DSA_87":                    10,
+		"ALGORITHM_RSA_SIGN_PSS_2048_SHA256":             11,
+		"ALGORITHM_RSA_SIGN_PSS_3072_SHA256":             12,
+		"ALGORITHM_RSA_SIGN_PSS_4096_SHA256":             13,
+		"ALGORITHM_RSA_SIGN_PSS_4096_SHA512":             14,
+		"ALGORITHM_RSA_SIGN_PKCS1_2048_SHA256":           15,
+		"ALGORITHM_RSA_SIGN_PKCS1_3072_SHA256":           16,
+		"ALGORITHM_RSA_SIGN_PKCS1_4096_SHA256":           17,
+		"ALGORITHM_RSA_SIGN_PKCS1_4096_SHA512":           18,
+		"ALGORITHM_RSA_DECRYPT_OAEP_2048_SHA256":         19,
+		"ALGORITHM_RSA_DECRYPT_OAEP_3072_SHA256":         20,
+		"ALGORITHM_RSA_DECRYPT_OAEP_4096_SHA256":         21,
+		"ALGORITHM_RSA_DECRYPT_OAEP_4096_SHA512":         22,
+		"ALGORITHM_ML_KEM_768":                           23,
+		"ALGORITHM_ML_KEM_1024":                          24,
+		"ALGORITHM_KEM_XWING":                            25,
+		"ALGORITHM_ECDH_X25519":                          26,
+		"ALGORITHM_ECDH_P256":                            27,
+		"ALGORITHM_ECDH_P384":                            28,
+		"ALGORITHM_RSA_OAEP_4096_SHA256_AES_256":         29,
+		"ALGORITHM_RSA_SIGN_2048":                        30,
+		"ALGORITHM_RSA_SIGN_3072":                        31,
+		"ALGORITHM_RSA_SIGN_4096":                        32,
+		"ALGORITHM_RSA_DECRYPT_OAEP_2048":                33,
+		"ALGORITHM_RSA_DECRYPT_OAEP_3072":                34,
+		"ALGORITHM_RSA_DECRYPT_OAEP_4096":                35,
+		"ALGORITHM_EC_SIGN_P521_SHA512":                  36,
+		"ALGORITHM_EC_SIGN_SECP256K1_SHA256":             37,
+		"ALGORITHM_TRANSIT_AES_128_GCM":                  38,
+		"ALGORITHM_TRANSIT_AES_128_GCM_DERIVED":          39,
+		"ALGORITHM_TRANSIT_AES_128_GCM_CONVERGENT":       40,
+		"ALGORITHM_TRANSIT_AES_256_GCM":                  41,
+		"ALGORITHM_TRANSIT_AES_256_GCM_DERIVED":          42,
+		"ALGORITHM_TRANSIT_AES_256_GCM_CONVERGENT":       43,
+		"ALGORITHM_TRANSIT_CHACHA20_POLY1305":            44,
+		"ALGORITHM_TRANSIT_CHACHA20_POLY1305_DERIVED":    45,
+		"ALGORITHM_TRANSIT_CHACHA20_POLY1305_CONVERGENT": 46,
+		"ALGORITHM_TRANSIT_HMAC":                         47,
 	}
 )
 
@@ -1127,7 +1161,7 @@ type UpdateKeyRequest struct {
 	ExpectedRevision uint64 `protobuf:"varint,4,opt,name=expected_revision,json=expectedRevision,proto3" json:"expected_revision,omitempty"`
 	RequestId        []byte `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// If set, becomes the time between automatic rotations. The period starts at the creation of the newest version. 0 turns
-	// automatic rotation off. Only AES-256-GCM keys, and signing keys with a next version, can have a rotation period.
+	// automatic rotation off. Only AES-256-GCM and TRANSIT keys, and signing keys with a next version, can have a rotation period.
 	RotationPeriod    *durationpb.Duration `protobuf:"bytes,6,opt,name=rotation_period,json=rotationPeriod,proto3" json:"rotation_period,omitempty"`
 	DeletionProtected *bool                `protobuf:"varint,7,opt,name=deletion_protected,json=deletionProtected,proto3,oneof" json:"deletion_protected,omitempty"`
 	unknownFields     protoimpl.UnknownFields
@@ -2497,7 +2531,7 @@ type ImportKeyRequest struct {
 	WrappingKey string `protobuf:"bytes,4,opt,name=wrapping_key,json=wrappingKey,proto3" json:"wrapping_key,omitempty"`
 	// The key material, wrapped with the PKCS #11 mechanism CKM_RSA_AES_KEY_WRAP. The first part is a one-time AES-256 key, encrypted
 	// with RSA-OAEP and SHA-256. The second part is the material, wrapped with that one-time key using AES-KWP (RFC 5649). The
-	// material is raw bytes for AES and HMAC keys, and DER-encoded PKCS #8 for all other keys.
+	// material is raw bytes for AES, HMAC and TRANSIT keys, and DER-encoded PKCS #8 for all other keys.
 	WrappedKey []byte `protobuf:"bytes,5,opt,name=wrapped_key,json=wrappedKey,proto3" json:"wrapped_key,omitempty"`
 	// Optional: the `version_id` that ExportKeyVersion returned in another cluster. If you set it, the version keeps its number and
 	// can decrypt its existing ciphertexts. The ID has 36 bytes, and the last 8 bytes are a key check value.
@@ -4675,8 +4709,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x13ListAliasesResponse\x12,\n" +
 	"\aaliases\x18\x01 \x03(\v2\x12.claviger.v1.AliasR\aaliases\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\fR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision*\xaa\n" +
-	"\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision*\xcc\r\n" +
 	"\tAlgorithm\x12\x19\n" +
 	"\x15ALGORITHM_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ALGORITHM_AES_256_GCM\x10\x01\x12\x19\n" +
@@ -4716,7 +4749,17 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x1fALGORITHM_RSA_DECRYPT_OAEP_3072\x10\"\x12#\n" +
 	"\x1fALGORITHM_RSA_DECRYPT_OAEP_4096\x10#\x12!\n" +
 	"\x1dALGORITHM_EC_SIGN_P521_SHA512\x10$\x12&\n" +
-	"\"ALGORITHM_EC_SIGN_SECP256K1_SHA256\x10%*l\n" +
+	"\"ALGORITHM_EC_SIGN_SECP256K1_SHA256\x10%\x12!\n" +
+	"\x1dALGORITHM_TRANSIT_AES_128_GCM\x10&\x12)\n" +
+	"%ALGORITHM_TRANSIT_AES_128_GCM_DERIVED\x10'\x12,\n" +
+	"(ALGORITHM_TRANSIT_AES_128_GCM_CONVERGENT\x10(\x12!\n" +
+	"\x1dALGORITHM_TRANSIT_AES_256_GCM\x10)\x12)\n" +
+	"%ALGORITHM_TRANSIT_AES_256_GCM_DERIVED\x10*\x12,\n" +
+	"(ALGORITHM_TRANSIT_AES_256_GCM_CONVERGENT\x10+\x12'\n" +
+	"#ALGORITHM_TRANSIT_CHACHA20_POLY1305\x10,\x12/\n" +
+	"+ALGORITHM_TRANSIT_CHACHA20_POLY1305_DERIVED\x10-\x122\n" +
+	".ALGORITHM_TRANSIT_CHACHA20_POLY1305_CONVERGENT\x10.\x12\x1a\n" +
+	"\x16ALGORITHM_TRANSIT_HMAC\x10/*l\n" +
 	"\x0fProtectionLevel\x12 \n" +
 	"\x1cPROTECTION_LEVEL_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19PROTECTION_LEVEL_SOFTWARE\x10\x01\x12\x18\n" +

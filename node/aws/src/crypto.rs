@@ -26,7 +26,7 @@ pub async fn encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Result
     let (context, asked) = (fields.take_context("EncryptionContext")?, fields.take_text("EncryptionAlgorithm")?);
     fields.refuse_remaining()?;
     let (arn, algorithm) = (scope.resolve(key).await?, asked.as_deref().unwrap_or(SYMMETRIC));
-    let req = EncryptRequest { name: arn.name.clone(), plaintext, context, read: arn.read };
+    let req = EncryptRequest { name: arn.name.clone(), version: 0, plaintext, context, read: arn.read };
     let blob = call!(scope.session, Encrypt, |service, ctx| {
         let expects = (KeyUsage::Encrypt, algorithm);
         let work = service.encrypt_with_oaep(ctx, req, parse_oaep_hash(algorithm));
@@ -63,6 +63,7 @@ pub async fn re_encrypt(scope: &CallScope<'_>, mut fields: RequestFields) -> Res
     let (to, new_algorithm) = (scope.resolve(destination).await?, asked.as_deref().unwrap_or(SYMMETRIC));
     let req = ReEncryptRequest {
         name: from.name.clone(),
+        new_version: 0,
         ciphertext: source.ciphertext,
         version: version_for_decryption(old_algorithm),
         context,
@@ -102,7 +103,14 @@ pub async fn generate_data_key(
     };
     fields.refuse_remaining()?;
     let arn = scope.resolve(key).await?;
-    let req = DataKeyRequest { name: arn.name.clone(), context, length_bytes, without_plaintext, read: arn.read };
+    let req = DataKeyRequest {
+        name: arn.name.clone(),
+        transit_version: None,
+        context,
+        length_bytes,
+        without_plaintext,
+        read: arn.read,
+    };
     let (key, _) = call!(scope.session, GenerateDataKey, |service, ctx| {
         prefer_pending_deletion((service, ctx), &arn.name, service.generate_data_key(ctx, req).await).await
     })?;

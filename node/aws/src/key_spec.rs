@@ -104,6 +104,12 @@ impl KeySpec {
             RsaDecryptOaep4096Sha512 | MlKem768 | MlKem1024 | KemXwing | EcdhX25519 | RsaOaep4096Sha256Aes256 => {
                 return None;
             }
+            TransitAes128Gcm | TransitAes128GcmDerived | TransitAes128GcmConvergent => return None,
+            TransitAes256Gcm | TransitAes256GcmDerived | TransitAes256GcmConvergent => return None,
+            TransitChacha20Poly1305 | TransitChacha20Poly1305Derived | TransitChacha20Poly1305Convergent => {
+                return None;
+            }
+            TransitHmac => return None,
         };
         Some(KeySpec { name, usage, algorithms })
     }

@@ -3,6 +3,7 @@
 use crate::codec::labeled_enum;
 use Family::*;
 use HashAlgorithm::*;
+use TransitMode::*;
 
 /// One line for each algorithm: its number in records and in `keys.proto`, its name, and its parameters.
 macro_rules! algorithms {
@@ -58,6 +59,17 @@ algorithms! {
     35 RsaDecryptOaep4096       "RSA_DECRYPT_OAEP_4096"        Rsa(RsaScheme::Oaep, 4096, Sha256);
     36 EcSignP521Sha512         "EC_SIGN_P521_SHA512"          Ecdsa(Curve::P521);
     37 EcSignSecp256k1Sha256    "EC_SIGN_SECP256K1_SHA256"     Ecdsa(Curve::Secp256k1);
+
+    38 TransitAes128Gcm                  "TRANSIT_AES_128_GCM"                  Transit(TransitCipher::Aes128Gcm, Plain);
+    39 TransitAes128GcmDerived           "TRANSIT_AES_128_GCM_DERIVED"          Transit(TransitCipher::Aes128Gcm, Derived);
+    40 TransitAes128GcmConvergent        "TRANSIT_AES_128_GCM_CONVERGENT"       Transit(TransitCipher::Aes128Gcm, Convergent);
+    41 TransitAes256Gcm                  "TRANSIT_AES_256_GCM"                  Transit(TransitCipher::Aes256Gcm, Plain);
+    42 TransitAes256GcmDerived           "TRANSIT_AES_256_GCM_DERIVED"          Transit(TransitCipher::Aes256Gcm, Derived);
+    43 TransitAes256GcmConvergent        "TRANSIT_AES_256_GCM_CONVERGENT"       Transit(TransitCipher::Aes256Gcm, Convergent);
+    44 TransitChacha20Poly1305           "TRANSIT_CHACHA20_POLY1305"            Transit(TransitCipher::ChaCha20Poly1305, Plain);
+    45 TransitChacha20Poly1305Derived    "TRANSIT_CHACHA20_POLY1305_DERIVED"    Transit(TransitCipher::ChaCha20Poly1305, Derived);
+    46 TransitChacha20Poly1305Convergent "TRANSIT_CHACHA20_POLY1305_CONVERGENT" Transit(TransitCipher::ChaCha20Poly1305, Convergent);
+    47 TransitHmac                       "TRANSIT_HMAC"                         TransitHmac;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +86,27 @@ pub enum Family {
     XWing,
     X25519,
     Ecdh(Curve),
+    /// A cipher with the format of Vault's Transit engine. Each version also has an HMAC key.
+    Transit(TransitCipher, TransitMode),
+    /// Transit's type `hmac`: one key for all hashes.
+    TransitHmac,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransitCipher {
+    Aes128Gcm,
+    Aes256Gcm,
+    ChaCha20Poly1305,
+}
+
+/// Part of the algorithm, and not a label: whoever could change the mode could make a key repeat its nonces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransitMode {
+    Plain,
+    /// Each context has a key of its own.
+    Derived,
+    /// Derived, and equal plaintexts give equal ciphertexts.
+    Convergent,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,10 +188,21 @@ impl Algorithm {
         )
     }
 
+    /// True for the symmetric keys that only an import from Vault's Transit engine creates.
+    pub fn is_transit(self) -> bool {
+        matches!(self.family(), Transit(..) | TransitHmac)
+    }
+
+    /// True if outputs stay readable after a rotation, because each one names its version: in its header, or in Transit's prefix.
+    pub fn names_version_in_outputs(self) -> bool {
+        self == Algorithm::Aes256Gcm || self.is_transit()
+    }
+
     pub fn purposes(self) -> &'static [Purpose] {
         match self.family() {
             Aes => &[Purpose::Encrypt, Purpose::Envelope],
-            Hmac(_) => &[Purpose::Sign],
+            Transit(..) => &[Purpose::Encrypt, Purpose::Sign],
+            Hmac(_) | TransitHmac => &[Purpose::Sign],
             Ed25519 | Ecdsa(_) | MlDsa(_) | Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, ..) => {
                 &[Purpose::Sign, Purpose::PublicKey]
             }
@@ -176,12 +220,13 @@ impl Algorithm {
             Ecdsa(Curve::P521) => Some(Sha512),
             Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, _, hash) => Some(hash),
             Aes | Hmac(_) | Ed25519 | MlDsa(_) | Rsa(..) | MlKem768 | MlKem1024 | XWing | X25519 | Ecdh(_) => None,
+            Transit(..) | TransitHmac => None,
         }
     }
 
     /// True if one operation costs several times what the call around it does. A few thousand of them would delay Raft's
     /// heartbeats, so they run on other threads.
     pub fn is_slow(self) -> bool {
-        !matches!(self.family(), Aes | Hmac(_) | Ed25519 | Ecdsa(Curve::P256) | X25519)
+        !matches!(self.family(), Aes | Hmac(_) | Ed25519 | Ecdsa(Curve::P256) | X25519 | Transit(..) | TransitHmac)
     }
 }

@@ -53,6 +53,8 @@ impl FeatureLevel {
     pub const SAFE_ROTATION: FeatureLevel = FeatureLevel(9);
     /// Requests in which custodians appoint an administrator. Older nodes would show them as void.
     pub const APPOINTMENTS: FeatureLevel = FeatureLevel(9);
+    /// The algorithms of keys that come from Vault's Transit engine.
+    pub const TRANSIT_KEYS: FeatureLevel = FeatureLevel(9);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(9);
 

@@ -3,9 +3,10 @@
 use crate::keys::{NOT_SYMMETRIC, ONLY_NEWEST, SOFTWARE};
 use crate::names::KeyPath;
 use crate::{CallResult, v1};
+use claviger_core::algorithm::Algorithm;
 use claviger_core::crypto::{PLAINTEXT_BYTES_MAX, sha256};
 use claviger_core::error::InvalidRequest::{self, BadField, FieldTooLong};
-use claviger_core::keys::ciphertext::{Ciphertext, EncryptionContext};
+use claviger_core::keys::ciphertext::{Ciphertext, EncryptionContext, Suite};
 use claviger_core::secret::SecretBytes;
 use claviger_server::service::{DecryptRequest, EncryptRequest, RANDOM_BYTES_MAX, ReadOptions};
 use claviger_server::{Session, call};
@@ -20,6 +21,7 @@ pub async fn encrypt(session: &Session, req: v1::EncryptRequest) -> CallResult<v
         let context = context_from_aad(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
         let service_request = EncryptRequest {
             name: key.name.clone(),
+            version: 0,
             plaintext: SecretBytes::from_vec(req.plaintext),
             context,
             read: ReadOptions::default(),
@@ -46,6 +48,13 @@ pub async fn decrypt(session: &Session, req: v1::DecryptRequest) -> CallResult<v
         let name = KeyPath::parse(&req.name)?.name;
         verify_crc32c_if_given("ciphertext_crc32c", &req.ciphertext, req.ciphertext_crc32c)?;
         let context = context_from_aad(&req.additional_authenticated_data, req.additional_authenticated_data_crc32c)?;
+
+        let has_header = Suite::detect(&req.ciphertext).is_some();
+        if !has_header && service.key_algorithm(ctx, &name).await?.is_some_and(Algorithm::is_transit) {
+            ctx.set_audited_key(&name);
+            return Err(NOT_SYMMETRIC.into());
+        }
+
         let (decrypted, _) = service
             .decrypt(
                 ctx,

@@ -10,7 +10,7 @@ use claviger_core::audit::AuditRecord;
 use claviger_core::codec::Canonical;
 use claviger_core::decide::{self, ClusterKeyPolicy, NEEDS_RSA_KEY, TxnContext, TxnMetadata, VoterClocks, subject};
 use claviger_core::error::{Error, UnavailableReason};
-use claviger_core::keys::key::{Algorithm, KeyRecord};
+use claviger_core::keys::key::KeyRecord;
 use claviger_core::mutation;
 use claviger_core::object::ObjectPath;
 use claviger_core::policy::Operation;
@@ -230,7 +230,7 @@ async fn commit_scheduled_change(
     clocks: VoterClocks,
 ) -> Result<(), Error> {
     let (operation, subject) = match due {
-        ScheduledChange::Rotation(key, _) if key.algorithm == Algorithm::Aes256Gcm && is_rule_on(service) => {
+        ScheduledChange::Rotation(key, _) if key.algorithm.names_version_in_outputs() && is_rule_on(service) => {
             (Operation::PrepareKeyVersion, key.name.to_string())
         }
         ScheduledChange::Rotation(key, _) => (Operation::RotateKey, key.name.to_string()),

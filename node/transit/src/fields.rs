@@ -114,17 +114,15 @@ impl RequestFields {
         names.iter().try_for_each(|name| self.take_and_parse_scalar(name, "is not supported", is_off).map(drop))
     }
 
-    /// As [`RequestFields::take_batch_input`]. A `key_version` beside the batch holds for each item that names none.
-    pub fn take_batch_input_with_version(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {
-        let Some(mut items) = self.take_batch_input()? else { return Ok(None) };
-        let Some(version) = self.take_number("key_version")? else { return Ok(Some(items)) };
+    /// Lets a `key_version` beside a batch hold for each item that names none.
+    pub fn move_version_into(&mut self, items: &mut [RequestFields]) -> FieldResult<()> {
+        let Some(version) = self.take_number("key_version")? else { return Ok(()) };
 
-        for item in &mut items {
+        for item in items {
             let own = item.take("key_version").filter(|own| *own != 0);
             item.0.insert("key_version".into(), own.unwrap_or(version.into()));
         }
-
-        Ok(Some(items))
+        Ok(())
     }
 
     pub fn take_batch_input(&mut self) -> FieldResult<Option<Vec<RequestFields>>> {

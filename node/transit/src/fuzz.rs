@@ -2,6 +2,7 @@
 
 use crate::crypto::{parse_decrypt_request, parse_encrypt_request};
 use crate::fields::{RequestFields, ignored_fields_warning};
+use crate::key_format::KeyFormat;
 use crate::signatures::{SignatureOptions, SignatureRoute, parse_signature};
 use claviger_core::crypto::PLAINTEXT_BYTES_MAX;
 use claviger_core::crypto::private::VALUE_BYTES_MAX;
@@ -25,13 +26,17 @@ fn fuzz_request_body(bytes: &[u8]) {
     let Ok(mut fields) = RequestFields::parse(bytes) else { return };
     let name = "tenants/acme/keys/orders".parse().expect("a constant name");
     let _ = fields.take_duration_ms("auto_rotate_period");
+    let format = [KeyFormat::Claviger { is_derived: false }, KeyFormat::Vault { is_derived: true }, KeyFormat::Rsa]
+        [bytes.len() % 3];
     let options = SignatureOptions::parse(SignatureRoute::Verify, None, &mut fields);
     for mut item in fields.take_batch_input().into_iter().flatten().flatten().chain([fields]) {
         assert!(
-            parse_encrypt_request(&name, &mut item).iter().all(|req| req.plaintext.size_bytes() <= PLAINTEXT_BYTES_MAX)
+            parse_encrypt_request(&name, format, &mut item)
+                .iter()
+                .all(|req| req.plaintext.size_bytes() <= PLAINTEXT_BYTES_MAX)
         );
         assert!(
-            parse_decrypt_request(&name, &mut item)
+            parse_decrypt_request(&name, format, &mut item)
                 .iter()
                 .all(|req| req.ciphertext.len() <= PLAINTEXT_BYTES_MAX + OVERHEAD_BYTES)
         );

@@ -1,6 +1,6 @@
 //! Vault's types of keys, and our algorithms behind them.
 
-use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme};
+use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, RsaScheme, TransitCipher};
 use claviger_core::error::InvalidRequest::{self, BadField};
 
 /// Vault's RSA keys do everything. These have only the scheme that Vault signs with by default, because clients of 0.3.0
@@ -33,9 +33,17 @@ pub fn parse_key_type(name: &str) -> Result<Algorithm, InvalidRequest> {
 
 /// Vault's name, if it has one for such keys; else ours. Clients choose their parser for the public key by it.
 pub fn key_type_name(algorithm: Algorithm) -> &'static str {
+    if let Family::Transit(cipher, _) = algorithm.family() {
+        return match cipher {
+            TransitCipher::Aes128Gcm => "aes128-gcm96",
+            TransitCipher::Aes256Gcm => "aes256-gcm96",
+            TransitCipher::ChaCha20Poly1305 => "chacha20-poly1305",
+        };
+    }
+
     let is_alike = |known: Algorithm| match (known.family(), algorithm.family()) {
-        (Family::Rsa(_, bits, _), Family::Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, other_bits, _)) => bits == other_bits,
-        (Family::Hmac(_), Family::Hmac(_)) => true,
+        (Family::Rsa(_, bits, _), Family::Rsa(_, other_bits, _)) => bits == other_bits && has_public_keys(algorithm),
+        (Family::Hmac(_), Family::Hmac(_) | Family::TransitHmac) => true,
         _ => known == algorithm,
     };
     TYPES.iter().find(|(_, known)| is_alike(*known)).map_or(algorithm.as_str(), |(name, _)| name)
@@ -52,11 +60,17 @@ pub fn public_key_name(algorithm: Algorithm) -> &'static str {
 /// `key_size`, which only HMAC keys have: the bytes of a generated version. An imported version can have another size.
 pub fn key_size_bytes(algorithm: Algorithm) -> Option<u32> {
     match algorithm.family() {
-        Family::Hmac(HashAlgorithm::Sha256) => Some(32),
+        Family::Hmac(HashAlgorithm::Sha256) | Family::TransitHmac => Some(32),
         Family::Hmac(HashAlgorithm::Sha384) => Some(48),
         Family::Hmac(HashAlgorithm::Sha512) => Some(64),
         _ => None,
     }
+}
+
+/// True if answers about the key list its public keys, as Vault's do.
+pub fn has_public_keys(algorithm: Algorithm) -> bool {
+    let is_vaults_oaep = matches!(algorithm.family(), Family::Rsa(RsaScheme::Oaep, _, HashAlgorithm::Sha256));
+    is_vaults_oaep || is_asymmetric_signing_key(algorithm)
 }
 
 pub fn is_asymmetric_signing_key(algorithm: Algorithm) -> bool {

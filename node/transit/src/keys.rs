@@ -3,12 +3,14 @@
 use crate::PAGES_MAX;
 use crate::crypto::derived_if_new_key_would_serve;
 use crate::fields::RequestFields;
-use crate::key_type::{is_asymmetric_signing_key, key_size_bytes, key_type_name, parse_key_type};
+use crate::key_format::{is_convergent, is_derived};
+use crate::key_type::{has_public_keys, is_asymmetric_signing_key, key_size_bytes, key_type_name, parse_key_type};
 use crate::public_keys;
 use crate::reply::{RouteResult, TransitReply};
+use claviger_core::algorithm::{Family, Purpose};
 use claviger_core::decide::{KeyOptions, UpdateKeyRequest};
 use claviger_core::error::InvalidRequest::{self, BadField};
-use claviger_core::keys::key::{Algorithm, KeyRecord, KeyVersion, Labels};
+use claviger_core::keys::key::{Algorithm, KEY_SIZE_LABEL, KeyRecord, KeyVersion, Labels, MIN_ENCRYPTION_LABEL};
 use claviger_core::name::{KeyName, Segment};
 use claviger_server::service::{
     CreateKeyParams, DERIVED_LABEL, KeyRequest, KeyVersionRequest, KeyWithRevision, ListKeysParams, ReadOptions,
@@ -18,8 +20,14 @@ use claviger_server::{Session, call};
 use serde_json::{Map, Value, json};
 
 const PAGE: usize = 256;
-/// The label that keeps `min_encryption_version`, only for clients that read it back: older versions never encrypt.
-const MIN_ENCRYPTION: &str = "transit-min-encryption-version";
+const KEY_EXISTS: &str = "the key exists already, and was not changed";
+
+/// What a request to create a key asks for.
+struct NewKeyOptions {
+    algorithm: Algorithm,
+    derived: bool,
+    rotation_period_ms: Option<u64>,
+}
 
 /// As in Vault, a key that exists is no error, and a new key cannot be deleted.
 pub async fn create_or_return_existing_key(
@@ -27,39 +35,62 @@ pub async fn create_or_return_existing_key(
     name: KeyName,
     fields: &mut RequestFields,
 ) -> RouteResult {
-    let algorithm = fields.take_word("type")?.map_or(Ok(Algorithm::Aes256Gcm), |name| parse_key_type(&name))?;
-    let derived = fields.take_bool("derived")? == Some(true);
-    if derived && algorithm != Algorithm::Aes256Gcm {
-        return Err(BadField("derived", "is only for keys of type aes256-gcm96").into());
-    }
-    fields.refuse_unsupported_if_set(&["convergent_encryption", "exportable", "allow_plaintext_backup"])?;
-    if fields.take_word("protection_level")?.is_some_and(|level| !level.eq_ignore_ascii_case("software")) {
-        return Err(
-            BadField("protection_level", "must be software here; use `claviger key create --protection hsm`").into()
-        );
-    }
-    // Vault needs `key_size` for the type hmac, so its clients send it.
-    if fields.take_number("key_size")?.is_some_and(|size| size != 0 && Some(size) != key_size_bytes(algorithm)) {
-        return Err(BadField("key_size", "must be 32 for the type hmac, and left out for others").into());
-    }
-    let rotation_period_ms = fields.take_duration_ms("auto_rotate_period")?;
-    if let Some(key) = create_key_unless_it_exists(session, &name, (algorithm, derived), rotation_period_ms).await? {
+    let options = match parse_new_key_options(fields) {
+        Ok(options) => options,
+        Err(refusal) => return reply_with_imported_key(session, name, refusal).await,
+    };
+    if let Some(key) = create_key_unless_it_exists(session, &name, &options).await? {
         return Ok(changed_key_reply(session, &key).await);
     }
+
     let refused = |message| Err(TransitReply::error(400, message));
     match get_undeleted_key(session, name).await? {
-        Some((key, _)) if derived && !is_derived(&key.labels) => refused(
+        Some((key, _)) if options.derived && key.algorithm.is_transit() && !is_derived(&key) => {
+            refused("the key exists, and is not derived, so it ignores the context: choose another name")
+        }
+        Some((key, _)) if options.derived && !is_derived(&key) => refused(
             "the key exists, and is not derived: choose another name, or see `claviger key update --label transit-derived=true`",
         ),
         Some((key, _)) => {
-            let other_type = if key.algorithm == algorithm { "" } else { ": it has another type" };
-            let warning = format!("the key exists already, and was not changed{other_type}");
-            Ok(key_reply(session, &key).await?.with_warning(Some(warning)))
+            let is_same_type = key.algorithm == options.algorithm
+                || (key.is_imported() && key_type_name(key.algorithm) == key_type_name(options.algorithm));
+            let other_type = if is_same_type { "" } else { ": it has another type" };
+            Ok(key_reply(session, &key).await?.with_warning(Some(format!("{KEY_EXISTS}{other_type}"))))
         }
         None => refused(
             "a deleted key keeps its name, or an alias has it: choose another, or see `claviger key restore KEY --all --enable` and `claviger key alias list`",
         ),
     }
+}
+
+fn parse_new_key_options(fields: &mut RequestFields) -> Result<NewKeyOptions, InvalidRequest> {
+    let algorithm = fields.take_word("type")?.map_or(Ok(Algorithm::Aes256Gcm), |name| parse_key_type(&name))?;
+    let derived = fields.take_bool("derived")? == Some(true);
+    if derived && algorithm != Algorithm::Aes256Gcm {
+        return Err(BadField("derived", "is only for keys of type aes256-gcm96"));
+    }
+
+    fields.refuse_unsupported_if_set(&["convergent_encryption", "exportable", "allow_plaintext_backup"])?;
+    if fields.take_word("protection_level")?.is_some_and(|level| !level.eq_ignore_ascii_case("software")) {
+        return Err(BadField("protection_level", "must be software here; use `claviger key create --protection hsm`"));
+    }
+    // Vault needs `key_size` for the type hmac, so its clients send it.
+    if fields.take_number("key_size")?.is_some_and(|size| size != 0 && Some(size) != key_size_bytes(algorithm)) {
+        return Err(BadField("key_size", "must be 32 for the type hmac, and left out for others"));
+    }
+
+    Ok(NewKeyOptions { algorithm, derived, rotation_period_ms: fields.take_duration_ms("auto_rotate_period")? })
+}
+
+/// Many programs create their key each time they start. That must still succeed after an import, even with options that no new
+/// key can have here.
+async fn reply_with_imported_key(session: &Session, name: KeyName, refusal: InvalidRequest) -> RouteResult {
+    if !session.service.has_imported_key(&session.caller()?, &name) {
+        return Err(refusal.into());
+    }
+
+    let (key, _) = get_undeleted_key(session, name).await?.ok_or(refusal)?;
+    Ok(key_reply(session, &key).await?.with_warning(Some(KEY_EXISTS.into())))
 }
 
 /// As in Vault, `encrypt` creates a missing key if its caller may do that. The key is derived if the request has a context. Returns a
@@ -78,16 +109,17 @@ pub async fn create_missing_key_for_encryption(
     if key_type.is_some_and(|name| parse_key_type(&name) != Ok(Algorithm::Aes256Gcm)) {
         return Err(BadField("type", "must be aes256-gcm96 for a key that encrypt creates").into());
     }
-    let created = create_key_unless_it_exists(session, name, (Algorithm::Aes256Gcm, derived), None).await?;
+    let options = NewKeyOptions { algorithm: Algorithm::Aes256Gcm, derived, rotation_period_ms: None };
+    let created = create_key_unless_it_exists(session, name, &options).await?;
     Ok(created.map(|_| format!("the key {} did not exist, and was created", name.key)))
 }
 
 async fn create_key_unless_it_exists(
     session: &Session,
     name: &KeyName,
-    (algorithm, derived): (Algorithm, bool),
-    rotation_period_ms: Option<u64>,
+    options: &NewKeyOptions,
 ) -> Result<Option<KeyRecord>, TransitReply> {
+    let NewKeyOptions { algorithm, derived, rotation_period_ms } = *options;
     let labels = derived.then(|| (parse_label(DERIVED_LABEL), parse_label("true"))).into_iter().collect();
     let options = KeyOptions { rotation_period_ms, protected: true, ..KeyOptions::default() };
     let req = CreateKeyParams { name: name.clone(), algorithm, labels, options, idempotency_key: None };
@@ -160,13 +192,13 @@ pub async fn update_changed_key_settings(session: &Session, name: KeyName, field
     let (key, version) = get_undeleted_key(session, name.clone()).await?.ok_or(InvalidRequest::NotFound)?;
     // Terraform sends all settings each time. Only a real change should need rights and approvals.
     let period_ms = key.policy.rotation.map_or(0, |rotation| rotation.period_ms);
-    let labels =
-        match fields.take_number("min_encryption_version")?.filter(|new| *new != min_encryption_version(&key.labels)) {
-            Some(new) if new > key.primary => {
-                return Err(BadField("min_encryption_version", "is above the key's latest_version").into());
-            }
-            new => new.map(|new| with_min_encryption_version(key.labels.clone(), new)),
-        };
+    let labels = match fields.take_number("min_encryption_version")?.filter(|new| *new != min_encryption_version(&key))
+    {
+        Some(new) if new > key.primary => {
+            return Err(BadField("min_encryption_version", "is above the key's latest_version").into());
+        }
+        new => new.map(|new| with_min_encryption_version(&key, new)),
+    };
     let change = UpdateKeyRequest {
         next_rotation: None,
         // All labels are replaced, so a change since they were read must not be lost.
@@ -208,18 +240,16 @@ fn parse_label(text: &str) -> Segment {
     text.parse().expect("a constant or a number")
 }
 
-fn is_derived(labels: &Labels) -> bool {
-    labels.get(&parse_label(DERIVED_LABEL)).is_some_and(|value| value.as_str() == "true")
+fn min_encryption_version(key: &KeyRecord) -> u32 {
+    key.number_in_label(MIN_ENCRYPTION_LABEL).unwrap_or(0)
 }
 
-fn min_encryption_version(labels: &Labels) -> u32 {
-    labels.get(&parse_label(MIN_ENCRYPTION)).and_then(|number| number.as_str().parse().ok()).unwrap_or(0)
-}
-
-fn with_min_encryption_version(mut labels: Labels, version: u32) -> Labels {
+fn with_min_encryption_version(key: &KeyRecord, version: u32) -> Labels {
+    let mut labels = key.labels.clone();
     match version {
-        0 => labels.remove(&parse_label(MIN_ENCRYPTION)),
-        _ => labels.insert(parse_label(MIN_ENCRYPTION), parse_label(&version.to_string())),
+        // The service does not let an imported key lose this label.
+        0 if !key.algorithm.is_transit() => labels.remove(&parse_label(MIN_ENCRYPTION_LABEL)),
+        _ => labels.insert(parse_label(MIN_ENCRYPTION_LABEL), parse_label(&version.to_string())),
     };
     labels
 }
@@ -241,7 +271,7 @@ async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
     let listed = key.min_decrypt..=key.primary;
     let usable =
         key.versions.iter().filter(|version| is_undeleted_version(version) && listed.contains(&version.number));
-    let versions: Map<String, Value> = match is_asymmetric_signing_key(key.algorithm) {
+    let versions: Map<String, Value> = match has_public_keys(key.algorithm) {
         true => public_keys::describe_versions(session, key).await?,
         false => usable.map(|version| (version.number.to_string(), (version.created.0 / 1_000).into())).collect(),
     };
@@ -249,22 +279,24 @@ async fn key_reply(session: &Session, key: &KeyRecord) -> RouteResult {
 }
 
 fn describe_key(key: &KeyRecord, versions: Map<String, Value>) -> TransitReply {
-    let is_aes = key.algorithm == Algorithm::Aes256Gcm;
+    let encrypts = key.algorithm.check_purpose(Purpose::Encrypt).is_ok();
+    let is_cipher = matches!(key.algorithm.family(), Family::Aes | Family::Transit(..));
     let mut data = json!({
         "name": key.name.key.as_str(), "type": key_type_name(key.algorithm), "algorithm": key.algorithm.as_str(), "keys": versions,
         "latest_version": key.primary, "min_decryption_version": key.min_decrypt,
-        "min_encryption_version": min_encryption_version(&key.labels),
+        "min_encryption_version": min_encryption_version(key),
         "min_available_version": 0, "deletion_allowed": !key.policy.protected,
         "auto_rotate_period": key.policy.rotation.map_or(0, |rotation| rotation.period_ms / 1_000),
-        "derived": is_derived(&key.labels), "convergent_encryption": false, "exportable": false, "allow_plaintext_backup": false,
-        "supports_encryption": is_aes, "supports_decryption": is_aes, "supports_derivation": is_aes,
+        "derived": is_derived(key), "convergent_encryption": is_convergent(key.algorithm),
+        "exportable": false, "allow_plaintext_backup": false,
+        "supports_encryption": encrypts, "supports_decryption": encrypts, "supports_derivation": is_cipher,
         "protection_level": if key.is_in_hsm() { "hsm" } else { "software" },
         "supports_signing": is_asymmetric_signing_key(key.algorithm),
     });
 
     // Terraform's provider panics if an HMAC key lacks this field.
     if let Some(size) = key_size_bytes(key.algorithm) {
-        data["key_size"] = size.into();
+        data["key_size"] = key.number_in_label(KEY_SIZE_LABEL).unwrap_or(size).into();
     }
 
     TransitReply::with_data(data)

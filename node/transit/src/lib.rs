@@ -7,6 +7,7 @@ mod fields;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod key_format;
 mod key_type;
 mod keys;
 mod public_keys;

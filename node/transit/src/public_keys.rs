@@ -1,6 +1,6 @@
-//! The public keys of a signing key's versions: in the answers about a key, and at `export/public-key`.
+//! The public keys of an asymmetric key's versions: in the answers about a key, and at `export/public-key`.
 
-use crate::key_type::{is_asymmetric_signing_key, key_type_name, public_key_name};
+use crate::key_type::{has_public_keys, is_asymmetric_signing_key, key_type_name, public_key_name};
 use crate::keys::get_undeleted_key;
 use crate::reply::{RouteResult, TransitReply};
 use claviger_core::error::InvalidRequest::{self, BadField};
@@ -19,10 +19,14 @@ const VERSIONS_MAX: usize = 16;
 const ED25519_KEY_BYTES: usize = 32;
 
 fn newest_usable_versions(key: &KeyRecord) -> impl Iterator<Item = &KeyVersion> {
-    key.versions.iter().rev().filter(|version| key.version_for_decryption(version.number).is_ok()).take(VERSIONS_MAX)
+    // Only signing keys publish a version before it is the primary one.
+    let is_published =
+        |version: &&KeyVersion| version.number <= key.primary || is_asymmetric_signing_key(key.algorithm);
+    let is_usable = |version: &&KeyVersion| key.version_for_decryption(version.number).is_ok();
+    key.versions.iter().rev().filter(is_published).filter(is_usable).take(VERSIONS_MAX)
 }
 
-/// The field `keys` of an asymmetric signing key.
+/// The field `keys` of an asymmetric key.
 pub async fn describe_versions(session: &Session, key: &KeyRecord) -> Result<Map<String, Value>, TransitReply> {
     let mut versions = Map::new();
     for version in newest_usable_versions(key) {
@@ -39,8 +43,8 @@ pub async fn describe_versions(session: &Session, key: &KeyRecord) -> Result<Map
 /// `version`: a number, `latest`, or none for the newest usable ones.
 pub async fn export(session: &Session, name: KeyName, version: Option<&str>) -> RouteResult {
     let (key, _) = get_undeleted_key(session, name).await?.ok_or(InvalidRequest::NotFound)?;
-    if !is_asymmetric_signing_key(key.algorithm) {
-        return Err(BadField("the key", "must be an asymmetric signing key").into());
+    if !has_public_keys(key.algorithm) {
+        return Err(BadField("the key", "must be an asymmetric signing key, or an RSA key").into());
     }
     let numbers: Vec<u32> = match version.map(|version| version.trim_start_matches('v')) {
         None => newest_usable_versions(&key).map(|version| version.number).collect(),

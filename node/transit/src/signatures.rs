@@ -13,6 +13,7 @@ use claviger_core::crypto::scheme::{SignaturePadding, SignatureScheme};
 use claviger_core::error::InvalidRequest::{self, BadField};
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::name::KeyName;
+use claviger_core::policy::Caller;
 use claviger_server::service::{
     BATCH_ITEMS_MAX, ReadOptions, RequestContext, Service, SignRequest, SignVersionRequest,
 };
@@ -53,6 +54,9 @@ pub async fn handle(
     let Some(mut items) = fields.take_batch_input()? else {
         return Ok(TransitReply::with_data(handle_item(session, route, &name, &options, fields).await?));
     };
+    if route != SignatureRoute::Hmac {
+        refuse_context_unless_imported(&session.service, &session.caller()?, &name, fields)?;
+    }
     if items.len() > BATCH_ITEMS_MAX {
         return Err(BadField("batch_input", "must have 100 items at most for signatures and MACs").into());
     }
@@ -148,15 +152,29 @@ async fn parse_sign_request(
     item: &mut RequestFields,
 ) -> Result<(SignRequest, Option<Algorithm>), Error> {
     ctx.set_audited_key(name);
-    item.refuse_unsupported_if_set(&["context"])?;
     let input = item.take_base64("input", DATA_BYTES_MAX)?.ok_or(BadField("input", "is missing"))?;
     let algorithm = service.key_algorithm(ctx, name).await?;
+    refuse_context_unless_imported(service, ctx.caller()?, name, item)?;
+
     let scheme = algorithm.map(|algorithm| options.choose_scheme(algorithm, is_mac, input.len())).transpose()?;
     let input = if options.prehashed { SignInput::Digest(input) } else { SignInput::Data(input) };
     Ok((
         SignRequest { name: name.clone(), input, scheme: scheme.unwrap_or_default(), read: ReadOptions::default() },
         algorithm,
     ))
+}
+
+/// Vault ignores the context for every key that can be imported. The field then stays unread, so the answer has a warning.
+fn refuse_context_unless_imported(
+    service: &Service,
+    caller: &Caller,
+    name: &KeyName,
+    fields: &mut RequestFields,
+) -> Result<(), InvalidRequest> {
+    if !fields.is_absent_or_empty("context") && service.has_imported_key(caller, name) {
+        return Ok(());
+    }
+    fields.refuse_unsupported_if_set(&["context"])
 }
 
 /// Takes `signature` or `hmac`. True for the latter.
@@ -202,7 +220,6 @@ impl SignatureOptions {
             options.version = fields.take_number("key_version")?.unwrap_or(0);
         }
         if route != SignatureRoute::Hmac {
-            fields.refuse_unsupported_if_set(&["context"])?;
             options.padding = fields.take_word("signature_algorithm")?.or(options.padding);
             options.salt_length = fields.take_word("salt_length")?.unwrap_or(options.salt_length);
             options.prehashed = fields.take_bool("prehashed")?.unwrap_or(false);
@@ -224,10 +241,19 @@ impl SignatureOptions {
     ) -> Result<SignatureScheme, InvalidRequest> {
         let hash = match (algorithm.family(), is_mac) {
             (Family::Hmac(hash), true) => Some(hash),
-            (Family::Hmac(_), false) => {
+            (Family::Transit(..) | Family::TransitHmac, true) => Some(HashAlgorithm::Sha256),
+            (Family::Transit(..), false) => {
+                return Err(BadField("the key", "does not sign: use the path hmac, and verify its field hmac"));
+            }
+            (Family::Hmac(_) | Family::TransitHmac, false) => {
                 return Err(BadField("the key", "is of type hmac: use the path hmac, and verify its field hmac"));
             }
-            (_, true) => return Err(BadField("the key", "must be of type hmac: here other keys have no HMAC key")),
+            (_, true) => {
+                return Err(BadField(
+                    "the key",
+                    "must be of type hmac, or an imported AES or ChaCha20 key: other keys have no HMAC key",
+                ));
+            }
             (_, false) => algorithm.check_purpose(Purpose::Sign).map(|()| algorithm.prehash_algorithm())?,
         };
         if self.prehashed && algorithm.prehash_algorithm().is_none() {
@@ -239,7 +265,7 @@ impl SignatureOptions {
             return Err(BadField("input", "must be a digest of that hash, in base64, if prehashed is set"));
         }
         Ok(SignatureScheme {
-            hash: Some(hash).filter(|_| !is_mac),
+            hash: Some(hash).filter(|_| !is_mac || algorithm.is_transit()),
             padding: self.choose_padding(algorithm, digest_bytes)?,
         })
     }
@@ -247,7 +273,8 @@ impl SignatureOptions {
     /// Also returns the length of a digest, in bytes.
     fn choose_hash(&self, algorithm: Algorithm, own: HashAlgorithm) -> Result<(HashAlgorithm, usize), InvalidRequest> {
         use HashAlgorithm::{Sha256, Sha384, Sha512};
-        let takes_all = algorithm.has_several_schemes() || matches!(algorithm.family(), Family::Ecdsa(_));
+        let takes_all =
+            algorithm.has_several_schemes() || algorithm.is_transit() || matches!(algorithm.family(), Family::Ecdsa(_));
         let mut all = [("sha2-256", Sha256, 32), ("sha2-384", Sha384, 48), ("sha2-512", Sha512, 64)].into_iter();
         let found = all.find(|(name, hash, _)| *name == self.hash && (takes_all || *hash == own));
         found.map(|(_, hash, bytes)| (hash, bytes)).ok_or(match (algorithm.family(), own) {

@@ -471,6 +471,7 @@ impl WorkItem {
         let plaintext = SecretBytes::from_vec(plaintext);
         EncryptRequest {
             name: self.name.clone(),
+            version: 0,
             plaintext,
             context: encryption_context(context_value),
             read: self.read,
@@ -506,7 +507,16 @@ impl WorkItem {
             }
         };
         let (name, context, new_context) = (self.name.clone(), encryption_context(old), Some(encryption_context(new)));
-        ReEncryptRequest { name, ciphertext, version: 0, context, destination: None, new_context, read: self.read }
+        ReEncryptRequest {
+            name,
+            new_version: 0,
+            ciphertext,
+            version: 0,
+            context,
+            destination: None,
+            new_context,
+            read: self.read,
+        }
     }
 
     fn to_pipeline_request(&self) -> PipelineRequest {

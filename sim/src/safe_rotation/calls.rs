@@ -102,6 +102,7 @@ impl<'a> RotationCalls<'a> {
         let plaintext = self.prng.bytes::<16>().to_vec();
         let request = EncryptRequest {
             name: key_name(key),
+            version: 0,
             plaintext: SecretBytes::from_vec(plaintext.clone()),
             context: EncryptionContext::empty(),
             read: ReadOptions::default(),

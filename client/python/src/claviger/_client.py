@@ -115,7 +115,7 @@ class AsyncClient:
         return await self._call(_with_context(request, context), crypto.EncryptResponse)
 
     async def decrypt(self, name: str, ciphertext: bytes, context: Context = None, *, version: int = 0) -> bytes:
-        """Returns the plaintext. Only RSA keys need `version`, because their ciphertexts do not name it."""
+        """Returns the plaintext. Only RSA and Transit keys need `version`: their ciphertexts do not name it."""
         request = crypto.DecryptRequest(name=self._full_name(name), ciphertext=_bytes(ciphertext), version=version)
         return (await self._call(_with_context(request, context), crypto.DecryptResponse)).plaintext
 

@@ -89,7 +89,7 @@ fn hkdf_expand(key: &[u8; 32], info: &[&[u8]], out: &mut [u8]) {
 }
 
 /// Output length of HKDF-Expand, in bytes.
-struct OutputLength(usize);
+pub(super) struct OutputLength(pub usize);
 
 impl hkdf::KeyType for OutputLength {
     fn len(&self) -> usize {

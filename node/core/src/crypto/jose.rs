@@ -26,6 +26,7 @@ pub fn to_jwk(name: &KeyName, version: u32, algorithm: Algorithm, der: &[u8]) ->
         Family::Aes | Family::Hmac(_) | Family::MlDsa(_) | Family::MlKem768 | Family::MlKem1024 | Family::XWing => {
             return None;
         }
+        Family::Transit(..) | Family::TransitHmac => return None,
     };
     members.push(("kid", format!("{name}/versions/{version}")));
     if let Some(alg) = jws_algorithm_name(algorithm.family()) {

@@ -1,5 +1,6 @@
 //! Converts between the stored secret of a key and what other software reads: raw bytes for AES and HMAC, PKCS #8 for all others.
 
+use super::transit::TransitKey;
 use crate::algorithm::{Algorithm, Family, MlDsaSet};
 use crate::secret::{Secret32, SecretBytes};
 use aws_lc_rs::encoding::{AsBigEndian, AsDer, EcPrivateKeyBin, Pkcs8V1Der};
@@ -18,6 +19,11 @@ pub fn decode(algorithm: Algorithm, encoded: &SecretBytes) -> Result<SecretBytes
         Family::Aes if bytes.len() != 32 => Err("must hold exactly 32 raw bytes for an AES key"),
         Family::Hmac(_) if !(32..=128).contains(&bytes.len()) => Err("must hold 32 to 128 raw bytes for an HMAC key"),
         Family::Aes | Family::Hmac(_) => Ok(copy_secret(bytes)),
+        family @ (Family::Transit(..) | Family::TransitHmac) => match TransitKey::parse(family, bytes) {
+            Some(_) => Ok(copy_secret(bytes)),
+            None if family == Family::TransitHmac => Err("must hold 32 to 512 raw bytes for a Transit HMAC key"),
+            None => Err("must hold the raw key of the cipher, followed by an HMAC key of 32 bytes"),
+        },
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
             let key = EcdsaKeyPair::from_private_key_der(curve.ecdsa_algorithms().0, bytes)
                 .map_err(|_| INVALID_KEY_MESSAGE)?;
@@ -67,7 +73,9 @@ fn seed_matches_rest_of_key(algorithm: Algorithm, der: &[u8], seed: &SecretBytes
 /// The reverse of [`decode`]. None if `secret` is not of that algorithm.
 pub fn encode(algorithm: Algorithm, secret: &SecretBytes) -> Option<SecretBytes> {
     match algorithm.family() {
-        Family::Aes | Family::Hmac(_) | Family::Rsa(..) => Some(copy_secret(secret.expose())),
+        Family::Aes | Family::Hmac(_) | Family::Rsa(..) | Family::Transit(..) | Family::TransitHmac => {
+            Some(copy_secret(secret.expose()))
+        }
         Family::Ecdsa(curve) | Family::Ecdh(curve) => {
             // A key that was read without its public key would be written without it, which some tools refuse.
             let (bare, signing) = (curve.parse_scalar(secret.expose())?, curve.ecdsa_algorithms().0);
@@ -141,6 +149,7 @@ impl SeedForm {
             Family::MlKem1024 => ("2.16.840.1.101.3.4.4.3", &[0x80, 64], 64),
             Family::XWing => ("1.3.6.1.4.1.62253.25722", &[], 32),
             Family::Aes | Family::Hmac(_) | Family::Ecdsa(_) | Family::Ecdh(_) | Family::Rsa(..) => return None,
+            Family::Transit(..) | Family::TransitHmac => return None,
         };
         let identifier = AlgorithmIdentifierRef { oid: ObjectIdentifier::new(oid).ok()?, parameters: None };
         Some(SeedForm { identifier, prefix, seed_bytes })

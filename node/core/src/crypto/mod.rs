@@ -19,6 +19,7 @@ pub mod scheme;
 mod signing;
 #[cfg(test)]
 mod tests;
+pub mod transit;
 #[cfg(test)]
 mod wycheproof_tests;
 

@@ -5,7 +5,8 @@
 use super::key_encoding::encode_subject_public_key_info;
 use super::low_s;
 use super::scheme::{OaepHash, SignatureScheme};
-use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaScheme};
+use super::transit::TransitKey;
+use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, MlDsaSet, RsaScheme, TransitCipher};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::secret::{Secret, SecretBytes};
@@ -43,6 +44,7 @@ pub struct PrivateKey {
 
 enum ParsedPrivateKey {
     Hmac(Box<hmac::Key>),
+    Transit(Box<TransitKey>),
     Ed25519(sig::Ed25519KeyPair),
     Ecdsa(sig::EcdsaKeyPair),
     MlDsa(sig::PqdsaKeyPair),
@@ -62,12 +64,16 @@ pub fn generate_non_rsa_secret(algorithm: Algorithm, drbg: &mut Drbg) -> Option<
     Some(match algorithm.family() {
         Family::Aes
         | Family::Hmac(HashAlgorithm::Sha256)
+        | Family::TransitHmac
         | Family::Ed25519
         | Family::MlDsa(_)
         | Family::XWing
         | Family::X25519 => random_secret::<32>(drbg),
         Family::Hmac(HashAlgorithm::Sha384) => random_secret::<48>(drbg),
         Family::Hmac(HashAlgorithm::Sha512) | Family::MlKem768 | Family::MlKem1024 => random_secret::<64>(drbg),
+        // The cipher's key, and the HMAC key.
+        Family::Transit(TransitCipher::Aes128Gcm, _) => random_secret::<48>(drbg),
+        Family::Transit(TransitCipher::Aes256Gcm | TransitCipher::ChaCha20Poly1305, _) => random_secret::<64>(drbg),
         // Rejection sampling (FIPS 186-5 §A.2.2): the scalar must be below the order of the group, and not 0.
         Family::Ecdsa(curve) | Family::Ecdh(curve) => loop {
             let scalar = match curve {
@@ -104,7 +110,7 @@ impl PrivateKey {
     pub fn parse(algorithm: Algorithm, secret: &SecretBytes) -> Option<PrivateKey> {
         let parsed = ParsedPrivateKey::new(algorithm.family(), secret.expose())?;
         let public = match &parsed {
-            ParsedPrivateKey::Hmac(_) => Vec::new(),
+            ParsedPrivateKey::Hmac(_) | ParsedPrivateKey::Transit(_) => Vec::new(),
             ParsedPrivateKey::Ed25519(key) => to_x509_der(key.public_key())?,
             ParsedPrivateKey::Ecdsa(key) => to_x509_der(key.public_key())?,
             ParsedPrivateKey::MlDsa(key) => to_x509_der(key.public_key())?,
@@ -126,9 +132,14 @@ impl PrivateKey {
         Some(PrivateKey { algorithm, parsed, public })
     }
 
-    /// A SubjectPublicKeyInfo in DER (RFC 5280 §4.1). Empty for HMAC.
+    /// A SubjectPublicKeyInfo in DER (RFC 5280 §4.1). Empty for symmetric keys.
     pub fn public_key(&self) -> &[u8] {
         &self.public
+    }
+
+    /// None for all other algorithms.
+    pub fn as_transit_key(&self) -> Option<&TransitKey> {
+        if let ParsedPrivateKey::Transit(key) = &self.parsed { Some(key) } else { None }
     }
 
     /// ECDSA signatures are in DER, with a low s on secp256k1. ML-DSA has an empty context.
@@ -136,6 +147,9 @@ impl PrivateKey {
         let scheme = scheme.complete_for(self.algorithm)?;
         let signed = match &self.parsed {
             ParsedPrivateKey::Hmac(key) => Ok(hmac::sign(key, input.require_unhashed_data()?).as_ref().to_vec()),
+            ParsedPrivateKey::Transit(key) => {
+                Ok(hmac::sign(&key.hmac_key(scheme.hash), input.require_unhashed_data()?).as_ref().to_vec())
+            }
             ParsedPrivateKey::Ed25519(key) => {
                 key.try_sign(input.require_unhashed_data()?).map(|signature| signature.as_ref().to_vec())
             }
@@ -160,9 +174,14 @@ impl PrivateKey {
 
     pub fn verify(&self, input: &SignInput, scheme: SignatureScheme, signature: &[u8]) -> Result<(), Error> {
         let scheme = scheme.complete_for(self.algorithm)?;
+        let verify_hmac = |key: &hmac::Key| {
+            Ok(hmac::verify(key, input.require_unhashed_data()?, signature)
+                .map_err(|_| InvalidRequest::BadSignature)?)
+        };
+
         match &self.parsed {
-            ParsedPrivateKey::Hmac(key) => Ok(hmac::verify(key, input.require_unhashed_data()?, signature)
-                .map_err(|_| InvalidRequest::BadSignature)?),
+            ParsedPrivateKey::Hmac(key) => verify_hmac(key),
+            ParsedPrivateKey::Transit(key) => verify_hmac(&key.hmac_key(scheme.hash)),
             _ => verify_with_public_key(self.algorithm, &self.public, (input, scheme), signature),
         }
     }
@@ -234,6 +253,9 @@ impl ParsedPrivateKey {
         Some(match family {
             Family::Aes => return None,
             Family::Hmac(hash) => ParsedPrivateKey::Hmac(Box::new(hmac::Key::new(hash.hmac_algorithm(), secret))),
+            Family::Transit(..) | Family::TransitHmac => {
+                ParsedPrivateKey::Transit(Box::new(TransitKey::parse(family, secret)?))
+            }
             Family::Ed25519 => ParsedPrivateKey::Ed25519(sig::Ed25519KeyPair::from_seed_unchecked(secret).ok()?),
             Family::Ecdsa(curve) => ParsedPrivateKey::Ecdsa(curve.parse_scalar(secret)?),
             Family::MlDsa(set) => {
@@ -366,7 +388,7 @@ impl HashAlgorithm {
         self.hmac_algorithm().digest_algorithm()
     }
 
-    fn hmac_algorithm(self) -> hmac::Algorithm {
+    pub(super) fn hmac_algorithm(self) -> hmac::Algorithm {
         match self {
             HashAlgorithm::Sha256 => hmac::HMAC_SHA256,
             HashAlgorithm::Sha384 => hmac::HMAC_SHA384,

@@ -47,8 +47,10 @@ impl SignatureScheme {
         let chosen = SignatureScheme { hash: self.hash.or(default.hash), padding: self.padding.or(default.padding) };
         match algorithm.family() {
             _ if chosen == default || algorithm.has_several_schemes() => Ok(chosen),
-            Family::Ecdsa(_) if chosen.padding.is_none() => Ok(chosen),
-            Family::Ecdsa(_) => Err(BadField("scheme", "can have a padding or a salt length only for RSA keys")),
+            Family::Ecdsa(_) | Family::Transit(..) | Family::TransitHmac => match chosen.padding {
+                None => Ok(chosen),
+                Some(_) => Err(BadField("scheme", "can have a padding or a salt length only for RSA keys")),
+            },
             Family::Rsa(..) => Err(BadField(
                 "scheme",
                 "must be the one in the name of this key's algorithm; a key of RSA_SIGN_2048, _3072 or _4096 signs with all schemes",

@@ -142,7 +142,7 @@ pub fn import_key(
     Ok(written.map_outcome(|key| ImportOutcome { key, existing: None }))
 }
 
-/// The number of the imported version that holds `secret`. With an id, only the version that it names counts.
+/// The number of the version that holds `secret`. With an id, only the version that it names counts.
 fn find_imported_secret(
     txn_ctx: &TxnContext<'_>,
     key: &KeyRecord,
@@ -154,7 +154,9 @@ fn find_imported_secret(
         // The ciphertexts of an exported version name its material id.
         let is_named =
             id.is_none_or(|id| id.number == version.number && (id.check.is_none() || id.material == version.material));
-        if !is_named || version.origin != Origin::Imported || version.state.is_destroyed() {
+        // A version that was generated here comes back under its number if custodians have taken the key to another server.
+        let may_match = version.origin == Origin::Imported || id.is_some();
+        if !is_named || !may_match || version.state.is_destroyed() {
             continue;
         }
 
@@ -173,7 +175,7 @@ fn check_can_import_version(key: &KeyRecord, req: &ImportKeyRequest) -> Result<(
             "belongs to a key in an HSM, which accepts no import; choose a new name",
         ));
     }
-    if !key.versions.iter().any(|version| version.origin == Origin::Imported) {
+    if !key.is_imported() {
         return Err(InvalidRequest::BadField("name", "is that of a key that was generated here; choose a new name"));
     }
     if key.algorithm != req.algorithm {
@@ -209,4 +211,28 @@ pub fn check_and_record_key_export(
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&txn_ctx.keyring.key_record_key(&key.name));
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::decide::test_cluster::{TestCluster, acme_key_name};
+    use crate::feature_level::FeatureLevel;
+
+    #[test]
+    fn refuses_a_transit_key_until_all_members_read_its_algorithm() {
+        let request = ImportKeyRequest { algorithm: Algorithm::TransitHmac, labels: Labels::new(), version_id: None };
+        let secret = SecretBytes::from_vec(vec![1; 32]);
+
+        for (level, refusal) in [(8, Some(InvalidRequest::NeedsUpgrade.into())), (9, None)] {
+            let mut cluster = TestCluster::new();
+            cluster.put_clear(FeatureLevel::record_key(), FeatureLevel(level).to_bytes());
+            let mut drbg = cluster.fork_drbg();
+            let permit = cluster.admin_permit(acme_key_name("k"));
+
+            let decision =
+                import_key(&cluster.txn_ctx(), permit, (&request, &secret), TxnMetadata::default(), &mut drbg);
+            assert_eq!(decision.err(), refusal);
+        }
+    }
 }

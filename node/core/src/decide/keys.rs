@@ -92,6 +92,12 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     req: CreateKeyRequest,
     drbg: &mut Drbg,
 ) -> Result<KeyRecord, Error> {
+    if req.algorithm.is_transit() {
+        let problem =
+            "is only for keys from `claviger key import-transit`; for a new key, choose AES_256_GCM or an HMAC";
+        return Err(InvalidRequest::BadField("algorithm", problem).into());
+    }
+
     let KeyOptions { next_rotation, in_hsm, .. } = req.options;
     let mut key = new_empty_key_and_charge_quota(txn_ctx, draft, permit, req, drbg)?;
     if in_hsm {
@@ -117,6 +123,9 @@ pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
     }
     if algorithm as u8 >= Algorithm::RsaSign2048 as u8 {
         txn_ctx.require_feature_level(FeatureLevel::MORE_ALGORITHMS)?;
+    }
+    if algorithm.is_transit() {
+        txn_ctx.require_feature_level(FeatureLevel::TRANSIT_KEYS)?;
     }
     if name.key.is_wide() {
         txn_ctx.require_feature_level(FeatureLevel::WIDE_KEY_NAMES)?;
@@ -165,7 +174,7 @@ fn build_rotation_schedule(
     period_ms: u64,
 ) -> Result<Option<RotationSchedule>, InvalidRequest> {
     if period_ms > 0 && !is_harmless {
-        let message = "is only for AES_256_GCM keys, and for signing keys after `claviger key prepare` has given them a next version";
+        let message = "is only for AES_256_GCM and TRANSIT keys, and for signing keys after `claviger key prepare` has given them a next version";
         return Err(InvalidRequest::BadField("rotation_period", message));
     }
     Ok(RotationSchedule::starting_at(since, period_ms))
@@ -257,7 +266,7 @@ pub fn update_key(
         let since = key.versions.last().map_or(key.created, |newest| newest.created).min(txn_ctx.display_time());
         let is_pending = PendingRotation::find(txn_ctx, &key.name)?.is_some_and(|pending| pending.is_unfinished(&key));
         let is_harmless =
-            key.algorithm == Algorithm::Aes256Gcm || (key.prepared_next_version().is_some() && !is_pending);
+            key.algorithm.names_version_in_outputs() || (key.prepared_next_version().is_some() && !is_pending);
         key.policy.rotation = build_rotation_schedule(is_harmless, since, period_ms)?;
     }
     set_next_rotation(&mut key, req.next_rotation, txn_ctx.display_time())?;

@@ -14,7 +14,7 @@ use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
-use crate::keys::key::{Algorithm, KeyRecord, KeyVersion, VersionState};
+use crate::keys::key::{KeyRecord, KeyVersion, VersionState};
 use crate::mutation;
 use crate::name::KeyName;
 use crate::policy::{Action, ForceRotateKey, Operation, Permit, RotateKey};
@@ -210,7 +210,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
     /// True for a signing key that publishes each version one rotation ahead. An import may have taken the place of its next
     /// version, but a schedule must still not sign with a version that was never published.
     fn keeps_next_version(&self) -> bool {
-        let has_schedule = self.key.algorithm != Algorithm::Aes256Gcm && self.key.policy.rotation.is_some();
+        let has_schedule = !self.key.algorithm.names_version_in_outputs() && self.key.policy.rotation.is_some();
         !self.is_pending() && (self.key.prepared_next_version().is_some() || has_schedule)
     }
 

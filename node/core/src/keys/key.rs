@@ -23,6 +23,10 @@ pub const VERSIONS_MAX: usize = 4_096;
 /// From this many versions on, users are warned about the limit. With one rotation a day, more than a year is left then.
 pub const VERSIONS_MANY: usize = VERSIONS_MAX / 8 * 7;
 pub const LABELS_MAX: usize = 32;
+/// The label that holds Transit's `min_encryption_version`.
+pub const MIN_ENCRYPTION_LABEL: &str = "transit-min-encryption-version";
+/// The label that holds Transit's `key_size` of an imported HMAC key, unless that is 32. Clients only read it back.
+pub const KEY_SIZE_LABEL: &str = "transit-key-size";
 
 const FORMAT: u16 = 1;
 /// Adds the policy, and the origin and state of each version.
@@ -122,6 +126,27 @@ impl KeyRecord {
         Ok(version)
     }
 
+    /// The version with this number, or the primary one for 0, if Transit's rules let it encrypt and make HMACs. Lookups of convergent
+    /// ciphertexts and of HMACs need older versions.
+    pub fn version_for_transit_output(&self, number: u32) -> Result<&KeyVersion, InvalidRequest> {
+        if number == 0 || number == self.primary {
+            return self.version_for_encryption();
+        }
+        if number > self.primary {
+            return Err(InvalidRequest::BadField("key_version", "is above the key's latest_version"));
+        }
+        if number < self.number_in_label(MIN_ENCRYPTION_LABEL).unwrap_or(0) {
+            return Err(InvalidRequest::BadField("key_version", "is below the key's min_encryption_version"));
+        }
+
+        self.version_for_decryption(number)
+    }
+
+    /// None if the key has no such label, or its value is not a number.
+    pub fn number_in_label(&self, label: &str) -> Option<u32> {
+        self.labels.iter().find(|(name, _)| name.as_str() == label)?.1.as_str().parse().ok()
+    }
+
     /// The version with this number, if it may decrypt and verify.
     ///
     /// # Errors
@@ -135,6 +160,11 @@ impl KeyRecord {
     /// True if the private keys are in an HSM. A key keeps this property for all its versions.
     pub fn is_in_hsm(&self) -> bool {
         self.versions.first().is_some_and(|version| version.origin.is_in_hsm())
+    }
+
+    /// True if an import created the key. Later versions may have been generated here.
+    pub fn is_imported(&self) -> bool {
+        self.versions.iter().any(|version| version.origin == Origin::Imported)
     }
 
     /// True if no version has material any more.

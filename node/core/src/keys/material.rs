@@ -32,7 +32,7 @@ impl UsageMask {
     pub fn for_algorithm(algorithm: Algorithm) -> UsageMask {
         let bits = |purpose: &Purpose| match purpose {
             Purpose::Encrypt => UsageMask::ENCRYPT_DECRYPT.0,
-            Purpose::Sign if matches!(algorithm.family(), Family::Hmac(_)) => 0x180,
+            Purpose::Sign if matches!(algorithm.family(), Family::Hmac(_)) || algorithm.is_transit() => 0x180,
             Purpose::Sign => 0x3,
             Purpose::Unwrap => 0x20,
             Purpose::Decapsulate => 0x800,

@@ -9,11 +9,12 @@ use crate::crypto::scheme::{OaepHash, SignatureScheme};
 use crate::crypto::sha256;
 use crate::drbg::Fresh;
 use crate::error::InternalError;
+use crate::keys::ciphertext::EncryptionContext;
 use crate::name::ObjectId;
 use crate::object::{AES, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectSpec, ObjectState};
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use std::sync::LazyLock;
 
 const ANSWERS: &str = include_str!("known_answers.txt");
@@ -94,6 +95,8 @@ impl KnownAnswer {
         let key = PrivateKey::parse(algorithm, &self.secret)?;
         let good = match algorithm.family() {
             Family::Aes => return None,
+            Family::Transit(..) => return self.test_transit_cipher(&key),
+            Family::TransitHmac => self.verify_known_and_make_new_signature(&key)? == self.output,
             Family::Hmac(hash) => {
                 self.verify_known_and_make_new_signature(&key)? == self.output && self.test_raw_mac(hash)?
             }
@@ -120,6 +123,17 @@ impl KnownAnswer {
         key.verify(&message, scheme, &self.output).ok()?;
         key.verify(&message, scheme, &produced).ok()?;
         key.verify(&SignInput::Data(Vec::new()), scheme, &self.output).is_err().then_some(produced)
+    }
+
+    fn test_transit_cipher(&self, key: &PrivateKey) -> Option<bool> {
+        let (ciphertext, mac) = self.output.split_last_chunk::<32>()?;
+        let nonce = Fresh::from_entropy(*self.parameter.first_chunk()?);
+        let context = EncryptionContext::new(&[("context", BASE64.encode(&self.parameter))]).ok()?;
+        let cipher = key.as_transit_key()?;
+
+        key.verify(&SignInput::Data(self.input.clone()), SignatureScheme::default(), mac).ok()?;
+        let produced = cipher.encrypt(&self.input, &context, nonce).ok()?;
+        Some(produced == ciphertext && cipher.decrypt(ciphertext, &context).ok()?.expose() == self.input)
     }
 
     fn test_oaep(&self, key: &PrivateKey) -> Option<bool> {

@@ -72,8 +72,14 @@ pub struct KeyAccess<'a> {
     needs_worker: Cell<bool>,
 }
 
-/// Encrypts with the key's primary version.
-///
+/// How to encrypt with a key whose ciphertexts have no header: an RSA key, or a key from Transit.
+#[derive(Clone, Copy)]
+pub struct EncryptOptions {
+    /// 0 for the primary one. Keys of the algorithm AES_256_GCM ignore it.
+    pub version: u32,
+    pub oaep: OaepHash,
+}
+
 /// # Errors
 /// If the key is absent or disabled, or the plaintext is longer than 64 KiB.
 pub fn encrypt(
@@ -81,9 +87,9 @@ pub fn encrypt(
     permit: Permit<Encrypt>,
     plaintext: &SecretBytes,
     context: &EncryptionContext,
-    oaep: OaepHash,
+    options: EncryptOptions,
 ) -> Result<EncryptOutput, Error> {
-    encrypt_message(key_access, permit.key_name(), plaintext, context, oaep)
+    encrypt_message(key_access, permit.key_name(), plaintext, context, options)
 }
 
 /// The caller's right to the key must be checked first.
@@ -92,17 +98,22 @@ fn encrypt_message(
     name: &KeyName,
     plaintext: &SecretBytes,
     context: &EncryptionContext,
-    oaep: OaepHash,
+    options: EncryptOptions,
 ) -> Result<EncryptOutput, Error> {
     let key = key_access.key_for_purpose(name, Purpose::Encrypt)?;
-    let version = key.record.version_for_encryption()?.number;
+
     if key.record.algorithm != Algorithm::Aes256Gcm {
-        require_empty_context(context)?;
-        return Ok(EncryptOutput {
-            ciphertext: key.load_private_key_and_record_use(key_access, version)?.encrypt(plaintext, oaep)?,
-            version,
-        });
+        let version = key.record.version_for_transit_output(options.version)?.number;
+        check_context_fits(key.record.algorithm, context)?;
+        let private = key.load_private_key_and_record_use(key_access, version)?;
+        let ciphertext = match private.as_transit_key() {
+            Some(transit) => transit.encrypt(plaintext.expose(), context, entropy::draw_fresh(key_access.entropy))?,
+            None => private.encrypt(plaintext, options.oaep)?,
+        };
+        return Ok(EncryptOutput { ciphertext, version });
     }
+
+    let version = key.record.version_for_encryption()?.number;
     let message_key = key.shared_or_fresh_message_key(key_access, version)?;
     let nonce: Fresh<12> = entropy::draw_fresh(key_access.entropy);
     let ciphertext = message_key
@@ -111,25 +122,33 @@ fn encrypt_message(
     Ok(EncryptOutput { ciphertext, version })
 }
 
-/// Generates a data key of `length_bytes` random bytes, and encrypts it.
+/// Generates a data key of `length_bytes` random bytes, and encrypts it. See [`DataKeyRequest::transit_version`].
 ///
 /// # Errors
 /// Those of [`encrypt`].
+///
+/// [`DataKeyRequest::transit_version`]: crate::service::DataKeyRequest::transit_version
 pub fn generate_data_key(
     key_access: &KeyAccess<'_>,
     permit: Permit<Encrypt>,
     length_bytes: usize,
     context: &EncryptionContext,
+    transit_version: Option<u32>,
 ) -> Result<(SecretBytes, EncryptOutput), Error> {
-    key_access.key_for_purpose(permit.key_name(), Purpose::Envelope)?;
+    if transit_version.is_none() {
+        key_access.key_for_purpose(permit.key_name(), Purpose::Envelope)?;
+    }
+
     let mut bytes = vec![0; length_bytes];
     key_access.entropy.fill(&mut bytes);
     let plaintext = SecretBytes::from_vec(bytes);
-    let encrypted = encrypt(key_access, permit, &plaintext, context, OaepHash::KeyDefault)?;
+
+    let options = EncryptOptions { version: transit_version.unwrap_or(0), oaep: OaepHash::KeyDefault };
+    let encrypted = encrypt(key_access, permit, &plaintext, context, options)?;
     Ok((plaintext, encrypted))
 }
 
-/// Decrypts a message that some version of the key encrypted. An RSA ciphertext comes with its version, or 0 for the primary one.
+/// Decrypts a message that some version of the key encrypted. A ciphertext without a header comes with its version, or 0 for the primary one.
 ///
 /// # Errors
 /// If the key is absent or disabled, or the version is below the lowest that decrypts. `BadRequest` if the ciphertext
@@ -144,7 +163,7 @@ pub fn decrypt(
     key_access.decrypt_message(permit.key_name(), ciphertext, context, oaep)
 }
 
-/// Decrypts with `from`'s key, and encrypts again with the primary version of `to`'s key. The plaintext does not leave
+/// Decrypts with `from`'s key, and encrypts again with `to`'s key. The plaintext does not leave
 /// this function. `contexts`: the old one, and the new one. Without `to`, key and context stay the same.
 ///
 /// # Errors
@@ -155,12 +174,13 @@ pub fn re_encrypt(
     to: Option<Permit<Encrypt>>,
     ciphertext: (&[u8], u32),
     contexts: (&EncryptionContext, &EncryptionContext),
-    [old_oaep, new_oaep]: [OaepHash; 2],
+    old_oaep: OaepHash,
+    options: EncryptOptions,
 ) -> Result<ReEncryptOutput, Error> {
     let decrypted = key_access.decrypt_message(from.key_name(), ciphertext, contexts.0, old_oaep)?;
     let EncryptOutput { ciphertext, version } = match to {
-        Some(to) => encrypt(key_access, to, &decrypted.plaintext, contexts.1, new_oaep)?,
-        None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, contexts.0, new_oaep)?,
+        Some(to) => encrypt(key_access, to, &decrypted.plaintext, contexts.1, options)?,
+        None => encrypt_message(key_access, from.key_name(), &decrypted.plaintext, contexts.0, options)?,
     };
     Ok(ReEncryptOutput { ciphertext, version, source_version: decrypted.version })
 }
@@ -219,9 +239,13 @@ impl<'a> KeyAccess<'a> {
     ) -> Result<DecryptOutput, Error> {
         let key = self.key_for_purpose(name, Purpose::Encrypt)?;
         if key.record.algorithm != Algorithm::Aes256Gcm {
-            require_empty_context(context)?;
+            check_context_fits(key.record.algorithm, context)?;
             let decrypt_with = |version| {
-                let plaintext = key.load_private_key_and_record_use(self, version)?.decrypt(ciphertext, oaep)?;
+                let private = key.load_private_key_and_record_use(self, version)?;
+                let plaintext = match private.as_transit_key() {
+                    Some(transit) => transit.decrypt(ciphertext, context)?,
+                    None => private.decrypt(ciphertext, oaep)?,
+                };
                 Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
             };
             let decrypted = decrypt_with(self.version_for_bare_ciphertext(&key, version)?);
@@ -230,7 +254,7 @@ impl<'a> KeyAccess<'a> {
         if version != 0 {
             return Err(InvalidRequest::BadField(
                 "version",
-                "is only for RSA keys: other ciphertexts name their version",
+                "is only for RSA and TRANSIT keys: other ciphertexts name their version",
             )
             .into());
         }
@@ -294,8 +318,9 @@ impl<'a> KeyAccess<'a> {
     }
 }
 
-fn require_empty_context(context: &EncryptionContext) -> Result<(), InvalidRequest> {
-    if *context == EncryptionContext::empty() {
+/// For keys whose ciphertexts have no header. Transit keys check their pairs themselves.
+fn check_context_fits(algorithm: Algorithm, context: &EncryptionContext) -> Result<(), InvalidRequest> {
+    if algorithm.is_transit() || *context == EncryptionContext::empty() {
         Ok(())
     } else {
         Err(InvalidRequest::BadField("context", "must be empty for an RSA key"))

@@ -89,8 +89,11 @@ fn sign(
     version: u32,
 ) -> Result<Signing, Error> {
     let key = access.key_for_purpose(name, Purpose::Sign)?;
-    let version = key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number;
     let algorithm = key.record.algorithm;
+    let version = match algorithm.is_transit() {
+        true => key.record.version_for_transit_output(version)?.number,
+        false => key.record.version_for_signing(if version == 0 { key.record.primary } else { version })?.number,
+    };
     let state = if key.record.is_in_hsm() {
         let hsm_key = key.load_material_and_record_use(access, version)?.hsm_key()?;
         SigningState::NeedsHsm(name.clone(), Box::new(HsmSignRequest::new(hsm_key, algorithm, (input, scheme))?))

@@ -6,7 +6,7 @@ use super::caller_access::CallerAccess;
 use super::stale_reads::ReadAttempts;
 use super::workers::ReservedWorker;
 use super::{ReadOptions, ReadView, RequestContext, Service};
-use crate::key_cache::{self, DecryptOutput, EncryptOutput, KeyAccess, ReEncryptOutput};
+use crate::key_cache::{self, DecryptOutput, EncryptOptions, EncryptOutput, KeyAccess, ReEncryptOutput};
 use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::keys::ciphertext::EncryptionContext;
@@ -22,6 +22,8 @@ pub struct EncryptRequest {
     pub name: KeyName,
     /// At most 64 KiB.
     pub plaintext: SecretBytes,
+    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
+    pub version: u32,
     /// Authenticated with the ciphertext.
     pub context: EncryptionContext,
     /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
@@ -31,7 +33,7 @@ pub struct EncryptRequest {
 pub struct DecryptRequest {
     pub name: KeyName,
     pub ciphertext: Vec<u8>,
-    /// The version of an RSA key; 0 for its primary one, and for other keys.
+    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
     pub version: u32,
     /// The context that it was encrypted with.
     pub context: EncryptionContext,
@@ -43,12 +45,14 @@ pub struct ReEncryptRequest {
     /// The key that the ciphertext was made with.
     pub name: KeyName,
     pub ciphertext: Vec<u8>,
-    /// The version of an RSA key; 0 for its primary one, and for other keys.
+    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
     pub version: u32,
     /// The context that it was encrypted with.
     pub context: EncryptionContext,
     /// The key for the new ciphertext, if it is another one.
     pub destination: Option<KeyName>,
+    /// As [`EncryptRequest::version`].
+    pub new_version: u32,
     /// The context for the new ciphertext, if it is another one.
     pub new_context: Option<EncryptionContext>,
     /// How fresh the state of the keys must be. Ignored in a batch, which has one read view for all items.
@@ -100,7 +104,8 @@ impl KeyOperation for EncryptRequest {
 impl EncryptRequest {
     fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: OaepHash) -> Result<EncryptOutput, Error> {
         let permit = access.authorize::<Encrypt>(self.name.clone())?;
-        key_cache::encrypt(access.key_access()?, permit, &self.plaintext, &self.context, oaep)
+        let options = EncryptOptions { version: self.version, oaep };
+        key_cache::encrypt(access.key_access()?, permit, &self.plaintext, &self.context, options)
     }
 }
 
@@ -170,7 +175,11 @@ impl ReEncryptRequest {
             drop(access.authorize::<Decrypt>(self.name.clone())?);
             Some(access.authorize::<Encrypt>(self.destination_key().clone())?)
         };
-        key_cache::re_encrypt(access.key_access()?, from, to, (&self.ciphertext, self.version), contexts, oaep)
+
+        let [old_oaep, new_oaep] = oaep;
+        let options = EncryptOptions { version: self.new_version, oaep: new_oaep };
+        let source = (&self.ciphertext[..], self.version);
+        key_cache::re_encrypt(access.key_access()?, from, to, source, contexts, old_oaep, options)
     }
 }
 

@@ -26,6 +26,9 @@ pub struct DataKeyRequest {
     /// From [`DATA_KEY_BYTES_MIN`] to [`RANDOM_BYTES_MAX`].
     pub length_bytes: usize,
     pub without_plaintext: bool,
+    /// Only Transit sets this, because its prefix names the version. RSA and Transit keys then make data keys too, with this version,
+    /// or with the primary one for 0.
+    pub transit_version: Option<u32>,
     pub read: ReadOptions,
 }
 
@@ -61,8 +64,13 @@ impl KeyOperation for DataKeyRequest {
     fn execute(&self, access: &CallerAccess<'_>) -> Result<GeneratedDataKey, Error> {
         drop(access.authorize::<GenerateDataKey>(self.name.clone())?);
         let permit = access.authorize::<Encrypt>(self.name.clone())?;
-        let (plaintext, encrypted) =
-            key_cache::generate_data_key(access.key_access()?, permit, self.length_bytes, &self.context)?;
+        let (plaintext, encrypted) = key_cache::generate_data_key(
+            access.key_access()?,
+            permit,
+            self.length_bytes,
+            &self.context,
+            self.transit_version,
+        )?;
         Ok(GeneratedDataKey { plaintext: (!self.without_plaintext).then_some(plaintext), encrypted })
     }
 }

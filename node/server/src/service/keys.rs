@@ -10,7 +10,7 @@ use claviger_core::decide::{
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest};
 use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
-use claviger_core::keys::key::{Algorithm, KeyRecord, Labels, LastUse};
+use claviger_core::keys::key::{Algorithm, KEY_SIZE_LABEL, KeyRecord, Labels, LastUse, MIN_ENCRYPTION_LABEL};
 use claviger_core::keys::material::Origin;
 use claviger_core::name::{KeyName, Segment};
 use claviger_core::policy::action::{
@@ -130,7 +130,7 @@ impl Service {
         self.check_rotation_and_destroy_periods(req.change.rotation_period_ms, None)?;
         self.commit_change::<UpdateKey, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             if let Some(labels) = &req.change.labels {
-                check_keeps_derived_label(txn_ctx, permit.key_name(), labels)?;
+                check_keeps_transit_labels(txn_ctx, permit.key_name(), labels)?;
             }
             decide::update_key(txn_ctx, permit, req.change.clone(), metadata, drbg)
         })
@@ -241,14 +241,6 @@ impl Service {
         Ok((key, read_view.revision(), KeyDetails { last_use, annotations, attached_ids }))
     }
 
-    /// True if the key has [`DERIVED_LABEL`]. False if it is absent or hidden from the caller: its use is then refused anyway.
-    pub async fn is_derived(&self, ctx: &RequestContext, name: &KeyName) -> Result<bool, Error> {
-        let is_derived = |key: &KeyRecord| {
-            key.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == (DERIVED_LABEL, "true"))
-        };
-        Ok(self.inspect_key(ctx, name, is_derived).await?.unwrap_or(false))
-    }
-
     /// None if the key is absent or hidden from the caller: its use is then refused anyway. A key's algorithm never changes.
     pub async fn key_algorithm(&self, ctx: &RequestContext, name: &KeyName) -> Result<Option<Algorithm>, Error> {
         self.inspect_key(ctx, name, |key| key.algorithm).await
@@ -261,6 +253,11 @@ impl Service {
         rights.authorize::<CreateKey>(name.clone()).is_ok()
             && rights.authorize::<Encrypt>(name.clone()).is_ok()
             && self.inspect_key_locally(caller, name, |_| ()) == Err(InvalidRequest::NotFound.into())
+    }
+
+    /// True if this node has an imported key of this name, and the caller may see it. Only a hint: it authorizes nothing.
+    pub fn has_imported_key(&self, caller: &Caller, name: &KeyName) -> bool {
+        self.inspect_key_locally(caller, name, KeyRecord::is_imported) == Ok(true)
     }
 
     /// None if the key is absent or hidden from the caller. This authorizes nothing, so this node's own records are good enough if
@@ -321,18 +318,21 @@ impl Service {
     }
 }
 
-/// New labels replace all old ones. Setting an unrelated label must not drop [`DERIVED_LABEL`], which makes the key
-/// require a context.
-fn check_keeps_derived_label(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
-    let derived = |labels: &Labels| {
-        labels.iter().find(|(name, _)| name.as_str() == DERIVED_LABEL).map(|(_, value)| value.as_str() == "true")
+/// New labels replace all old ones. Setting an unrelated label must not drop one that changes what the key does.
+fn check_keeps_transit_labels(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
+    let Some((key, _)) = decide::read_key(txn_ctx, name)? else { return Ok(()) };
+    let dropped_value = |label: &str| {
+        let is_kept = new.keys().any(|name| name.as_str() == label);
+        key.labels.iter().find(|(name, _)| name.as_str() == label && !is_kept).map(|(_, value)| value.as_str())
     };
-    if derived(new).is_none()
-        && decide::read_key(txn_ctx, name)?.is_some_and(|(key, _)| derived(&key.labels) == Some(true))
-    {
-        let reason =
-            "must include transit-derived=true, or transit-derived=false to let Transit encrypt without a context";
-        return Err(InvalidRequest::BadField("labels", reason).into());
-    }
-    Ok(())
+
+    let is_needed = |label| dropped_value(label).is_some_and(|value| value != "0");
+    let reason = if dropped_value(DERIVED_LABEL) == Some("true") {
+        "must include transit-derived=true, or transit-derived=false to let Transit encrypt without a context"
+    } else if key.algorithm.is_transit() && [MIN_ENCRYPTION_LABEL, KEY_SIZE_LABEL].into_iter().any(is_needed) {
+        "must include the key's labels that start with transit-; `claviger key get` shows them"
+    } else {
+        return Ok(());
+    };
+    Err(InvalidRequest::BadField("labels", reason).into())
 }

@@ -6,8 +6,10 @@ use claviger_core::algorithm::Algorithm;
 use std::ffi::OsStr;
 use std::sync::LazyLock;
 
-static NAMES: LazyLock<Vec<String>> =
-    LazyLock::new(|| Algorithm::ALL.iter().map(|known| known.as_str().to_lowercase()).collect());
+/// Without the algorithms that only `key import-transit` chooses.
+static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    Algorithm::ALL.iter().filter(|known| !known.is_transit()).map(|known| known.as_str().to_lowercase()).collect()
+});
 
 /// Parts of the names of Vault, AWS, OpenSSL and JOSE, and the same in our words.
 const SYNONYMS: [(&str, &str); 13] = [

@@ -66,6 +66,11 @@ pub fn parse_signature(path: &Path, content: &[u8], algorithm: Algorithm) -> Res
 
 /// None if no signature of the algorithm looks like this.
 fn normalize_der_or_jws_signature(algorithm: Algorithm, bytes: &[u8]) -> Option<Vec<u8>> {
+    if algorithm.is_transit() {
+        let hashes = [HashAlgorithm::Sha256, HashAlgorithm::Sha384, HashAlgorithm::Sha512];
+        return hashes.map(digest_len).contains(&bytes.len()).then(|| bytes.to_vec());
+    }
+
     let fits = jose::signature_to_jws(algorithm, bytes).is_some_and(|jws| jws.len() == signature_len(algorithm));
     if fits { Some(bytes.to_vec()) } else { jose::signature_from_jws(algorithm, bytes) }
 }
@@ -74,6 +79,7 @@ fn normalize_der_or_jws_signature(algorithm: Algorithm, bytes: &[u8]) -> Option<
 fn signature_len(algorithm: Algorithm) -> usize {
     match algorithm.family() {
         Family::Hmac(hash) => digest_len(hash),
+        Family::Transit(..) | Family::TransitHmac => digest_len(HashAlgorithm::Sha256),
         Family::Ed25519 => 64,
         Family::Ecdsa(curve) => 2 * curve.scalar_bytes(),
         // FIPS 204, table 2.

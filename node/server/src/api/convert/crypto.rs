@@ -32,6 +32,7 @@ fn parse_encrypt_item(req: v1::EncryptRequest, names: &mut KeyNameParser) -> Con
     let plaintext = SecretBytes::from_vec(req.plaintext.into());
     Ok(EncryptRequest {
         name: names.parse(&req.name)?,
+        version: 0,
         plaintext,
         context: parse_encryption_context(&req.context)?,
         read: parse_read_options(req.read),
@@ -75,6 +76,7 @@ pub(in crate::api) fn parse_re_encrypt(req: v1::ReEncryptRequest) -> ConvertResu
 fn parse_re_encrypt_item(req: v1::ReEncryptRequest, names: &mut KeyNameParser) -> ConvertResult<ReEncryptRequest> {
     Ok(ReEncryptRequest {
         name: names.parse(&req.name)?,
+        new_version: 0,
         ciphertext: check_ciphertext_length(req.ciphertext.into())?,
         context: parse_encryption_context(&req.context)?,
         version: req.source_version,

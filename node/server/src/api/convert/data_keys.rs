@@ -18,6 +18,7 @@ pub(in crate::api) fn parse_generate_data_key(req: v1::GenerateDataKeyRequest) -
     };
     Ok(DataKeyRequest {
         name: parse_key_name(&req.name)?,
+        transit_version: None,
         context: parse_encryption_context(&req.context)?,
         length_bytes,
         without_plaintext: req.without_plaintext,

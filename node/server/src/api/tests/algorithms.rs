@@ -146,7 +146,7 @@ fn algorithms_match_manual_before_and_after_export_to_another_cluster() {
         for spare in 0..20 {
             source.create_key(&format!("spare-{spare}")).await;
         }
-        for &algorithm in Algorithm::ALL {
+        for &algorithm in Algorithm::ALL.iter().filter(|algorithm| !algorithm.is_transit()) {
             let name = &algorithm.as_str().to_lowercase();
             assert_eq!(
                 v1::Algorithm::try_from(algorithm as i32).unwrap().as_str_name(),
@@ -335,5 +335,22 @@ fn refuses_imports_and_exports_that_could_leak_or_overwrite_a_key() {
         }
         assert_eq!(node.encrypt("new", b"").await.version, 1, "the repeated import adds no version");
         assert_eq!(node.encrypt("a", b"").await.version, 1);
+    });
+}
+
+#[test]
+fn refuses_to_create_keys_with_transit_algorithms() {
+    run_with_paused_clock(async {
+        let node = TestNode::start_open_with_keys().await;
+        for algorithm in Algorithm::ALL.iter().filter(|algorithm| algorithm.is_transit()) {
+            let name = v1::Algorithm::try_from(*algorithm as i32).unwrap().as_str_name();
+            assert_eq!(name, format!("ALGORITHM_{}", algorithm.as_str()));
+
+            let created = call!(
+                node.admin,
+                KeysClient.create_key(CreateKeyRequest { name: full_key_name("new"), algorithm: *algorithm as i32 })
+            );
+            assert_eq!(ok_or_bad_field_or_reason(&created), "algorithm");
+        }
     });
 }

@@ -14,6 +14,7 @@ fn answer_that_would_expire_during_its_audit_record_is_computed_again() {
         let ctx = service.begin_request_for_certificate(Some(&test_node.app.der), Operation::Encrypt);
         let request = EncryptRequest {
             name: full_key_name("a").parse().unwrap(),
+            version: 0,
             plaintext: SecretBytes::from_vec(b"slow".to_vec()),
             context: EncryptionContext::empty(),
             read: ReadOptions::default(),

@@ -254,6 +254,7 @@ async fn open_endless_pipeline(
         let name = full_key_name("a").parse().unwrap();
         let plaintext = SecretBytes::from_vec(vec![0; bytes]);
         let req = EncryptRequest {
+            version: 0,
             name,
             plaintext,
             context: EncryptionContext::empty(),

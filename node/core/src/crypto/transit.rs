@@ -1,0 +1,263 @@
+//! The ciphertexts and HMACs of Vault's Transit engine, for keys that were imported from it. Section 9 of `docs/formats.md` has the
+//! format. It names no key or version, and does not commit to its key.
+
+use super::{NONCE_BYTES, PLAINTEXT_BYTES_MAX, TAG_BYTES};
+use crate::algorithm::{Family, HashAlgorithm, TransitCipher, TransitMode};
+use crate::drbg::Fresh;
+use crate::error::InvalidRequest::{self, BadField};
+use crate::error::{Error, InternalError};
+use crate::keys::ciphertext::EncryptionContext;
+use crate::secret::SecretBytes;
+use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::{hkdf, hmac};
+use data_encoding::BASE64;
+use std::ops::RangeInclusive;
+use zeroize::Zeroizing;
+
+/// The HMAC key that follows the cipher's key in a stored secret, and the key that makes convergent nonces.
+pub const HMAC_KEY_BYTES: usize = 32;
+/// The lengths that Vault allows for a key of the type `hmac`.
+const HMAC_ONLY_KEY_BYTES: RangeInclusive<usize> = 32..=512;
+
+const NO_CIPHER: InternalError = InternalError("an HMAC key was used as a cipher");
+const LIBRARY_FAILED: InternalError = InternalError("the cryptographic library refused a valid Transit key");
+
+/// One version of a key.
+pub struct TransitKey {
+    /// None for the type `hmac`.
+    cipher: Option<CipherKey>,
+    hmac_key: SecretBytes,
+}
+
+enum CipherKey {
+    Plain(LessSafeKey),
+    Derived { cipher: TransitCipher, root: hkdf::Prk, is_convergent: bool },
+}
+
+/// The two fields of a Transit request that go into a ciphertext. Empty if absent.
+#[derive(Default)]
+struct TransitContext {
+    derivation: Vec<u8>,
+    associated_data: Vec<u8>,
+}
+
+/// The keys for one context.
+struct DerivedKey {
+    cipher: LessSafeKey,
+    /// Only for convergent keys.
+    nonce_key: Option<hmac::Key>,
+}
+
+impl TransitKey {
+    /// None unless `secret` is a stored secret of this family.
+    pub fn parse(family: Family, secret: &[u8]) -> Option<TransitKey> {
+        let (cipher, hmac_key) = match family {
+            Family::TransitHmac if HMAC_ONLY_KEY_BYTES.contains(&secret.len()) => (None, secret),
+            Family::Transit(cipher, mode) if secret.len() == cipher.key_bytes() + HMAC_KEY_BYTES => {
+                let (cipher_key, hmac_key) = secret.split_at(cipher.key_bytes());
+                (Some(CipherKey::new(cipher, mode, cipher_key)?), hmac_key)
+            }
+            _ => return None,
+        };
+
+        Some(TransitKey { cipher, hmac_key: SecretBytes::from_vec(hmac_key.to_vec()) })
+    }
+
+    /// Returns the nonce, the ciphertext and the tag. A convergent key does not use `random_nonce`.
+    pub fn encrypt(
+        &self,
+        plaintext: &[u8],
+        context: &EncryptionContext,
+        random_nonce: Fresh<NONCE_BYTES>,
+    ) -> Result<Vec<u8>, Error> {
+        if plaintext.len() > PLAINTEXT_BYTES_MAX {
+            return Err(InvalidRequest::FieldTooLong("plaintext", PLAINTEXT_BYTES_MAX).into());
+        }
+        let context = TransitContext::parse(context)?;
+
+        self.with_cipher(&context, |cipher, nonce_key| {
+            let nonce = match nonce_key {
+                Some(nonce_key) => convergent_nonce(nonce_key, plaintext, &context)?,
+                None => random_nonce.into_bytes(),
+            };
+
+            let mut sealed = Zeroizing::new(Vec::with_capacity(NONCE_BYTES + plaintext.len() + TAG_BYTES));
+            sealed.extend_from_slice(&nonce);
+            sealed.extend_from_slice(plaintext);
+
+            let aad = Aad::from(&context.associated_data);
+            let tag =
+                cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed[NONCE_BYTES..]);
+            sealed.extend_from_slice(tag.map_err(|_| LIBRARY_FAILED)?.as_ref());
+            Ok(std::mem::take(&mut *sealed))
+        })
+    }
+
+    pub fn decrypt(&self, ciphertext: &[u8], context: &EncryptionContext) -> Result<SecretBytes, Error> {
+        let context = TransitContext::parse(context)?;
+
+        self.with_cipher(&context, |cipher, _| {
+            let (nonce, sealed) = ciphertext.split_first_chunk().ok_or(InvalidRequest::Undecryptable)?;
+            let aad = Aad::from(&context.associated_data);
+
+            let mut buffer = Zeroizing::new(sealed.to_vec());
+            let opened = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), aad, &mut buffer);
+            let plaintext_bytes = opened.map_err(|_| InvalidRequest::Undecryptable)?.len();
+            buffer.truncate(plaintext_bytes);
+            Ok(SecretBytes::from_vec(std::mem::take(&mut *buffer)))
+        })
+    }
+
+    /// The key for HMACs with `hash`, or with SHA-256. It does not depend on a context.
+    pub(super) fn hmac_key(&self, hash: Option<HashAlgorithm>) -> hmac::Key {
+        hmac::Key::new(hash.unwrap_or(HashAlgorithm::Sha256).hmac_algorithm(), self.hmac_key.expose())
+    }
+
+    fn with_cipher<T>(
+        &self,
+        context: &TransitContext,
+        work: impl FnOnce(&LessSafeKey, Option<&hmac::Key>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        match self.cipher.as_ref().ok_or(NO_CIPHER)? {
+            // Vault ignores the context of such a key, so stored ciphertexts do not depend on it.
+            CipherKey::Plain(cipher) => work(cipher, None),
+            CipherKey::Derived { .. } if context.derivation.is_empty() => {
+                Err(BadField("context", "is missing or empty, and a derived key needs one").into())
+            }
+            CipherKey::Derived { cipher, root, is_convergent } => {
+                let derived = derive_key(*cipher, root, *is_convergent, &context.derivation).ok_or(LIBRARY_FAILED)?;
+                work(&derived.cipher, derived.nonce_key.as_ref())
+            }
+        }
+    }
+}
+
+impl CipherKey {
+    fn new(cipher: TransitCipher, mode: TransitMode, key: &[u8]) -> Option<CipherKey> {
+        Some(match mode {
+            TransitMode::Plain => CipherKey::Plain(cipher.new_key(key)?),
+            TransitMode::Derived | TransitMode::Convergent => CipherKey::Derived {
+                cipher,
+                root: hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(key),
+                is_convergent: mode == TransitMode::Convergent,
+            },
+        })
+    }
+}
+
+impl TransitContext {
+    fn parse(context: &EncryptionContext) -> Result<TransitContext, InvalidRequest> {
+        const BAD: InvalidRequest = BadField(
+            "context",
+            "can have only the pairs `context` and `associated_data` for a Transit key, with their values in Base64",
+        );
+
+        let mut parsed = TransitContext::default();
+        for (name, value) in context.pairs() {
+            let field = match name {
+                "context" => &mut parsed.derivation,
+                "associated_data" => &mut parsed.associated_data,
+                _ => return Err(BAD),
+            };
+            *field = BASE64.decode(value.as_bytes()).map_err(|_| BAD)?;
+        }
+        Ok(parsed)
+    }
+}
+
+impl TransitCipher {
+    pub fn key_bytes(self) -> usize {
+        self.aead_algorithm().key_len()
+    }
+
+    fn new_key(self, key: &[u8]) -> Option<LessSafeKey> {
+        UnboundKey::new(self.aead_algorithm(), key).ok().map(LessSafeKey::new)
+    }
+
+    fn aead_algorithm(self) -> &'static aead::Algorithm {
+        match self {
+            TransitCipher::Aes128Gcm => &aead::AES_128_GCM,
+            TransitCipher::Aes256Gcm => &aead::AES_256_GCM,
+            TransitCipher::ChaCha20Poly1305 => &aead::CHACHA20_POLY1305,
+        }
+    }
+}
+
+fn derive_key(cipher: TransitCipher, root: &hkdf::Prk, is_convergent: bool, context: &[u8]) -> Option<DerivedKey> {
+    let mut buffer = Zeroizing::new([0; 2 * HMAC_KEY_BYTES]);
+    let output = &mut buffer[..cipher.key_bytes() + if is_convergent { HMAC_KEY_BYTES } else { 0 }];
+    root.expand(&[context], super::aws_lc::OutputLength(output.len())).ok()?.fill(output).ok()?;
+
+    let (cipher_key, nonce_key) = output.split_at(cipher.key_bytes());
+    Some(DerivedKey {
+        cipher: cipher.new_key(cipher_key)?,
+        nonce_key: is_convergent.then(|| hmac::Key::new(hmac::HMAC_SHA256, nonce_key)),
+    })
+}
+
+/// The nonce does not depend on the associated data. Two tags for the same nonce and different associated data would reveal the
+/// authentication key (Joux, "Authentication Failures in NIST version of GCM", 2006).
+fn convergent_nonce(key: &hmac::Key, plaintext: &[u8], context: &TransitContext) -> Result<[u8; NONCE_BYTES], Error> {
+    if !context.associated_data.is_empty() {
+        let problem =
+            "cannot be used to encrypt with a convergent key, because it allows forgeries; put it into `context`";
+        return Err(BadField("associated_data", problem).into());
+    }
+
+    Ok(*hmac::sign(key, plaintext).as_ref().first_chunk().ok_or(LIBRARY_FAILED)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::algorithm::Algorithm;
+
+    fn new_key(algorithm: Algorithm) -> TransitKey {
+        TransitKey::parse(algorithm.family(), &[7; 64]).unwrap()
+    }
+
+    fn encrypt(key: &TransitKey, pairs: &[(&str, &str)], nonce: [u8; 12]) -> Result<Vec<u8>, Error> {
+        key.encrypt(b"card", &EncryptionContext::new(pairs).unwrap(), Fresh::from_entropy(nonce))
+    }
+
+    fn decrypt(key: &TransitKey, pairs: &[(&str, &str)], ciphertext: &[u8]) -> Result<Vec<u8>, Error> {
+        key.decrypt(ciphertext, &EncryptionContext::new(pairs).unwrap()).map(SecretBytes::expose_owned)
+    }
+
+    #[test]
+    fn only_a_derived_key_depends_on_the_context() {
+        let plain = new_key(Algorithm::TransitAes256Gcm);
+        let sealed = encrypt(&plain, &[("context", "YQ==")], [1; 12]).unwrap();
+        assert_eq!(decrypt(&plain, &[], &sealed).unwrap(), b"card");
+
+        let derived = new_key(Algorithm::TransitAes256GcmDerived);
+        let sealed = encrypt(&derived, &[("context", "YQ==")], [1; 12]).unwrap();
+        assert_eq!(decrypt(&derived, &[("context", "Yg==")], &sealed), Err(InvalidRequest::Undecryptable.into()));
+        assert!(encrypt(&derived, &[], [1; 12]).is_err());
+    }
+
+    #[test]
+    fn convergent_key_ignores_the_random_nonce_and_refuses_associated_data() {
+        let key = new_key(Algorithm::TransitChacha20Poly1305Convergent);
+        let context = ("context", "YQ==");
+
+        assert_eq!(encrypt(&key, &[context], [1; 12]).unwrap(), encrypt(&key, &[context], [2; 12]).unwrap());
+        let refused = encrypt(&key, &[context, ("associated_data", "YQ==")], [1; 12]);
+        assert!(matches!(refused, Err(Error::InvalidRequest(BadField("associated_data", _)))));
+    }
+
+    #[test]
+    fn refuses_every_cut_and_changed_ciphertext_and_other_pairs() {
+        let key = new_key(Algorithm::TransitAes256Gcm);
+        let sealed = encrypt(&key, &[], [1; 12]).unwrap();
+
+        for at in 0..sealed.len() {
+            let mut changed = sealed.clone();
+            changed[at] ^= 1;
+            assert_eq!(decrypt(&key, &[], &changed), Err(InvalidRequest::Undecryptable.into()));
+            assert_eq!(decrypt(&key, &[], &sealed[..at]), Err(InvalidRequest::Undecryptable.into()));
+        }
+        assert!(encrypt(&key, &[("year", "2026")], [1; 12]).is_err());
+        assert!(encrypt(&key, &[("associated_data", "not base64")], [1; 12]).is_err());
+    }
+}

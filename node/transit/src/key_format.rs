@@ -1,0 +1,93 @@
+//! Which ciphertexts a key reads and writes. The key decides, because a random nonce can begin like one of our headers.
+
+use crate::fields::RequestFields;
+use claviger_core::algorithm::{Algorithm, Family, TransitMode};
+use claviger_core::error::Error;
+use claviger_core::error::InvalidRequest::{self, BadField};
+use claviger_core::keys::ciphertext::{CONTEXT_BYTES_MAX, EncryptionContext};
+use claviger_core::keys::key::KeyRecord;
+use claviger_core::name::KeyName;
+use claviger_server::service::{DERIVED_LABEL, RequestContext, Service};
+use data_encoding::BASE64;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyFormat {
+    /// Our own ciphertexts, whose header names their version. Only the primary version encrypts.
+    Claviger {
+        is_derived: bool,
+    },
+    /// The ciphertexts of an imported key.
+    Vault {
+        is_derived: bool,
+    },
+    Rsa,
+    /// The key is absent, hidden from the caller, or does not encrypt. The service says which.
+    Unusable,
+}
+
+impl KeyFormat {
+    pub async fn look_up(service: &Service, ctx: &RequestContext, name: &KeyName) -> Result<KeyFormat, Error> {
+        Ok(service.inspect_key(ctx, name, KeyFormat::of_key).await?.unwrap_or(KeyFormat::Unusable))
+    }
+
+    fn of_key(key: &KeyRecord) -> KeyFormat {
+        match key.algorithm.family() {
+            Family::Aes => KeyFormat::Claviger { is_derived: is_derived(key) },
+            Family::Transit(..) => KeyFormat::Vault { is_derived: is_derived(key) },
+            Family::Rsa(..) => KeyFormat::Rsa,
+            _ => KeyFormat::Unusable,
+        }
+    }
+
+    /// True if the service needs the number from the prefix `vault:vN:`, and may encrypt with an older version.
+    pub fn is_headerless(self) -> bool {
+        matches!(self, KeyFormat::Vault { .. } | KeyFormat::Rsa)
+    }
+
+    /// Refuses to encrypt without a context if the key's label asks for one. An imported key checks that itself.
+    pub fn require_context_if_derived(self, fields: &RequestFields) -> Result<(), InvalidRequest> {
+        if self == (KeyFormat::Claviger { is_derived: true }) && fields.is_absent_or_empty("context") {
+            return Err(BadField("context", "is missing or empty, and a derived key needs one"));
+        }
+        Ok(())
+    }
+
+    /// `context` and `associated_data` become pairs with those names, and their values in base64. Stored ciphertexts depend on this.
+    pub fn parse_context(self, fields: &mut RequestFields) -> Result<EncryptionContext, InvalidRequest> {
+        if self.is_headerless() {
+            // Vault reads this field only when `encrypt` creates the key.
+            fields.take_bool("convergent_encryption")?;
+        }
+        fields.refuse_unsupported_if_set(&["nonce", "convergent_encryption"])?;
+
+        // Vault ignores the context of a key that is not derived. The field stays unread, so the answer has a warning.
+        let ignores_context = matches!(self, KeyFormat::Vault { is_derived: false } | KeyFormat::Rsa);
+        let names: &[&str] = match ignores_context && !fields.is_absent_or_empty("context") {
+            true => &["associated_data"],
+            false => &["context", "associated_data"],
+        };
+
+        let mut pairs = Vec::new();
+        for name in names {
+            let bytes = fields.take_base64(name, CONTEXT_BYTES_MAX)?.filter(|bytes| !bytes.is_empty());
+            pairs.extend(bytes.map(|bytes| (name, BASE64.encode(&bytes))));
+        }
+        if self == KeyFormat::Rsa && !pairs.is_empty() {
+            return Err(BadField("associated_data", "cannot be used with an RSA key"));
+        }
+
+        EncryptionContext::new(&pairs)
+            .map_err(|_| BadField("context", "and associated_data must have less than 8 KiB of base64 together"))
+    }
+}
+
+pub fn is_derived(key: &KeyRecord) -> bool {
+    match key.algorithm.family() {
+        Family::Transit(_, mode) => mode != TransitMode::Plain,
+        _ => key.labels.iter().any(|(name, value)| (name.as_str(), value.as_str()) == (DERIVED_LABEL, "true")),
+    }
+}
+
+pub fn is_convergent(algorithm: Algorithm) -> bool {
+    matches!(algorithm.family(), Family::Transit(_, TransitMode::Convergent))
+}
