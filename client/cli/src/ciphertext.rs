@@ -14,7 +14,11 @@ const MAGIC_HEX: &[u8] = b"434c4156";
 /// The first bytes of other files, what they are, and what to do with them.
 const FOREIGN_FORMATS: &[(&[u8], &str, &str)] = &[
     (b"CLVS", "a Claviger snapshot", "`claviger operator snapshot inspect` shows what is in it"),
-    (b"vault:v", "a ciphertext of Vault's transit engine", "decrypt it there, and encrypt it here"),
+    (
+        b"vault:v",
+        "a ciphertext of Vault's transit engine",
+        "decrypt it there, or copy its key with `claviger key import-transit`",
+    ),
     (b"age-encryption.org/", "a file of age", "decrypt it with `age --decrypt`"),
     (b"Salted__", "a file of `openssl enc`", "decrypt it with `openssl enc -d`"),
     (b"\x1f\x8b", "compressed with gzip", "decompress it first"),

@@ -175,7 +175,8 @@ pub fn primary_version(key: &v1::Key) -> Option<&v1::KeyVersion> {
 
 pub fn key_row(key: &v1::Key) -> Vec<String> {
     let labels: Vec<String> = key.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let signs = Algorithm::from_number(key.algorithm).is_some_and(|known| known.check_purpose(Purpose::Sign).is_ok());
+    let signs =
+        Algorithm::from_number(key.algorithm).is_some_and(|known| known.purposes().first() == Some(&Purpose::Sign));
     let verb = if signs { "verifies" } else { "decrypts" };
     let versions = format!("{} ({verb} from {})", key.primary_version, key.min_decrypt_version);
     // A key whose primary version does not work must not look healthy.

@@ -8,7 +8,7 @@ use claviger_core::policy::Operation;
 /// None if the command needs no other right than its first call.
 pub fn for_verb(verb: &Verb) -> Option<Operation> {
     Some(match verb {
-        Verb::Key(key::KeyVerb::Import(_)) => Operation::ImportKey,
+        Verb::Key(key::KeyVerb::Import(_) | key::KeyVerb::ImportTransit(_)) => Operation::ImportKey,
         Verb::Key(key::KeyVerb::Attach(_)) => Operation::AttachKey,
         Verb::Key(key::KeyVerb::Destroy(_)) => Operation::DestroyKeyVersion,
         Verb::Key(key::KeyVerb::Restore(_)) => Operation::RestoreKeyVersion,

@@ -74,7 +74,7 @@ pub struct EncryptArgs {
 #[derive(Args)]
 #[command(disable_version_flag = true)]
 pub struct DecryptArgs {
-    /// For RSA keys only: the key version that encrypted the data [default: the primary version].
+    /// For RSA and Transit keys only: the key version that encrypted the data [default: the primary version].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]
@@ -170,6 +170,14 @@ impl CryptArgs {
         key: &str,
     ) -> Result<(), Failure> {
         let Err(unknown) = check_is_ciphertext(&source.name, head) else { return Ok(()) };
+        if is_transit_cipher(client, key).await {
+            return match head.starts_with(b"vault:v") {
+                true => Err(Failure::new(format!("{}: begins with Transit's prefix vault:vN:", source.name))
+                    .with_next_step("remove the prefix, and add --base64 --version N")),
+                false => Ok(()),
+            };
+        }
+
         // A ciphertext of RSA has no header, and is as long as the modulus.
         let decoded = text_encoding::to_text_if_ascii(head).and_then(|text| text_encoding::from_base64(&text));
         let length = decoded.as_ref().map_or(head.len(), |decoded| decoded.len());
@@ -211,6 +219,12 @@ impl CryptArgs {
     }
 }
 
+/// True for an imported key whose ciphertexts have no header. Waits only briefly, because most input without a header is a wrong file.
+async fn is_transit_cipher(client: &Client, key: &str) -> bool {
+    let found = tokio::time::timeout(std::time::Duration::from_secs(2), fetch_algorithm(client, key)).await;
+    matches!(found, Ok(Ok(algorithm)) if matches!(algorithm.family(), Family::Transit(..)))
+}
+
 /// The length of the modulus in bits, and the hash. None unless the key decrypts with RSA.
 async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, HashAlgorithm)> {
     match fetch_algorithm(client, key).await.ok()?.family() {
@@ -241,7 +255,17 @@ pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<Comman
         return transfer.encrypt(&client, source.prepend_head(&head)).await;
     }
     let answer = client.encrypt(&key, std::mem::take(&mut *head), &job.context).await?;
+    warn_if_version_is_not_named(&answer.ciphertext, answer.version);
     job.write_ciphertext(&answer.ciphertext)
+}
+
+/// RSA and Transit keys make ciphertexts without a header.
+pub fn warn_if_version_is_not_named(ciphertext: &[u8], version: u32) {
+    if check_is_ciphertext("", ciphertext).is_err() {
+        output::warn(&format!(
+            "this ciphertext does not name its key version; after a rotation, decrypt it with --version {version}"
+        ));
+    }
 }
 
 /// Decrypts messages and streams.

@@ -5,6 +5,7 @@ mod alias;
 mod annotations;
 mod der;
 mod hsm;
+mod import_transit;
 mod jwk;
 mod key_file;
 mod list;
@@ -122,6 +123,9 @@ pub enum KeyVerb {
     /// Import a key that was created elsewhere.
     #[command(after_help = transfer::IMPORT_EXAMPLES)]
     Import(transfer::KeyImportArgs),
+    /// Copy the keys of a Transit mount from Vault or OpenBao, so that their ciphertexts keep working.
+    #[command(after_help = import_transit::EXAMPLES)]
+    ImportTransit(import_transit::ImportTransitArgs),
     /// Use a signing key that already exists in the nodes' HSM.
     #[command(after_help = hsm::ATTACH_EXAMPLES)]
     Attach(hsm::KeyAttachArgs),
@@ -264,6 +268,7 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
         KeyVerb::Restore(args) => version_states::restore(args, settings).await,
         KeyVerb::Public(args) => public::run(args, settings).await,
         KeyVerb::Import(args) => transfer::import(args, settings).await,
+        KeyVerb::ImportTransit(args) => import_transit::run(args, settings).await,
         KeyVerb::Attach(args) => hsm::attach(args, settings).await,
         KeyVerb::Export(args) => transfer::export(args, settings).await,
     }

@@ -42,7 +42,7 @@ const TOO_LONG: &str = "is longer than 64 KiB and 128 bytes; decrypt it and encr
 #[derive(Args)]
 #[command(disable_version_flag = true)]
 pub struct ReEncryptArgs {
-    /// For RSA keys only: the key version that encrypted the data [default: the primary version].
+    /// For RSA and Transit keys only: the key version that encrypted the data [default: the primary version].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]
@@ -97,6 +97,7 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
         return Err(Failure::new(format!("{}: {TOO_LONG}", source.name)));
     }
     let answer = client.re_encrypt_with(options.to_request(ciphertext.to_vec())).await?;
+    super::crypt::warn_if_version_is_not_named(&answer.ciphertext, answer.version);
     args.job.write_ciphertext(&answer.ciphertext)
 }
 

@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::rights::read::OwnRights;
 use crate::tenant_typo::list_all_tenants;
 use claviger_client::{Client, v1};
+use claviger_core::algorithm::{Algorithm, Family};
 use claviger_core::time::{DAY_MS, UnixMs};
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ pub struct RotationAge {
 /// None for a key that is not in use.
 pub fn rotation_age(key: &v1::Key, now: UnixMs) -> Option<RotationAge> {
     let works = crate::display::primary_version(key).is_some_and(|primary| version_state_label(primary) == "enabled");
-    let is_aes = matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified);
+    let is_aes =
+        matches!(key.algorithm(), v1::Algorithm::Aes256Gcm | v1::Algorithm::Unspecified) || is_transit_cipher(key);
     // A later version of an AES key still waits for its backup.
     let newest = if is_aes { crate::display::primary_version(key) } else { key.versions.last() };
     let newest = newest.filter(|_| works && key.state() == v1::KeyState::Enabled)?;
@@ -38,6 +40,10 @@ pub fn rotation_age(key: &v1::Key, now: UnixMs) -> Option<RotationAge> {
     let allowed_ms =
         key.rotation_period.map_or(unscheduled_ms, |period| period.seconds.unsigned_abs() * 1_000 + DAY_MS);
     Some(RotationAge { version: newest.number, ms, is_overdue: ms > allowed_ms })
+}
+
+fn is_transit_cipher(key: &v1::Key) -> bool {
+    Algorithm::from_number(key.algorithm).is_some_and(|known| matches!(known.family(), Family::Transit(..)))
 }
 
 pub async fn check_keys(
@@ -167,7 +173,14 @@ fn find_key_risks(key: &v1::Key, aliases: &[String], now: UnixMs) -> impl Iterat
         findings.push(Note.finding(message, format!("claviger key restore {quoted} {selection} --enable")).due_at(due));
     }
 
-    if let Some(age) = rotation_age(key, now).filter(|age| age.is_overdue) {
+    let primary = crate::display::primary_version(key).filter(|primary| version_state_label(primary) == "enabled");
+    if is_transit_cipher(key) && primary.is_some_and(|primary| primary.imported) {
+        let message = format!(
+            "{short} still encrypts with a version from Vault or OpenBao, whose age and use are unknown here. Rotate it after the \
+             old server has stopped serving it. Programs that look up its convergent ciphertexts or HMACs must first send key_version."
+        );
+        findings.push(Note.finding(message, format!("claviger key rotate {quoted}")));
+    } else if let Some(age) = rotation_age(key, now).filter(|age| age.is_overdue) {
         let message = format!("The newest version of {short} is {} old.", pluralize(age.ms / DAY_MS, "day"));
         let rotate = format!("claviger key rotate {quoted}");
         findings.push(match key.rotation_period {

@@ -57,7 +57,11 @@ fn with_file_name(path: &Path, failure: Failure) -> Failure {
 }
 
 /// With `may_be_bare`, bytes without a structure are the seed or the scalar.
-fn parse_private_key(content: &[u8], algorithm: Algorithm, may_be_bare: bool) -> Result<SecretBytes, Failure> {
+pub(super) fn parse_private_key(
+    content: &[u8],
+    algorithm: Algorithm,
+    may_be_bare: bool,
+) -> Result<SecretBytes, Failure> {
     let bytes = match strip_text_encoding(content, PRIVATE)? {
         KeyFileContent::Json(text) => Jwk::parse(&text)?.to_private_key_der()?,
         KeyFileContent::Bytes(bytes) if bytes.starts_with(openssh::MAGIC) => openssh::to_pkcs8(&bytes)?,

@@ -132,7 +132,7 @@ pub async fn prepare_next_signing_version(
 
 /// For a signing key that was just rotated: a warning if its primary version has not changed, or if verifiers may not know it.
 fn signing_key_rotation_warning(key: &v1::Key, now: UnixMs) -> Option<String> {
-    Algorithm::from_number(key.algorithm)?.check_purpose(Purpose::Sign).ok()?;
+    Algorithm::from_number(key.algorithm).filter(|known| !known.is_transit())?.check_purpose(Purpose::Sign).ok()?;
     let (primary, newest) = (primary_version(key)?, key.versions.last()?.number);
     if key.versions.iter().filter(|version| version.number > primary.number).count() > 1 {
         return Some(format!(

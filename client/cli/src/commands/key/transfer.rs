@@ -98,8 +98,8 @@ pub async fn import(args: KeyImportArgs, settings: &CliSettings) -> Result<Comma
     let wrapped_key = match args.wrapped {
         true => files::read_file_up_to(&args.file, VALUE_BYTES_MAX)?.to_vec(),
         false => {
-            wrap_key_for_import(&client, &wrapping_key, &read_key_to_import(&args.file, args.algorithm, args.format)?)
-                .await?
+            let key = read_key_to_import(&args.file, args.algorithm, args.format)?;
+            wrap_key(&fetch_wrapping_key(&client, &wrapping_key).await?, &key)?
         }
     };
     if args.wrapped && version_id.is_empty() && args.algorithm == Algorithm::Aes256Gcm {
@@ -160,15 +160,18 @@ fn import_report(answer: v1::ImportKeyResponse) -> Result<CommandReport, Failure
     Ok(report)
 }
 
-/// Wraps only for a wrapping key: with another RSA key, its users could unwrap the result.
-async fn wrap_key_for_import(client: &Client, wrapping_key: &str, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
+/// Accepts only a wrapping key: with another RSA key, its users could unwrap the result.
+pub(super) async fn fetch_wrapping_key(client: &Client, wrapping_key: &str) -> Result<WrapRecipient, Failure> {
     let unfit = || {
         Failure::new(format!("{wrapping_key} is not a wrapping key"))
             .with_next_step("create one: `claviger key create NAME --algorithm rsa_oaep_4096_sha256_aes_256`")
     };
     super::fetch_algorithm(client, wrapping_key).await?.check_purpose(Purpose::Unwrap).map_err(|_| unfit())?;
     let public = pem::parse(client.get_public_key(wrapping_key, 0).await?.pem).map_err(|_| unfit())?;
-    let recipient = WrapRecipient::parse(public.contents()).map_err(|_| unfit())?;
+    WrapRecipient::parse(public.contents()).map_err(|_| unfit())
+}
+
+pub(super) fn wrap_key(recipient: &WrapRecipient, key: &SecretBytes) -> Result<Vec<u8>, Failure> {
     recipient.wrap(key, random::fresh_random_bytes()).map_err(|error| Failure::new(error.to_string()))
 }
 

@@ -1,0 +1,157 @@
+//! Imports the versions and settings of one key. Each call can be repeated, and is the same call for custodians each time.
+
+use super::KeyError;
+use super::plan::{KeyPlan, NAME_TAKEN, OldKey, is_destroyed};
+use super::report::KeyState;
+use crate::commands::key::transfer::{fetch_wrapping_key, wrap_key};
+use crate::failure::Failure;
+use claviger_client::{Client, Error, v1};
+use claviger_core::algorithm::Algorithm;
+use claviger_core::codec::Canonical;
+use claviger_core::crypto::key_wrap::WrapRecipient;
+use claviger_core::decide::VersionId;
+use claviger_core::keys::key::{KEY_SIZE_LABEL, MIN_ENCRYPTION_LABEL};
+use claviger_core::name::Segment;
+use claviger_core::secret::SecretBytes;
+use std::collections::BTreeMap;
+
+const WRAPPING_KEY: &str = "claviger-import";
+/// The `key_size` that nodes report for an HMAC key without a label.
+const USUAL_KEY_BYTES: u32 = 32;
+
+pub struct KeyImporter<'a> {
+    client: &'a Client,
+    wrapping_key: String,
+    recipient: WrapRecipient,
+}
+
+/// Why a call was not carried out yet.
+enum PendingApproval {
+    Request(String),
+    /// The caller has as many requests as the cluster allows.
+    NotRequested,
+}
+
+impl<'a> KeyImporter<'a> {
+    /// Creates the tenant's wrapping key, unless an earlier run has.
+    pub async fn new(client: &'a Client, tenant: &Segment) -> Result<KeyImporter<'a>, Failure> {
+        let wrapping_key = format!("tenants/{tenant}/keys/{WRAPPING_KEY}");
+        if crate::commands::key::is_key_missing(client, &wrapping_key).await {
+            let algorithm = Algorithm::RsaOaep4096Sha256Aes256 as i32;
+            client
+                .create_key(v1::CreateKeyRequest { name: wrapping_key.clone(), algorithm, ..Default::default() })
+                .await?;
+        }
+
+        let recipient = fetch_wrapping_key(client, &wrapping_key).await?;
+        Ok(KeyImporter { client, wrapping_key, recipient })
+    }
+
+    pub async fn import_key(
+        &self,
+        plan: &KeyPlan,
+        old: &OldKey,
+        secrets: &BTreeMap<u32, SecretBytes>,
+    ) -> Result<KeyState, KeyError> {
+        // The versions that are here come first: they prove that this is the same key, before any version is added to it. Then the
+        // newest comes, so that an interrupted import does not encrypt with an old version.
+        let mut versions = Vec::from_iter(secrets.iter().rev());
+        versions.retain(|(number, _)| !plan.find_existing_version(**number).is_some_and(is_destroyed));
+        versions.sort_by_key(|(number, _)| plan.find_existing_version(**number).is_none());
+
+        let mut key = v1::Key::default();
+        let mut is_changed = false;
+        let mut requests = Vec::new();
+        for (&number, secret) in versions {
+            match self.client.import_key(self.build_request(plan, number, secret)?).await {
+                Ok(answer) => {
+                    is_changed |= answer.existing_version == 0;
+                    key = answer.key.unwrap_or_default();
+                }
+                Err(error) if error.to_string().contains("holds other key material") => {
+                    return Err(KeyError::Skipped(describe_conflict(plan, number)));
+                }
+                Err(error) => match classify_refusal(error)? {
+                    PendingApproval::Request(request) => requests.push(request),
+                    PendingApproval::NotRequested => return Ok(KeyState::Waiting(requests)),
+                },
+            }
+        }
+        if !requests.is_empty() {
+            return Ok(KeyState::Waiting(requests));
+        }
+
+        let Some(update) = build_update(&key, old) else {
+            return Ok(if is_changed { KeyState::Copied } else { KeyState::Unchanged });
+        };
+        match self.client.update_key(update).await {
+            Ok(_) => Ok(KeyState::Copied),
+            Err(error) => match classify_refusal(error)? {
+                PendingApproval::Request(request) => Ok(KeyState::Waiting(vec![request])),
+                PendingApproval::NotRequested => Ok(KeyState::Waiting(Vec::new())),
+            },
+        }
+    }
+
+    fn build_request(
+        &self,
+        plan: &KeyPlan,
+        number: u32,
+        secret: &SecretBytes,
+    ) -> Result<v1::ImportKeyRequest, Failure> {
+        Ok(v1::ImportKeyRequest {
+            name: plan.name.to_string(),
+            algorithm: plan.algorithm as i32,
+            wrapping_key: self.wrapping_key.clone(),
+            wrapped_key: wrap_key(&self.recipient, secret)?.into(),
+            version_id: VersionId { key: plan.id, ..VersionId::from_number(&plan.name, number) }.to_bytes().into(),
+            ..Default::default()
+        })
+    }
+}
+
+fn describe_conflict(plan: &KeyPlan, number: u32) -> String {
+    if plan.find_existing_version(number).is_some_and(|version| version.imported) {
+        return NAME_TAKEN.into();
+    }
+    format!(
+        "both servers have rotated this key, so version {number} differs; stop encrypting on the old server, and copy the key into \
+         another --tenant to decrypt what it has written"
+    )
+}
+
+fn classify_refusal(error: Error) -> Result<PendingApproval, KeyError> {
+    let Error::Refused { reason, message, .. } = &error else { return Err(KeyError::Fatal(error.into())) };
+    let request =
+        message.split([' ', ';']).find(|word| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit()));
+
+    match request {
+        Some(request) if reason == "unapproved" => Ok(PendingApproval::Request(request.into())),
+        _ if message.contains("that wait for approval") => Ok(PendingApproval::NotRequested),
+        _ => Err(KeyError::Skipped(message.clone())),
+    }
+}
+
+/// Only makes settings stricter, so that a later run does not undo what was changed here. None if nothing is to change.
+fn build_update(key: &v1::Key, old: &OldKey) -> Option<v1::UpdateKeyRequest> {
+    let mut labels = key.labels.clone();
+    let min_encryption = labels.get(MIN_ENCRYPTION_LABEL).and_then(|value| value.parse().ok()).unwrap_or(0);
+    if old.min_encryption_version > min_encryption {
+        labels.insert(MIN_ENCRYPTION_LABEL.into(), old.min_encryption_version.to_string());
+    }
+    if key.algorithm == Algorithm::TransitHmac as i32 && ![0, USUAL_KEY_BYTES].contains(&old.key_size) {
+        labels.insert(KEY_SIZE_LABEL.into(), old.key_size.to_string());
+    }
+
+    let update = v1::UpdateKeyRequest {
+        labels: (labels != key.labels).then_some(v1::Labels { labels }),
+        min_decrypt_version: Some(old.min_decryption_version).filter(|lowest| *lowest > key.min_decrypt_version),
+        deletion_protected: (!old.deletion_allowed && !key.deletion_protected).then_some(true),
+        ..Default::default()
+    };
+    (update != v1::UpdateKeyRequest::default()).then(|| v1::UpdateKeyRequest {
+        name: key.name.clone(),
+        expected_revision: key.revision,
+        ..update
+    })
+}

@@ -1,0 +1,277 @@
+//! Decides from metadata what a key of the old server becomes here, or why it cannot move.
+
+use crate::display::{algorithm_label, quote_unless_plain};
+use claviger_client::v1;
+use claviger_core::algorithm::{Algorithm, Family, RsaScheme, TransitCipher, TransitMode};
+use claviger_core::codec::Canonical;
+use claviger_core::decide::VersionId;
+use claviger_core::keys::key::VERSIONS_MAX;
+use claviger_core::name::{KeyId, KeyName};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+pub const NAME_TAKEN: &str = "another key has this name here; copy it into another --tenant";
+
+/// The answer to `keys/KEY`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct OldKey {
+    #[serde(rename = "type")]
+    pub key_type: String,
+    pub derived: bool,
+    kdf: String,
+    pub convergent_encryption: bool,
+    /// -1 for keys that were created with version 3.
+    convergent_encryption_version: i32,
+    exportable: bool,
+    soft_deleted: bool,
+    pub deletion_allowed: bool,
+    pub latest_version: u32,
+    pub min_available_version: u32,
+    pub min_decryption_version: u32,
+    pub min_encryption_version: u32,
+    /// In seconds.
+    pub auto_rotate_period: u64,
+    pub key_size: u32,
+    /// Absent for the type `hmac`.
+    keys: Option<BTreeMap<String, IgnoredAny>>,
+    /// Only Claviger sends this.
+    protection_level: Option<IgnoredAny>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RsaUse {
+    Sign,
+    Decrypt,
+}
+
+pub struct KeyPlan {
+    pub name: KeyName,
+    pub algorithm: Algorithm,
+    pub id: KeyId,
+    /// The key that an earlier run has created.
+    pub existing: Option<v1::Key>,
+}
+
+/// Why a key cannot move.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    pub reason: String,
+    /// False for a key that could not move even then, because the setting cannot be undone.
+    pub needs_exportable: bool,
+    /// What the key becomes once it is exportable. None if that is not known.
+    pub algorithm: Option<Algorithm>,
+}
+
+impl RsaUse {
+    pub fn flag(self) -> &'static str {
+        match self {
+            RsaUse::Sign => "--rsa-sign",
+            RsaUse::Decrypt => "--rsa-decrypt",
+        }
+    }
+
+    fn of_algorithm(algorithm: Algorithm) -> Option<RsaUse> {
+        match algorithm.family() {
+            Family::Rsa(RsaScheme::Oaep, ..) => Some(RsaUse::Decrypt),
+            Family::Rsa(..) => Some(RsaUse::Sign),
+            _ => None,
+        }
+    }
+}
+
+impl OldKey {
+    pub fn is_from_claviger(&self) -> bool {
+        self.protection_level.is_some()
+    }
+
+    /// The old server exports no version below this range.
+    pub fn usable_versions(&self) -> RangeInclusive<u32> {
+        self.min_decryption_version.max(1)..=self.latest_version
+    }
+
+    /// The versions that still exist on the old server, but do not decrypt.
+    pub fn retired_versions(&self) -> RangeInclusive<u32> {
+        self.min_available_version.max(1)..=self.min_decryption_version.saturating_sub(1)
+    }
+
+    pub fn is_rsa(&self) -> bool {
+        self.key_type.starts_with("rsa-")
+    }
+
+    fn choose_algorithm(&self, rsa_use: RsaUse) -> Result<Algorithm, String> {
+        let algorithm = match (self.key_type.as_str(), rsa_use) {
+            ("aes128-gcm96", _) => return self.choose_mode(TransitCipher::Aes128Gcm),
+            ("aes256-gcm96", _) => return self.choose_mode(TransitCipher::Aes256Gcm),
+            ("chacha20-poly1305", _) => return self.choose_mode(TransitCipher::ChaCha20Poly1305),
+            ("hmac", _) => Algorithm::TransitHmac,
+            ("ed25519", _) => Algorithm::EcSignEd25519,
+            ("ecdsa-p256", _) => Algorithm::EcSignP256Sha256,
+            ("ecdsa-p384", _) => Algorithm::EcSignP384Sha384,
+            ("ecdsa-p521", _) => Algorithm::EcSignP521Sha512,
+            ("rsa-2048", RsaUse::Sign) => Algorithm::RsaSign2048,
+            ("rsa-3072", RsaUse::Sign) => Algorithm::RsaSign3072,
+            ("rsa-4096", RsaUse::Sign) => Algorithm::RsaSign4096,
+            ("rsa-2048", RsaUse::Decrypt) => Algorithm::RsaDecryptOaep2048Sha256,
+            ("rsa-3072", RsaUse::Decrypt) => Algorithm::RsaDecryptOaep3072Sha256,
+            ("rsa-4096", RsaUse::Decrypt) => Algorithm::RsaDecryptOaep4096Sha256,
+            ("managed_key" | "external-key", _) => {
+                return Err(
+                    "it is stored outside the old server; for a signing key in an HSM, see `claviger key attach`"
+                        .into(),
+                );
+            }
+            (other, _) => {
+                return Err(format!("the type {} is not supported; re-encrypt its data", quote_unless_plain(other)));
+            }
+        };
+
+        if self.derived {
+            return Err("derived signing keys are not supported; create one key for each context".into());
+        }
+        Ok(algorithm)
+    }
+
+    fn choose_mode(&self, cipher: TransitCipher) -> Result<Algorithm, String> {
+        if self.derived && self.kdf != "hkdf_sha256" {
+            return Err(format!("its kdf {} is not supported; re-encrypt its data", quote_unless_plain(&self.kdf)));
+        }
+        if self.convergent_encryption && ![-1, 3].contains(&self.convergent_encryption_version) {
+            let version = self.convergent_encryption_version;
+            return Err(format!("version {version} of convergent encryption is not supported; re-encrypt its data"));
+        }
+
+        let mode = match (self.derived, self.convergent_encryption) {
+            (false, _) => TransitMode::Plain,
+            (true, false) => TransitMode::Derived,
+            (true, true) => TransitMode::Convergent,
+        };
+        let has_mode = |algorithm: &Algorithm| algorithm.family() == Family::Transit(cipher, mode);
+        Ok(Algorithm::ALL.iter().copied().find(has_mode).expect("each cipher has an algorithm for each mode"))
+    }
+
+    fn check_can_be_exported(&self) -> Result<(), String> {
+        if self.soft_deleted {
+            return Err("it is soft-deleted; to copy it, call keys/KEY/soft-delete-restore on the old server".into());
+        }
+
+        let count = self.keys.as_ref().map_or(self.usable_versions().count(), BTreeMap::len);
+        if count > VERSIONS_MAX {
+            return Err(format!(
+                "it has {count} versions, and the limit is 4,096; rewrap its data, and raise min_decryption_version"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl KeyPlan {
+    pub fn new(
+        name: KeyName,
+        old: &OldKey,
+        existing: Option<&v1::Key>,
+        rsa_use: Option<RsaUse>,
+    ) -> Result<KeyPlan, Obstacle> {
+        let lasting = |reason: String| Obstacle { reason, needs_exportable: false, algorithm: None };
+        if let Some(rsa_use) = rsa_use.filter(|_| !old.is_rsa()) {
+            return Err(lasting(format!("{} names it, but it is not an RSA key", rsa_use.flag())));
+        }
+
+        let existing_algorithm = existing.and_then(|key| Algorithm::from_number(key.algorithm));
+        let rsa_use = rsa_use.or(existing_algorithm.and_then(RsaUse::of_algorithm));
+        let algorithm = old.choose_algorithm(rsa_use.unwrap_or(RsaUse::Sign)).map_err(lasting)?;
+        old.check_can_be_exported().map_err(lasting)?;
+        if let Some(existing) = existing {
+            check_may_be_same_key(existing, algorithm, old).map_err(lasting)?;
+        }
+
+        if old.is_rsa() && rsa_use.is_none() {
+            let reason = format!("choose its only use here: --rsa-sign {0} or --rsa-decrypt {0}", name.key);
+            return Err(Obstacle { reason, needs_exportable: !old.exportable, algorithm: None });
+        }
+        if !old.exportable {
+            return Err(Obstacle {
+                reason: "it is not exportable".into(),
+                needs_exportable: true,
+                algorithm: Some(algorithm),
+            });
+        }
+
+        // A key that `key import` created without a number has a random id.
+        let id =
+            existing.and_then(|key| KeyId::from_bytes(&key.id).ok()).unwrap_or(VersionId::from_number(&name, 1).key);
+        Ok(KeyPlan { name, algorithm, id, existing: existing.cloned() })
+    }
+
+    pub fn find_existing_version(&self, number: u32) -> Option<&v1::KeyVersion> {
+        self.existing.as_ref()?.versions.iter().find(|version| version.number == number)
+    }
+}
+
+pub fn is_destroyed(version: &v1::KeyVersion) -> bool {
+    version.state() == v1::KeyVersionState::Destroyed
+}
+
+/// Only the import of a version that both keys have can prove that they are the same.
+fn check_may_be_same_key(existing: &v1::Key, algorithm: Algorithm, old: &OldKey) -> Result<(), String> {
+    if !existing.versions.iter().any(|version| version.imported) {
+        return Err(NAME_TAKEN.into());
+    }
+    if existing.algorithm != algorithm as i32 {
+        return Err(format!(
+            "the key here has the algorithm {}; copy it into another --tenant",
+            algorithm_label(existing.algorithm)
+        ));
+    }
+
+    let is_shared =
+        |version: &v1::KeyVersion| old.usable_versions().contains(&version.number) && !is_destroyed(version);
+    if !existing.versions.iter().any(is_shared) {
+        return Err(
+            "it shares no version with the key here; if it is the same key, lower its min_decryption_version".into()
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn plan_key(fields: Value) -> Result<Algorithm, Obstacle> {
+        let mut metadata =
+            json!({ "type": "aes256-gcm96", "exportable": true, "latest_version": 1, "min_decryption_version": 1 });
+        metadata.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        let old = serde_json::from_value(metadata).unwrap();
+        KeyPlan::new("tenants/transit/keys/a".parse().unwrap(), &old, None, None).map(|plan| plan.algorithm)
+    }
+
+    /// OpenBao can no longer create most of these keys.
+    #[test]
+    fn refuses_old_and_foreign_formats_without_asking_for_exportable() {
+        let convergent = |version| json!({ "derived": true, "kdf": "hkdf_sha256", "convergent_encryption": true, "convergent_encryption_version": version });
+        assert_eq!(plan_key(convergent(-1)), Ok(Algorithm::TransitAes256GcmConvergent));
+        assert_eq!(
+            plan_key(json!({ "type": "hmac", "latest_version": 4096, "keys": null })),
+            Ok(Algorithm::TransitHmac)
+        );
+
+        for (mut fields, reason) in [
+            (convergent(0), "version 0 of convergent"),
+            (convergent(1), "version 1 of convergent"),
+            (convergent(2), "version 2 of convergent"),
+            (json!({ "derived": true, "kdf": "hmac-sha256-counter" }), "kdf hmac-sha256-counter"),
+            (json!({ "type": "managed_key" }), "outside the old server"),
+            (json!({ "type": "aes256-cmac\u{1b}" }), r#"type "aes256-cmac\u{1b}""#),
+            (json!({ "type": "hmac", "latest_version": 4097 }), "4097 versions"),
+        ] {
+            fields["exportable"] = false.into();
+            let obstacle = plan_key(fields).unwrap_err();
+            assert!(obstacle.reason.contains(reason), "{obstacle:?}");
+            assert!(!obstacle.needs_exportable);
+        }
+    }
+}
