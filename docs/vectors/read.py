@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """Reads a snapshot without any of the project's code: lists its keys, decrypts files, verifies audit logs.
+It also converts a key that came from Vault or OpenBao into input for their `restore`.
 
 Written from docs/formats.md and the standards alone, which shows that the page suffices. The primitives are those of make.py.
 Who opens the cluster opens the snapshot: enough custodians, each with share file and private file, or a static key file.
@@ -7,6 +8,7 @@ Who opens the cluster opens the snapshot: enough custodians, each with share fil
     read.py after.snapshot --share ada.share ada.custodian --share cleo.share cleo.custodian
     read.py after.snapshot ... --decrypt letter.clav --context year=2026 > letter
     read.py after.snapshot ... --audit node1/data/files/audit-*
+    read.py after.snapshot ... --transit-backup tenants/transit/keys/orders | bao write transit/restore/orders backup=-
 """
 
 import argparse
@@ -21,11 +23,14 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from make import bucket_of, canonical, ctx, hkdf_expand, kdf, lp, lthash, mac, public_of, sha256, times
 from make import u8, u16, u32, u64, xwing_decapsulate, xwing_public
+from transit_backup import build_backup
 
 HEADER, SLOT, ROSTER, KEYRING, GENESIS, KEY, MATERIAL, BUCKETS = 1, 2, 3, 8, 9, 128, 129, 130
 REGIONAL = {2, 3, 4, 7, 10, 11, 12, 13, 14, 15, 134, 135}
 NO_TENANT = bytes(16)
 HSM_ORIGINS = {3: "generated in an HSM", 4: "attached in an HSM"}
+# Section 8, for the algorithms whose material this script reads. Signing keys have 3.
+USAGES = dict.fromkeys([1, 19, 20, 21, 33, 34, 35], 12) | dict.fromkeys(range(38, 47), 396) | {47: 384}
 
 
 class Reader:
@@ -296,10 +301,12 @@ class Keys:
         found["labels"] = dict(key.list(lambda: (key.text(), key.text())))
         found["name"] = f"tenants/{found['tenant']}/keys/{found['key']}"
         found["exportable"], found["origins"] = 0, {number: 1 for number, _, _ in found["versions"]}
+        found["protected"], found["states"] = 0, dict.fromkeys(found["origins"], 1)
         if format == 2:
-            found["exportable"], _, _, _ = key.u8(), key.u8(), key.u64(), key.option(lambda: key.raw(16))
+            found["exportable"], found["protected"], _, _ = key.u8(), key.u8(), key.u64(), key.option(lambda: key.raw(16))
             for number, _, _ in found["versions"]:
                 found["origins"][number], state = key.u8(), key.u8()
+                found["states"][number] = state
                 key.raw(8 if state >= 3 else 0)
                 if state == 4:
                     del found["origins"][number]
@@ -307,13 +314,13 @@ class Keys:
         return found
 
     def material(self, key, version, material):
-        """The secret of an AES version or the reference of a version in an HSM, and its tenant's tag."""
+        """The secret of a version, or its reference if it is in an HSM, and its tenant's tag."""
         tenant = mac(self.index, b"claviger/v1/tenant-tag\0", ctx(lp(key["tenant"].encode())))[:16]
         fields = ctx(u8(MATERIAL), lp(b""), key["id"], u32(version), material)
         place = u8(MATERIAL) + NO_TENANT + mac(self.index, b"claviger/v1/record-tag\0", fields)
         sealed, wrapping = self.open_record(place), self.bucket_key(material)
         origin = key["origins"][version]
-        kind = u8(key["algorithm"]), u32(3 if origin in HSM_ORIGINS else 12), u8(key["exportable"]), u8(origin)
+        kind = u8(key["algorithm"]), u32(USAGES.get(key["algorithm"], 3)), u8(key["exportable"]), u8(origin)
         context = ctx(tenant, key["id"], u32(version), material, *kind)
         return su_open(wrapping, "claviger/v1/material", context, sealed[2:]), tenant
 
@@ -326,6 +333,12 @@ class Keys:
                 hsm_id, public = reference.lp(), reference.lp()
                 assert reference.over()
                 yield number, origin, hsm_id, public
+
+    def transit_backup(self, name: str, server: str | None) -> str:
+        key = next((key for key in self.keys if key["name"] == name), None)
+        if not key:
+            sys.exit("the snapshot has no such tenants/TENANT/keys/KEY; without --transit-backup, all are listed")
+        return build_backup(key, lambda number, material: self.material(key, number, material)[0], server)
 
     def bucket_key(self, chosen_by):
         bucket, epoch = bucket_of(chosen_by), int.from_bytes(self.buckets[2:6], "big")
@@ -454,6 +467,8 @@ def main():
     words.add_argument("--decrypt", type=Path, metavar="FILE")
     words.add_argument("--context", action="append", default=[], metavar="NAME=VALUE")
     words.add_argument("--object", metavar="NAME", help="writes the material of tenants/TENANT/objects/ID")
+    words.add_argument("--transit-backup", metavar="NAME", help="writes tenants/TENANT/keys/KEY for Transit's restore")
+    words.add_argument("--server", choices=["openbao", "vault"], help="the server that restores an HMAC key")
     words.add_argument("--audit", nargs="+", type=Path, metavar="FILE", help="all files of one node's audit log, in order")
     asked = words.parse_args()
     if asked.share:
@@ -468,6 +483,10 @@ def main():
         sys.stdout.buffer.write(keys.decrypt(asked.decrypt.read_bytes(), pairs))
     elif asked.object:
         sys.stdout.buffer.write(keys.object(asked.object))
+    elif asked.transit_backup:
+        if sys.stdout.isatty():
+            words.error("the output holds the key in clear: pipe it into `bao write MOUNT/restore/KEY backup=-`")
+        sys.stdout.write(keys.transit_backup(asked.transit_backup, asked.server))
     elif asked.audit:
         for record in verify_audit(asked.audit, keys):
             print(*record)
