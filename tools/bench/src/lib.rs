@@ -15,6 +15,7 @@ pub mod far_calls;
 pub mod file;
 pub mod growth;
 pub mod hsm;
+mod import;
 pub mod meter;
 pub mod openbao;
 pub mod overload;
@@ -67,6 +68,8 @@ pub enum BenchPart {
     Failover,
     /// Calls through Transit and failovers, against OpenBao's.
     Openbao,
+    /// An import of 1,000 keys from OpenBao, and an imported key against our own.
+    Import,
     /// Floods by one tenant: their rate, elections, and the latency of another tenant.
     Overload,
     /// Many keys.
@@ -210,6 +213,10 @@ pub async fn run_bench_plan(plan: &BenchPlan, results: &mut BenchResults) -> Res
     if has(BenchPart::Openbao) {
         print_line(format_args!("bench: Transit, against OpenBao"));
         transit::measure_against_openbao(plan, results).await?;
+    }
+    if has(BenchPart::Import) {
+        print_line(format_args!("bench: an import from OpenBao"));
+        import::measure_import(plan, results).await?;
     }
     if has(BenchPart::Overload) {
         print_line(format_args!("bench: floods by one tenant"));

@@ -19,10 +19,13 @@ const LONG_TIMEOUTS_FOR: Duration = Duration::from_secs(16);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// Relative to each node's folder. A standby whose audit options differ from the active node's forwards all requests.
 const AUDIT_FILE: &str = "audit.log";
+/// The token may do everything in this mount.
+pub const EXPORTABLE_MOUNT: &str = "old";
 const POLICY: &str = r#"
 path "default/encrypt/*" { capabilities = ["update"] }
 path "default/sign/*" { capabilities = ["update"] }
 path "default/keys/*" { capabilities = ["create", "update"] }
+path "old/*" { capabilities = ["create", "update", "read", "list"] }
 "#;
 
 struct OpenBaoNode {
@@ -86,6 +89,7 @@ impl OpenBaoCluster {
 
     async fn enable_transit(&mut self) -> Result<()> {
         self.write(0, "sys/mounts/default", json!({ "type": "transit" })).await?;
+        self.write(0, &format!("sys/mounts/{EXPORTABLE_MOUNT}"), json!({ "type": "transit" })).await?;
         self.write(0, "sys/policies/acl/bench", json!({ "policy": POLICY })).await?;
         let created = self.write(0, "auth/token/create", json!({ "policies": ["bench"] })).await?;
         self.token = created["auth"]["client_token"].as_str().context("no token")?.into();

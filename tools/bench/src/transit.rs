@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 
 const NODES: usize = 3;
 /// Connections to each called node. HTTP/1.1 needs one for each call in flight.
-const CONNECTIONS: usize = 64;
+pub(super) const CONNECTIONS: usize = 64;
 /// Rounds are fewer and longer than in other parts, so that each spans several of OpenBao's garbage collections.
 const ROUNDS_MAX: usize = 9;
 const DURATION_FACTOR: u32 = 4;
@@ -70,13 +70,13 @@ impl TransitCall {
 }
 
 /// The nodes of one system. The leader comes first.
-struct TransitNodes {
+pub(super) struct TransitNodes {
     ports: Vec<TransitPort>,
     pids: Vec<u32>,
 }
 
 impl TransitNodes {
-    async fn of_claviger(cluster: &ProcessCluster, token: &str) -> Result<TransitNodes> {
+    pub(super) async fn of_claviger(cluster: &ProcessCluster, token: &str) -> Result<TransitNodes> {
         let (mut ports, mut pids) = (Vec::new(), Vec::new());
         for node in &cluster.nodes {
             let address = node.token_addresses()?.transit;
@@ -100,15 +100,15 @@ impl TransitNodes {
 }
 
 /// One called node, and the connections to it. They stay open for all rounds.
-struct TransitTarget {
-    port: TransitPort,
-    servers: ServerPids,
+pub(super) struct TransitTarget {
+    pub(super) port: TransitPort,
+    pub(super) servers: ServerPids,
     connections: Vec<Mutex<HttpConnection>>,
     created_keys: AtomicU64,
 }
 
 impl TransitTarget {
-    async fn connect(nodes: &TransitNodes, n: usize) -> Result<Arc<TransitTarget>> {
+    pub(super) async fn connect(nodes: &TransitNodes, n: usize) -> Result<Arc<TransitTarget>> {
         let (port, mut pids, mut connections) = (nodes.ports[n].clone(), nodes.pids.clone(), Vec::new());
         pids.swap(0, n);
         for _ in 0..CONNECTIONS {
@@ -133,6 +133,10 @@ impl TransitTarget {
                 self.port.build_create_request(&format!("k{}", self.created_keys.fetch_add(1, Ordering::Relaxed)))
             }
         };
+        self.exchange(request, worker).await
+    }
+
+    pub(super) async fn exchange(self: Arc<Self>, request: String, worker: usize) -> Result<()> {
         exchange_successfully(&mut *self.connections[worker].lock().await, &request).await.map(drop)
     }
 }
@@ -154,7 +158,7 @@ pub async fn measure_against_openbao(plan: &BenchPlan, results: &mut BenchResult
 }
 
 /// Returns the cluster, and an access key with the same rights as OpenBao's token.
-async fn start_claviger(plan: &BenchPlan, allow_stale_ms: u32) -> Result<(ProcessCluster, String)> {
+pub(super) async fn start_claviger(plan: &BenchPlan, allow_stale_ms: u32) -> Result<(ProcessCluster, String)> {
     let mut cluster = prepare_cluster(NODES as u64, &plan.clavigerd, plan.openbao_threads)?;
     for node in &mut cluster.nodes {
         node.environment.push(("CLAVIGERD_PROTOCOLS_ALLOW_STALE_MS".into(), allow_stale_ms.to_string()));
