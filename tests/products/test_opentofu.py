@@ -1,15 +1,18 @@
 """OpenTofu: its state encryption and Vault's provider, with the lines of docs/protocols/opentofu.md and terraform.md."""
 
+import re
+
 import pytest
 from conftest import run
 from manual import PRODUCTS, Cluster, cluster
+from old_server import start_old_server
 
 PLUGINS = PRODUCTS / "conda/plugins"
 KEY, RESOURCE = "tenants/acme/keys/orders", "vault_transit_secret_backend_key.orders"
 
 
 def tofu(cluster: Cluster, verb: str, *words: str) -> str:
-    return run("tofu", verb, "-no-color", *words, env=cluster.product_variables() | dict(CHECKPOINT_DISABLE="1"), cwd=cluster.folder)
+    return run("tofu", *verb.split(), "-no-color", *words, env=cluster.product_variables() | dict(CHECKPOINT_DISABLE="1"), cwd=cluster.folder)
 
 
 def follow_page(cluster: Cluster, page: str, title: str, way: str, name: str) -> None:
@@ -41,6 +44,10 @@ def test_state_and_plan_are_encrypted_and_open_after_a_rotation(cluster: Cluster
 
 def create_key(cluster: Cluster, way: str) -> None:
     follow_page(cluster, "protocols/terraform", "Terraform", way, "terraform")
+    initialize_and_apply(cluster)
+
+
+def initialize_and_apply(cluster: Cluster) -> None:
     source = next(PLUGINS.glob("*/hashicorp/vault")).relative_to(PLUGINS)
     (cluster.folder / "source.tf").write_text(f'terraform {{\n required_providers {{\n vault = {{ source = "{source}" }}\n }}\n}}\n')
     tofu(cluster, "init", f"-plugin-dir={PLUGINS}")
@@ -101,3 +108,31 @@ def test_the_provider_reads_back_every_type_of_key(cluster: Cluster):
 
     (cluster.folder / "types.tf").unlink()
     tofu(cluster, "apply", "-auto-approve")
+
+
+def test_the_plan_is_empty_after_an_import_and_the_changes_of_the_migration_guide(cluster: Cluster):
+    settings = dict(
+        aes="", chacha='type = "chacha20-poly1305"\nderived = true', mac='type = "hmac"\nkey_size = 64', signer='type = "ecdsa-p384"',
+        lookup='type = "aes128-gcm96"\nderived = true\nconvergent_encryption = true\ndeletion_allowed = true',
+        sops='type = "rsa-2048"', releases='type = "rsa-2048"\nmin_encryption_version = 1',
+    )
+    keys = "".join(
+        f'resource "vault_transit_secret_backend_key" "{name}" {{\nbackend = vault_mount.acme.path\nname = "{name}"\n'
+        f"exportable = true\nallow_plaintext_backup = true\n{more}\n}}\n"
+        for name, more in settings.items()
+    )
+    main = cluster.folder / "main.tf"
+    main.write_text('resource "vault_mount" "acme" {\npath = "acme"\ntype = "transit"\n}\n' + keys)
+    (cluster.folder / "old").mkdir()
+    with start_old_server(cluster.folder / "old") as old:
+        cluster.exported |= old.variables
+        initialize_and_apply(cluster)
+        # The provider sets minimum versions only when it updates a key.
+        assert old.connect("acme").get("keys/releases")["min_encryption_version"] == 0
+        tofu(cluster, "apply", "-auto-approve")
+        assert old.run_import(cluster, "acme", "--rsa-sign=releases", "--rsa-decrypt=sops", "--yes").returncode == 0
+
+    follow_page(cluster, "protocols/terraform", "Terraform", "With a token", "terraform")
+    main.write_text(re.sub("(exportable|allow_plaintext_backup) = true", "", keys).replace("vault_mount.acme.path", '"acme"'))
+    tofu(cluster, "state rm", "vault_mount.acme")
+    assert "No changes" in tofu(cluster, "plan", "-detailed-exitcode")

@@ -159,3 +159,8 @@ def test_the_pkcs11_module_hides_a_waiting_version(node: Node, tenant: str, tmp_
 
     with Module(tmp_path, format_settings(node, tenant=tenant)) as module:
         assert module.open_session().list_labels() == ["web"]
+
+
+def test_transit_describes_an_rsa_key_whose_rotation_waits(node: Node, tenant: str, vault: hvac.Client):
+    create_waiting_key(node, f"tenants/{tenant}/keys/rsa", "rsa_decrypt_oaep_2048_sha256")
+    assert list(vault.secrets.transit.read_key("rsa", mount_point=tenant)["data"]["keys"]) == ["1"]

@@ -9,8 +9,7 @@ echo broken > old/3
 # A reader's shell has no `pipefail`, so the page must set it.
 set +o pipefail
 
-run_page docs/migrating.md "From AWS KMS or another system"
-run_page docs/migrating.md "Run the loop" 2> errors.txt
+run_page docs/migrating.md "From a cloud KMS" 2> errors.txt
 
 grep --quiet "^not moved: old/3" errors.txt
 for n in 1 2; do claviger decrypt --key orders new/$n | cmp - <(echo "order $n"); done
@@ -19,6 +18,6 @@ for n in 1 2; do claviger decrypt --key orders new/$n | cmp - <(echo "order $n")
 # A second run moves only what is missing.
 cp new/1 first
 echo "order 3" | base64 > old/3
-run_page docs/migrating.md "Run the loop"
+run_page docs/migrating.md "From a cloud KMS"
 cmp first new/1
 claviger decrypt --key orders new/3 | cmp - <(echo "order 3")

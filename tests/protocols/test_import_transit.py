@@ -1,0 +1,188 @@
+"""Moves a mount with every supported type of key from a real OpenBao to three nodes with approvals, and back."""
+
+import json
+import re
+import runpy
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from conftest import APP, TOP, run
+from hsm_cluster import CUSTODIANS, HsmCluster, Member, wait_until
+from old_server import OldServer, Refused, Transit, b64, connect_to_node, start_old_server
+
+CARD, CONTEXT, AAD = b64(b"4111111111111111"), b64(b"customer 7"), b64(b"orders.card")
+MODES = dict(plain={}, derived=dict(derived=True), convergent=dict(derived=True, convergent_encryption=True))
+CIPHERS = {f"{cipher}-{mode}": dict(type=cipher, **MODES[mode]) for cipher in ("aes128-gcm96", "aes256-gcm96", "chacha20-poly1305") for mode in MODES}
+MACS = {f"hmac-{size}": dict(type="hmac", key_size=size) for size in (32, 512)}
+RSA_SIGNERS, RSA_CIPHERS = ({f"{use}-{bits}": dict(type=f"rsa-{bits}") for bits in (2048, 3072, 4096)} for use in ("sign", "decrypt"))
+SIGNERS = {name: dict(type=name) for name in ("ed25519", "ecdsa-p256", "ecdsa-p384", "ecdsa-p521")} | RSA_SIGNERS
+KEYS = CIPHERS | MACS | RSA_CIPHERS | SIGNERS | dict(orders={})
+HASHES = "sha2-256", "sha2-384", "sha2-512"
+
+
+def list_versions(name: str) -> list[int]:
+    """Most keys also have a trimmed version 1 and a retired version 2. Long RSA keys are too slow for that."""
+    return [1] if re.search("3072|4096|orders", name) else [3, 4]
+
+
+def make_values(server: Transit, name: str, version: int) -> list[tuple[str, dict, dict]]:
+    """Everything that the key can make. Each value comes as the path and the request that check it, and the expected answer."""
+    values, context = [], dict(context=CONTEXT) if KEYS[name].get("derived") else {}
+    if name not in MACS and name not in SIGNERS:
+        has_aad = name in CIPHERS and "convergent" not in name
+        for fields in [context, context | dict(associated_data=AAD)][: 1 + has_aad]:
+            for plaintext in CARD, "":
+                ciphertext = server.post(f"encrypt/{name}", plaintext=plaintext, key_version=version, **fields)["ciphertext"]
+                assert ciphertext.startswith(f"vault:v{version}:")
+                values.append(("decrypt", fields | dict(ciphertext=ciphertext), dict(plaintext=plaintext)))
+        data_key = server.post(f"datakey/plaintext/{name}", **context)
+        values.append(("decrypt", context | dict(ciphertext=data_key["ciphertext"]), dict(plaintext=data_key["plaintext"])))
+
+    for fields in (dict(input=CARD, algorithm=hash) for hash in HASHES if name in CIPHERS | MACS):
+        mac = server.post(f"hmac/{name}", key_version=version, **fields)["hmac"]
+        values += [("verify", fields | dict(hmac=mac), dict(valid=True)), ("verify", fields | dict(hmac=mac, input=AAD), dict(valid=False))]
+
+    choices = [dict(signature_algorithm=padding) for padding in ("pss", "pkcs1v15")] if name in RSA_SIGNERS else [{}, dict(marshaling_algorithm="jws")]
+    for fields in (dict(input=CARD, hash_algorithm=hash, **choice) for hash in HASHES for choice in choices if name in SIGNERS):
+        signature = server.post(f"sign/{name}", key_version=version, **fields)["signature"]
+        values.append(("verify", fields | dict(signature=signature), dict(valid=True)))
+    return values
+
+
+def check_values(server: Transit, name: str, values: list[tuple[str, dict, dict]]) -> None:
+    assert values
+    for path, fields, expected in values:
+        assert expected.items() <= server.post(f"{path}/{name}", **fields).items(), (name, fields)
+
+
+class Move:
+    def __init__(self, old: OldServer, nodes: list[Member]):
+        self.old, self.node, self.source = old, nodes[0], old.enable("transit")
+        self.target = connect_to_node(nodes[1], "transit")
+        for name, options in KEYS.items():
+            self.source.create(name, list_versions(name)[-1], **options)
+            if list_versions(name)[0] > 1:
+                self.source.post(f"keys/{name}/config", min_decryption_version=3, min_encryption_version=3)
+                self.source.post(f"keys/{name}/trim", min_available_version=2)
+        self.stored = {name: [value for version in list_versions(name) for value in make_values(self.source, name, version)] for name in KEYS}
+        self.metadata = {name: self.source.get(f"keys/{name}") for name in KEYS}
+
+    def import_with_approvals(self) -> None:
+        flags = f"--rsa-sign={','.join(RSA_SIGNERS)}", f"--rsa-decrypt={','.join(RSA_CIPHERS)}"
+        self.rounds = []
+        while len(self.rounds) < 12:
+            keys = self.old.import_keys(self.node, "transit", *flags, "--yes")
+            assert not [key for key in keys.values() if key["state"] == "skipped"]
+            requests = [request for key in keys.values() for request in key["requests"]]
+            if all(key["state"] != "waiting" for key in keys.values()):
+                return
+            self.rounds.append(len(requests))
+            self.node.run_as_custodians("approval", "sign", *requests, "--yes")
+        pytest.fail(f"the import makes no progress: {self.rounds}")
+
+
+@pytest.fixture(scope="module")
+def move(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Move]:
+    with HsmCluster(tmp_path_factory.mktemp("nodes")) as cluster, start_old_server(tmp_path_factory.mktemp("old")) as old:
+        nodes = cluster.start([None] * 3)
+        wait_until("the feature level rises", lambda: nodes[0].read_status()["feature_level"] >= 9)
+        nodes[0].admin("role", "grant", APP, "tenants/transit/keys/*=encrypt,decrypt,sign,verify,manage")
+        nodes[0].admin("approval", "policy", "--approvals=2", "--operation=ImportKey", "--operation=UpdateKey")
+        one = Move(old, nodes)
+        one.import_with_approvals()
+        yield one
+
+
+def test_the_import_waits_for_approvals_and_can_be_repeated_without_any(move: Move):
+    assert max(move.rounds) == 16
+    assert {key["state"] for key in move.old.import_keys(move.node, "transit", "--yes").values()} == {"unchanged"}
+    assert move.metadata == {name: move.source.get(f"keys/{name}") for name in KEYS}
+
+
+@pytest.mark.parametrize("name", KEYS)
+def test_values_of_each_server_work_on_the_other(move: Move, name: str):
+    check_values(move.target, name, move.stored[name])
+    for version in list_versions(name):
+        check_values(move.source, name, make_values(move.target, name, version))
+
+    old, new = move.metadata[name], move.target.get(f"keys/{name}")
+    for field in "type", "derived", "convergent_encryption", "latest_version", "min_decryption_version", "min_encryption_version", "deletion_allowed":
+        assert new[field] == old.get(field, False), field
+    assert new.get("key_size") == old.get("key_size")
+    assert not new["exportable"]
+    if name in SIGNERS | RSA_CIPHERS:
+        if name in SIGNERS:
+            signature = move.target.post(f"sign/{name}", input=CARD, context=CONTEXT)["signature"]
+            assert move.target.post(f"verify/{name}", input=CARD, signature=signature, context=AAD)["valid"]
+        public_keys = lambda key: {number: version["public_key"] for number, version in key["keys"].items()}
+        assert public_keys(new) == public_keys(old)
+
+    # As a program that creates its key at each start.
+    assert move.target.post(f"keys/{name}", exportable=True, **KEYS[name])["latest_version"] == old["latest_version"]
+
+
+@pytest.mark.parametrize("name", [name for name in CIPHERS if "convergent" in name])
+def test_convergent_lookups_find_the_ciphertexts_of_the_old_server(move: Move, name: str):
+    items = [dict(plaintext=CARD, context=context, key_version=version) for context in (CONTEXT, AAD) for version in (3, 4)]
+    encrypt_all = lambda server: [one["ciphertext"] for one in server.post(f"encrypt/{name}", batch_input=items)["batch_results"]]
+    ciphertexts = encrypt_all(move.source)
+    assert encrypt_all(move.target) == ciphertexts
+    beside_batch = dict(key_version=3, batch_input=[dict(plaintext=CARD, context=CONTEXT)])
+    for server in move.source, move.target:
+        assert server.post(f"encrypt/{name}", **beside_batch)["batch_results"][0]["ciphertext"] == ciphertexts[1]
+    assert move.target.post(f"rewrap/{name}", ciphertext=ciphertexts[0], context=CONTEXT)["ciphertext"] == ciphertexts[1]
+    assert move.target.post(f"rewrap/{name}", ciphertext=ciphertexts[1], context=CONTEXT, key_version=3)["ciphertext"] == ciphertexts[0]
+
+    fields = dict(context=CONTEXT, associated_data=AAD)
+    stored = move.source.post(f"encrypt/{name}", plaintext=CARD, **fields)["ciphertext"]
+    assert move.target.post(f"decrypt/{name}", ciphertext=stored, **fields)["plaintext"] == CARD
+    for path, field in ("encrypt", dict(plaintext=CARD)), ("rewrap", dict(ciphertext=stored)), ("datakey/wrapped", {}):
+        with pytest.raises(Refused, match="400.*forgeries"):
+            move.target.post(f"{path}/{name}", **field, **fields)
+
+
+def test_doctor_notes_imported_keys_until_they_rotate_and_custodians_take_them_back(move: Move, monkeypatch: pytest.MonkeyPatch):
+    """Comes last, because it rotates all keys."""
+    findings = lambda: json.loads(move.node.inspect("doctor", "--output", "json").stdout)["findings"]
+    count_notes = lambda: sum("version from Vault" in finding["message"] for finding in findings())
+    assert count_notes() == len(CIPHERS) + 1
+    written = {}
+    for name in KEYS:
+        if not re.search("3072|4096", name):
+            assert move.target.post(f"keys/{name}/rotate")["latest_version"] == list_versions(name)[-1] + 1
+        written[name] = make_values(move.target, name, move.target.get(f"keys/{name}")["latest_version"])
+    assert count_notes() == 0
+
+    folder = move.node.cluster.folder
+    (lines,) = re.findall(r"```bash\n(.*?)```", (TOP / "docs/migrating.md").read_text(), re.S)
+    lines = lines.replace("python3 read.py", f"{sys.executable} -B {TOP}/docs/vectors/read.py").replace("--share ", "--share shares/")
+    run("bash", "-euo", "pipefail", "-c", f'vault() {{ bao "$@"; }}\n{lines}', env=move.node.variables("me") | move.old.variables, cwd=folder)
+
+    # The script takes a second to open the snapshot, so the other keys share one run.
+    monkeypatch.syspath_prepend(TOP / "docs/vectors")
+    reader = runpy.run_path(str(TOP / "docs/vectors/read.py"))
+    shares = [reader["read_share"](folder / f"shares/{name}.share", folder / f"{name}.custodian") for name in CUSTODIANS[:2]]
+    keys = reader["Keys"](reader["Snapshot"](Path(folder / "now.snapshot")), *reader["locker_of_shares"](shares))
+    for name in KEYS:
+        if name != "orders":
+            move.source.post(f"restore/{name}", backup=keys.transit_backup(f"tenants/transit/keys/{name}", "openbao"), force=True)
+        check_values(move.source, name, move.stored[name] + written[name])
+
+        latest = move.source.get(f"keys/{name}")["latest_version"]
+        check_values(move.target, name, make_values(move.source, name, latest))
+        if not re.search("3072|4096", name):
+            # The restored archive lets the old server rotate, retire versions and bring them back.
+            move.source.post(f"keys/{name}/rotate")
+            for lowest in latest + 1, list_versions(name)[0]:
+                move.source.post(f"keys/{name}/config", min_decryption_version=lowest, min_encryption_version=lowest)
+            check_values(move.source, name, move.stored[name] + written[name])
+
+    for name, message in ("claviger-import", "Transit cannot read"), ("hmac-32", "add --server"):
+        with pytest.raises(SystemExit, match=message):
+            keys.transit_backup(f"tenants/transit/keys/{name}", None)
+
+    # The key can move in again: the version that was generated here is recognized, and only the next one needs approval.
+    move.source.post("keys/orders/config", exportable=True)
+    assert len(move.old.import_keys(move.node, "transit", "orders", "--yes")["orders"]["requests"]) == 1
