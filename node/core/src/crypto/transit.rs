@@ -6,7 +6,6 @@ use crate::algorithm::{Family, HashAlgorithm, TransitCipher, TransitMode};
 use crate::drbg::Fresh;
 use crate::error::InvalidRequest::{self, BadField};
 use crate::error::{Error, InternalError};
-use crate::keys::ciphertext::EncryptionContext;
 use crate::secret::SecretBytes;
 use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::{hkdf, hmac};
@@ -36,9 +35,10 @@ enum CipherKey {
 
 /// The two fields of a Transit request that go into a ciphertext. Empty if absent.
 #[derive(Default)]
-struct TransitContext {
-    derivation: Vec<u8>,
-    associated_data: Vec<u8>,
+pub struct TransitContext {
+    /// The field `context`.
+    pub derivation: Vec<u8>,
+    pub associated_data: Vec<u8>,
 }
 
 /// The keys for one context.
@@ -67,17 +67,16 @@ impl TransitKey {
     pub fn encrypt(
         &self,
         plaintext: &[u8],
-        context: &EncryptionContext,
+        context: &TransitContext,
         random_nonce: Fresh<NONCE_BYTES>,
     ) -> Result<Vec<u8>, Error> {
         if plaintext.len() > PLAINTEXT_BYTES_MAX {
             return Err(InvalidRequest::FieldTooLong("plaintext", PLAINTEXT_BYTES_MAX).into());
         }
-        let context = TransitContext::parse(context)?;
 
-        self.with_cipher(&context, |cipher, nonce_key| {
+        self.with_cipher(context, |cipher, nonce_key| {
             let nonce = match nonce_key {
-                Some(nonce_key) => convergent_nonce(nonce_key, plaintext, &context)?,
+                Some(nonce_key) => convergent_nonce(nonce_key, plaintext, context)?,
                 None => random_nonce.into_bytes(),
             };
 
@@ -93,10 +92,8 @@ impl TransitKey {
         })
     }
 
-    pub fn decrypt(&self, ciphertext: &[u8], context: &EncryptionContext) -> Result<SecretBytes, Error> {
-        let context = TransitContext::parse(context)?;
-
-        self.with_cipher(&context, |cipher, _| {
+    pub fn decrypt(&self, ciphertext: &[u8], context: &TransitContext) -> Result<SecretBytes, Error> {
+        self.with_cipher(context, |cipher, _| {
             let (nonce, sealed) = ciphertext.split_first_chunk().ok_or(InvalidRequest::Undecryptable)?;
             let aad = Aad::from(&context.associated_data);
 
@@ -146,14 +143,15 @@ impl CipherKey {
 }
 
 impl TransitContext {
-    fn parse(context: &EncryptionContext) -> Result<TransitContext, InvalidRequest> {
+    /// Takes the pairs of an encryption context.
+    pub fn from_pairs<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<TransitContext, InvalidRequest> {
         const BAD: InvalidRequest = BadField(
             "context",
             "can have only the pairs `context` and `associated_data` for a Transit key, with their values in Base64",
         );
 
         let mut parsed = TransitContext::default();
-        for (name, value) in context.pairs() {
+        for (name, value) in pairs {
             let field = match name {
                 "context" => &mut parsed.derivation,
                 "associated_data" => &mut parsed.associated_data,
@@ -217,11 +215,11 @@ mod tests {
     }
 
     fn encrypt(key: &TransitKey, pairs: &[(&str, &str)], nonce: [u8; 12]) -> Result<Vec<u8>, Error> {
-        key.encrypt(b"card", &EncryptionContext::new(pairs).unwrap(), Fresh::from_entropy(nonce))
+        key.encrypt(b"card", &TransitContext::from_pairs(pairs.iter().copied())?, Fresh::from_entropy(nonce))
     }
 
     fn decrypt(key: &TransitKey, pairs: &[(&str, &str)], ciphertext: &[u8]) -> Result<Vec<u8>, Error> {
-        key.decrypt(ciphertext, &EncryptionContext::new(pairs).unwrap()).map(SecretBytes::expose_owned)
+        key.decrypt(ciphertext, &TransitContext::from_pairs(pairs.iter().copied())?).map(SecretBytes::expose_owned)
     }
 
     #[test]

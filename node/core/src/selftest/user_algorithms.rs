@@ -7,14 +7,14 @@ use crate::crypto::private::{PrivateKey, SignInput};
 use crate::crypto::raw::{self, CipherInput, CipherMode, MacInput};
 use crate::crypto::scheme::{OaepHash, SignatureScheme};
 use crate::crypto::sha256;
+use crate::crypto::transit::TransitContext;
 use crate::drbg::Fresh;
 use crate::error::InternalError;
-use crate::keys::ciphertext::EncryptionContext;
 use crate::name::ObjectId;
 use crate::object::{AES, ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectSpec, ObjectState};
 use crate::secret::SecretBytes;
 use crate::time::UnixMs;
-use data_encoding::{BASE64, HEXLOWER};
+use data_encoding::HEXLOWER;
 use std::sync::LazyLock;
 
 const ANSWERS: &str = include_str!("known_answers.txt");
@@ -128,7 +128,7 @@ impl KnownAnswer {
     fn test_transit_cipher(&self, key: &PrivateKey) -> Option<bool> {
         let (ciphertext, mac) = self.output.split_last_chunk::<32>()?;
         let nonce = Fresh::from_entropy(*self.parameter.first_chunk()?);
-        let context = EncryptionContext::new(&[("context", BASE64.encode(&self.parameter))]).ok()?;
+        let context = TransitContext { derivation: self.parameter.clone(), associated_data: Vec::new() };
         let cipher = key.as_transit_key()?;
 
         key.verify(&SignInput::Data(self.input.clone()), SignatureScheme::default(), mac).ok()?;

@@ -23,6 +23,7 @@ use crate::seal::UnsealedKeys;
 use cached_keys::CachedKey;
 use claviger_core::algorithm::{Algorithm, Purpose};
 use claviger_core::crypto::scheme::OaepHash;
+use claviger_core::crypto::transit::TransitContext;
 use claviger_core::drbg::Fresh;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{Ciphertext, CiphertextHeader, EncryptionContext, MessageKey, Suite};
@@ -107,7 +108,10 @@ fn encrypt_message(
         check_context_fits(key.record.algorithm, context)?;
         let private = key.load_private_key_and_record_use(key_access, version)?;
         let ciphertext = match private.as_transit_key() {
-            Some(transit) => transit.encrypt(plaintext.expose(), context, entropy::draw_fresh(key_access.entropy))?,
+            Some(transit) => {
+                let context = TransitContext::from_pairs(context.pairs())?;
+                transit.encrypt(plaintext.expose(), &context, entropy::draw_fresh(key_access.entropy))?
+            }
             None => private.encrypt(plaintext, options.oaep)?,
         };
         return Ok(EncryptOutput { ciphertext, version });
@@ -243,7 +247,7 @@ impl<'a> KeyAccess<'a> {
             let decrypt_with = |version| {
                 let private = key.load_private_key_and_record_use(self, version)?;
                 let plaintext = match private.as_transit_key() {
-                    Some(transit) => transit.decrypt(ciphertext, context)?,
+                    Some(transit) => transit.decrypt(ciphertext, &TransitContext::from_pairs(context.pairs())?)?,
                     None => private.decrypt(ciphertext, oaep)?,
                 };
                 Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })

@@ -9,7 +9,7 @@ use claviger_core::algorithm::{Algorithm, Family, HashAlgorithm, Purpose};
 use claviger_core::crypto::key_encoding;
 use claviger_core::crypto::private::{PrivateKey, SignInput};
 use claviger_core::crypto::scheme::{OaepHash, SignaturePadding, SignatureScheme};
-use claviger_core::keys::ciphertext::EncryptionContext;
+use claviger_core::crypto::transit::TransitContext;
 use claviger_core::secret::SecretBytes;
 use data_encoding::BASE64;
 use serde::{Deserialize, Deserializer};
@@ -181,7 +181,7 @@ impl Probe<'_> {
             return Some(self.key.decrypt(ciphertext, OaepHash::KeyDefault).ok()?.expose() == PROBE);
         };
 
-        let context = EncryptionContext::new(&[("context", BASE64.encode(PROBE))]).ok()?;
+        let context = TransitContext { derivation: PROBE.to_vec(), associated_data: Vec::new() };
         Some(match self.old.convergent_encryption {
             true => cipher.encrypt(PROBE, &context, random::fresh_random_bytes()).ok()? == ciphertext,
             false => cipher.decrypt(ciphertext, &context).ok()?.expose() == PROBE,
