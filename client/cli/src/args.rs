@@ -206,6 +206,7 @@ mod tests {
             "FILE",
             "DIR",
             "STEP",
+            "MOUNT",
             "COMMAND",
             "PREFIX",
             "URI",

@@ -17,7 +17,7 @@ const FOREIGN_FORMATS: &[(&[u8], &str, &str)] = &[
     (
         b"vault:v",
         "a ciphertext of Vault's transit engine",
-        "decrypt it there, or copy its key with `claviger key import-transit`",
+        "after `claviger key import-transit`, remove the prefix vault:vN:, and add --base64 --version N",
     ),
     (b"age-encryption.org/", "a file of age", "decrypt it with `age --decrypt`"),
     (b"Salted__", "a file of `openssl enc`", "decrypt it with `openssl enc -d`"),

@@ -134,9 +134,10 @@ impl CryptArgs {
         &self,
         client: &Client,
         key: &str,
+        version: Option<u32>,
     ) -> Result<(InputSource, Zeroizing<Vec<u8>>), Failure> {
         let (source, head) = self.read_ciphertext_head().await?;
-        CryptArgs::check_ciphertext_for_key(&source, &head, client, key).await?;
+        CryptArgs::check_ciphertext_for_key(&source, &head, client, key, version).await?;
         Ok((source, head))
     }
 
@@ -168,14 +169,13 @@ impl CryptArgs {
         head: &[u8],
         client: &Client,
         key: &str,
+        version: Option<u32>,
     ) -> Result<(), Failure> {
         let Err(unknown) = check_is_ciphertext(&source.name, head) else { return Ok(()) };
-        if is_transit_cipher(client, key).await {
-            return match head.starts_with(b"vault:v") {
-                true => Err(Failure::new(format!("{}: begins with Transit's prefix vault:vN:", source.name))
-                    .with_next_step("remove the prefix, and add --base64 --version N")),
-                false => Ok(()),
-            };
+        // A Transit key's ciphertext has no header and any length. Only --version tells it from a wrong file, which needs no call.
+        let may_be_transit = version.is_some() && !head.starts_with(b"vault:v");
+        if may_be_transit && matches!(fetch_algorithm(client, key).await?.family(), Family::Transit(..)) {
+            return Ok(());
         }
 
         // A ciphertext of RSA has no header, and is as long as the modulus.
@@ -219,12 +219,6 @@ impl CryptArgs {
     }
 }
 
-/// True for an imported key whose ciphertexts have no header. Waits only briefly, because most input without a header is a wrong file.
-async fn is_transit_cipher(client: &Client, key: &str) -> bool {
-    let found = tokio::time::timeout(std::time::Duration::from_secs(2), fetch_algorithm(client, key)).await;
-    matches!(found, Ok(Ok(algorithm)) if matches!(algorithm.family(), Family::Transit(..)))
-}
-
 /// The length of the modulus in bits, and the hash. None unless the key decrypts with RSA.
 async fn oaep_parameters(client: &Client, key: &str) -> Option<(usize, HashAlgorithm)> {
     match fetch_algorithm(client, key).await.ok()?.family() {
@@ -262,9 +256,7 @@ pub async fn encrypt(args: EncryptArgs, settings: &CliSettings) -> Result<Comman
 /// RSA and Transit keys make ciphertexts without a header.
 pub fn warn_if_version_is_not_named(ciphertext: &[u8], version: u32) {
     if check_is_ciphertext("", ciphertext).is_err() {
-        output::warn(&format!(
-            "this ciphertext does not name its key version; after a rotation, decrypt it with --version {version}"
-        ));
+        output::warn(&format!("this ciphertext does not name its key version; decrypt it with --version {version}"));
     }
 }
 
@@ -279,7 +271,7 @@ pub async fn decrypt(args: DecryptArgs, settings: &CliSettings) -> Result<Comman
     let client = settings.new_client()?;
     let (source, mut head) = job.read_ciphertext_head().await?;
     let key = job.choose_key(settings, unwrap_aws_blob(&mut head))?;
-    CryptArgs::check_ciphertext_for_key(&source, &head, &client, &key).await?;
+    CryptArgs::check_ciphertext_for_key(&source, &head, &client, &key, args.version).await?;
     if Suite::detect(&head) == Some(Suite::Stream) {
         let transfer = StreamTransfer { key: &key, job: &job, quiet: args.quiet, readers: ReadableBy::Owner };
         return transfer.decrypt(&client, source.prepend_head(&head)).await;

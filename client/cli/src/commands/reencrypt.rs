@@ -92,7 +92,7 @@ pub async fn run(args: ReEncryptArgs, settings: &CliSettings) -> Result<CommandR
     args.job.refuse_terminal_output()?;
     args.job.check_output_overwrite(true)?;
     let client = settings.new_client()?;
-    let (source, ciphertext) = args.job.open_ciphertext(&client, &options.name).await?;
+    let (source, ciphertext) = args.job.open_ciphertext(&client, &options.name, args.version).await?;
     if ciphertext.len() > CIPHERTEXT_BYTES_MAX {
         return Err(Failure::new(format!("{}: {TOO_LONG}", source.name)));
     }
