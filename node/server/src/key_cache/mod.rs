@@ -126,12 +126,11 @@ fn encrypt_message(
     Ok(EncryptOutput { ciphertext, version })
 }
 
-/// Generates a data key of `length_bytes` random bytes, and encrypts it. See [`DataKeyRequest::transit_version`].
+/// Generates a data key of `length_bytes` random bytes, and encrypts it. Only with `transit_version` may the key be one whose
+/// ciphertexts have no header.
 ///
 /// # Errors
 /// Those of [`encrypt`].
-///
-/// [`DataKeyRequest::transit_version`]: crate::service::DataKeyRequest::transit_version
 pub fn generate_data_key(
     key_access: &KeyAccess<'_>,
     permit: Permit<Encrypt>,
