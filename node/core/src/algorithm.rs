@@ -99,7 +99,7 @@ pub enum TransitCipher {
     ChaCha20Poly1305,
 }
 
-/// Part of the algorithm, and not a label: whoever could change the mode could make a key repeat its nonces.
+/// The mode is part of the algorithm, because callers can change labels. A changed mode could make a key repeat its nonces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransitMode {
     Plain,

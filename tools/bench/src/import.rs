@@ -66,7 +66,8 @@ async fn measure_encryptions(plan: &BenchPlan, nodes: &TransitNodes, results: &m
 
         BenchCase::new(name, move || {
             let servers = leader.servers.clone();
-            let (leader, request) = (leader.clone(), request.clone());
+            let leader = leader.clone();
+            let request = request.clone();
             let send = move |worker, _| leader.clone().exchange(request.clone(), worker);
             async move { measure_calls(&servers, CONNECTIONS, duration, send).await }
         })

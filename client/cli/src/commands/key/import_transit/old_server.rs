@@ -154,7 +154,7 @@ impl OldServer {
             200 => match serde_json::from_slice::<Answer<T>>(&answer) {
                 Ok(answer) => Ok(answer.data),
                 Err(_) => {
-                    Err(OldServerError::Refused { path, reason: "its answer is not that of a Transit engine".into() })
+                    Err(OldServerError::Refused { path, reason: "its answer does not have Transit's format".into() })
                 }
             },
             403 => Err(OldServerError::Forbidden(path)),
