@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"slices"
+	"time"
 
 	pb "example.org/claviger.git/client/go/clavigerv1"
 	"google.golang.org/grpc"
@@ -39,6 +40,10 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 		policy = min(policy, sequential)
 	}
 	send := func(ctx context.Context, c *connection, into proto.Message) (any, error) {
+		if isSigning(method) {
+			// The call cancels ctx when this attempt ends.
+			defer time.AfterFunc(askAboutHSMEvery, func() { c.watchHSMWait(ctx) }).Stop()
+		}
 		err := c.conn.Invoke(ctx, method, request, into, options...)
 		// This counts as an answer, since an older call can replace this one. During an upgrade the newer nodes may all be sealed.
 		if method == pb.Crypto_GenerateFileKey_FullMethodName && status.Code(err) == codes.Unimplemented {

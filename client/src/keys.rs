@@ -192,6 +192,11 @@ impl Client {
         self.call(rpc::AttachKey, request).await
     }
 
+    /// Lets a version of an AES key in an HSM encrypt. Call this only after a backup of the HSM holds the version's object.
+    pub async fn confirm_hsm_backup(&self, name: &str, version: u32) -> Result<v1::ConfirmHsmBackupResponse, Error> {
+        self.call(rpc::ConfirmHsmBackup, message!(v1::ConfirmHsmBackupRequest { name: name.into(), version })).await
+    }
+
     /// Wraps a version of an exportable key for an RSA public key in PEM. Refused as `unapproved` until custodians have approved it.
     pub async fn export_key_version(
         &self,

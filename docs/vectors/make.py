@@ -750,7 +750,7 @@ def marks():
 LABELS = [
     "locker", "slot-lock", "slot-root", "root-commit", "keyring-key", "keyring", "record", "bucket", "material", "message",
     "aad", "share", "share-proof-key", "share-proof", "tenant-tag", "record-tag", "audit-tag", "share-transit", "root-transit",
-    "root-holder", "lthash", "bound-message",
+    "root-holder", "lthash", "bound-message", "hsm-check",
 ]  # fmt: skip
 
 

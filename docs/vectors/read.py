@@ -293,7 +293,7 @@ class Keys:
 
     def key(self, value):
         key = Reader(value)
-        format = key.format(1, 2)
+        format = key.format(1, 2, 3)
         names = ("id", "tenant", "key", "algorithm", "state", "primary", "min_decrypt", "created", "updated")
         read = (lambda: key.raw(16), key.text, key.text, key.u8, key.u8, key.u32, key.u32, key.u64, key.u64)
         found = {name: one() for name, one in zip(names, read)}
@@ -302,7 +302,7 @@ class Keys:
         found["name"] = f"tenants/{found['tenant']}/keys/{found['key']}"
         found["exportable"], found["origins"] = 0, {number: 1 for number, _, _ in found["versions"]}
         found["protected"], found["states"] = 0, dict.fromkeys(found["origins"], 1)
-        if format == 2:
+        if format >= 2:
             found["exportable"], found["protected"], _, _ = key.u8(), key.u8(), key.u64(), key.option(lambda: key.raw(16))
             for number, _, _ in found["versions"]:
                 found["origins"][number], state = key.u8(), key.u8()
@@ -310,6 +310,8 @@ class Keys:
                 key.raw(8 if state >= 3 else 0)
                 if state == 4:
                     del found["origins"][number]
+        if format == 3:
+            key.raw(len(found["versions"]))
         assert key.over()
         return found
 
@@ -325,7 +327,7 @@ class Keys:
         return su_open(wrapping, "claviger/v1/material", context, sealed[2:]), tenant
 
     def hsm_versions(self, key):
-        """Number, origin, CKA_ID and public key of each version that is in an HSM, and not destroyed."""
+        """Number, origin, CKA_ID and public key or check value of each version that is in an HSM, and not destroyed."""
         for number, material, _ in key["versions"]:
             if origin := HSM_ORIGINS.get(key["origins"].get(number)):
                 reference = Reader(self.material(key, number, material)[0])
@@ -374,6 +376,7 @@ class Keys:
         key = next((key for key in self.keys if data[8:36] in names(key)), None)
         assert key, "the snapshot has no such key, or the version was destroyed"
         assert key["algorithm"] == 1, "not an AES key"
+        assert key["origins"][version] not in HSM_ORIGINS, "the key is in an HSM, so no snapshot holds it"
         material, tenant = self.material(key, version, data[28:36])
         bound = [tenant] if data[4] == 1 else []
         assert data[5] == 1 or data[75:80] in (bytes(5), b"\1" + bytes(4)), "an unknown kind of stream"
@@ -495,7 +498,8 @@ def main():
             state = {1: "enabled", 2: "disabled"}[key["state"]]
             print(key["name"], state, f"version {key['primary']}", *(f"{n}={v}" for n, v in key["labels"].items()))
             for number, origin, hsm_id, public in keys.hsm_versions(key):
-                print(f"  version {number} {origin}: ID {hsm_id.hex()} public key {base64.b64encode(public).decode()}")
+                kind = "check value" if key["algorithm"] == 1 else "public key"
+                print(f"  version {number} {origin}: ID {hsm_id.hex()} {kind} {base64.b64encode(public).decode()}")
         for name, names, _ in sorted(keys.objects()):
             print(name, *map(repr, names))
 

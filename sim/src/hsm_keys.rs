@@ -1,7 +1,10 @@
-//! Workload of signing keys in the HSM. An administrator creates, attaches, prepares and rotates them, and a service signs on every node.
+//! Workload of keys in the HSM. An administrator creates, attaches, prepares and rotates them, and a service signs or encrypts on every
+//! node.
 //!
 //! The administrator makes one change at a time, and repeats it under one request id until it is acknowledged. So the workload knows
 //! which object each version stands for.
+
+mod encryption;
 
 use crate::api::{ApiCall, POLL_INTERVAL};
 use crate::cluster::SimProcess;
@@ -12,18 +15,19 @@ use crate::invariants::tenants::GrantedRight;
 use crate::prng::Prng;
 use crate::simulation::Simulation;
 use crate::teams::{change_grants, parse_tenant};
-use claviger_core::crypto::hsm_key::HsmExport;
+use claviger_core::crypto::hsm_key::{HsmExport, HsmKeyType};
 use claviger_core::crypto::private::SignInput;
 use claviger_core::decide::{AttachKeyRequest, IdempotencyKey, KeyOptions};
 use claviger_core::error::Error;
 use claviger_core::feature_level::FeatureLevel;
-use claviger_core::keys::key::{KeyRecord, Labels};
+use claviger_core::keys::key::{Algorithm, KeyRecord, Labels};
 use claviger_core::name::{KeyName, NodeId, RequestId};
 use claviger_core::policy::{GrantUse, Operation};
 use claviger_server::service::{
-    AttachKeyParams, ChangeGrantsRequest, CreateKeyParams, KeyRequest, KeyVersionRef, ReadOptions, RequestContext,
-    SignRequest,
+    AttachKeyParams, ChangeGrantsRequest, ConfirmHsmBackupParams, CreateKeyParams, KeyRequest, KeyVersionRef,
+    ReadOptions, RequestContext, SignRequest,
 };
+use encryption::KnownCiphertext;
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,16 +82,22 @@ struct HsmKeyWorkload {
 /// A key as it was last acknowledged.
 struct KnownKey {
     name: KeyName,
+    algorithm: Algorithm,
     /// The `CKA_ID` of each version, from version 1.
     objects: Vec<Vec<u8>>,
     primary: u32,
+    /// True until the backup of an AES key's first version is confirmed.
+    awaits_backup: bool,
+    ciphertexts: Vec<KnownCiphertext>,
 }
 
-/// A `CreateKey`, `AttachKey`, `PrepareKeyVersion` or `RotateKey`.
+/// A `CreateKey`, `AttachKey`, `PrepareKeyVersion`, `ConfirmHsmBackup` or `RotateKey`.
 #[derive(Clone)]
 struct KeyChange {
     operation: Operation,
     name: KeyName,
+    algorithm: Algorithm,
+    newest_version: u32,
     idempotency_key: IdempotencyKey,
     /// For `AttachKey`: the object's `CKA_ID`, and its public key unless the node must read it from the token.
     attached: Option<(Vec<u8>, Option<Vec<u8>>)>,
@@ -96,7 +106,7 @@ struct KeyChange {
 impl KeyChange {
     async fn apply(self, process: SimProcess, ctx: &RequestContext) -> Result<KeyRecord, Error> {
         let (service, name, idempotency_key) = (process.node.service(), self.name, Some(self.idempotency_key));
-        let (algorithm, labels) = (TOKEN_ALGORITHM, Labels::new());
+        let (algorithm, labels) = (self.algorithm, Labels::new());
         let changed = match (self.operation, self.attached) {
             (_, Some((id, public_key))) => {
                 let key = AttachKeyRequest { version: None, algorithm, labels, export: HsmExport::Never };
@@ -105,6 +115,10 @@ impl KeyChange {
             (Operation::CreateKey, _) => {
                 let options = KeyOptions { in_hsm: true, ..KeyOptions::default() };
                 service.create_key(ctx, CreateKeyParams { name, algorithm, labels, options, idempotency_key }).await
+            }
+            (Operation::ConfirmHsmBackup, _) => {
+                let request = ConfirmHsmBackupParams { name, version: self.newest_version, idempotency_key };
+                service.confirm_hsm_backup(ctx, request).await
             }
             (Operation::RotateKey, _) => service.rotate_key(ctx, KeyRequest { name, idempotency_key }).await,
             _ => service.prepare_key_version(ctx, KeyRequest { name, idempotency_key }).await,
@@ -116,7 +130,33 @@ impl KeyChange {
 impl HsmKeyWorkload {
     /// Returns `None` when the load has ended.
     async fn grant_and_run_rounds(&self) -> Option<()> {
-        let change = GrantedRight::new(&self.signer.id, TENANT, "*", GrantUse::Sign).to_change();
+        for right in [GrantUse::Sign, GrantUse::Encrypt, GrantUse::Decrypt] {
+            self.grant(right).await?;
+        }
+
+        for number in 0..u32::MAX {
+            let can_encrypt = !self.nodes_at_level(FeatureLevel::HSM_ENCRYPTION_KEYS).is_empty();
+            let encrypts = can_encrypt && self.prng.is_true_once_in(2);
+            let mut key = KnownKey {
+                name: key_name(number),
+                algorithm: if encrypts { Algorithm::Aes256Gcm } else { TOKEN_ALGORITHM },
+                objects: Vec::new(),
+                primary: 1,
+                awaits_backup: encrypts,
+                ciphertexts: Vec::new(),
+            };
+
+            self.add_version(&mut key, Operation::CreateKey).await?;
+            for _ in 0..self.prng.in_range(0..4) {
+                self.add_version(&mut key, Operation::PrepareKeyVersion).await?;
+                self.run_round(&mut key, Operation::RotateKey).await?;
+            }
+        }
+        None
+    }
+
+    async fn grant(&self, right: GrantUse) -> Option<()> {
+        let change = GrantedRight::new(&self.signer.id, TENANT, "*", right).to_change();
         let call = ApiCall::as_root(&self.sim, Operation::AddGrants, &self.prng);
         let granted = call.retry_until_acknowledged(
             &self.sim,
@@ -126,40 +166,51 @@ impl HsmKeyWorkload {
             },
             |_| (),
         );
-        granted.await?;
-        for number in 0..u32::MAX {
-            let mut key = KnownKey { name: key_name(number), objects: Vec::new(), primary: 1 };
-            let maybe_attach = |other| if self.prng.is_true_once_in(4) { Operation::AttachKey } else { other };
-            self.run_round(&mut key, maybe_attach(Operation::CreateKey)).await?;
-            for _ in 0..self.prng.in_range(0..4) {
-                self.run_round(&mut key, maybe_attach(Operation::PrepareKeyVersion)).await?;
-                self.run_round(&mut key, Operation::RotateKey).await?;
-            }
-        }
-        None
+        granted.await.map(drop)
     }
 
-    /// Makes one change, and signs before and after a pause.
+    /// Sometimes attaches an object instead.
+    async fn add_version(&self, key: &mut KnownKey, operation: Operation) -> Option<()> {
+        let operation = if self.prng.is_true_once_in(4) { Operation::AttachKey } else { operation };
+        self.run_round(key, operation).await?;
+
+        if key.algorithm == Algorithm::Aes256Gcm {
+            self.run_round(key, Operation::ConfirmHsmBackup).await?;
+        }
+        Some(())
+    }
+
+    /// Makes one change, and uses the key before and after a pause.
     async fn run_round(&self, key: &mut KnownKey, operation: Operation) -> Option<()> {
-        let object = (operation == Operation::AttachKey).then(|| self.sim.cluster.hsm_token.generate_as_operator());
+        let key_type = HsmKeyType::for_algorithm(key.algorithm).expect("an algorithm for HSMs");
+        let object =
+            (operation == Operation::AttachKey).then(|| self.sim.cluster.hsm_token.generate_as_operator(key_type));
+        // Without the check value, a node would attach whatever most HSMs hold.
+        let names_public_key = || key_type == HsmKeyType::Hmac || self.prng.is_true_once_in(2);
         let change = KeyChange {
             operation,
             name: key.name.clone(),
+            algorithm: key.algorithm,
+            newest_version: key.objects.len() as u32,
             idempotency_key: IdempotencyKey::new(RequestId(self.prng.bytes()), b"a change of an HSM key"),
-            attached: object.map(|object| (object.id, self.prng.is_true_once_in(2).then_some(object.public_key))),
+            attached: object.map(|object| (object.id, names_public_key().then_some(object.public_key))),
         };
+
         let since = self.sim.trace.elapsed();
         let record = self.retry_until_acknowledged(&change).await?;
-        if operation == Operation::RotateKey {
-            key.primary += 1;
-        } else {
-            key.objects
-                .push(change.attached.map(|(id, _)| id).or(record.versions.last().map(|new| new.material.0.to_vec()))?);
+        match operation {
+            Operation::RotateKey => key.primary += 1,
+            Operation::ConfirmHsmBackup => key.awaits_backup = false,
+            _ => {
+                let generated = record.versions.last().map(|new| new.material.0.to_vec());
+                key.objects.push(change.attached.map(|(id, _)| id).or(generated)?);
+            }
         }
         self.check_acknowledged_change(key, &record, since);
-        self.sign_on_all_nodes(key).await;
+
+        self.use_on_all_nodes(key).await;
         sleep(Duration::from_millis(self.prng.in_range(1_000..8_000))).await;
-        self.sign_on_all_nodes(key).await;
+        self.use_on_all_nodes(key).await;
         Some(())
     }
 
@@ -197,7 +248,7 @@ impl HsmKeyWorkload {
 
     /// The caller sometimes hangs up at a random point of the change.
     async fn try_once(&self, change: &KeyChange) -> Option<KeyRecord> {
-        let (node, sent) = (*self.prng.pick(&self.nodes_that_support_hsm_keys())?, change.clone());
+        let (node, sent) = (*self.prng.pick(&self.nodes_at_level(FeatureLevel::HSM_KEYS))?, change.clone());
         let hangs_up = self.prng.is_true_once_in(5);
         let timeout = if hangs_up { Duration::from_millis(self.prng.log_uniform(16, 2_000)) } else { CHANGE_TIMEOUT };
         let call = ApiCall { timeout, ..ApiCall::as_root(&self.sim, change.operation, &self.prng) };
@@ -207,13 +258,17 @@ impl HsmKeyWorkload {
         answer?.ok()
     }
 
-    fn nodes_that_support_hsm_keys(&self) -> Vec<NodeId> {
-        let is_upgraded = |process: &SimProcess| process.node.ledger().view().feature_level() >= FeatureLevel::HSM_KEYS;
+    fn nodes_at_level(&self, level: FeatureLevel) -> Vec<NodeId> {
+        let is_upgraded = |process: &SimProcess| process.node.ledger().view().feature_level() >= level;
         self.sim.cluster.running_processes().into_iter().filter(is_upgraded).map(|process| process.id).collect()
     }
 
-    async fn sign_on_all_nodes(&self, key: &KnownKey) {
-        join_all(self.nodes_that_support_hsm_keys().into_iter().map(|node| self.sign_on_node(node, key))).await;
+    async fn use_on_all_nodes(&self, key: &mut KnownKey) {
+        let nodes = self.nodes_at_level(FeatureLevel::HSM_KEYS);
+        if key.algorithm == Algorithm::Aes256Gcm {
+            return self.encrypt_and_decrypt(&nodes, key).await;
+        }
+        join_all(nodes.into_iter().map(|node| self.sign_on_node(node, key))).await;
     }
 
     /// Signs, and then reads the public key of the version that has signed.

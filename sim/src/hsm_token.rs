@@ -1,16 +1,20 @@
-//! The simulated token in which the nodes' HSMs keep signing keys, and its faults.
+//! The simulated token in which the nodes' HSMs keep the callers' keys, and its faults.
 //!
-//! The nodes share the token, but each HSM gets its copy of a new object with a delay. The token holds only Ed25519 keys, because
+//! The nodes share the token, but each HSM gets its copy of a new object with a delay. The token holds only Ed25519 and HMAC keys, because
 //! ECDSA and RSA take randomness that a seed does not determine.
 
 use crate::prng::Prng;
 use crate::simulation::InvariantCheckers;
 use crate::trace::Trace;
-use claviger_core::crypto::hsm_key::{HsmExport, HsmKey, HsmKeyType, HsmSignRequest, VerifiedSignature};
+use claviger_core::crypto::hmac_sha256;
+use claviger_core::crypto::hsm_key::{
+    HsmExport, HsmKey, HsmKeyType, HsmSignRequest, VerifiedSignature, compute_check_value,
+};
 use claviger_core::crypto::private::{PrivateKey, SignInput};
+use claviger_core::keys::ciphertext::{DerivedKey, HsmDerived, KeyDerivation};
 use claviger_core::keys::key::Algorithm;
 use claviger_core::name::{MaterialId, NodeId};
-use claviger_core::secret::SecretBytes;
+use claviger_core::secret::{Secret32, SecretBytes};
 use claviger_env::disk::BoxFuture;
 use claviger_env::fakes::SoftHsm;
 use claviger_env::hsm::{Hsm, HsmFailed, HsmKeyFailed, HsmKeyFuture, HsmSigner};
@@ -21,23 +25,24 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-/// The algorithm of every key in the token.
+/// The algorithm of every signing key in the token.
 pub const TOKEN_ALGORITHM: Algorithm = Algorithm::EcSignEd25519;
+const WRONG_SECRET: [u8; 32] = [0; 32];
 /// How often a waiting call checks whether it can continue.
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What can be wrong with the HSM of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HsmFault {
-    /// Calls on signing keys wait until the fault ends.
+    /// Calls on the callers' keys wait until the fault ends.
     Hangs,
-    /// It signs with another key.
+    /// It signs and derives with another key.
     SignsWrongly,
     /// It gets no copies of new objects until the fault ends.
     LacksCopies,
 }
 
-/// The signing keys of all HSMs. It tells the checkers about every object, signature and deletion by a node.
+/// The callers' keys in all HSMs. It tells the checkers about every object, signature and deletion by a node.
 pub struct SharedToken {
     trace: Arc<Trace>,
     invariants: Arc<InvariantCheckers>,
@@ -58,7 +63,8 @@ struct TokenState {
 }
 
 struct TokenObject {
-    key: PrivateKey,
+    /// The seed of an Ed25519 key, or an HMAC key.
+    secret: [u8; 32],
     created: Duration,
     /// When each HSM gets its copy. The delay is drawn when the HSM first looks for the object.
     copied: BTreeMap<NodeId, Duration>,
@@ -71,8 +77,8 @@ impl SharedToken {
     }
 
     /// Generates a key as an operator would, with the vendor's tools.
-    pub fn generate_as_operator(&self) -> HsmKey {
-        self.add_object(self.prng.bytes::<16>().to_vec(), None)
+    pub fn generate_as_operator(&self, key_type: HsmKeyType) -> HsmKey {
+        self.add_object(key_type, self.prng.bytes::<16>().to_vec(), None)
     }
 
     /// Deletes one of the three newest objects as an operator would, and returns its id.
@@ -119,19 +125,24 @@ impl SharedToken {
     }
 
     /// The HSM of `creator` has the object at once.
-    fn add_object(&self, id: Vec<u8>, creator: Option<NodeId>) -> HsmKey {
-        let (seed, created) = (self.prng.bytes(), self.trace.elapsed());
-        self.invariants.secret_leak.watch_for_secret("a private key in the HSM", &seed);
-        let key = parse_seed(seed);
-        let reference = HsmKey { id: id.clone(), public_key: key.public_key().to_vec(), export: HsmExport::Never };
+    fn add_object(&self, key_type: HsmKeyType, id: Vec<u8>, creator: Option<NodeId>) -> HsmKey {
+        let secret = self.prng.bytes();
+        let created = self.trace.elapsed();
+        self.invariants.secret_leak.watch_for_secret("a key in the HSM", &secret);
+
+        let public_key = match key_type {
+            HsmKeyType::Hmac => compute_check_value(&|input: &[u8]| compute_hmac(secret, input)).expect("cannot fail"),
+            _ => parse_seed(secret).public_key().to_vec(),
+        };
+        let reference = HsmKey { id: id.clone(), public_key, export: HsmExport::Never };
         self.invariants.hsm_keys.record_object(&reference);
         let copied = creator.into_iter().map(|node| (node, created)).collect();
-        self.state.lock().objects.insert(id, TokenObject { key, created, copied });
+        self.state.lock().objects.insert(id, TokenObject { secret, created, copied });
         reference
     }
 
     /// Fails unless the HSM of `node` has the object now.
-    fn use_key<T>(&self, node: NodeId, id: &[u8], work: impl FnOnce(&PrivateKey) -> T) -> Result<T, HsmKeyFailed> {
+    fn find_secret(&self, node: NodeId, id: &[u8]) -> Result<[u8; 32], HsmKeyFailed> {
         let TokenState { objects, deleted, faults, .. } = &mut *self.state.lock();
         let object = objects.get_mut(id).filter(|_| !deleted.contains(id)).ok_or(HsmKeyFailed::Missing)?;
         let created = object.created;
@@ -140,7 +151,7 @@ impl SharedToken {
         if self.trace.elapsed() < copied || (is_held_back && copied > created) {
             return Err(HsmKeyFailed::Missing);
         }
-        Ok(work(&object.key))
+        Ok(object.secret)
     }
 
     /// A few copies take longer than the five seconds that a node waits for them.
@@ -149,27 +160,62 @@ impl SharedToken {
     }
 
     fn sign(&self, node: NodeId, request: &HsmSignRequest) -> Result<VerifiedSignature, HsmKeyFailed> {
-        let other_key = self.has_fault(node, HsmFault::SignsWrongly).then(|| parse_seed([0; 32]));
+        let key = parse_seed(self.use_secret(node, &request.key.id)?);
         let input = SignInput::Data(request.mechanism_input.clone());
-        let sign = |key: &PrivateKey| other_key.as_ref().unwrap_or(key).sign(&input, Default::default());
-        let output = self.use_key(node, &request.key.id, sign)?.expect("Ed25519 signs any data");
-        if other_key.is_none() {
-            self.invariants.hsm_keys.record_signer(node, &request.key.id, self.trace.elapsed());
-        }
+
+        let output = key.sign(&input, Default::default()).expect("Ed25519 signs any data");
         request.verify_output(&output).ok_or(HsmKeyFailed::WrongSignature)
     }
+
+    fn derive(
+        &self,
+        node: NodeId,
+        key: &HsmKey,
+        derivation: &KeyDerivation,
+    ) -> Result<Option<DerivedKey>, HsmKeyFailed> {
+        let secret = self.use_secret(node, &key.id)?;
+        let hmac = |input: &[u8]| {
+            let output = compute_hmac(secret, input)?;
+            if secret != WRONG_SECRET {
+                self.invariants.hsm_keys.record_hmac(&key.id, output.expose());
+            }
+            Ok::<_, HsmKeyFailed>(output)
+        };
+
+        match derivation.run_in_hsm(key, hmac)? {
+            HsmDerived::Key(derived) => Ok(Some(derived)),
+            HsmDerived::Undecryptable => Ok(None),
+            HsmDerived::WrongObject => Err(HsmKeyFailed::WrongCheckValue),
+        }
+    }
+
+    /// The secret with which the HSM of `node` computes now.
+    fn use_secret(&self, node: NodeId, id: &[u8]) -> Result<[u8; 32], HsmKeyFailed> {
+        let secret = self.find_secret(node, id)?;
+        if self.has_fault(node, HsmFault::SignsWrongly) {
+            return Ok(WRONG_SECRET);
+        }
+
+        self.invariants.hsm_keys.record_signer(node, id, self.trace.elapsed());
+        Ok(secret)
+    }
+}
+
+fn compute_hmac(secret: [u8; 32], input: &[u8]) -> Result<Secret32, HsmKeyFailed> {
+    let to_secret = |bytes: &[u8]| Secret32::copy_from(bytes).expect("32 bytes");
+    Ok(to_secret(&hmac_sha256(&to_secret(&secret), &[input])))
 }
 
 fn parse_seed(seed: [u8; 32]) -> PrivateKey {
     PrivateKey::parse(TOKEN_ALGORITHM, &SecretBytes::from_vec(seed.to_vec())).expect("any 32 bytes are a seed")
 }
 
-/// The HSM of one node. It keeps the key of its slot to itself, and shares its signing keys.
+/// The HSM of one node. It keeps the key of its slot to itself, and shares the callers' keys.
 #[derive(Clone)]
 pub struct SimHsm {
     /// The node that the HSM belongs to.
     pub node: NodeId,
-    /// Locks the node's slot. While it is unplugged, calls on signing keys fail too.
+    /// Locks the node's slot. While it is unplugged, calls on the other keys fail too.
     pub device: Arc<SoftHsm>,
     /// The token that all HSMs share.
     pub token: Arc<SharedToken>,
@@ -214,7 +260,10 @@ impl Hsm for SimHsm {
 
 impl HsmSigner for SimHsm {
     fn generate(&self, key_type: HsmKeyType, id: MaterialId) -> HsmKeyFuture<HsmKey> {
-        assert_eq!(key_type, HsmKeyType::Ed25519, "other keys would make a run nondeterministic");
+        assert!(
+            matches!(key_type, HsmKeyType::Ed25519 | HsmKeyType::Hmac),
+            "other keys would make a run nondeterministic"
+        );
         let hsm = self.clone();
         hsm.token.state.lock().generating.insert(id);
         run_on_device(async move {
@@ -226,7 +275,7 @@ impl HsmSigner for SimHsm {
                 // The send fails if the waiter has timed out.
                 let _ = waiter.send(hsm.node);
             }
-            Ok(hsm.token.add_object(id.0.to_vec(), Some(hsm.node)))
+            Ok(hsm.token.add_object(key_type, id.0.to_vec(), Some(hsm.node)))
         })
     }
 
@@ -245,19 +294,25 @@ impl HsmSigner for SimHsm {
         })
     }
 
-    fn find(&self, id: Vec<u8>, _: HsmExport) -> HsmKeyFuture<()> {
+    fn find(&self, _: HsmKeyType, id: Vec<u8>, _: HsmExport) -> HsmKeyFuture<()> {
         let hsm = self.clone();
         run_on_device(async move {
             hsm.wait_for_device().await?;
-            hsm.token.use_key(hsm.node, &id, |_| ())
+            hsm.token.find_secret(hsm.node, &id).map(drop)
         })
     }
 
-    fn read_public_key(&self, _: HsmKeyType, id: Vec<u8>, _: HsmExport) -> HsmKeyFuture<Vec<u8>> {
+    fn read_public_key(&self, key_type: HsmKeyType, id: Vec<u8>, _: HsmExport) -> HsmKeyFuture<Vec<u8>> {
         let hsm = self.clone();
         run_on_device(async move {
             hsm.wait_for_device().await?;
-            hsm.token.use_key(hsm.node, &id, |key| key.public_key().to_vec()).map_err(|_| HsmKeyFailed::NoPublicKey)
+            if key_type == HsmKeyType::Hmac {
+                let secret = hsm.token.use_secret(hsm.node, &id)?;
+                return compute_check_value(&|input: &[u8]| compute_hmac(secret, input));
+            }
+
+            let seed = hsm.token.find_secret(hsm.node, &id).map_err(|_| HsmKeyFailed::NoPublicKey)?;
+            Ok(parse_seed(seed).public_key().to_vec())
         })
     }
 
@@ -266,6 +321,14 @@ impl HsmSigner for SimHsm {
         run_on_device(async move {
             hsm.wait_for_device().await?;
             hsm.token.sign(hsm.node, &request)
+        })
+    }
+
+    fn derive(&self, key: HsmKey, derivation: KeyDerivation) -> HsmKeyFuture<Option<DerivedKey>> {
+        let hsm = self.clone();
+        run_on_device(async move {
+            hsm.wait_for_device().await?;
+            hsm.token.derive(hsm.node, &key, &derivation)
         })
     }
 

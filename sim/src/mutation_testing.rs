@@ -55,7 +55,9 @@ pub fn expected_invariant(mutant: Mutant) -> Invariant {
         Mutant::DestroyedStillOpens => Invariant::Destroyed,
         Mutant::DestroyedByOneClock | Mutant::LeapIgnored => Invariant::DestroyDelay,
         Mutant::RecordInClear => Invariant::NoSecretLeak,
-        Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt => Invariant::HsmKeys,
+        Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt | Mutant::HsmObjectNotChecked => {
+            Invariant::HsmKeys
+        }
     }
 }
 
@@ -77,7 +79,7 @@ pub fn needs_aliases(mutant: Mutant) -> bool {
 }
 
 pub fn needs_hsm_keys(mutant: Mutant) -> bool {
-    matches!(mutant, Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt)
+    matches!(mutant, Mutant::HsmKeyRotatedInSoftware | Mutant::HsmKeyDiscardedInDoubt | Mutant::HsmObjectNotChecked)
 }
 
 pub fn needs_leadership_checks(mutant: Mutant) -> bool {
@@ -94,6 +96,7 @@ fn plan_can_trigger_mutant(mutant: Mutant, plan: &RunPlan) -> bool {
     match mutant {
         Mutant::GenerationsMatched => crate::missed_recovery::is_planned(plan),
         Mutant::SealAllForgotten => plan.hsms && has(&[FaultKind::SealAll]),
+        Mutant::HsmObjectNotChecked => has(&[FaultKind::HsmSignsWrongly]),
         Mutant::CheckpointNotCompared => has(&[FaultKind::CorruptMemory]),
         Mutant::MarkNotRead | Mutant::HandshakeSkipped => has(&[FaultKind::RollBackDisk, FaultKind::WipeDisk]),
         Mutant::CompactionFailureIgnored => has(&[FaultKind::CompactionFails]),

@@ -32,7 +32,7 @@ def test_a_second_region_signs_after_the_token_was_copied(cluster: HsmCluster):
 
     # A learner that lacks a new version does not prevent it, but reports it.
     near.manage_key("prepare", key["name"])
-    assert re.search(r"some members cannot sign.*\[4\]", near.log.read_text())
+    assert re.search(r"some members cannot use.*\[4\]", near.log.read_text())
     far.wait_for_missing_versions(1)
     assert "node 4" in near.inspect("operator", "status").stdout
     assert "1, 2, 3; the nodes must share one token" in refusal(far.create_key)
@@ -91,7 +91,7 @@ def test_a_rehearsal_signs_with_a_copy_of_the_token(cluster: HsmCluster):
     real.check_signature(name)
 
 
-@pytest.mark.parametrize("damage, logged", [("doubled", "several private keys"), ("replaced", "another key under this ID")])
+@pytest.mark.parametrize("damage, logged", [("doubled", "several keys"), ("replaced", "another key under this ID")])
 def test_a_damaged_object_is_reported_until_it_is_repaired(cluster: HsmCluster, damage: str, logged: str):
     node, other, _ = cluster.start()
     key = node.create_key()

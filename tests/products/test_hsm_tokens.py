@@ -1,6 +1,7 @@
-"""Slots and signing keys on tokens other than SoftHSM: a TPM through tpm2-pkcs11, and openCryptoki."""
+"""Slots and keys on tokens other than SoftHSM: a TPM through tpm2-pkcs11, and openCryptoki."""
 
 import contextlib
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -12,8 +13,9 @@ from conftest import needs_isolation, run, running
 from hsm_cluster import HsmCluster
 from manual import PRODUCTS
 from pkcs11.keys import P256
-from softhsm import LABEL, PIN
+from softhsm import LABEL, PIN, Token
 from test_hsm_devices import check_node_opens_itself, read_findings
+from test_hsm_encryption import check_same_bytes_as_software
 
 OFFICER_PIN = "87654321"
 BUS = """<busconfig><type>session</type><listen>{}</listen>
@@ -48,8 +50,9 @@ read -r _
 
 
 @dataclass
-class OtherToken:
-    module: Path
+class OtherToken(Token):
+    folder: Path
+    module: Path = Path()
     variables: dict[str, str] = field(default_factory=dict)
     launcher: tuple = ()
     has_slot_key: bool = False
@@ -67,7 +70,7 @@ def start_tpm(folder: Path) -> Iterator[OtherToken]:
     search_path = f"{libraries}:{libraries}/swtpm:{root.parent}/lib/{libraries.name}"
     variables = dict(LD_LIBRARY_PATH=search_path, TPM2_PKCS11_STORE=str(folder), TPM2_PKCS11_TCTI="tabrmd:bus_type=session")
     variables |= dict(DBUS_SESSION_BUS_ADDRESS=f"unix:path={folder}/bus")
-    token = OtherToken(libraries / "libtpm2_pkcs11.so.1", variables)
+    token = OtherToken(folder, libraries / "libtpm2_pkcs11.so.1", variables)
 
     sockets = "--server", f"type=unixio,path={socket}", "--ctrl", f"type=unixio,path={socket}.ctrl"
     swtpm = root / "bin/swtpm", "socket", "--tpm2", "--tpmstate", f"dir={folder}", *sockets, "--flags", "not-need-init,startup-clear"
@@ -100,7 +103,7 @@ def start_opencryptoki(folder: Path) -> Iterator[OtherToken]:
         namespaces = f"/proc/{holder.pid}/ns"
         enter = "nsenter", f"--mount={namespaces}/mnt", f"--ipc={namespaces}/ipc", f"--pid={namespaces}/pid_for_children"
         launcher = *enter, "setpriv", "--pdeathsig", "KILL", *loader
-        token = OtherToken(libraries / "libopencryptoki.so.0", dict(OPENSSL_MODULES=f"{libraries}/ossl-modules"), launcher)
+        token = OtherToken(folder, libraries / "libopencryptoki.so.0", dict(OPENSSL_MODULES=f"{libraries}/ossl-modules"), launcher)
 
         tool = *launcher, root / "usr/sbin/pkcsconf", "-c", 0, "-S", OFFICER_PIN
         run(*tool, "-I", input=f"{LABEL}\n", env=token.variables)
@@ -127,3 +130,19 @@ def test_the_token_opens_its_node_and_signs(tmp_path: Path, start_token, cipher:
         findings = read_findings(done.stdout)
         assert cipher in findings['your key "root"'] and findings[P256].startswith("works"), done
         assert not [subject for subject in findings if subject.startswith("deleting")], done
+
+
+def test_opencryptoki_derives_the_same_bytes_as_software(tmp_path: Path):
+    needs_isolation()
+    (folder := tmp_path / "other").mkdir()
+
+    with start_opencryptoki(folder) as token, HsmCluster(tmp_path) as cluster:
+        token.add_hmac_key("0a", secret := os.urandom(32))
+        (node,) = cluster.start([token])
+        check_same_bytes_as_software(node, "0a", secret)
+
+        name = node.create_aes_key()["name"]
+        ciphertext = node.encrypt(name)
+        node.restart()
+        node.wait_for_missing_versions(0)
+        assert node.try_decrypt(name, ciphertext) == "ok"

@@ -32,7 +32,7 @@ HSM_AWAY = "UNAVAILABLE hsm_away"
 # Elections wait longer than by default, so that a busy machine causes none.
 CONFIG = """
 node = {{ id = {node.number}, data_dir = "data", cluster = "example", region = "here", location = "{node.location}" }}
-listen = {{ clients = "{node.address}", peers = "{node.peer_address}", metrics = "{node.metrics_address}" }}
+listen = {{ clients = "{node.address}", peers = "{node.peer_address}", metrics = "{node.metrics_address}", google = true }}
 transit.listen = "127.0.0.1:{node.transit}"
 tokens.aws = "127.0.0.1:{node.token_aws}"
 tls.clients = {{ ca = "../callers/ca.crt", cert = "server.crt", key = "server.key" }}
@@ -156,6 +156,10 @@ class Member(Node):
             own_words = (word.replace("NAME", name) for word in (*words, "--private-file", "NAME.custodian"))
             run("claviger", *own_words, env=self.variables(name), cwd=self.cluster.folder)
 
+    def run_as_app(self, *words: object) -> None:
+        """For commands that print no JSON."""
+        run("claviger", *words, env=self.variables())
+
     def inspect(self, *words: str) -> subprocess.CompletedProcess:
         """For commands whose exit status reports the cluster's state."""
         variables = dict(PATH=os.environ["PATH"]) | self.variables("me")
@@ -173,9 +177,22 @@ class Member(Node):
     def create_key(self, algorithm: str = P256, *flags: object) -> dict:
         return self.manage_key("create", new_key_name(), "--algorithm", algorithm, "--protection", "hsm", *flags)
 
-    def start_call(self, rpc: str, name: str, seconds: float = 60) -> grpc.Future:
-        """Calls Sign or Encrypt once, without retries."""
-        return self.channel.unary_unary(f"/claviger.v1.Crypto/{rpc}").future(encode_fields(name.encode(), DATA), timeout=seconds)
+    def create_aes_key(self, name: str | None = None) -> dict:
+        key = self.manage_key("create", name or new_key_name(), "--protection", "hsm")
+        return self.manage_key("confirm-backup", key["name"], "--version", 1)
+
+    def encrypt(self, name: str) -> bytes:
+        """Encrypts DATA."""
+        return BytesValue.FromString(self.start_call("Encrypt", name).result()).value
+
+    def try_decrypt(self, name: str, ciphertext: bytes) -> str:
+        call = self.start_call("Decrypt", name, data=ciphertext)
+        assert call.exception() or BytesValue.FromString(call.result()).value == DATA
+        return read_reason(call)
+
+    def start_call(self, rpc: str, name: str, seconds: float = 60, data: bytes = DATA) -> grpc.Future:
+        """Calls Sign, Encrypt or Decrypt once, without retries."""
+        return self.channel.unary_unary(f"/claviger.v1.Crypto/{rpc}").future(encode_fields(name.encode(), data), timeout=seconds)
 
     def try_sign(self, name: str) -> str:
         return read_reason(self.start_call("Sign", name))
@@ -266,8 +283,8 @@ class HsmCluster:
         first.run_as_custodians("custodian", "offer", "shares/NAME.share")
         for node in self.nodes:
             node.wait_until_serving()
-        wait_until("the feature level rises", lambda: first.read_status()["feature_level"] >= 8)
-        first.admin("role", "grant", APP, f"{KEYS}/*=encrypt,sign,verify,manage")
+        wait_until("the feature level rises", lambda: first.read_status()["feature_level"] >= 9)
+        first.admin("role", "grant", APP, f"{KEYS}/*=encrypt,decrypt,sign,verify,manage")
         for node in self.nodes:
             wait_until("the node has logged in to its token", lambda: not node.token or node.is_serving("claviger.hsm"))
         return self.nodes

@@ -31,7 +31,8 @@ class SoftHsmModule(Module):
     def __init__(self, token: "Token"):
         self.standard_error, self._log_bytes_read = token.folder / "stderr", 0
         with self.standard_error.open("w") as log:
-            command, variables = (sys.executable, "-ISB", HERE / "caller.py", SOFTHSM), ENVIRONMENT | token.variables
+            command = *token.launcher, Path(sys.executable).resolve(), "-ISB", HERE / "caller.py", token.module
+            variables = ENVIRONMENT | token.variables
             self.process = subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
 
 
@@ -87,6 +88,12 @@ class Token:
             if has_public_object:
                 session.module.require(session.C_CreateObject(*template(CLASS=CKO.PUBLIC_KEY, EC_POINT=point, **common), [0]))
         return key
+
+    def add_hmac_key(self, id: str, value: bytes, **attributes: bool) -> None:
+        protection = dict(TOKEN=True, PRIVATE=True, SENSITIVE=True, EXTRACTABLE=False, **attributes)
+        secret = template(CLASS=CKO.SECRET_KEY, KEY_TYPE=CKK.GENERIC_SECRET, ID=bytes.fromhex(id), VALUE=value, SIGN=True, **protection)
+        with self.log_in() as session:
+            session.module.require(session.C_CreateObject(*secret, [0]))
 
     def delete_key(self, id: str) -> None:
         with self.log_in() as session:

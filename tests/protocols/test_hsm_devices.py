@@ -143,6 +143,7 @@ def test_check_says_what_the_device_can_do_and_leaves_no_object(cluster: HsmClus
     assert done.returncode == 0, done.stderr
     assert "SoftHSM" in findings["login"] and "RSA-OAEP" in findings['your key "root"']
     assert re.fullmatch(r"works  \S+s to sign, \S+s to generate", findings["rsa_sign_pss_2048_sha256"])
+    assert "for an HMAC" in findings["aes_256_gcm"]
     assert re.match("FAILS .*C_EncryptInit with MechanismInvalid", findings["slot with AES-GCM"])
     assert re.match("FAILS .*C_GenerateKeyPair with KeySizeRange", findings["rsa_sign_pss_3072_sha256"])
 

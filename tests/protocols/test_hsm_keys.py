@@ -71,7 +71,7 @@ def test_every_node_signs_and_openssl_verifies(cluster: HsmCluster, keys: dict, 
     key = keys[algorithm]
     label = f"claviger-{get_object_id(key)}"
     assert key["protection_level"] == "hsm"
-    assert key["hsm_objects"] == [dict(version=1, id=get_object_id(key), label=label, attached=False, exportable_under_wrap=False)]
+    assert key["hsm_objects"] == [dict(version=1, id=get_object_id(key), label=label, attached=False, exportable_under_wrap=False, awaits_backup=False)]
     for node in cluster.nodes:
         node.check_signature(key["name"], openssl=ALGORITHMS[algorithm])
     node.app("verify", "--key", key["name"], "--signature", cluster.folder / "signature", cluster.data_file)
@@ -187,9 +187,9 @@ def test_every_api_signs_secp256k1_with_a_low_s_and_verifies_a_high_one(cluster:
     assert transit.verify_signed_data(signature="vault:v1:" + base64.b64encode(high).decode(), **for_transit)["data"]["valid"]
 
 
-def try_to_read(session: Session, id: str, secret: str) -> list[str]:
-    """Returns the ways in which the token gives out a private key. `secret` names the attribute with its value."""
-    (key,) = session.find(CLASS=CKO.PRIVATE_KEY, ID=bytes.fromhex(id))
+def try_to_read(session: Session, id: str, secret: str, kind: int = CKO.PRIVATE_KEY) -> list[str]:
+    """Returns the ways in which the token gives out a key. `secret` names the attribute with its value."""
+    (key,) = session.find(CLASS=kind, ID=bytes.fromhex(id))
     wrapping = template(CLASS=CKO.SECRET_KEY, KEY_TYPE=CKK.AES, VALUE=bytes(32), WRAP=True)
     session.module.require(session.C_CreateObject(*wrapping, wrapper := [0]))
     answers = {
@@ -266,7 +266,7 @@ def test_requests_that_would_weaken_a_key_are_refused(cluster: HsmCluster, node:
     node.manage_key("create", "wrapper", "--algorithm", "rsa_oaep_4096_sha256_aes_256")
     create = "create", new_key_name(), "--protection", "hsm", "--algorithm"
     for command, words, expected in [
-        *((node.admin, (*create, other), "EC_SIGN or RSA_SIGN") for other in ("aes_256_gcm", "hmac_sha256", "pq_sign_ml_dsa_44", "ecdh_p256")),
+        *((node.admin, (*create, other), "EC_SIGN or RSA_SIGN") for other in ("hmac_sha256", "pq_sign_ml_dsa_44", "ecdh_p256")),
         (node.admin, (*create, "rsa_decrypt_oaep_2048"), "EC_SIGN or RSA_SIGN"),
         (node.admin, (*create, P256, "--exportable"), "cannot be set for a key in an HSM"),
         (node.admin, (*create, P256, "--rotate-every", 90), "cannot be set for a key in an HSM"),
@@ -304,12 +304,13 @@ def test_attach_refuses_a_wrong_object_and_deletes_none(cluster: HsmCluster, nod
     cluster.token.add_key(doubled)
     software, objects = node.manage_key("create", new_key_name(), "--algorithm", P256)["name"], cluster.token.list_ids()
     for call, expected in [
-        (lambda: attach(node, name, new_id()), "no private key with this ID"),
+        (lambda: attach(node, name, new_id()), "no such key with this ID"),
         (lambda: attach(node, name, extractable), "could leave the HSM"),
-        (lambda: attach(node, name, doubled), "several private keys"),
+        (lambda: attach(node, name, doubled), "several keys"),
         *((lambda a=other: attach(node, name, good, algorithm=a), "check the algorithm") for other in ("ec_sign_p384_sha384", "rsa_sign_2048")),
         (lambda: attach(node, name, good, algorithm="ec_sign_secp256k1_sha256"), "does not match the public key"),
-        (lambda: attach(node, name, good, algorithm="aes_256_gcm"), "EC_SIGN or RSA_SIGN"),
+        (lambda: attach(node, name, good, algorithm="hmac_sha256"), "EC_SIGN or RSA_SIGN"),
+        (lambda: attach(node, name, good, algorithm="aes_256_gcm"), "no such key with this ID"),
         (lambda: attach(node, name, good, "--public-key", tmp_path / "other.pem"), "does not match the public key"),
         (lambda: attach(node, name, get_object_id(keys[P256])), "a key version already uses"),
         (lambda: attach(node, software, good), "not in an HSM"),
@@ -348,6 +349,6 @@ def test_a_key_that_is_exportable_under_wrap_needs_its_option_and_is_named(clust
     assert option in refusal(attach, node, new_key_name(), wrappable, "--public-key", tmp_path / "public.pem")
 
     assert node.manage_key("get", name)["hsm_objects"][0]["exportable_under_wrap"]
-    assert "can export the private key of version 1 under wrap" in node.inspect("key", "get", name).stdout
+    assert "can export the object of version 1 under wrap" in node.inspect("key", "get", name).stdout
     (line,) = (line for line in json.loads(node.inspect("report", "--output", "json").stdout)["lines"] if line["id"] == "hsm_keys")
     assert f"can export {name} under wrap" in line["finding"]

@@ -28,7 +28,7 @@ def test_nodes_with_separate_tokens_refuse_the_creation(cluster: HsmCluster):
     first, second, third = cluster.start([cluster.token, Token(cluster.folder / "other"), None])
     error = refusal(first.create_key)
     assert error.startswith("bad_request: ") and "2, 3; the nodes must share one token" in error
-    assert "no private key with this ID" in second.log.read_text()
+    assert "no such key with this ID" in second.log.read_text()
     assert "this node has no HSM that can hold keys" in refusal(third.create_key)
     wait_until("the node deletes its object", lambda: "has deleted its objects" in first.log.read_text())
     assert (first.token.list_ids(), second.token.list_ids(), first.admin("key", "list")["keys"]) == ([], [], [])
@@ -59,7 +59,7 @@ def test_a_lost_object_is_reported_until_it_is_copied_back(cluster: HsmCluster):
     node.token.delete_key(id)
 
     assert (node.try_sign(name), node.try_sign(intact["name"])) == (HSM_AWAY, "ok")
-    assert re.search(f"{id}.*no private key with this ID", node.log.read_text())
+    assert re.search(f"{id}.*no such key with this ID", node.log.read_text())
     url = f"{node.url}/v1/default/sign/{name.removeprefix(f'{KEYS}/')}"
     assert requests.post(url, json=dict(input="eA=="), cert=(node.cert, node.key), verify=node.ca, timeout=60).status_code == 503
     # The semicolon makes the client try this node first.

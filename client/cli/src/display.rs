@@ -145,7 +145,7 @@ pub fn key_json(key: &v1::Key) -> Value {
         let exportable_under_wrap = (!object.id.is_empty()).then_some(object.exportable_under_wrap);
         json!({
             "version": object.version, "id": hex::encode(&object.id), "label": object.label, "attached": object.attached,
-            "exportable_under_wrap": exportable_under_wrap,
+            "exportable_under_wrap": exportable_under_wrap, "awaits_backup": object.awaits_backup,
         })
     };
     json!({

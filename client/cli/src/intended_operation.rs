@@ -10,6 +10,7 @@ pub fn for_verb(verb: &Verb) -> Option<Operation> {
     Some(match verb {
         Verb::Key(key::KeyVerb::Import(_) | key::KeyVerb::ImportTransit(_)) => Operation::ImportKey,
         Verb::Key(key::KeyVerb::Attach(_)) => Operation::AttachKey,
+        Verb::Key(key::KeyVerb::ConfirmBackup(_)) => Operation::ConfirmHsmBackup,
         Verb::Key(key::KeyVerb::Destroy(_)) => Operation::DestroyKeyVersion,
         Verb::Key(key::KeyVerb::Restore(_)) => Operation::RestoreKeyVersion,
         Verb::Key(key::KeyVerb::Enable(_)) => Operation::EnableKey,

@@ -39,6 +39,12 @@ impl Plugin {
         if key.state() != v1::KeyState::Enabled || !primary.is_some_and(is_enabled) {
             return Err(format!("{} is disabled, or its newest version is not enabled", self.key));
         }
+        if key.hsm_objects.iter().any(|object| object.version == key.primary_version && object.awaits_backup) {
+            return Err(format!(
+                "{} cannot encrypt yet: back up the HSM, and run `claviger key confirm-backup`",
+                self.key
+            ));
+        }
         Ok(format_key_id(&key.id, key.primary_version))
     }
 }

@@ -144,7 +144,7 @@ pub enum InvalidRequest {
     BlockedByNode(NodeId, &'static str),
     /// A node in recovery mode has no address for these members, so it cannot ask whether they still run.
     MissingPeerAddresses(BTreeSet<NodeId>),
-    /// Too few voters can sign with a key in an HSM. Holds the members that cannot.
+    /// Too few voters can use a key in an HSM. Holds the members that cannot.
     HsmKeyNotShared(BTreeSet<NodeId>),
     /// The node number belonged to the cluster before, and cannot be used again.
     NodeIdReused(NodeId),
@@ -383,7 +383,7 @@ impl fmt::Display for InvalidRequest {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
                 return write!(
                     f,
-                    "this node and most voters must be able to sign with a key in an HSM, but these nodes cannot, or do not \
+                    "this node and most voters must be able to use a key in an HSM, but these nodes cannot, or do not \
                      respond: {}; the nodes must share one token, and their logs say what is wrong",
                     nodes.join(", ")
                 );
@@ -456,7 +456,7 @@ pub enum UnavailableReason {
     RootKeyNotAccepted(NodeId),
     /// The node's HSM does not work.
     HsmUnavailable,
-    /// The node has no HSM, or its HSM cannot sign with the key.
+    /// The node has no HSM, or its HSM cannot use the key.
     HsmCannotSign,
     /// The node's HSM unlocks none of the slots.
     NoSlot,
@@ -543,8 +543,12 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::Sealed => "the node is sealed; custodians must open it",
             UnavailableReason::NotInitialized => "this node belongs to no cluster yet",
             UnavailableReason::NoQuorum => "no majority of nodes can be reached",
-            UnavailableReason::PeerCertificateExpired => "the node's certificate in [tls.peers] has expired, so the other nodes refuse it; renew it",
-            UnavailableReason::ServerCertificateExpired => "the node's certificate in [tls.clients] has expired; renew it",
+            UnavailableReason::PeerCertificateExpired => {
+                "the node's certificate in [tls.peers] has expired, so the other nodes refuse it; renew it"
+            }
+            UnavailableReason::ServerCertificateExpired => {
+                "the node's certificate in [tls.clients] has expired; renew it"
+            }
             UnavailableReason::Deadline => "the deadline passed; nothing was changed",
             UnavailableReason::Overloaded => "the node is overloaded; try again",
             UnavailableReason::Stopping => "the node is stopping; ask another",
@@ -565,7 +569,7 @@ impl fmt::Display for UnavailableReason {
             UnavailableReason::CannotRetireSelf => "a node cannot retire itself; ask another node",
             UnavailableReason::HsmUnavailable => "the node's HSM does not work; the node's log says why",
             UnavailableReason::HsmCannotSign => {
-                "this key is in an HSM, and this node cannot sign with it now; ask another node, and read this node's log"
+                "this key is in an HSM, and this node cannot use it now; ask another node, and read this node's log"
             }
             UnavailableReason::NoSlot => {
                 "the node's HSM unlocks none of the slots; give it its old key back, or let custodians open the node \

@@ -59,6 +59,8 @@ impl FeatureLevel {
     pub const TRANSIT_KEYS: FeatureLevel = FeatureLevel(9);
     /// An attached object may be exportable under wrap, and two attachments never commit side by side.
     pub const WRAPPABLE_HSM_KEYS: FeatureLevel = FeatureLevel(9);
+    /// AES keys in an HSM, and versions that await its backup.
+    pub const HSM_ENCRYPTION_KEYS: FeatureLevel = FeatureLevel(9);
     /// The highest level that this release reads.
     pub const SUPPORTED: FeatureLevel = FeatureLevel(9);
 

@@ -161,6 +161,8 @@ mutants! {
     HsmKeyRotatedInSoftware "hsm-key-rotated-in-software";
     /// A node deletes its new object from the HSM although the transaction may have been committed.
     HsmKeyDiscardedInDoubt "hsm-key-discarded-in-doubt";
+    /// A node derives keys from an object in its HSM without comparing the check value.
+    HsmObjectNotChecked "hsm-object-not-checked";
     /// Changes of members, roles and the keyring wait in memory for the next sync, as changes of keys do.
     RolesNotSynced "roles-not-synced";
     /// Of several batches that wait for the next sync, only the newest is written.

@@ -1,7 +1,8 @@
-//! The interface to a hardware security module (HSM), which encrypts small secrets and signs with keys that never leave it.
+//! The interface to a hardware security module (HSM), which encrypts small secrets, and holds keys that never leave it.
 
 use crate::disk::BoxFuture;
 use claviger_core::crypto::hsm_key::{HsmExport, HsmKey, HsmKeyType, HsmSignRequest, VerifiedSignature};
+use claviger_core::keys::ciphertext::{DerivedKey, KeyDerivation};
 use claviger_core::name::MaterialId;
 use claviger_core::secret::SecretBytes;
 use std::fmt;
@@ -25,12 +26,12 @@ pub trait Hsm: Send + Sync + 'static {
     /// Checks that the HSM can use its key now.
     fn probe(&self) -> BoxFuture<'static, Result<(), HsmFailed>>;
 
-    /// False if it only holds signing keys.
+    /// False if it only holds the callers' keys.
     fn has_slot_key(&self) -> bool {
         true
     }
 
-    /// None if it cannot hold signing keys.
+    /// None if it cannot hold the callers' keys.
     fn signer(&self) -> Option<&dyn HsmSigner> {
         None
     }
@@ -39,7 +40,7 @@ pub trait Hsm: Send + Sync + 'static {
 /// The future does not have to be polled: the work is queued by the call.
 pub type HsmKeyFuture<T> = BoxFuture<'static, Result<T, HsmKeyFailed>>;
 
-/// Signing keys in a token that the nodes share. A key is named by its `CKA_ID`. A key that could leave the token is used only if
+/// Signing keys and HMAC keys in a token that the nodes share. A key is named by its `CKA_ID`. A key that could leave the token is used only if
 /// its reference allows that.
 pub trait HsmSigner: Send + Sync {
     /// Generates a key with `id` as its `CKA_ID`.
@@ -48,13 +49,16 @@ pub trait HsmSigner: Send + Sync {
     /// Deletes what [`HsmSigner::generate`] made for `id`. Waits for a generation that is still running.
     fn discard(&self, id: MaterialId) -> HsmKeyFuture<()>;
 
-    /// Checks that the token holds exactly one such private key. Does not use the key.
-    fn find(&self, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<()>;
+    /// Checks that the token holds exactly one such key. Does not use the key.
+    fn find(&self, key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<()>;
 
-    /// A SubjectPublicKeyInfo in DER.
+    /// A SubjectPublicKeyInfo in DER, or the check value of an HMAC key.
     fn read_public_key(&self, key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<Vec<u8>>;
 
     fn sign(&self, request: HsmSignRequest) -> HsmKeyFuture<VerifiedSignature>;
+
+    /// None if the object is the right one, and the ciphertext commits to another key.
+    fn derive(&self, key: HsmKey, derivation: KeyDerivation) -> HsmKeyFuture<Option<DerivedKey>>;
 
     /// True while the device has left a probe, or all signing threads, without an answer for [`HSM_SIGN_WAIT`].
     fn is_stuck(&self) -> bool;
@@ -63,13 +67,14 @@ pub trait HsmSigner: Send + Sync {
 /// How long a node waits for a signature of its own test. A small device needs seconds for each, and other nodes may be ahead.
 pub const HSM_SIGN_WAIT: Duration = Duration::from_secs(10);
 
-/// Why an operation on a signing key failed.
+/// Why an operation on a key in the token failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HsmKeyFailed {
     Missing,
     Doubled,
     Extractable,
     WrongSignature,
+    WrongCheckValue,
     NoPublicKey,
     /// With the device's error.
     Unsupported(String),
@@ -83,17 +88,18 @@ impl HsmKeyFailed {
     pub fn explanation(&self) -> &'static str {
         match self {
             HsmKeyFailed::Missing => {
-                "the HSM's token has no private key with this ID: check the ID, or copy the key into the token"
+                "the HSM's token has no such key with this ID: check the ID and the algorithm, or copy the key into the token"
             }
-            HsmKeyFailed::Doubled => {
-                "the HSM's token has several private keys with this ID: delete all but the right one"
-            }
+            HsmKeyFailed::Doubled => "the HSM's token has several keys with this ID: delete all but the right one",
             HsmKeyFailed::Extractable => {
                 "the key could leave the HSM, so it is not used: it must be sensitive, and not extractable unless it is attached with \
                  --exportable-under-wrap"
             }
             HsmKeyFailed::WrongSignature => {
                 "the HSM's signature does not match the public key: the token holds another key under this ID"
+            }
+            HsmKeyFailed::WrongCheckValue => {
+                "the HSM's token holds another key under this ID: replace it with the right one from a backup"
             }
             HsmKeyFailed::NoPublicKey => {
                 "the HSM's token has no public key of this algorithm with this ID: check the algorithm, or pass the public key"

@@ -2,9 +2,9 @@
 #![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
 use crate::key::TokenKey;
-use crate::login::Login;
+use crate::login::{Login, ObjectQuery};
 use crate::token::{KeyUsage, Pkcs11Library, SessionResult, destroy_objects, generate_and_test_key, load_tested_key};
-use crate::{Pkcs11Settings, signing_keys};
+use crate::{Pkcs11Settings, hmac_keys, signing_keys};
 use claviger_core::algorithm::Algorithm::{self, *};
 use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, HsmSignRequest, hsm_label};
 use claviger_core::name::MaterialId;
@@ -15,7 +15,8 @@ use cryptoki::session::Session;
 use std::time::{Duration, Instant};
 
 /// The algorithms of one list share a key, because a small device needs minutes for an RSA key.
-const SIGNING_ALGORITHMS: [&[Algorithm]; 8] = [
+const ALGORITHMS: [&[Algorithm]; 9] = [
+    &[Aes256Gcm],
     &[EcSignP256Sha256],
     &[EcSignP384Sha384],
     &[EcSignP521Sha512],
@@ -36,7 +37,7 @@ pub struct DeviceFinding {
     pub outcome: Result<String, String>,
 }
 
-/// Returns the signing keys that it could not delete.
+/// Returns the keys that it could not delete.
 pub(crate) fn log_in_and_test(
     library: &Pkcs11Library,
     settings: &Pkcs11Settings,
@@ -68,9 +69,9 @@ pub(crate) fn log_in_and_test(
     }
 
     let mut undeleted = Vec::new();
-    for algorithms in SIGNING_ALGORITHMS {
+    for algorithms in ALGORITHMS {
         let id = new_id();
-        if test_signing_key(&login, algorithms, id, report) {
+        if test_key(&login, algorithms, id, report) {
             undeleted.push(id);
         }
     }
@@ -91,12 +92,7 @@ fn time_slot_key(session: &Session, key: &TokenKey) -> SessionResult<String> {
 }
 
 /// True if the key could not be deleted.
-fn test_signing_key(
-    login: &Login,
-    algorithms: &[Algorithm],
-    id: MaterialId,
-    report: &mut dyn FnMut(DeviceFinding),
-) -> bool {
+fn test_key(login: &Login, algorithms: &[Algorithm], id: MaterialId, report: &mut dyn FnMut(DeviceFinding)) -> bool {
     let key_type = HsmKeyType::for_algorithm(algorithms[0]).expect("these algorithms are for HSMs");
 
     let began = Instant::now();
@@ -104,8 +100,11 @@ fn test_signing_key(
     let generation = began.elapsed();
 
     for algorithm in algorithms {
-        let timed = generated.clone().and_then(|key| time_signatures(login, key, *algorithm));
-        let outcome = timed.map(|each| format!("{each:.1?} to sign, {generation:.1?} to generate"));
+        let timed = generated.clone().and_then(|key| match key_type {
+            HsmKeyType::Hmac => time_hmacs(login, &key).map(|each| format!("{each:.1?} for an HMAC")),
+            _ => time_signatures(login, key, *algorithm).map(|each| format!("{each:.1?} to sign")),
+        });
+        let outcome = timed.map(|speed| format!("{speed}, {generation:.1?} to generate"));
         report(DeviceFinding {
             subject: algorithm.as_str().to_lowercase(),
             outcome: outcome.map_err(|why| why.to_string()),
@@ -139,6 +138,15 @@ fn time_signatures(login: &Login, key: HsmKey, algorithm: Algorithm) -> Result<D
     let request = HsmSignRequest::for_test(key, algorithm, [0; 32]);
     let request = request.map_err(|error| HsmKeyFailed::Unsupported(error.to_string()))?;
     time_calls(|| signing_keys::sign(login, &request).map(drop))
+}
+
+fn time_hmacs(login: &Login, key: &HsmKey) -> Result<Duration, HsmKeyFailed> {
+    let query = ObjectQuery::new(HsmKeyType::Hmac, key.id.clone(), key.export);
+
+    time_calls(|| match signing_keys::use_key(login, &query, hmac_keys::read_check_value)? == key.public_key {
+        true => Ok(()),
+        false => Err(HsmKeyFailed::WrongCheckValue),
+    })
 }
 
 /// The mean time of one call.

@@ -1,12 +1,13 @@
 //! claviger-pkcs11: uses an HSM through the PKCS #11 module (OASIS PKCS #11 v2.40) of its vendor. The only crate that
 //! depends on cryptoki.
 //!
-//! Initialization and login apply to the whole process, so one thread does both. It also uses the key that locks slots. Signing keys
+//! Initialization and login apply to the whole process, so one thread does both. It also uses the key that locks slots. The callers' keys
 //! have their own threads, so that a slow signature never delays a probe. No other task calls the module, which may hang.
 //!
 //! This crate does not decide what is locked, or when.
 
 mod device_test;
+mod hmac_keys;
 mod key;
 mod login;
 mod rsa_key;

@@ -1,7 +1,7 @@
 //! Shares the login to a token with the threads that sign, and takes it back before the module is finalized.
 #![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
-use claviger_core::crypto::hsm_key::HsmExport;
+use claviger_core::crypto::hsm_key::{HsmExport, HsmKeyType};
 use claviger_env::hsm::HSM_SIGN_WAIT;
 use cryptoki::context::Pkcs11;
 use cryptoki::error::{Error, RvError};
@@ -25,10 +25,24 @@ pub(crate) struct Login {
     session_returned: Condvar,
     /// Held while a thread gets a session, so that none overtakes a thread that waits.
     turn: FairMutex<()>,
-    /// By `CKA_ID`, and by what the key was checked for.
-    pub private_keys: Mutex<BTreeMap<(Vec<u8>, HsmExport), ObjectHandle>>,
+    pub handles: Mutex<BTreeMap<ObjectQuery, ObjectHandle>>,
     /// True once a call has failed even in a new session.
     pub has_failed: AtomicBool,
+}
+
+/// Which object is wanted, and what it is checked for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ObjectQuery {
+    /// The `CKA_ID`.
+    pub id: Vec<u8>,
+    pub is_hmac_key: bool,
+    pub export: HsmExport,
+}
+
+impl ObjectQuery {
+    pub fn new(key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> Self {
+        ObjectQuery { id, is_hmac_key: key_type == HsmKeyType::Hmac, export }
+    }
 }
 
 #[derive(Default)]
@@ -45,7 +59,7 @@ impl Login {
             sessions: Mutex::default(),
             session_returned: Condvar::new(),
             turn: FairMutex::default(),
-            private_keys: Mutex::default(),
+            handles: Mutex::default(),
             has_failed: AtomicBool::new(false),
         }
     }

@@ -1,9 +1,10 @@
-//! The threads that use signing keys: four that sign, and one that generates and deletes.
+//! The threads that use the callers' keys: four that sign and derive, and one that generates and deletes.
 #![allow(clippy::disallowed_methods, reason = "a PKCS #11 module is never used in the simulator")]
 
-use crate::login::{JobClock, Login, SharedLogin};
-use crate::signing_keys;
+use crate::login::{JobClock, Login, ObjectQuery, SharedLogin};
+use crate::{hmac_keys, signing_keys};
 use claviger_core::crypto::hsm_key::{HsmExport, HsmKey, HsmKeyType, HsmSignRequest, VerifiedSignature};
+use claviger_core::keys::ciphertext::{DerivedKey, KeyDerivation};
 use claviger_core::name::MaterialId;
 use claviger_env::hsm::{HsmKeyFailed, HsmKeyFuture, HsmSigner};
 use parking_lot::Mutex;
@@ -36,7 +37,9 @@ impl ThreadPool {
         let clocks: Vec<Arc<JobClock>> = std::iter::repeat_with(Arc::default).take(threads).collect();
 
         for clock in &clocks {
-            let (queue, clock, login) = (queue.clone(), clock.clone(), login.clone());
+            let queue = queue.clone();
+            let clock = clock.clone();
+            let login = login.clone();
             thread::Builder::new().name(name.into()).spawn(move || {
                 std::iter::from_fn(|| queue.lock().recv().ok()).for_each(|job| clock.time(|| job(&login)));
             })?;
@@ -98,12 +101,18 @@ impl HsmSigner for Pkcs11Signer {
         self.generating.run(IfAbandoned::Run, move |login| signing_keys::discard(login, id))
     }
 
-    fn find(&self, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<()> {
-        self.run_on_signing_thread(move |login| signing_keys::find(login, &id, export))
+    fn find(&self, key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<()> {
+        let query = ObjectQuery::new(key_type, id, export);
+        self.run_on_signing_thread(move |login| signing_keys::find(login, &query))
     }
 
     fn read_public_key(&self, key_type: HsmKeyType, id: Vec<u8>, export: HsmExport) -> HsmKeyFuture<Vec<u8>> {
-        self.run_on_signing_thread(move |login| signing_keys::find_public_key(login, key_type, &id, export))
+        let query = ObjectQuery::new(key_type, id, export);
+        self.run_on_signing_thread(move |login| signing_keys::find_public_key(login, key_type, &query))
+    }
+
+    fn derive(&self, key: HsmKey, derivation: KeyDerivation) -> HsmKeyFuture<Option<DerivedKey>> {
+        self.run_on_signing_thread(move |login| hmac_keys::derive(login, &key, &derivation))
     }
 
     fn sign(&self, request: HsmSignRequest) -> HsmKeyFuture<VerifiedSignature> {

@@ -1,6 +1,7 @@
-//! The PKCS #11 calls that generate, find, use and delete signing keys.
+//! The PKCS #11 calls that generate, find and delete the callers' keys, and that sign. `hmac_keys` has what differs for AES keys.
 
-use crate::login::Login;
+use crate::hmac_keys;
+use crate::login::{Login, ObjectQuery};
 use crate::token::{LOGGED_OUT_MESSAGE, describe_error, is_logged_in, is_protected};
 use claviger_core::algorithm::HashAlgorithm;
 use claviger_core::crypto::hsm_key::{
@@ -17,7 +18,7 @@ use cryptoki::session::Session;
 use std::sync::atomic::Ordering;
 
 /// Lets `?` convert the errors of cryptoki.
-struct Failure(HsmKeyFailed);
+pub(crate) struct Failure(pub HsmKeyFailed);
 
 impl From<HsmKeyFailed> for Failure {
     fn from(failed: HsmKeyFailed) -> Self {
@@ -66,35 +67,46 @@ fn in_session<T>(login: &Login, act: impl Fn(&Session) -> Result<T, Failure>) ->
 }
 
 pub fn generate(login: &Login, key_type: HsmKeyType, id: MaterialId) -> Result<HsmKey, HsmKeyFailed> {
-    // The node uses the public key only in software. tpm2-pkcs11 refuses a template that names the right uses for it.
-    let mut public = [&names(id)[..], &[Attribute::Token(true), Attribute::Wrap(false)]].concat();
-    public.extend(key_type.curve_parameters().map(Attribute::EcParams));
-    let mut private =
-        [&names(id)[..], &[Attribute::Token(true), Attribute::Private(true), Attribute::Sign(true)]].concat();
-    private.extend([Attribute::Sensitive(true), Attribute::Extractable(false), Attribute::Derive(false)]);
-    private.extend([Attribute::Decrypt(false), Attribute::Unwrap(false)]);
-    let mechanism = match key_type {
-        HsmKeyType::Ec(_) => Mechanism::EccKeyPairGen,
-        HsmKeyType::Ed25519 => Mechanism::EccEdwardsKeyPairGen,
-        HsmKeyType::Rsa(bits) => {
-            public.extend([Attribute::ModulusBits((bits as u64).into()), Attribute::PublicExponent(vec![1, 0, 1])]);
-            Mechanism::RsaPkcsKeyPairGen
-        }
-    };
     // A search first replaces a dead session. The generation itself is not repeated, because it might leave two keys.
     if !in_session(login, |session| Ok(session.find_objects(&names(id))?))?.is_empty() {
         return Err(HsmKeyFailed::Doubled);
     }
-    let generated = login.in_session(|session| {
-        let (public, private) = session.generate_key_pair(&mechanism, &public, &private)?;
-        if !is_protected(session, private, HsmExport::Never)? {
-            return Err(HsmKeyFailed::Extractable.into());
-        }
-        read_public_key(session, key_type, public)?.ok_or(Failure(HsmKeyFailed::NoPublicKey))
+
+    let generated = login.in_session(|session| match key_type {
+        HsmKeyType::Ec(_) => generate_pair(session, &Mechanism::EccKeyPairGen, key_type, id),
+        HsmKeyType::Ed25519 => generate_pair(session, &Mechanism::EccEdwardsKeyPairGen, key_type, id),
+        HsmKeyType::Rsa(_) => generate_pair(session, &Mechanism::RsaPkcsKeyPairGen, key_type, id),
+        HsmKeyType::Hmac => hmac_keys::generate(session, &names(id)),
     });
     generated
         .map(|public_key| HsmKey { id: id.0.to_vec(), public_key, export: HsmExport::Never })
         .map_err(|Failure(failed)| failed)
+}
+
+/// Returns the public key.
+fn generate_pair(
+    session: &Session,
+    mechanism: &Mechanism<'_>,
+    key_type: HsmKeyType,
+    id: MaterialId,
+) -> Result<Vec<u8>, Failure> {
+    // The node uses the public key only in software. tpm2-pkcs11 refuses a template that names the right uses for it.
+    let mut public = [&names(id)[..], &[Attribute::Token(true), Attribute::Wrap(false)]].concat();
+    public.extend(key_type.curve_parameters().map(Attribute::EcParams));
+    if let HsmKeyType::Rsa(bits) = key_type {
+        public.extend([Attribute::ModulusBits((bits as u64).into()), Attribute::PublicExponent(vec![1, 0, 1])]);
+    }
+
+    let mut private =
+        [&names(id)[..], &[Attribute::Token(true), Attribute::Private(true), Attribute::Sign(true)]].concat();
+    private.extend([Attribute::Sensitive(true), Attribute::Extractable(false), Attribute::Derive(false)]);
+    private.extend([Attribute::Decrypt(false), Attribute::Unwrap(false)]);
+
+    let (public, private) = session.generate_key_pair(mechanism, &public, &private)?;
+    if !is_protected(session, private, HsmExport::Never)? {
+        return Err(HsmKeyFailed::Extractable.into());
+    }
+    read_public_key(session, key_type, public)?.ok_or(Failure(HsmKeyFailed::NoPublicKey))
 }
 
 fn names(id: MaterialId) -> [Attribute; 2] {
@@ -103,7 +115,7 @@ fn names(id: MaterialId) -> [Attribute; 2] {
 
 /// Reads the names back, because a device might match a search loosely, and a wrong deletion loses a key.
 pub fn discard(login: &Login, id: MaterialId) -> Result<(), HsmKeyFailed> {
-    login.private_keys.lock().retain(|(known, _), _| *known != id.0);
+    login.handles.lock().retain(|known, _| known.id != id.0);
     in_session(login, |session| {
         check_logged_in(session)?;
         for object in session.find_objects(&names(id))? {
@@ -120,26 +132,42 @@ fn check_logged_in(session: &Session) -> Result<(), Failure> {
     is_logged_in(session)?.then_some(()).ok_or_else(|| HsmKeyFailed::Unavailable(LOGGED_OUT_MESSAGE.into()).into())
 }
 
-pub fn find(login: &Login, id: &[u8], export: HsmExport) -> Result<(), HsmKeyFailed> {
-    in_session(login, |session| find_private_key(login, session, id, export).map(drop))
+pub fn find(login: &Login, query: &ObjectQuery) -> Result<(), HsmKeyFailed> {
+    in_session(login, |session| find_key(login, session, query).map(drop))
 }
 
 /// Also updates the cached handle.
-fn find_private_key(login: &Login, session: &Session, id: &[u8], export: HsmExport) -> Result<ObjectHandle, Failure> {
-    let found = match find_objects(session, ObjectClass::PRIVATE_KEY, id)?[..] {
+fn find_key(login: &Login, session: &Session, query: &ObjectQuery) -> Result<ObjectHandle, Failure> {
+    let class = if query.is_hmac_key { ObjectClass::SECRET_KEY } else { ObjectClass::PRIVATE_KEY };
+    let found = match find_objects(session, class, &query.id)?[..] {
         [] => check_logged_in(session).map(|()| Err(HsmKeyFailed::Missing))?,
-        [key] if needs_pin_for_each_use(session, key)? => {
+        [key] if !query.is_hmac_key && needs_pin_for_each_use(session, key)? => {
             Err(HsmKeyFailed::Unsupported("the key needs the PIN for each use (CKA_ALWAYS_AUTHENTICATE)".into()))
         }
-        [key] if is_protected(session, key, export)? => Ok(key),
+        [key] if is_protected(session, key, query.export)? => Ok(key),
         [_] => Err(HsmKeyFailed::Extractable),
         [..] => Err(HsmKeyFailed::Doubled),
     };
+
     match found {
-        Ok(key) => login.private_keys.lock().insert((id.to_vec(), export), key),
-        Err(_) => login.private_keys.lock().remove(&(id.to_vec(), export)),
+        Ok(key) => login.handles.lock().insert(query.clone(), key),
+        Err(_) => login.handles.lock().remove(query),
     };
     Ok(found?)
+}
+
+/// A cached handle may be stale, or stand for another object by now. So `act` must check its result, and only its failure with a new
+/// handle counts.
+pub(crate) fn use_key<T>(
+    login: &Login,
+    query: &ObjectQuery,
+    act: impl Fn(&Session, ObjectHandle) -> Result<T, Failure>,
+) -> Result<T, HsmKeyFailed> {
+    let cached = login.handles.lock().get(query).copied();
+    if let Some(Ok(output)) = cached.map(|key| login.in_session(|session| act(session, key))) {
+        return Ok(output);
+    }
+    in_session(login, |session| act(session, find_key(login, session, query)?))
 }
 
 fn needs_pin_for_each_use(session: &Session, key: ObjectHandle) -> Result<bool, Error> {
@@ -151,15 +179,14 @@ fn find_objects(session: &Session, class: ObjectClass, id: &[u8]) -> Result<Vec<
 }
 
 /// An RSA private key shows its public parts, so its token needs no public object.
-pub fn find_public_key(
-    login: &Login,
-    key_type: HsmKeyType,
-    id: &[u8],
-    export: HsmExport,
-) -> Result<Vec<u8>, HsmKeyFailed> {
+pub fn find_public_key(login: &Login, key_type: HsmKeyType, query: &ObjectQuery) -> Result<Vec<u8>, HsmKeyFailed> {
     in_session(login, |session| {
-        let private = find_private_key(login, session, id, export)?;
-        for object in find_objects(session, ObjectClass::PUBLIC_KEY, id)?.into_iter().chain([private]) {
+        let private = find_key(login, session, query)?;
+        if key_type == HsmKeyType::Hmac {
+            return hmac_keys::read_check_value(session, private);
+        }
+
+        for object in find_objects(session, ObjectClass::PUBLIC_KEY, &query.id)?.into_iter().chain([private]) {
             if let Some(public_key) = read_public_key(session, key_type, object)? {
                 return Ok(public_key);
             }
@@ -172,6 +199,7 @@ fn read_public_key(session: &Session, key_type: HsmKeyType, object: ObjectHandle
     let wanted: &[_] = match key_type {
         HsmKeyType::Ec(_) | HsmKeyType::Ed25519 => &[AttributeType::EcPoint],
         HsmKeyType::Rsa(_) => &[AttributeType::Modulus, AttributeType::PublicExponent],
+        HsmKeyType::Hmac => return Ok(None),
     };
     Ok(match &session.get_attributes(object, wanted)?[..] {
         [Attribute::EcPoint(point)] => key_type.encode_public_key(&PublicKeyAttributes::Point(point)),
@@ -183,17 +211,11 @@ fn read_public_key(session: &Session, key_type: HsmKeyType, object: ObjectHandle
 }
 
 pub fn sign(login: &Login, request: &HsmSignRequest) -> Result<VerifiedSignature, HsmKeyFailed> {
-    let sign_with = |session: &Session, key| {
+    let query = ObjectQuery { id: request.key.id.clone(), is_hmac_key: false, export: request.key.export };
+
+    use_key(login, &query, |session, key| {
         let output = session.sign(&to_mechanism(request.mechanism), key, &request.mechanism_input)?;
         request.verify_output(&output).ok_or(Failure(HsmKeyFailed::WrongSignature))
-    };
-    // A cached handle may be stale, or stand for another object by now. So only a failure with a new handle counts.
-    let cached = login.private_keys.lock().get(&(request.key.id.clone(), request.key.export)).copied();
-    if let Some(Ok(signature)) = cached.map(|key| login.in_session(|session| sign_with(session, key))) {
-        return Ok(signature);
-    }
-    in_session(login, |session| {
-        sign_with(session, find_private_key(login, session, &request.key.id, request.key.export)?)
     })
 }
 

@@ -221,7 +221,7 @@ pub(crate) const PIN_REFUSED_MESSAGE: &str = "the token refused the PIN, and the
 const LOCKED_MESSAGE: &str =
     "the token is locked, because too many wrong PINs were tried: unlock it with the vendor's tools";
 
-const NO_KEY_MESSAGE: &str = "no `key` is set under [hsm]; only a slot needs that key, and signing keys do not";
+const NO_KEY_MESSAGE: &str = "no `key` is set under [hsm]; only a slot needs that key, and HSM keys do not";
 
 /// A logged-in session, with a tested key if the settings name one.
 pub(crate) struct TokenSession {
@@ -328,7 +328,7 @@ pub(crate) fn load_tested_key(raw: &Raw, label: &str, entropy: &dyn Entropy) -> 
         [key] => check_and_test_key(raw, key, entropy),
         [] => Err(SessionFailed::Module(format!(
             "the token has no AES key {label:?}, and no such RSA key: make one with `clavigerd hsm-key`, or remove `key` if the \
-             token only holds signing keys"
+             token only holds HSM keys"
         ))),
         [..] => Err(SessionFailed::Module(format!("the token has several keys {label:?}"))),
     }

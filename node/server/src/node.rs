@@ -14,7 +14,8 @@ use crate::node_exit::NodeExit;
 use crate::peers::NodePeerHandler;
 use crate::seal::Seal;
 use crate::service::{
-    CallLimits, ClockWatch, ClusterProbe, FeatureLevelWatch, HsmSigning, Service, ValidityPeriod, WorkerPool,
+    CallLimits, ClockWatch, ClusterProbe, FeatureLevelWatch, HsmDerivations, HsmSigning, Service, ValidityPeriod,
+    WorkerPool,
 };
 use crate::unsealer::{InitOutcome, InitRequest, Unsealer};
 use claviger_core::audit::AuditRecord;
@@ -136,6 +137,7 @@ impl Node {
             stopping: watch::channel(false).0,
             hsm_findings: Default::default(),
             hsm_signing: HsmSigning::new(),
+            hsm_derivations: HsmDerivations::new(),
             hsm_inventory: Default::default(),
             config,
             env,

@@ -1,9 +1,10 @@
-//! Checks that every version of a key in an HSM has its own object in the token, and that only this object signs for it.
+//! Checks that every version of a key in an HSM has its own object in the token, and that only this object signs or encrypts for it.
 
 use super::{Invariant, Violations};
 use crate::hsm_token::TOKEN_ALGORITHM;
 use claviger_core::crypto::hsm_key::HsmKey;
 use claviger_core::crypto::private::SignInput;
+use claviger_core::keys::ciphertext::Ciphertext;
 use claviger_core::keys::key::KeyVersion;
 use claviger_core::keys::material::Origin;
 use claviger_core::name::{KeyName, NodeId};
@@ -26,8 +27,10 @@ struct ObjectHistory {
     key: Option<HsmKey>,
     is_committed: bool,
     discarded_by: Option<NodeId>,
-    /// When each node last got a correct signature.
+    /// When each node last used the object itself, and not a wrong one.
     signers: BTreeMap<NodeId, Duration>,
+    /// All that the object has computed for derivations.
+    hmacs: BTreeSet<[u8; 32]>,
 }
 
 impl HsmKeyChecker {
@@ -41,9 +44,14 @@ impl HsmKeyChecker {
         self.objects.lock().entry(key.id.clone()).or_default().key = Some(key.clone());
     }
 
-    /// Records that the HSM of `node` has signed correctly.
+    /// Records that the HSM of `node` has used the right object.
     pub fn record_signer(&self, node: NodeId, id: &[u8], at: Duration) {
         self.objects.lock().entry(id.to_vec()).or_default().signers.insert(node, at);
+    }
+
+    /// Records an output of the right object.
+    pub fn record_hmac(&self, id: &[u8], output: &[u8; 32]) {
+        self.objects.lock().entry(id.to_vec()).or_default().hmacs.insert(*output);
     }
 
     /// Records the voters in a node's member list.
@@ -102,6 +110,17 @@ impl HsmKeyChecker {
         let verifies = |key: HsmKey| key.verify(TOKEN_ALGORITHM, (input, Default::default()), signature).is_ok();
         self.violations.report_unless(Invariant::HsmKeys, self.find_key(id).is_some_and(verifies), || {
             format!("an acknowledged signature is not from object {}", hex::encode(id))
+        });
+    }
+
+    /// Checks a ciphertext that a node has returned for the version that stands for object `id`.
+    pub fn check_ciphertext(&self, id: &[u8], ciphertext: &[u8]) {
+        let commitment = Ciphertext::parse(ciphertext).map(|parsed| parsed.header().commitment);
+        let is_from_object =
+            |commitment| self.objects.lock().get(id).is_some_and(|object| object.hmacs.contains(&commitment));
+
+        self.violations.report_unless(Invariant::HsmKeys, commitment.is_ok_and(is_from_object), || {
+            format!("the key of an acknowledged ciphertext is not from object {}", hex::encode(id))
         });
     }
 

@@ -25,13 +25,18 @@ done
 
 as root
 # A new cluster raises its feature level soon after it opens.
-for _ in {1..300}; do claviger operator status --output json | jq --exit-status '.cluster.feature_level >= 8' && break; sleep 0.2; done
+for _ in {1..300}; do claviger operator status --output json | jq --exit-status '.cluster.feature_level >= 9' && break; sleep 0.2; done
 run_page docs/hsm-keys.md 'Create a key'
 as app
 run_page docs/hsm-keys.md Sign
 openssl dgst -sha384 -verify firmware.pem -signature image.sig image.bin
 as root
-for heading in Rotate 'Attach an existing key' Destroy; do run_page docs/hsm-keys.md "$heading"; done
+run_page docs/hsm-keys.md 'Create an AES key'
+as app
+run_page docs/hsm-keys.md Encrypt
+cmp card.txt card.again
+as root
+for heading in 'Rotate an AES key' Rotate 'Attach an existing key' Destroy; do run_page docs/hsm-keys.md "$heading"; done
 claviger key get firmware --output json | jq .key > firmware.json
 jq --exit-status '.protection_level == "hsm" and .primary_version == 2 and (.hsm_objects | length) == 2' firmware.json
 as app
@@ -49,6 +54,7 @@ read_snapshot() {
 read_snapshot > keys.txt
 grep -F "version 2 generated in an HSM: ID $(jq --raw-output '.hsm_objects[1].id' firmware.json) " keys.txt
 grep -F "version 1 attached in an HSM: ID 0a1b2c public key $(grep -v ^- root-ca.pem | tr -d '\n')" keys.txt
+grep 'version 2 generated in an HSM: ID .* check value' keys.txt
 read_snapshot --decrypt invoice.clav | cmp - invoice.txt
 shares=(--share shares/ada.share --private-file people/ada.custodian --share shares/ben.share --private-file people/ben.custodian)
 claviger snapshot decrypt snapshot "${shares[@]}" invoice.clav | cmp - invoice.txt

@@ -1,7 +1,7 @@
-//! Measures keys in a shared SoftHSM token: signatures against the token's own rate, and encryptions while the HSM hangs.
+//! Measures keys in a shared SoftHSM token: signatures and AES keys against the token's own rate and software keys, and encryptions while the HSM hangs.
 
 use super::calls::{create_bench_key, encrypt_case};
-use super::pkcs11_host::{DIGEST, HostTask};
+use super::pkcs11_host::{DIGEST, HostKey, HostTask};
 use super::table::BenchResults;
 use super::{BenchCase, BenchPlan, BenchTarget, measure_alternately, prepare_cluster};
 use claviger_harness::cluster::ProcessCluster;
@@ -9,9 +9,10 @@ use claviger_harness::error::{ErrorContext, HarnessError, Result};
 use claviger_harness::hsm::{HsmToken, PIN, module_path};
 use claviger_harness::pki::{identity_uri, path};
 use claviger_harness::tool::Tool;
-use claviger_proto::v1::{SignRequest, crypto_client::CryptoClient};
+use claviger_proto::v1::{DecryptRequest, EncryptRequest, SignRequest, crypto_client::CryptoClient};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -23,6 +24,9 @@ const KEYS: [[&str; 3]; 3] = [
     ["hsm-p256", "ec_sign_p256_sha256", "hsm"],
     ["software-p256", "ec_sign_p256_sha256", "software"],
 ];
+const HSM_AES_KEY: &str = "tenants/default/keys/hsm-aes";
+const SOFTWARE_AES_KEY: &str = "tenants/default/keys/software-aes";
+const HMACS_PER_DECRYPTION: f64 = 2.0;
 const IN_FLIGHT: usize = 16;
 /// As in a node.
 const SIGNING_THREADS: u64 = 4;
@@ -31,6 +35,10 @@ const LONG_HANG: Duration = Duration::from_secs(10);
 const HANG_BEGINS_WITHIN: Duration = Duration::from_secs(10);
 
 const TOKEN_ALONE: &str = "sign RSA-2048, SoftHSM alone";
+const HMAC_ALONE: &str = "HMAC, SoftHSM alone";
+const ENCRYPT_WITH_HSM: &str = "encrypt 32 B, key in the HSM";
+const DECRYPT_WITH_HSM: &str = "decrypt 32 B, key in the HSM";
+const DECRYPT: &str = "decrypt 32 B, key in software";
 const ENCRYPT: &str = "encrypt 32 B, HSM works";
 const ENCRYPT_DURING_HANG: &str = "encrypt 32 B, HSM hangs";
 
@@ -44,7 +52,7 @@ pub async fn measure_hsm_keys(plan: &BenchPlan, results: &mut BenchResults) -> R
     cluster.start_open_and_grant_roles().await?;
     create_bench_key(&cluster).await?;
     let administrator = cluster.cli_as(&cluster.administrator);
-    administrator.must(&["role", "grant", &identity_uri("service", "billing"), "*=sign"])?;
+    administrator.must(&["role", "grant", &identity_uri("service", "billing"), "*=sign,encrypt,decrypt"])?;
     let leadership = cluster.wait_for_leader(None).await?;
     let target = BenchTarget::connect(&cluster, leadership.0, &cluster.service, plan.call_duration).await?;
     let mut cases = Vec::new();
@@ -52,17 +60,29 @@ pub async fn measure_hsm_keys(plan: &BenchPlan, results: &mut BenchResults) -> R
         administrator.must(&["key", "create", name, "--algorithm", algorithm, "--protection", protection])?;
         cases.push(target.case(format!("sign {name}"), IN_FLIGHT, move |channel, _| sign(channel, name)));
     }
-    let (threads, duration) = (SIGNING_THREADS as usize, plan.call_duration);
-    let alone = HostTask {
-        module: module_path()?.into(),
-        pin: Some(PIN.into()),
-        is_rsa: true,
-        threads,
-        duration,
-        servers: Vec::new(),
-    };
-    cases
-        .push(alone.into_case(TOKEN_ALONE, &Tool::at_home(cluster.folder.path()).with("SOFTHSM2_CONF", softhsm_conf))?);
+
+    administrator.must(&["key", "create", SOFTWARE_AES_KEY])?;
+    administrator.must(&["key", "create", HSM_AES_KEY, "--protection", "hsm"])?;
+    administrator.must(&["key", "confirm-backup", HSM_AES_KEY, "--version", "1"])?;
+    cases.push(decrypt_case(&target, DECRYPT, SOFTWARE_AES_KEY, &administrator).await?);
+    cases.push(decrypt_case(&target, DECRYPT_WITH_HSM, HSM_AES_KEY, &administrator).await?);
+
+    let token = Tool::at_home(cluster.folder.path()).with("SOFTHSM2_CONF", softhsm_conf);
+    for (name, key) in [(HMAC_ALONE, HostKey::Hmac), (TOKEN_ALONE, HostKey::RsaPkcs1)] {
+        let alone = HostTask {
+            module: module_path()?.into(),
+            pin: Some(PIN.into()),
+            key,
+            threads: SIGNING_THREADS as usize,
+            duration: plan.call_duration,
+            servers: Vec::new(),
+        };
+        cases.push(alone.into_case(name, &token)?);
+    }
+
+    cases.push(
+        target.case(ENCRYPT_WITH_HSM, IN_FLIGHT, |channel, _| async { encrypt(channel, HSM_AES_KEY).await.map(drop) }),
+    );
     cases.extend([encrypt_case(&target, ENCRYPT, 32, IN_FLIGHT), encrypt_during_hang_case(&target, hang_file.clone())]);
     measure_alternately(plan, cases, results).await?;
 
@@ -73,11 +93,40 @@ pub async fn measure_hsm_keys(plan: &BenchPlan, results: &mut BenchResults) -> R
     for (name, compared, aim, floor) in [
         ("hsm_rsa_vs_token", ["sign hsm-rsa", TOKEN_ALONE], 0.7, 0.6),
         ("hsm_p256_vs_software", ["sign hsm-p256", "sign software-p256"], 0.25, 0.1),
+        ("hsm_encrypt_vs_software", [ENCRYPT_WITH_HSM, ENCRYPT], 0.8, 0.8),
         ("encrypt_with_hung_hsm", [ENCRYPT_DURING_HANG, ENCRYPT], 0.95, 0.9),
     ] {
         results.add_ratio(name, results.median_ratio(compared, |sample| sample.rate), Some(1.0), aim, floor);
     }
+
+    // The lower of the two limits gives the higher ratio.
+    let decryptions_per = |limit| results.median_ratio([DECRYPT_WITH_HSM, limit], |sample| sample.rate);
+    let ratio = decryptions_per(HMAC_ALONE).zip(decryptions_per(DECRYPT));
+    let ratio = ratio.map(|(per_hmac, per_software)| per_software.max(per_hmac * HMACS_PER_DECRYPTION));
+    results.add_ratio("hsm_decrypt_vs_limit", ratio, Some(1.0), 0.7, 0.5);
     Ok(())
+}
+
+/// Returns the request that decrypts the ciphertext.
+async fn encrypt(channel: Channel, key: &str) -> Result<DecryptRequest> {
+    let request = EncryptRequest { name: key.into(), plaintext: DIGEST.into(), ..Default::default() };
+    let ciphertext = CryptoClient::new(channel).encrypt(request).await?.into_inner().ciphertext;
+    Ok(DecryptRequest { name: key.into(), ciphertext, ..Default::default() })
+}
+
+/// Each call in flight has another salt. Any change of a key makes the node draw a new one.
+async fn decrypt_case(target: &BenchTarget, name: &str, key: &str, administrator: &Tool) -> Result<BenchCase> {
+    let mut requests = Vec::new();
+    for round in 0..2 * IN_FLIGHT {
+        administrator.must(&["key", "update", key, "--label", &format!("round={round}")])?;
+        requests.push(encrypt(target.channel.clone(), key).await?);
+    }
+
+    let requests = Arc::new(requests);
+    Ok(target.case(name, IN_FLIGHT, move |channel, number| {
+        let request = requests[number as usize % requests.len()].clone();
+        async move { Ok(CryptoClient::new(channel).decrypt(request).await.map(drop)?) }
+    }))
 }
 
 /// The nodes reach the token through a module that can hang. Returns SoftHSM's configuration file.

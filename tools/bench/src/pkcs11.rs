@@ -1,7 +1,7 @@
 //! Measures `C_Sign` through the PKCS #11 module, against the same signature through the Rust client.
 
 use super::meter::measure_calls;
-use super::pkcs11_host::{DIGEST, HostTask};
+use super::pkcs11_host::{DIGEST, HostKey, HostTask};
 use super::table::BenchResults;
 use super::target::server_pids;
 use super::{BenchCase, BenchPlan, measure_alternately};
@@ -36,7 +36,7 @@ pub async fn measure_module_against_client(
     for (threads, ..) in RATIOS {
         let [through_module, through_client] = names(threads);
         let module = binary("libclaviger_pkcs11_module.so")?;
-        let task = HostTask { module, pin: None, is_rsa: false, threads, duration, servers: servers.0.clone() };
+        let task = HostTask { module, pin: None, key: HostKey::Ecdsa, threads, duration, servers: servers.0.clone() };
         cases.push(task.into_case(&through_module, &host)?);
         let (client, request, servers) = (client.clone(), request.clone(), servers.clone());
         cases.push(BenchCase::new(through_client, move || {

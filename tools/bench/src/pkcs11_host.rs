@@ -18,13 +18,37 @@ pub const DIGEST: &[u8] = &[7; 32];
 /// These come before the measurement, and open the connection.
 const WARM_UP_SIGNATURES: usize = 20;
 
-/// The host signs with the first token's only private key of this type.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum HostKey {
+    Ecdsa,
+    RsaPkcs1,
+    Hmac,
+}
+
+impl HostKey {
+    fn template(self) -> [Attribute; 2] {
+        match self {
+            HostKey::Ecdsa => [Attribute::Class(ObjectClass::PRIVATE_KEY), Attribute::KeyType(KeyType::EC)],
+            HostKey::RsaPkcs1 => [Attribute::Class(ObjectClass::PRIVATE_KEY), Attribute::KeyType(KeyType::RSA)],
+            HostKey::Hmac => [Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::GENERIC_SECRET)],
+        }
+    }
+
+    fn mechanism(self) -> Mechanism<'static> {
+        match self {
+            HostKey::Ecdsa => Mechanism::Ecdsa,
+            HostKey::RsaPkcs1 => Mechanism::RsaPkcs,
+            HostKey::Hmac => Mechanism::Sha256Hmac,
+        }
+    }
+}
+
+/// The host signs with the first token's only key of this type.
 #[derive(Serialize, Deserialize)]
 pub struct HostTask {
     pub module: PathBuf,
     pub pin: Option<String>,
-    /// PKCS #1 v1.5 instead of ECDSA.
-    pub is_rsa: bool,
+    pub key: HostKey,
     pub threads: usize,
     pub duration: Duration,
     /// The processes whose CPU time is counted.
@@ -44,27 +68,18 @@ impl HostTask {
 
 /// `task` is a [`HostTask`] in JSON.
 pub fn run_host(task: &str) -> Result<BenchSample> {
-    let HostTask { module, pin, is_rsa, threads, duration, servers } =
+    let HostTask { module, pin, key: kind, threads, duration, servers } =
         serde_json::from_str(task).context("the task")?;
     let module = Pkcs11::new(module).context("loading the module")?;
     module.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)).context("C_Initialize")?;
     let slot = *module.get_slots_with_initialized_token().context("C_GetSlotList")?.first().context("no token")?;
     let session = module.open_ro_session(slot).context("C_OpenSession")?;
     session.login(UserType::User, pin.map(|pin| AuthPin::new(pin.into())).as_ref()).context("C_Login")?;
-    let wanted = [
-        Attribute::Class(ObjectClass::PRIVATE_KEY),
-        Attribute::KeyType(if is_rsa { KeyType::RSA } else { KeyType::EC }),
-    ];
-    let key = *session.find_objects(&wanted).context("C_FindObjects")?.first().context("no key")?;
+    let key = *session.find_objects(&kind.template()).context("C_FindObjects")?.first().context("no key")?;
     let (servers, mut signers) = (ServerPids(servers), Vec::new());
     for _ in 0..threads {
         let session = module.open_ro_session(slot).context("C_OpenSession")?;
-        let sign = move || {
-            session
-                .sign(if is_rsa { &Mechanism::RsaPkcs } else { &Mechanism::Ecdsa }, key, DIGEST)
-                .map(drop)
-                .context("C_Sign")
-        };
+        let sign = move || session.sign(&kind.mechanism(), key, DIGEST).map(drop).context("C_Sign");
         (0..WARM_UP_SIGNATURES.div_ceil(threads)).try_for_each(|_| sign())?;
         signers.push(sign);
     }

@@ -114,9 +114,12 @@ impl CiphertextInfo {
     }
 
     fn to_json(&self, name: &str) -> Value {
-        let CiphertextHeader { key, version, .. } = self.header;
+        let CiphertextHeader { key, version, material, .. } = self.header;
         let kind = if self.suite == Suite::Stream { "stream" } else { "message" };
-        let mut json = json!({ "file": name, "kind": kind, "key_id": key.to_string(), "version": version, "plaintext_bytes": self.plaintext_bytes });
+        let mut json = json!({
+            "file": name, "kind": kind, "key_id": key.to_string(), "version": version, "material_id": material.to_string(),
+            "plaintext_bytes": self.plaintext_bytes,
+        });
         if let Some(key) = &self.key_name {
             json["key"] = json!(key.to_string());
         }

@@ -20,7 +20,7 @@ mod version_states;
 mod versions;
 
 pub use alias::{TenantAliases, list_all_aliases, parse_alias_name};
-pub use hsm::warn_to_back_up;
+pub use hsm::{confirm_backup_command, warn_to_back_up};
 pub use key_file::read_public_key;
 pub use list::{TenantKeys, describe_unreadable};
 
@@ -55,6 +55,7 @@ Examples:
   claviger key create invoices
   claviger key create payments --rotate-every 90 --protected
   claviger key create releases --algorithm ec_sign_p256_sha256
+  claviger key create cards --protection hsm
   claviger key create firmware --algorithm ec_sign_p384_sha384 --protection hsm
   claviger key create tenants/acme/keys/backup --label owner=ops --label env=prod";
 const GET_EXAMPLES: &str = "Examples:\n  claviger key get invoices\n  claviger key get invoices --output json";
@@ -103,7 +104,7 @@ pub enum KeyVerb {
     /// Show or change the rules for the keys of the cluster, or of one tenant.
     #[command(after_help = policy::EXAMPLES)]
     Policy(policy::KeyPolicyArgs),
-    /// Add a next version to a signing key, so that you can publish it before it signs.
+    /// Add a next version to a signing key or a key in an HSM, so that you can publish it or back it up first.
     #[command(after_help = rotation::PREPARE_EXAMPLES)]
     Prepare(KeyNameArgs),
     /// Enable a disabled key, or some of its versions.
@@ -127,9 +128,12 @@ pub enum KeyVerb {
     /// Copy the keys of a Transit mount from Vault or OpenBao, so that their ciphertexts keep working.
     #[command(after_help = import_transit::EXAMPLES)]
     ImportTransit(import_transit::ImportTransitArgs),
-    /// Use a signing key that already exists in the nodes' HSM.
+    /// Use a key that already exists in the nodes' HSM.
     #[command(after_help = hsm::ATTACH_EXAMPLES)]
     Attach(hsm::KeyAttachArgs),
+    /// Let a new version of an AES key in an HSM encrypt, once you have backed up the HSM.
+    #[command(after_help = hsm::CONFIRM_EXAMPLES)]
+    ConfirmBackup(hsm::ConfirmBackupArgs),
     /// Write a version of an exportable key to a file, wrapped with an RSA public key.
     #[command(after_help = transfer::EXPORT_EXAMPLES)]
     Export(transfer::KeyExportArgs),
@@ -163,7 +167,7 @@ pub struct KeyCreateArgs {
     /// [default: the tenant's setting, or 30].
     #[arg(long, value_name = "DAYS", value_parser = period::parse)]
     destroy_after: Option<Duration>,
-    /// Where the key is kept and used. `hsm` works only for ec_sign and rsa_sign algorithms. You cannot change this later.
+    /// Where the key is kept. `hsm` works for aes_256_gcm, and for the ec_sign and rsa_sign algorithms. You cannot change this later.
     #[arg(long, value_name = "LEVEL", default_value = "software", ignore_case = true)]
     protection: hsm::ProtectionLevel,
     /// Refuse `key destroy` until `key update --protected=false`.
@@ -271,6 +275,7 @@ pub async fn run(verb: KeyVerb, settings: &CliSettings) -> Result<CommandReport,
         KeyVerb::Import(args) => transfer::import(args, settings).await,
         KeyVerb::ImportTransit(args) => import_transit::run(args, settings).await,
         KeyVerb::Attach(args) => hsm::attach(args, settings).await,
+        KeyVerb::ConfirmBackup(args) => hsm::confirm_backup(args, settings).await,
         KeyVerb::Export(args) => transfer::export(args, settings).await,
     }
 }

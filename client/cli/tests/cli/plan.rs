@@ -46,7 +46,7 @@ fn refuses_a_bad_plan_by_its_line_before_it_writes() {
         ("[hosts]", "[transit]\nlisten = \"0.0.0.0:7002\"\n[hosts]", 10, "cannot use port 7002"),
         ("[hosts]", "[tokens]\naws = \"10.0.0.1:8444\"\n[hosts]", 10, "all nodes get this address"),
         ("[hosts]", "[audit]\nkeep_bytes = 7\n[hosts]", 9, "counts bytes"),
-        ("[hosts]", "[hsm]\nprogram = [\"cat\"]\n[hosts]", 5, "only for signing keys"),
+        ("[hosts]", "[hsm]\nprogram = [\"cat\"]\n[hosts]", 5, "only for HSM keys"),
         ("\"acme\"", "“acme”", 1, "typographic quotes"),
     ] {
         let ran = run_plan(&home, &example_plan().replacen(old, new, 1));

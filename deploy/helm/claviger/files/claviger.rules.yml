@@ -196,7 +196,7 @@ groups:
         annotations:
           summary: "The HSM of Claviger node {{ $labels.instance }} does not answer"
           description: >-
-            The node cannot sign with HSM keys. It keeps serving all other keys, unless `[hsm] needed` is set. A node that starts
+            The node cannot use HSM keys. It keeps serving all other keys, unless `[hsm] needed` is set. A node that starts
             now waits for its custodians. `journalctl -u clavigerd` on its host shows the module's error. After a refused PIN, the
             node tries again only when the PIN file holds a different one.
 
@@ -209,7 +209,7 @@ groups:
         annotations:
           summary: "The HSM of Claviger node {{ $labels.instance }} lacks key versions: {{ $value }}"
           description: >-
-            The node cannot sign with these versions, and snapshots do not hold them. `claviger operator status` shows which
+            The node cannot use these versions, and snapshots do not hold them. `claviger operator status` shows which
             other nodes lack versions. `journalctl -u clavigerd` on the node's host has the IDs of the objects. Copy the objects
             from another HSM, or restore them from the HSM's backup.
 

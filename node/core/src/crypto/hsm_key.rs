@@ -1,5 +1,6 @@
-//! Signing keys in an HSM: the reference to one, what the device is asked to sign, and the check of its answer.
+//! Keys in an HSM: the reference to one, what the device is asked to sign, and the check of its answer.
 
+use super::kdf::{self, KdfContext, label};
 use super::key_encoding::{check_exponent_and_count_modulus_bits, encode_subject_public_key_info, to_der};
 use super::private::{SignInput, verify_with_public_key};
 use super::scheme::{SignaturePadding, SignatureScheme};
@@ -8,6 +9,7 @@ use crate::algorithm::{Algorithm, Curve, Family, HashAlgorithm, RsaScheme};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::{Error, InternalError, InvalidRequest};
 use crate::name::MaterialId;
+use crate::secret::Secret32;
 use pkcs8::der::Decode;
 use pkcs8::der::asn1::{AnyRef, BitStringRef, OctetStringRef, UintRef};
 use pkcs8::{AlgorithmIdentifierRef, ObjectIdentifier, SubjectPublicKeyInfoRef};
@@ -22,17 +24,17 @@ const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
 const NOT_FOR_HSM: InternalError = InternalError("a key in an HSM has an algorithm that HSMs do not sign with");
 
-/// The reference to a private key in an HSM. It is stored in place of a version's material, and holds no secret.
+/// The reference to a key in an HSM. It is stored in place of a version's material, and holds no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HsmKey {
     /// The object's `CKA_ID`.
     pub id: Vec<u8>,
-    /// A SubjectPublicKeyInfo in DER.
+    /// A SubjectPublicKeyInfo in DER. An encryption key has its [check value](compute_check_value) instead.
     pub public_key: Vec<u8>,
     pub export: HsmExport,
 }
 
-/// How a private key may leave its HSM. The numbers are the formats of a reference.
+/// How a key may leave its HSM. The numbers are the formats of a reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HsmExport {
     Never = 1,
@@ -72,6 +74,13 @@ pub fn hsm_label(material: &MaterialId) -> String {
     format!("claviger-{material}")
 }
 
+/// Identifies the secret of an encryption key, and reveals nothing about it. `hmac` computes HMAC-SHA256 with that secret.
+pub fn compute_check_value<E>(hmac: &impl Fn(&[u8]) -> Result<Secret32, E>) -> Result<Vec<u8>, E> {
+    let mut check_value = vec![0; 32];
+    kdf::derive_with_hmac(hmac, label::HSM_CHECK, KdfContext::new().as_slice(), &mut check_value)?;
+    Ok(check_value)
+}
+
 /// The key types that an HSM can hold for us.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HsmKeyType {
@@ -79,6 +88,8 @@ pub enum HsmKeyType {
     Ed25519,
     /// With the length of the modulus, in bits.
     Rsa(usize),
+    /// The secret of an AES key. It encrypts nothing itself, but derives the keys that do.
+    Hmac,
 }
 
 /// A public key, as the attributes of a PKCS #11 object give it.
@@ -97,19 +108,20 @@ impl HsmKeyType {
             Family::Ecdsa(curve) => Ok(HsmKeyType::Ec(curve)),
             Family::Ed25519 => Ok(HsmKeyType::Ed25519),
             Family::Rsa(RsaScheme::Pss | RsaScheme::Pkcs1, bits, _) => Ok(HsmKeyType::Rsa(bits)),
+            Family::Aes => Ok(HsmKeyType::Hmac),
             _ => Err(InvalidRequest::BadField(
                 "algorithm",
-                "must be an EC_SIGN or RSA_SIGN algorithm for a key in an HSM",
+                "must be AES_256_GCM, or an EC_SIGN or RSA_SIGN algorithm for a key in an HSM",
             )),
         }
     }
 
-    /// `CKA_EC_PARAMS`: the curve's object identifier in DER. None for RSA.
+    /// `CKA_EC_PARAMS`: the curve's object identifier in DER. None for other types.
     pub fn curve_parameters(self) -> Option<Vec<u8>> {
         match self {
             HsmKeyType::Ec(curve) => to_der(&curve_identifier(curve)),
             HsmKeyType::Ed25519 => to_der(&ED25519),
-            HsmKeyType::Rsa(_) => None,
+            HsmKeyType::Rsa(_) | HsmKeyType::Hmac => None,
         }
     }
 
@@ -219,7 +231,7 @@ impl HsmSignRequest {
                 let salt_bytes = if is_longest { bits / 8 - digest.len() - 2 } else { digest.len() };
                 (HsmMechanism::RsaPss { hash, salt_bytes }, digest)
             }
-            (HsmKeyType::Rsa(_), None) => return Err(NOT_FOR_HSM.into()),
+            (HsmKeyType::Rsa(_), None) | (HsmKeyType::Hmac, _) => return Err(NOT_FOR_HSM.into()),
         };
         Ok(HsmSignRequest { key, algorithm, input: input.clone(), scheme, mechanism, mechanism_input })
     }

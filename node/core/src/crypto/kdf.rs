@@ -65,8 +65,10 @@ pub mod label {
     pub const ROOT_HOLDER: Label = Label("claviger/v1/root-holder");
     /// Expands an element of the state hash.
     pub const LTHASH: Label = Label("claviger/v1/lthash");
+    /// Derives the check value of an encryption key in an HSM.
+    pub const HSM_CHECK: Label = Label("claviger/v1/hsm-check");
 
-    pub const ALL: [Label; 22] = [
+    pub const ALL: [Label; 23] = [
         LOCKER,
         SLOT_LOCK,
         SLOT_ROOT,
@@ -89,6 +91,7 @@ pub mod label {
         ROOT_TRANSIT,
         ROOT_HOLDER,
         LTHASH,
+        HSM_CHECK,
     ];
 }
 
@@ -155,6 +158,25 @@ pub fn derive<const N: usize>(key: &Secret32, label: Label, ctx: &KdfContext) ->
 pub(crate) fn derive_into(key: &Secret32, label: Label, ctx: &[u8], out: &mut [u8]) {
     let bits = u32::try_from(out.len() * 8).expect("at most 8,160 bytes are asked for").to_be_bytes();
     hkdf_expand(key, &[label.0.as_bytes(), &[0], ctx, &bits], out);
+}
+
+/// As [`derive_into`], for a key that only `hmac` can use. Calls it once for each 32 bytes of `out` (RFC 5869 §2.3).
+pub(crate) fn derive_with_hmac<E>(
+    hmac: &impl Fn(&[u8]) -> Result<Secret32, E>,
+    label: Label,
+    ctx: &[u8],
+    out: &mut [u8],
+) -> Result<(), E> {
+    let bits = u32::try_from(out.len() * 8).expect("at most 8,160 bytes are asked for").to_be_bytes();
+    let mut previous: &[u8] = &[];
+
+    for (block, counter) in out.chunks_mut(32).zip(1..=u8::MAX) {
+        let input = Zeroizing::new([previous, label.0.as_bytes(), &[0], ctx, &bits, &[counter]].concat());
+        let length = block.len();
+        block.copy_from_slice(&hmac(&input)?.expose()[..length]);
+        previous = block;
+    }
+    Ok(())
 }
 
 /// `SU(K, label; ctx)` over the plaintext: salt, ciphertext, tag.

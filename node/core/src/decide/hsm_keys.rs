@@ -1,23 +1,24 @@
-//! Adds and promotes the versions of keys that stay in an HSM.
+//! Adds, confirms and promotes the versions of keys that stay in an HSM.
 //!
 //! Each change is decided twice. The first decision checks the request, and fails with [`NEEDS_HSM_KEY`]. The node then generates or
 //! finds the object, has the voters test it, and decides again with [`TxnContext::hsm_key`].
 
 use super::draft::TxnDraft;
 use super::key_policy::{ClusterKeyPolicy, rely_on_key_rules};
-use super::keys::{add_version_with_material, new_empty_key_and_charge_quota, write_key_and_finish};
+use super::keys::{add_version_with_material, new_empty_key_and_charge_quota, read_existing_key, write_key_and_finish};
 use super::version_numbers::next_version_number;
 use super::{CreateKeyRequest, Decision, KeyOptions, TxnContext, TxnMetadata, read_key, read_key_version_material};
 use crate::algorithm::Algorithm;
 use crate::codec::Canonical;
 use crate::crypto::hsm_key::{HsmExport, HsmKey, HsmKeyType};
+use crate::crypto::sha256;
 use crate::drbg::Drbg;
 use crate::error::{BrokenRule, Error, InternalError, InvalidRequest};
 use crate::feature_level::FeatureLevel;
-use crate::keys::key::{KeyRecord, KeyVersion, Labels, VersionState};
+use crate::keys::key::{AWAITS_HSM_BACKUP, KeyRecord, KeyVersion, Labels, VersionState};
 use crate::keys::material::Origin;
-use crate::name::{KeyName, MaterialId};
-use crate::policy::{Action, AttachKey, Permit, RoleKind};
+use crate::name::{KeyId, KeyName, MaterialId};
+use crate::policy::{Action, AttachKey, ConfirmHsmBackup, Permit, RoleKind};
 use crate::record::{RecordView, Version};
 use crate::secret::SecretBytes;
 
@@ -29,7 +30,12 @@ pub(super) const NO_SCHEDULE: InvalidRequest = InvalidRequest::BadField(
     "cannot be set for a key in an HSM, because each version needs a backup first",
 );
 
-/// An object that this node and most voters have just signed with.
+pub const HSM_OBJECT_IN_USE: InvalidRequest = InvalidRequest::BadField(
+    "hsm_id",
+    "names an object that a key version already uses; `claviger key list` shows the keys in the HSM",
+);
+
+/// An object that this node and most voters have just used.
 pub struct TestedHsmKey {
     /// The version that stands for the object, or will do so.
     pub material: MaterialId,
@@ -56,7 +62,7 @@ pub(super) fn check_new_hsm_key(algorithm: Algorithm, options: &KeyOptions) -> R
 }
 
 /// Adds the tested object as a version. Only a key's first version becomes primary at once: later ones wait for a rotation, so
-/// that the HSM can be backed up before they sign.
+/// that the HSM can be backed up before they are used.
 pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
@@ -72,18 +78,101 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
         )
         .into());
     }
-    txn_ctx.require_feature_level(FeatureLevel::HSM_KEYS)?;
+    let encrypts = key.algorithm == Algorithm::Aes256Gcm;
+    txn_ctx.require_feature_level(if encrypts { FeatureLevel::HSM_ENCRYPTION_KEYS } else { FeatureLevel::HSM_KEYS })?;
+
     let number = number.map_or_else(|| next_version_number(txn_ctx, key), Ok)?;
+    if encrypts && key.versions.is_empty() && number != 1 {
+        let why = "must be 1 for a new AES key, because its ID follows from that object; attach version 1 first";
+        return Err(InvalidRequest::BadField("version", why).into());
+    }
+    drop_unconfirmed_attachment(txn_ctx, draft, key, number);
     if key.find_version(number).is_some() {
         return Err(InvalidRequest::BadField("version", "is a number that this key has already; choose another").into());
     }
     let primary = if key.versions.is_empty() { number } else { key.primary };
 
     let tested = txn_ctx.hsm_key.ok_or(NEEDS_HSM_KEY)?;
-    let version = KeyVersion { origin, ..KeyVersion::new(number, tested.material, txn_ctx.display_time()) };
+    let mut version = KeyVersion { origin, ..KeyVersion::new(number, tested.material, txn_ctx.display_time()) };
+
+    if encrypts {
+        if key.versions.is_empty() {
+            key.id = derive_key_id(&tested.key);
+        }
+        version.material = derive_material_id(&tested.key);
+        version.awaits_hsm_backup = number >= primary;
+
+        if txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &version.material)).is_some() {
+            return Err(HSM_OBJECT_IN_USE.into());
+        }
+    }
+
     add_version_with_material(txn_ctx, draft, key, version, &SecretBytes::from_vec(tested.key.to_bytes()), drbg)?;
     key.primary = primary;
     Ok(())
+}
+
+/// Only its own number opens a lost version's ciphertexts, so a wrong object must not use that number up. Nothing is lost: the
+/// dropped version has never encrypted here, and its object can be attached again.
+fn drop_unconfirmed_attachment(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    key: &mut KeyRecord,
+    number: u32,
+) {
+    let is_replaceable = |version: &KeyVersion| {
+        version.number == number
+            && version.number > key.primary
+            && version.origin == Origin::AttachedInHsm
+            && version.awaits_hsm_backup
+            && matches!(version.state, VersionState::Enabled | VersionState::Disabled)
+    };
+
+    if let Some(index) = key.versions.iter().position(is_replaceable) {
+        let dropped = key.versions.remove(index);
+        draft.delete(txn_ctx.keyring.material_record_key(&key.id, number, &dropped.material));
+    }
+}
+
+/// Ciphertexts name their key and material. Both IDs follow from the objects, so that attaching these objects opens the
+/// ciphertexts again after a restore has lost the key.
+fn derive_key_id(first_object: &HsmKey) -> KeyId {
+    let digest = sha256(&[b"claviger/v1/hsm-key-id\0", &first_object.public_key]);
+    KeyId(*digest.0.first_chunk().expect("half of a digest"))
+}
+
+/// A generated object's `CKA_ID` is its material id.
+fn derive_material_id(object: &HsmKey) -> MaterialId {
+    let from_check_value = |_| *object.public_key.first_chunk().expect("a check value has 32 bytes");
+    MaterialId(object.id[..].try_into().unwrap_or_else(from_check_value))
+}
+
+/// Lets a version encrypt, on an administrator's word that its object is in a backup of the HSM.
+pub fn confirm_hsm_backup(
+    txn_ctx: &TxnContext<'_>,
+    permit: Permit<ConfirmHsmBackup>,
+    number: u32,
+    metadata: TxnMetadata,
+    drbg: &mut Drbg,
+) -> Result<Decision<KeyRecord>, Error> {
+    let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
+    if !key.is_in_hsm() || key.algorithm != Algorithm::Aes256Gcm {
+        let why = "only AES keys in an HSM wait for this confirmation; check the key's name";
+        return Err(InvalidRequest::FailedPrecondition(why).into());
+    }
+
+    let version = key.versions.iter_mut().find(|version| version.number == number).ok_or(InvalidRequest::BadVersion)?;
+    if version.state != VersionState::Disabled {
+        version.state.check_enabled()?;
+    }
+    if version.awaits_hsm_backup {
+        txn_ctx.hsm_key.filter(|tested| tested.material == version.material).ok_or(NEEDS_HSM_KEY)?;
+    }
+
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    draft.changes_nothing = !version.awaits_hsm_backup;
+    version.awaits_hsm_backup = false;
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
 /// The version that a rotation makes primary.
@@ -96,6 +185,10 @@ pub fn next_hsm_version(key: &KeyRecord) -> Result<&KeyVersion, InvalidRequest> 
 /// Rotates a key without adding a version.
 pub(super) fn promote_next_hsm_version(txn_ctx: &TxnContext<'_>, key: &mut KeyRecord) -> Result<(), Error> {
     let next = next_hsm_version(key)?;
+    if next.awaits_hsm_backup {
+        return Err(AWAITS_HSM_BACKUP.into());
+    }
+
     txn_ctx.hsm_key.filter(|tested| tested.material == next.material).ok_or(NEEDS_HSM_KEY)?;
     key.primary = next.number;
     Ok(())
@@ -161,7 +254,8 @@ fn check_can_attach_version(key: &KeyRecord, req: &AttachKeyRequest) -> Result<(
     if !req.labels.is_empty() && req.labels != key.labels {
         return Err(InvalidRequest::BadField("labels", "differ from the labels of the existing key"));
     }
-    if next_hsm_version(key.require_enabled()?).is_ok() {
+    let would_replace = |next: &KeyVersion| req.version.is_none_or(|number| number > next.number);
+    if next_hsm_version(key.require_enabled()?).is_ok_and(would_replace) {
         return Err(InvalidRequest::FailedPrecondition(
             "this key already has a next version: rotate the key, or disable that version",
         ));

@@ -209,7 +209,8 @@ fn choose_key_policy(
     }
 
     let is_aes = algorithm == Algorithm::Aes256Gcm;
-    let default_period_ms = if is_aes { rules.limit_rotation_period(tenant.rotation_period_ms) } else { 0 };
+    let default_period_ms =
+        if is_aes && !options.in_hsm { rules.limit_rotation_period(tenant.rotation_period_ms) } else { 0 };
     let rotation = build_rotation_schedule(is_aes, now, options.rotation_period_ms.unwrap_or(default_period_ms))?;
 
     Ok(KeyPolicy { exportable: options.exportable, protected: options.protected, destroy_wait_ms, rotation })
@@ -238,7 +239,7 @@ fn set_next_rotation(key: &mut KeyRecord, next: Option<UnixMs>, now: UnixMs) -> 
     Ok(())
 }
 
-/// Gives an asymmetric signing key a next version, unless it has an enabled one.
+/// Gives an asymmetric signing key, or a key in an HSM, a next version, unless it has an enabled one.
 ///
 /// # Errors
 /// `NotFound`, `Disabled`, `WrongPurpose`, `TooMany`, `NeedsUpgrade`.
@@ -249,7 +250,9 @@ pub fn prepare_next_signing_key_version(
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
-    key.algorithm.check_purpose(Purpose::Sign).and(key.algorithm.check_purpose(Purpose::PublicKey))?;
+    if !key.is_in_hsm() {
+        key.algorithm.check_purpose(Purpose::Sign).and(key.algorithm.check_purpose(Purpose::PublicKey))?;
+    }
     key.require_enabled()?;
     txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
     let (mut draft, primary) = (TxnDraft::from_permit(txn_ctx, &permit), key.primary);

@@ -79,7 +79,8 @@ pub use grants::{
     read_grants_with_patterns_above, remove_grants,
 };
 pub use hsm_keys::{
-    AttachKeyRequest, NEEDS_HSM_KEY, TestedHsmKey, attach_key, next_hsm_version, read_attachment_mark, read_hsm_key,
+    AttachKeyRequest, HSM_OBJECT_IN_USE, NEEDS_HSM_KEY, TestedHsmKey, attach_key, confirm_hsm_backup, next_hsm_version,
+    read_attachment_mark, read_hsm_key,
 };
 pub use issuers::{delete_issuer, issuer_of_refresher, read_issuers, set_issuer, set_issuer_keys};
 pub use key_list::{KeyList, list_keys};

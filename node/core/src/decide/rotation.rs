@@ -14,7 +14,7 @@ use super::{Decision, TxnContext, TxnMetadata, read_key};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
-use crate::keys::key::{KeyRecord, KeyVersion, VersionState};
+use crate::keys::key::{AWAITS_HSM_BACKUP, KeyRecord, KeyVersion, VersionState};
 use crate::mutation;
 use crate::name::KeyName;
 use crate::policy::{Action, ForceRotateKey, Operation, Permit, RotateKey};
@@ -195,7 +195,12 @@ impl<'d, 'a> Rotation<'d, 'a> {
     fn for_caller<A: Action<On = KeyName>>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Result<Self, Error> {
         let (key, _) = read_existing_key(txn_ctx, permit)?;
         key.require_enabled()?;
-        if key.version_for_encryption().is_err() && !permit.is_held_by_administrator_of_scope() {
+        if let Err(reason) = key.version_for_encryption()
+            && !permit.is_held_by_administrator_of_scope()
+        {
+            if reason == AWAITS_HSM_BACKUP {
+                return Err(reason.into());
+            }
             let message = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
             return Err(InvalidRequest::FailedPrecondition(message).into());
         }

@@ -47,7 +47,7 @@ impl fmt::Display for BrokenRule {
             BrokenRule::Exportable => f.write_str("allows no exportable key; create the key without that option"),
             BrokenRule::Import => f.write_str("allows no key material from outside; let the cluster generate the key"),
             BrokenRule::Hsm => {
-                f.write_str("allows new keys only in an HSM, which holds only signing keys; create one with `claviger key create --protection hsm`")
+                f.write_str("allows new keys only in an HSM; create one with `claviger key create --protection hsm`")
             }
             BrokenRule::DestroyWait { min_ms } => {
                 write!(f, "requires a longer wait before destruction; set at least {}", describe_period(min_ms))

@@ -9,24 +9,25 @@
 //! ciphertext that opens under two contexts. Other keys stay with format 1, which older command lines recognize.
 
 mod context;
+mod derivation;
 mod stream;
 
 pub use context::{CONTEXT_BYTES_MAX, CONTEXT_PAIRS_MAX, ContextError, EncryptionContext};
+pub use derivation::{DerivedKey, HsmDerived, KeyDerivation};
 pub use stream::{
     CHUNK_BYTES, ChunkSealError, Chunker, NONCE_PREFIX_BYTES, SEALED_CHUNK_BYTES, STREAM_HEADER_BYTES, StreamHeader,
     StreamKeyBinding, StreamMessageKey, StreamOpener, StreamSealer,
 };
 
-use crate::codec::{Malformed, Reader, Writer};
-use crate::crypto::kdf::{self, KdfContext, label};
+use crate::codec::{Malformed, Reader};
+use crate::crypto::kdf::label;
 use crate::crypto::{AeadKey, NONCE_BYTES, PLAINTEXT_BYTES_MAX, TAG_BYTES, constant_time_eq, sha256};
 use crate::drbg::Fresh;
 use crate::keys::material::Material;
-use crate::name::{Digest, KeyId, MaterialId};
+use crate::name::{KeyId, MaterialId};
 use crate::record::TenantTag;
-use crate::secret::{Secret32, SecretBytes};
+use crate::secret::SecretBytes;
 use std::fmt;
-use zeroize::Zeroizing;
 
 /// How much longer a ciphertext is than its plaintext, in bytes.
 pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
@@ -141,10 +142,7 @@ impl<'a> Ciphertext<'a> {
 
 /// The key of all messages of one material and salt. One node may keep and share it for up to 2^16 messages or one second. No
 /// Debug, no Clone.
-pub struct MessageKey(DerivedKey);
-
-/// The AEAD key and its commitment, derived for one material, suite and salt.
-struct DerivedKey {
+pub struct MessageKey {
     key: AeadKey,
     commitment: [u8; 32],
     prefix: [u8; PREFIX_BYTES],
@@ -152,78 +150,23 @@ struct DerivedKey {
     tenant: Option<TenantTag>,
 }
 
-impl DerivedKey {
-    /// Derives the key for a header. Fails if the header is of another material, or commits to another key. Compares in constant
-    /// time.
-    fn derive_for_header(
-        material: &Material,
-        header: &CiphertextHeader,
-        suite: Suite,
-        context_digest: Option<&Digest>,
-    ) -> Result<Self, Undecryptable> {
-        let context = material.context();
-        let ours = (ciphertext_format(material), context.key, context.version, context.material);
-        if (header.format, header.key, header.version, header.material) != ours {
-            return Err(Undecryptable);
-        }
-        let derived = DerivedKey::derive(material, &header.salt, suite, context_digest);
-        if constant_time_eq(&header.commitment, &derived.commitment) { Ok(derived) } else { Err(Undecryptable) }
-    }
-
-    /// `context_digest`: SHA-256 of the context, if the key depends on it.
-    fn derive(material: &Material, salt: &[u8; 32], suite: Suite, context_digest: Option<&Digest>) -> Self {
-        let context = material.context();
-        let prefix = encode_header_prefix(
-            suite.magic_bytes(ciphertext_format(material)),
-            context.key,
-            context.version,
-            context.material,
-            salt,
-        );
-        let (key, commitment) = derive_key_and_commitment(material, &prefix, context_digest);
-        DerivedKey { key: AeadKey::new(&key), commitment, prefix, tenant: bound_tenant_tag(material) }
-    }
-}
-
-fn ciphertext_format(material: &Material) -> u8 {
-    if material.context().is_exportable_or_imported() { 2 } else { 1 }
-}
-
-fn bound_tenant_tag(material: &Material) -> Option<TenantTag> {
-    (ciphertext_format(material) == 1).then_some(material.context().tenant)
-}
-
-/// okm64 = KDF(material, "claviger/v1/message", ctx(bytes 0..68, tenant16), 64): key, commitment. A key that is bound to a
-/// context has another label, and that digest as its last field.
-fn derive_key_and_commitment(
-    material: &Material,
-    prefix: &[u8; PREFIX_BYTES],
-    context_digest: Option<&Digest>,
-) -> (Secret32, [u8; 32]) {
-    let mut ctx = KdfContext::new().fixed_width(prefix);
-    if let Some(tenant) = bound_tenant_tag(material) {
-        ctx = ctx.fixed_width(&tenant.0);
-    }
-    let (label, ctx) = match context_digest {
-        Some(context) => (label::BOUND_MESSAGE, ctx.fixed_width(&context.0)),
-        None => (label::MESSAGE, ctx),
-    };
-    let mut okm = Zeroizing::new([0; 64]);
-    kdf::derive_into(&material.aes_key(), label, ctx.as_slice(), okm.as_mut());
-    let (key, commitment) = okm.split_at(32);
-    let key = Secret32::copy_from(key).expect("half of 64 bytes");
-    (key, commitment.try_into().expect("half of 64 bytes"))
-}
-
 impl MessageKey {
-    /// Derives a key to encrypt with.
+    pub fn new(derived: &DerivedKey) -> Self {
+        let DerivedKey { ref secret, commitment, prefix, tenant } = *derived;
+        MessageKey { key: AeadKey::new(secret), commitment, prefix, tenant }
+    }
+
+    /// Derives a key to encrypt with. The material must be in software.
     pub fn for_encryption(material: &Material, salt: Fresh<32>) -> Self {
-        MessageKey(DerivedKey::derive(material, &salt.into_bytes(), Suite::Message, None))
+        let derived = KeyDerivation::for_new_message(material.context(), salt).run_in_software(material);
+        MessageKey::new(&derived.expect("a new message has no commitment yet"))
     }
 
     /// Derives the key for a ciphertext with this header. Fails if the header is of another material, or commits to another key.
+    /// The material must be in software.
     pub fn for_decryption(material: &Material, header: &CiphertextHeader) -> Result<Self, Undecryptable> {
-        DerivedKey::derive_for_header(material, header, Suite::Message, None).map(MessageKey)
+        let derived = KeyDerivation::for_message(material.context(), header)?.run_in_software(material)?;
+        Ok(MessageKey::new(&derived))
     }
 
     /// Encrypts one message of at most [`PLAINTEXT_BYTES_MAX`] bytes, under its own fresh nonce.
@@ -238,12 +181,12 @@ impl MessageKey {
         }
         let nonce = nonce.into_bytes();
         let mut out = Vec::with_capacity(plaintext.len() + OVERHEAD_BYTES);
-        out.extend_from_slice(&self.0.prefix);
+        out.extend_from_slice(&self.prefix);
         out.extend_from_slice(&nonce);
-        out.extend_from_slice(&self.0.commitment);
+        out.extend_from_slice(&self.commitment);
         out.extend_from_slice(plaintext);
         let (head, body) = out.split_at_mut(HEADER_BYTES);
-        let tag = with_aad(head, &self.0.tenant, context, |aad| self.0.key.seal_in_place(&nonce, aad, body));
+        let tag = with_aad(head, &self.tenant, context, |aad| self.key.seal_in_place(&nonce, aad, body));
         out.extend_from_slice(&tag);
         Ok(out)
     }
@@ -251,13 +194,13 @@ impl MessageKey {
     /// Opens a ciphertext that was made with this key. The commitment is compared first, in constant time.
     pub fn open(&self, ciphertext: &Ciphertext<'_>, context: &EncryptionContext) -> Result<SecretBytes, Undecryptable> {
         let head = ciphertext.head;
-        let key_matches = constant_time_eq(&head[..PREFIX_BYTES], &self.0.prefix)
-            & constant_time_eq(&ciphertext.header.commitment, &self.0.commitment);
+        let key_matches = constant_time_eq(&head[..PREFIX_BYTES], &self.prefix)
+            & constant_time_eq(&ciphertext.header.commitment, &self.commitment);
         if !key_matches {
             return Err(Undecryptable);
         }
-        let open = |aad: &[u8]| self.0.key.open(&ciphertext.header.nonce, aad, ciphertext.body);
-        with_aad(head, &self.0.tenant, context, open).ok_or(Undecryptable)
+        let open = |aad: &[u8]| self.key.open(&ciphertext.header.nonce, aad, ciphertext.body);
+        with_aad(head, &self.tenant, context, open).ok_or(Undecryptable)
     }
 }
 
@@ -278,19 +221,6 @@ pub fn decrypt(
     context: &EncryptionContext,
 ) -> Result<SecretBytes, Undecryptable> {
     MessageKey::for_decryption(material, ciphertext.header())?.open(ciphertext, context)
-}
-
-/// Bytes 0..68 of a ciphertext.
-fn encode_header_prefix(
-    magic: [u8; 8],
-    key: KeyId,
-    version: u32,
-    material: MaterialId,
-    salt: &[u8; 32],
-) -> [u8; PREFIX_BYTES] {
-    let mut w = Writer::with_capacity(PREFIX_BYTES);
-    w.raw(&magic).raw(&key.0).u32(version).raw(&material.0).raw(salt);
-    w.into_bytes().try_into().expect("8 and 28 and 32 bytes")
 }
 
 /// "claviger/v1/aad" 00, bytes 0..112, tenant16 in format 1, the context.

@@ -32,6 +32,13 @@ pub const KEY_SIZE_LABEL: &str = "transit-key-size";
 const FORMAT: u16 = 1;
 /// Adds the policy, and the origin and state of each version.
 const FORMAT_WITH_POLICY: u16 = 2;
+/// Adds whether each version awaits a backup of the HSM.
+const FORMAT_WITH_HSM_BACKUPS: u16 = 3;
+
+pub(crate) const AWAITS_HSM_BACKUP: InvalidRequest = InvalidRequest::FailedPrecondition(
+    "a new version of this key exists only in the HSM, and may not encrypt yet: back up the HSM, and then have a cluster \
+     administrator run `claviger key confirm-backup`",
+);
 
 /// Names and values, each a segment.
 pub type Labels = BTreeMap<Segment, Segment>;
@@ -55,16 +62,26 @@ pub struct KeyVersion {
     pub created: UnixMs,
     pub origin: Origin,
     pub state: VersionState,
+    /// True for a version of an encryption key in an HSM, until an administrator has confirmed the backup of its object. Such a
+    /// version decrypts, but does not encrypt.
+    pub awaits_hsm_backup: bool,
 }
 
 impl KeyVersion {
     /// Generated here, and enabled.
     pub fn new(number: u32, material: MaterialId, created: UnixMs) -> Self {
-        KeyVersion { number, material, created, origin: Origin::Generated, state: VersionState::Enabled }
+        KeyVersion {
+            number,
+            material,
+            created,
+            origin: Origin::Generated,
+            state: VersionState::Enabled,
+            awaits_hsm_backup: false,
+        }
     }
 }
 
-/// The part that both formats have.
+/// The part that all formats have.
 impl Canonical for KeyVersion {
     fn write(&self, w: &mut Writer) {
         w.u32(self.number).raw(&self.material.0).u64(self.created.0);
@@ -77,7 +94,7 @@ impl Canonical for KeyVersion {
 /// The metadata of a key, without its material: the plaintext of a record in the key table.
 ///
 /// `versions` is ascending and contains `primary`, and `1 <= min_decrypt <= primary`. Either all versions are in an HSM, or none.
-/// A key in an HSM is an asymmetric signing key that is not exportable and has no rotation schedule.
+/// A key in an HSM is an AES key or an asymmetric signing key that is not exportable and has no rotation schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRecord {
     /// Never changes.
@@ -108,7 +125,8 @@ impl KeyRecord {
 
     /// The version that encrypts and signs, if it is enabled.
     pub fn version_for_encryption(&self) -> Result<&KeyVersion, InvalidRequest> {
-        self.version_for_decryption(self.primary)
+        let version = self.version_for_decryption(self.primary)?;
+        if version.awaits_hsm_backup { Err(AWAITS_HSM_BACKUP) } else { Ok(version) }
     }
 
     /// The version that the next rotation of a signing key makes primary. Verifiers can learn it before it signs.
@@ -158,7 +176,7 @@ impl KeyRecord {
         if number < self.min_decrypt { Err(InvalidRequest::BelowMinimum) } else { Ok(version) }
     }
 
-    /// True if the private keys are in an HSM. A key keeps this property for all its versions.
+    /// True if the secrets are in an HSM. A key keeps this property for all its versions.
     pub fn is_in_hsm(&self) -> bool {
         self.versions.first().is_some_and(|version| version.origin.is_in_hsm())
     }
@@ -180,6 +198,10 @@ impl KeyRecord {
 
     /// The lowest format that holds the record.
     fn lowest_format_that_fits(&self) -> u16 {
+        if self.versions.iter().any(|version| version.awaits_hsm_backup) {
+            return FORMAT_WITH_HSM_BACKUPS;
+        }
+
         let plain =
             |version: &KeyVersion| (version.origin, version.state) == (Origin::Generated, VersionState::Enabled);
         if self.policy == KeyPolicy::default() && self.versions.iter().all(plain) { FORMAT } else { FORMAT_WITH_POLICY }
@@ -228,17 +250,22 @@ impl Canonical for KeyRecord {
         w.u32(self.primary).u32(self.min_decrypt).u64(self.created.0).u64(self.updated.0);
         w.list(&self.versions);
         write_labels(&self.labels, w);
-        if format == FORMAT_WITH_POLICY {
+        if format >= FORMAT_WITH_POLICY {
             self.policy.write(w);
             for version in &self.versions {
                 version.origin.write(w);
                 version.state.write(w);
             }
         }
+        if format == FORMAT_WITH_HSM_BACKUPS {
+            for version in &self.versions {
+                w.bool(version.awaits_hsm_backup);
+            }
+        }
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         let format = r.u16()?;
-        if ![FORMAT, FORMAT_WITH_POLICY].contains(&format) {
+        if !(FORMAT..=FORMAT_WITH_HSM_BACKUPS).contains(&format) {
             return Err(Malformed::Unknown);
         }
         let (id, name) = (KeyId::read(r)?, KeyName::read(r)?);
@@ -247,10 +274,15 @@ impl Canonical for KeyRecord {
         let (created, updated) = (UnixMs(r.u64()?), UnixMs(r.u64()?));
         let (mut versions, labels) = (r.list::<KeyVersion>(VERSIONS_MAX)?, read_labels(r)?);
         let mut policy = KeyPolicy::default();
-        if format == FORMAT_WITH_POLICY {
+        if format >= FORMAT_WITH_POLICY {
             policy = KeyPolicy::read(r)?;
             for version in &mut versions {
                 (version.origin, version.state) = (Origin::read(r)?, VersionState::read(r)?);
+            }
+        }
+        if format == FORMAT_WITH_HSM_BACKUPS {
+            for version in &mut versions {
+                version.awaits_hsm_backup = r.bool()?;
             }
         }
         let record =

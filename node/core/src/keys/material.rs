@@ -146,8 +146,8 @@ impl Material {
 
     /// The key from which ciphertexts derive their message keys.
     pub(crate) fn aes_key(&self) -> Secret32 {
-        let key = Secret32::copy_from(self.secret.expose()).filter(|_| self.context.algorithm == Algorithm::Aes256Gcm);
-        key.expect("only AES keys make ciphertexts")
+        let secret = self.secret().ok().filter(|_| self.context.algorithm == Algorithm::Aes256Gcm);
+        secret.and_then(|secret| Secret32::copy_from(secret.expose())).expect("an AES key in software")
     }
 }
 

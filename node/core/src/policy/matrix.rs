@@ -168,6 +168,7 @@ pub const MATRIX: &[AccessRule] = &[
     new_rule(RestoreKeyVersion, AllowedStates::Open, TENANT_ADMINISTRATOR),
     new_rule(ImportKey, AllowedStates::Open, ADMINISTRATOR),
     new_rule(AttachKey, AllowedStates::Open, ADMINISTRATOR),
+    new_rule(ConfirmHsmBackup, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ExportKeyVersion, AllowedStates::Open, ADMINISTRATOR),
     new_rule(UpdateKeyPolicy, AllowedStates::Open, ADMINISTRATOR),
     new_rule(ForceRotateKey, AllowedStates::Open, ADMINISTRATOR),

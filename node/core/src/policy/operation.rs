@@ -315,6 +315,7 @@ operations! {
     130 Cluster      GetBackupStatus        Cluster,    9 GetClusterStatus,    Unguarded      Other;
     131 Keys         UpdateKeyPolicy        Cluster,    9 UpdateTenant,        Approvable     Other;
     132 Keys         ForceRotateKey         KeyName,    9 RotateKey,           SecurityKey    Other;
+    133 Keys         ConfirmHsmBackup       KeyName,    9 EnableKeyVersion,    Unguarded      Other;
 }
 
 /// The highest number that 0.1.0 reads.

@@ -94,6 +94,7 @@ fn fuzz_remaining_requests_for_panics(bytes: &[u8]) {
     let _ = decode_and_convert(bytes, convert::parse_restore_key_version);
     let _ = decode_and_convert(bytes, convert::parse_import_key);
     let _ = decode_and_convert(bytes, convert::parse_attach_key);
+    let _ = decode_and_convert(bytes, convert::parse_confirm_hsm_backup);
     let _ = decode_and_convert(bytes, convert::parse_export_key_version);
     let _ = decode_and_convert(bytes, convert::parse_sign);
     let _ = decode_and_convert(bytes, convert::parse_verify);

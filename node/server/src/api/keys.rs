@@ -38,6 +38,8 @@ implement_service! {
             parse_restore_key_version => service.restore_key_version => restore_key_version_response;
         ImportKey import_key: parse_import_key => service.import_key => import_key_response;
         AttachKey attach_key: parse_attach_key => service.attach_key => attach_key_response;
+        ConfirmHsmBackup confirm_hsm_backup:
+            parse_confirm_hsm_backup => service.confirm_hsm_backup => confirm_hsm_backup_response;
         ExportKeyVersion export_key_version:
             parse_export_key_version => service.export_key_version => export_key_version_response;
         ListTenants list_tenants: parse_list_tenants => service.list_tenants => list_tenants_response;

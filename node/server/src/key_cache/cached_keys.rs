@@ -7,7 +7,7 @@ use claviger_core::buggify;
 use claviger_core::crypto::private::PrivateKey;
 use claviger_core::decide::{self, KeyUses};
 use claviger_core::error::{Error, InternalError, InvalidRequest};
-use claviger_core::keys::ciphertext::MessageKey;
+use claviger_core::keys::ciphertext::{KeyDerivation, MessageKey};
 use claviger_core::keys::key::{KeyRecord, KeyVersion, LastUse};
 use claviger_core::keys::material::Material;
 use claviger_core::name::KeyName;
@@ -306,9 +306,21 @@ impl CachedKey {
         if let Some(key) = &salt_state.key {
             return Ok(key.clone());
         }
+
         let material = self.load_material_and_record_use(access, number)?;
-        let key = Arc::new(MessageKey::for_encryption(&material, entropy::draw_fresh(access.entropy)));
-        salt_state.key = (salt_state.messages >= SHARED_SALT_MESSAGES_MIN).then(|| key.clone());
+        let salt = entropy::draw_fresh(access.entropy);
+        if !self.record.is_in_hsm() {
+            let key = Arc::new(MessageKey::for_encryption(&material, salt));
+            salt_state.key = (salt_state.messages >= SHARED_SALT_MESSAGES_MIN).then(|| key.clone());
+            return Ok(key);
+        }
+
+        let derivation = KeyDerivation::for_new_message(material.context(), salt);
+        let fetched = access.hsm_keys.get_or_request(&self.record.name, &material, derivation)?;
+        let key = Arc::new(MessageKey::new(&fetched.key));
+        if fetched.claim_for_cache() {
+            *salt_state = SaltState { key: Some(key.clone()), messages: 1, since: access.now };
+        }
         Ok(key)
     }
 

@@ -1,13 +1,13 @@
-//! Encrypts and decrypts streams in chunks. The key is looked up again each time that chunks are processed, and never
-//! kept in between: so a stream stops when its key is disabled.
+//! Encrypts and decrypts streams in chunks. The key is looked up again each time that chunks are processed, so a stream
+//! stops when its key is disabled.
 
-use super::{CachedKey, KeyAccess};
+use super::{CachedKey, KeyAccess, undecryptable_error};
 use claviger_core::algorithm::Purpose;
 use claviger_core::error::{Error, InternalError, InvalidRequest};
 use claviger_core::feature_level::FeatureLevel;
 use claviger_core::keys::ciphertext::{
-    CHUNK_BYTES, ChunkSealError, CiphertextHeader, EncryptionContext, SEALED_CHUNK_BYTES, StreamHeader,
-    StreamKeyBinding, StreamMessageKey, StreamOpener, StreamSealer, Suite, Undecryptable,
+    CHUNK_BYTES, ChunkSealError, CiphertextHeader, EncryptionContext, KeyDerivation, SEALED_CHUNK_BYTES, StreamHeader,
+    StreamKeyBinding, StreamMessageKey, StreamOpener, StreamSealer, Suite,
 };
 use claviger_core::keys::material::Material;
 use claviger_core::name::KeyName;
@@ -73,10 +73,6 @@ impl ChunkProcessor for StreamOpener {
     }
 }
 
-fn undecryptable_error(_: Undecryptable) -> Error {
-    InvalidRequest::Undecryptable.into()
-}
-
 /// The key of a new stream, for a caller that encrypts by itself.
 ///
 /// # Errors
@@ -137,8 +133,17 @@ fn new_stream_sealer(
 ) -> Result<(StreamSealer, Arc<Material>), Error> {
     let key = key_access.key_for_purpose(name, Purpose::Envelope)?;
     let material = key.load_material_and_record_use(key_access, key.record.version_for_encryption()?.number)?;
-    let (salt, prefix) = (entropy::draw_fresh(key_access.entropy), entropy::draw_fresh(key_access.entropy));
-    Ok((StreamSealer::begin(&material, context, binding, salt, prefix), material))
+    let salt = entropy::draw_fresh(key_access.entropy);
+    let prefix = entropy::draw_fresh(key_access.entropy);
+
+    let sealer = if key.record.is_in_hsm() {
+        let derivation = KeyDerivation::for_new_stream(material.context(), context, binding, salt);
+        let fetched = key_access.hsm_keys.get_or_request(name, &material, derivation)?;
+        StreamSealer::begin_with_key(fetched.key.clone(), &material, context, binding, prefix)
+    } else {
+        StreamSealer::begin(&material, context, binding, salt, prefix)
+    };
+    Ok((sealer, material))
 }
 
 /// Begins to decrypt a stream that some version of the key encrypted.
@@ -166,7 +171,16 @@ fn new_stream_opener(
     }
     let header = StreamHeader::parse(header).map_err(|_| InvalidRequest::Undecryptable)?;
     let material = key_access.material_for_stream_header(name, header.header())?;
-    Ok((StreamOpener::begin(&material, context, header).map_err(undecryptable_error)?, material))
+
+    let opener = if material.context().origin.is_in_hsm() {
+        let derivation =
+            KeyDerivation::for_stream(material.context(), context, &header).map_err(undecryptable_error)?;
+        let fetched = key_access.hsm_keys.get_or_request(name, &material, derivation)?;
+        StreamOpener::begin_with_key(fetched.key.clone(), &material, context, header)
+    } else {
+        StreamOpener::begin(&material, context, header).map_err(undecryptable_error)?
+    };
+    Ok((opener, material))
 }
 
 /// Looks up the key of a stream.

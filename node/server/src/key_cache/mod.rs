@@ -5,6 +5,7 @@
 
 mod cached_keys;
 mod chunks;
+mod hsm_keys;
 mod private_keys;
 
 pub use chunks::{
@@ -13,6 +14,7 @@ pub use chunks::{
 };
 
 pub use cached_keys::KeyCache;
+pub use hsm_keys::{DerivationRequest, DerivationResult, FetchedKey, HsmMessageKeys, WAITS_FOR_HSM};
 pub use private_keys::{
     ExportedKeyVersion, PublicKey, PublicKeySet, SignatureEncoding, Signing, SigningState, VersionedSignature,
     build_jwks_of_usable_versions, decapsulate, export_key_version, public_key, sign_with_chosen_version,
@@ -26,7 +28,9 @@ use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::crypto::transit::TransitContext;
 use claviger_core::drbg::Fresh;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_core::keys::ciphertext::{Ciphertext, CiphertextHeader, EncryptionContext, MessageKey, Suite};
+use claviger_core::keys::ciphertext::{
+    Ciphertext, CiphertextHeader, EncryptionContext, KeyDerivation, MessageKey, Suite, Undecryptable,
+};
 use claviger_core::name::KeyName;
 use claviger_core::policy::Permit;
 use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
@@ -68,6 +72,7 @@ pub struct KeyAccess<'a> {
     entropy: &'a dyn Entropy,
     /// The key that was used last. It stays valid, as the view does not change.
     last_key: RefCell<Option<Arc<CachedKey>>>,
+    hsm_keys: &'a HsmMessageKeys,
     /// True on a worker thread, where slow operations are allowed.
     on_worker: bool,
     needs_worker: Cell<bool>,
@@ -190,13 +195,20 @@ pub fn re_encrypt(
 
 impl<'a> KeyAccess<'a> {
     /// `now`: when `view` was read, in monotonic time that also counts suspension.
-    pub fn new(opened: &'a UnsealedKeys, view: &'a LedgerView, now: Duration, entropy: &'a dyn Entropy) -> Self {
+    pub fn new(
+        opened: &'a UnsealedKeys,
+        view: &'a LedgerView,
+        now: Duration,
+        entropy: &'a dyn Entropy,
+        hsm_keys: &'a HsmMessageKeys,
+    ) -> Self {
         KeyAccess {
             opened,
             view,
             now,
             entropy,
             last_key: RefCell::default(),
+            hsm_keys,
             on_worker: false,
             needs_worker: Cell::new(false),
         }
@@ -268,9 +280,16 @@ impl<'a> KeyAccess<'a> {
         let header = parsed.header();
         self.check_key_has_version(&key, header)?;
         let version = key.record.version_for_decryption(header.version)?.number;
+
         let material = key.load_material_and_record_use(self, version)?;
-        let message_key = MessageKey::for_decryption(&material, header).map_err(|_| InvalidRequest::Undecryptable)?;
-        let plaintext = message_key.open(&parsed, context).map_err(|_| InvalidRequest::Undecryptable)?;
+        let message_key = if key.record.is_in_hsm() {
+            let derivation = KeyDerivation::for_message(material.context(), header).map_err(undecryptable_error)?;
+            MessageKey::new(&self.hsm_keys.get_or_request(name, &material, derivation)?.key)
+        } else {
+            MessageKey::for_decryption(&material, header).map_err(undecryptable_error)?
+        };
+
+        let plaintext = message_key.open(&parsed, context).map_err(undecryptable_error)?;
         Ok(DecryptOutput { plaintext, version, is_primary: version == key.record.primary })
     }
 
@@ -319,6 +338,10 @@ impl<'a> KeyAccess<'a> {
     fn was_recovered(&self) -> bool {
         self.view.newest_config().is_some_and(|newest| newest.config.generation > 1)
     }
+}
+
+fn undecryptable_error(_: Undecryptable) -> Error {
+    InvalidRequest::Undecryptable.into()
 }
 
 /// For keys whose ciphertexts have no header. Transit keys check their pairs themselves.

@@ -4,10 +4,11 @@ use super::audit_items::AuditItems;
 use super::audit_versions::VersionedOutput;
 use super::caller_access::CallerAccess;
 use super::crypto::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
+use super::hsm_derivation::{DERIVATION_WAIT, HSM_AWAY};
 use super::stale_reads::ReadAttempts;
 use super::workers::compute_items_on_workers;
 use super::{ReadOptions, ReadView, RequestContext, Service};
-use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
+use crate::key_cache::{DecryptOutput, EncryptOutput, HsmMessageKeys, ReEncryptOutput};
 use claviger_core::audit::OutcomeCode;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::mutation;
@@ -97,15 +98,17 @@ impl Service {
         ctx.set_audited_batch_items(req.to_audit_items(self));
         let BatchRequest { mut items, read } = req;
         let mut attempts = ReadAttempts::new(ctx, read);
+        let hsm_keys = HsmMessageKeys::default();
+
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
             let read = attempts.options();
-            let (_admission, mut read_view) = self.admit_long_call_with_read_view(ctx, read).await?;
+            let (admission, mut read_view) = self.admit_long_call_with_read_view(ctx, read).await?;
             let permit = self.authorize::<A>(ctx.caller()?, Cluster, &read_view);
             if attempts.must_repeat(permit.as_ref().err()) {
                 continue;
             }
             let _permit = permit?;
-            let fast = CallerAccess::new(self, ctx.caller()?, &read_view)
+            let fast = CallerAccess::new(self, ctx.caller()?, &read_view, &hsm_keys)
                 .run_inline_unless_slow(|access| execute_items(access, &items));
             let answers = match fast {
                 Some(answers) => answers,
@@ -117,8 +120,15 @@ impl Service {
                     drop(read_view);
                     let answer =
                         |item: &Result<U, Error>, _: &ReadView, access: &CallerAccess<'_>| execute_item(access, item);
-                    let turns =
-                        compute_items_on_workers(&ctx.service, ctx.caller()?, start, ctx.time_left(), items, answer);
+                    let turns = compute_items_on_workers(
+                        &ctx.service,
+                        ctx.caller()?,
+                        start,
+                        ctx.time_left(),
+                        &hsm_keys,
+                        items,
+                        answer,
+                    );
                     let (answers, limit);
                     (answers, items, limit) = Box::pin(turns).await;
                     // The workers may take longer than a read view stays valid. The answers are valid for the last read
@@ -130,6 +140,20 @@ impl Service {
                     answers?
                 }
             };
+
+            if hsm_keys.has_requests() {
+                drop((answers, read_view, admission));
+                // The rest of the time is for the items that do not need the HSM.
+                let wait = ctx.time_left_up_to(DERIVATION_WAIT) * 3 / 4;
+                Box::pin(self.fetch_message_keys(ctx.caller()?, &hsm_keys, wait)).await;
+                continue;
+            }
+            // Clients ask another node only if the whole call fails.
+            let is_hsm_away = answers.iter().any(|answer| answer.as_ref().err() == Some(&HSM_AWAY));
+            if is_hsm_away && answers.iter().all(Result::is_err) {
+                return Err(HSM_AWAY);
+            }
+
             // Newer records do not help an item that could not be parsed.
             let parsed_answers = answers.iter().zip(&items).filter(|(_, item)| item.is_ok());
             if attempts.must_repeat(parsed_answers.filter_map(|(answer, _)| answer.as_ref().err())) {

@@ -3,7 +3,7 @@
 
 use super::{ReadView, Service};
 use crate::authorizer::CallerRights;
-use crate::key_cache::KeyAccess;
+use crate::key_cache::{HsmMessageKeys, KeyAccess};
 use claviger_core::error::Error;
 use claviger_core::policy::{Action, Caller, Permit};
 
@@ -15,9 +15,14 @@ pub struct CallerAccess<'a> {
 
 impl<'a> CallerAccess<'a> {
     /// If the node is sealed, each use of a key returns that error.
-    pub(super) fn new(service: &'a Service, caller: &Caller, read_view: &'a ReadView) -> Self {
+    pub(super) fn new(
+        service: &'a Service,
+        caller: &Caller,
+        read_view: &'a ReadView,
+        hsm_keys: &'a HsmMessageKeys,
+    ) -> Self {
         let rights = service.authorizer.rights_of(caller, &read_view.ledger, read_view.opened.as_deref());
-        CallerAccess { rights, key_access: service.key_access(read_view) }
+        CallerAccess { rights, key_access: service.key_access(read_view, hsm_keys) }
     }
 
     pub(super) fn allowing_slow_operations(self) -> Self {

@@ -3,7 +3,8 @@
 //! The caller sends pieces of any size, which are cut into chunks of one size. The node processes a few chunks at a
 //! time with one read view. It takes that view after the chunks arrived, and checks the caller's rights and the key's
 //! state in it. A chunk is sent only while that view is fresh enough; otherwise both are checked again. So an
-//! acknowledged revocation stops a stream at its next chunk. A stream holds no key, and only a few chunks.
+//! acknowledged revocation stops a stream at its next chunk. A stream holds only a few chunks, and no key but its own if an
+//! HSM has derived that.
 //!
 //! The call that opens the stream has an audit record. All chunks share a second record, which counts them. It is
 //! written before the last chunk is sent, or when the stream fails.
@@ -15,7 +16,7 @@ use super::crypto::COMPUTE_ATTEMPTS_MAX;
 use super::idle_timeout::{IdleTimeoutStream, IdleTimer};
 use super::{ReadOptions, ReadView, RequestContext, Service};
 pub use crate::key_cache::ChunkProcessor;
-use crate::key_cache::{self, StreamKey};
+use crate::key_cache::{self, HsmMessageKeys, StreamKey};
 use crate::send_tracker::STREAM_IDLE_MS_MAX;
 use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use claviger_core::keys::ciphertext::{Chunker, EncryptionContext, StreamHeader, StreamOpener, StreamSealer};
@@ -151,10 +152,19 @@ impl Service {
         self.check_seal_state_permits_operation(ctx.operation())?;
         let caller = ctx.caller()?;
         let admission = self.limits.streams.try_admit(caller)?;
+        let hsm_keys = HsmMessageKeys::default();
+
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
             let read = ReadOptions { min_revision: req.min_revision(), allow_stale_ms: 0 };
             let read_view = ctx.await_read_view(read).await?;
-            let processor = req.authorize_and_create_processor(&CallerAccess::new(self, caller, &read_view))?;
+            let processor = req.authorize_and_create_processor(&CallerAccess::new(self, caller, &read_view, &hsm_keys));
+            if hsm_keys.has_requests() {
+                drop(read_view);
+                self.fetch_keys_for_call(ctx, &hsm_keys).await?;
+                continue;
+            }
+
+            let processor = processor?;
             if self.has_time_to_send(read_view.age_limit()) {
                 ctx.bind_output_to_read_view(&read_view, [processor.header().header().version, 0]);
                 return Ok(self.new_chunk_stream(
@@ -292,7 +302,8 @@ where
         self.service.check_seal_state_permits_operation(C::CHUNK_OPERATION)?;
         let read_view = self.service.await_read_view(ReadOptions::default()).await?;
         let key = {
-            let access = CallerAccess::new(&self.service, &self.caller, &read_view);
+            let no_hsm_keys = HsmMessageKeys::default();
+            let access = CallerAccess::new(&self.service, &self.caller, &read_view, &no_hsm_keys);
             let permit = access.authorize::<C::RequiredAction>(self.name.clone())?;
             key_cache::look_up_stream_key(access.key_access()?, permit, &self.header).map(Arc::new)?
         };

@@ -6,7 +6,9 @@ use super::caller_access::CallerAccess;
 use super::stale_reads::ReadAttempts;
 use super::workers::ReservedWorker;
 use super::{ReadOptions, ReadView, RequestContext, Service};
-use crate::key_cache::{self, DecryptOutput, EncryptOptions, EncryptOutput, KeyAccess, ReEncryptOutput};
+use crate::key_cache::{
+    self, DecryptOutput, EncryptOptions, EncryptOutput, HsmMessageKeys, KeyAccess, ReEncryptOutput,
+};
 use claviger_core::crypto::scheme::OaepHash;
 use claviger_core::error::{Error, UnavailableReason};
 use claviger_core::keys::ciphertext::EncryptionContext;
@@ -240,8 +242,8 @@ impl Service {
         self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
     }
 
-    /// Takes a read view, and lets `work` authorize and compute; repeats that if the view became too old meanwhile. The
-    /// keys must already be set in `ctx`.
+    /// Takes a read view, and lets `work` authorize and compute; repeats that if it lacked a key from the HSM, or if the
+    /// view became too old meanwhile. The keys must already be set in `ctx`.
     pub(super) async fn run_key_operation<T: VersionedOutput + Send + 'static>(
         &self,
         ctx: &RequestContext,
@@ -249,11 +251,27 @@ impl Service {
         mut work: impl Fn(&CallerAccess<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, u64), Error> {
         let mut attempts = ReadAttempts::new(ctx, read);
+        let hsm_keys = HsmMessageKeys::default();
+        let mut reusable_limit = None;
+
         for _ in 0..COMPUTE_ATTEMPTS_MAX {
             let read = attempts.options();
+            let limit = match reusable_limit.take() {
+                Some(limit) => limit,
+                None => ctx.await_freshness(read).await?,
+            };
+
             let (output, read_view);
             ((output, work), read_view) =
-                self.run_inline_or_on_worker(ctx, ctx.await_read_view(read).await?, read, work).await?;
+                self.run_inline_or_on_worker(ctx, self.current_read_view(limit), read, &hsm_keys, work).await?;
+
+            if hsm_keys.has_requests() {
+                let limit = read_view.age_limit();
+                drop(read_view);
+                Box::pin(self.fetch_keys_for_call(ctx, &hsm_keys)).await?;
+                reusable_limit = limit.has_half_of_max_age_left(self.boottime()).then_some(limit);
+                continue;
+            }
             if attempts.must_repeat(output.as_ref().err()) {
                 continue;
             }
@@ -273,13 +291,15 @@ impl Service {
         ctx: &RequestContext,
         read_view: ReadView,
         read: ReadOptions,
+        hsm_keys: &HsmMessageKeys,
         work: W,
     ) -> Result<((T, W), ReadView), Error>
     where
         T: Send + 'static,
         W: Fn(&CallerAccess<'_>) -> T + Send + 'static,
     {
-        if let Some(output) = CallerAccess::new(self, ctx.caller()?, &read_view).run_inline_unless_slow(&work) {
+        if let Some(output) = CallerAccess::new(self, ctx.caller()?, &read_view, hsm_keys).run_inline_unless_slow(&work)
+        {
             return Ok(((output, work), read_view));
         }
         let limit = read_view.age_limit();
@@ -287,13 +307,23 @@ impl Service {
         // Boxed, so that the futures of fast calls stay small.
         Box::pin(async move {
             let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
-            Ok(worker.run_on_blocking_thread(move |_, access| (work(access), work)).await)
+            Ok(worker.run_on_blocking_thread(hsm_keys.clone(), move |_, access| (work(access), work)).await)
         })
         .await
     }
 
     /// Access to the keys with this read view; `Sealed` if the node is sealed.
-    pub(super) fn key_access<'a>(&'a self, read_view: &'a ReadView) -> Result<KeyAccess<'a>, Error> {
-        Ok(KeyAccess::new(read_view.unsealed_keys()?, &read_view.ledger, read_view.taken_at, &*self.env.entropy))
+    pub(super) fn key_access<'a>(
+        &'a self,
+        read_view: &'a ReadView,
+        hsm_keys: &'a HsmMessageKeys,
+    ) -> Result<KeyAccess<'a>, Error> {
+        Ok(KeyAccess::new(
+            read_view.unsealed_keys()?,
+            &read_view.ledger,
+            read_view.taken_at,
+            &*self.env.entropy,
+            hsm_keys,
+        ))
     }
 }

@@ -154,16 +154,21 @@ impl Service {
         result
     }
 
-    /// Uses the key only if it has failed before or looks wrong, because the HSM's own log would show signatures that our audit log lacks.
+    /// Signs only with a key that has failed before or looks wrong, because the HSM's own log would show signatures that our audit log lacks.
     async fn check_hsm_object(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
         let signer = self.hsm_signer().ok_or(HsmKeyFailed::Missing)?;
         let key_type =
             HsmKeyType::for_algorithm(algorithm).map_err(|why| HsmKeyFailed::Unsupported(why.to_string()))?;
-        self.look_up(|| signer.find(key.id.clone(), key.export)).await?;
+        self.look_up(|| signer.find(key_type, key.id.clone(), key.export)).await?;
+
         let public_key = self.look_up(|| signer.read_public_key(key_type, key.id.clone(), key.export)).await;
+        if key_type == HsmKeyType::Hmac {
+            return if public_key? == key.public_key { Ok(()) } else { Err(HsmKeyFailed::WrongCheckValue) };
+        }
+
         let is_other_key = public_key.is_ok_and(|found| found != key.public_key);
         if is_other_key || self.hsm_inventory.state.lock().suspect_ids.contains(&key.id) {
-            self.sign_test_message(algorithm, key).await?;
+            self.test_hsm_object(algorithm, key).await?;
             self.hsm_inventory.state.lock().suspect_ids.remove(&key.id);
         }
         Ok(())
@@ -201,7 +206,7 @@ impl Service {
                 }
                 Err(why) => {
                     if !known.contains(&version) {
-                        tracing::error!(id, version, %why, "this node cannot sign with a key version in the HSM");
+                        tracing::error!(id, version, %why, "this node cannot use a key version in the HSM");
                     }
                     // The object that comes back must be the right one.
                     self.hsm_inventory.suspect(&key.id);

@@ -3,7 +3,7 @@
 use super::caller_limit::CallsMax;
 use super::{CallerLimit, RequestContext, Service};
 use claviger_core::algorithm::Algorithm;
-use claviger_core::crypto::hsm_key::{HsmKey, HsmSignRequest, VerifiedSignature};
+use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, HsmSignRequest, VerifiedSignature};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::name::KeyName;
 use claviger_env::entropy;
@@ -59,7 +59,7 @@ impl HsmSigning {
     pub(super) fn log_failure(&self, id: &[u8], why: &HsmKeyFailed) {
         let mut logged = self.logged.lock();
         if logged.as_ref().is_none_or(|(last, at)| last != why || runtime::now().since(*at) >= LOG_FAILURE_EVERY) {
-            tracing::warn!(id = HEXLOWER.encode(id), %why, "this node cannot sign with a key in the HSM");
+            tracing::warn!(id = HEXLOWER.encode(id), %why, "this node cannot use a key in the HSM");
             *logged = Some((why.clone(), runtime::now()));
         }
     }
@@ -119,12 +119,23 @@ impl Service {
         }
     }
 
-    /// The signature never leaves this function.
-    pub(super) async fn sign_test_message(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
+    /// Has the object sign a message, or compute its check value. The signature never leaves this function.
+    pub(super) async fn test_hsm_object(&self, algorithm: Algorithm, key: &HsmKey) -> Result<(), HsmKeyFailed> {
+        if algorithm == Algorithm::Aes256Gcm {
+            return self.compare_check_value(key).await.inspect_err(|why| self.hsm_signing.log_failure(&key.id, why));
+        }
+
         let nonce = entropy::draw_fresh(&*self.env.entropy).into_bytes();
         let request = HsmSignRequest::for_test(key.clone(), algorithm, nonce);
         let request = request.map_err(|error| HsmKeyFailed::Unsupported(error.to_string()))?;
         self.request_hsm_signature(request, HSM_SIGN_WAIT).await.map(drop)
+    }
+
+    async fn compare_check_value(&self, key: &HsmKey) -> Result<(), HsmKeyFailed> {
+        let signer = self.hsm_signer().ok_or_else(no_module)?;
+        let found =
+            await_hsm(HSM_SIGN_WAIT, signer.read_public_key(HsmKeyType::Hmac, key.id.clone(), key.export)).await?;
+        if found == key.public_key { Ok(()) } else { Err(HsmKeyFailed::WrongCheckValue) }
     }
 
     /// Logs a failure.
@@ -136,7 +147,7 @@ impl Service {
         let id = request.key.id.clone();
         let result = match self.hsm_signer() {
             Some(signer) => await_hsm(wait, signer.sign(request)).await,
-            None => Err(HsmKeyFailed::Unavailable("this node has no PKCS #11 module under [hsm]".into())),
+            None => Err(no_module()),
         };
         result.inspect_err(|why| {
             self.hsm_signing.log_failure(&id, why);
@@ -145,6 +156,10 @@ impl Service {
             }
         })
     }
+}
+
+pub(super) fn no_module() -> HsmKeyFailed {
+    HsmKeyFailed::Unavailable("this node has no PKCS #11 module under [hsm]".into())
 }
 
 /// The HSM may still work on a call that has timed out.

@@ -1,6 +1,6 @@
-//! Generates, attaches and promotes key versions in the HSM.
+//! Generates, attaches, confirms and promotes key versions in the HSM.
 //!
-//! Snapshots do not hold these keys. So this node and most voters must sign with an object before a version relies on it, and a node
+//! Snapshots do not hold these keys. So this node and most voters must use an object before a version relies on it, and a node
 //! deletes only an object that it has just generated and that no transaction can commit.
 
 use super::hsm_signing::await_hsm;
@@ -13,7 +13,7 @@ use claviger_core::crypto::hsm_key::{HsmKey, HsmKeyType, hsm_label};
 use claviger_core::decide::{self, AttachKeyRequest, Decision, NEEDS_HSM_KEY, TestedHsmKey, TxnContext, TxnMetadata};
 use claviger_core::drbg::Drbg;
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
-use claviger_core::keys::key::KeyRecord;
+use claviger_core::keys::key::{KeyRecord, KeyVersion};
 use claviger_core::mutation;
 use claviger_core::name::{KeyName, MaterialId, NodeId};
 use claviger_core::policy::{Action, Permit};
@@ -46,6 +46,12 @@ pub struct AttachKeyParams {
     pub id: Vec<u8>,
     /// None to read it from the token.
     pub public_key: Option<Vec<u8>>,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+pub struct ConfirmHsmBackupParams {
+    pub name: KeyName,
+    pub version: u32,
     pub idempotency_key: OptionalIdempotencyKey,
 }
 
@@ -143,20 +149,44 @@ impl Service {
         result
     }
 
-    /// For a rotation: the object may have been lost since the version was prepared.
-    pub(super) async fn test_next_hsm_version_and_commit<A: Action<On = KeyName>>(
+    /// For a rotation or a confirmation: the object may have been lost since its version was added.
+    pub(super) async fn test_hsm_version_and_commit<A: Action<On = KeyName>>(
         &self,
         change: &PendingChange<'_, impl DecideKey<A>>,
+        choose_version: impl Fn(&KeyRecord) -> Option<&KeyVersion>,
     ) -> Result<KeyWithRevision, Error> {
         let (algorithm, material, key) = self.inspect_local_records(|txn_ctx| {
             let (key, _) = decide::read_key(txn_ctx, &change.name)?.ok_or(InvalidRequest::NotFound)?;
-            // A concurrent rotation may have promoted the version. A retry then gets the right answer.
-            let next = decide::next_hsm_version(&key).map_err(|_| UnavailableReason::Contended)?;
-            Ok((key.algorithm, next.material, decide::read_hsm_key(txn_ctx, &key, next.number)?))
+            // Another call may have changed the version. A retry then gets the right answer.
+            let version = choose_version(&key).ok_or(UnavailableReason::Contended)?;
+            Ok((key.algorithm, version.material, decide::read_hsm_key(txn_ctx, &key, version.number)?))
         })?;
+
         self.hsm_signer().ok_or(NO_HSM)?;
         let tested = self.test_with_members(algorithm, material, key).await?;
         self.commit_with_tested_key(change, &tested).await
+    }
+
+    pub async fn confirm_hsm_backup(
+        &self,
+        ctx: &RequestContext,
+        req: ConfirmHsmBackupParams,
+    ) -> Result<KeyWithRevision, Error> {
+        let ConfirmHsmBackupParams { name, version, idempotency_key } = req;
+        ctx.set_audited_key(&name);
+        ctx.set_audit_details(vec![decide::subject::for_key_version(Some(version))]);
+
+        let decide = |txn_ctx: &TxnContext<'_>, permit, metadata, drbg: &mut Drbg| {
+            decide::confirm_hsm_backup(txn_ctx, permit, version, metadata, drbg)
+        };
+        match self.commit_change(ctx, name.clone(), idempotency_key.clone(), &decide).await {
+            Err(error) if error == NEEDS_HSM_KEY => {}
+            result => return result,
+        }
+
+        let change = PendingChange { ctx, name, idempotency_key, decide };
+        let result = self.test_hsm_version_and_commit(&change, |key| key.find_version(version)).await;
+        self.prefer_earlier_result(&change, result).await
     }
 
     pub async fn attach_key(&self, ctx: &RequestContext, req: AttachKeyParams) -> Result<KeyWithRevision, Error> {
@@ -175,7 +205,10 @@ impl Service {
             let tested = self.test_with_members(wanted.algorithm, self.new_material_id(), key).await?;
 
             let mark = decide::read_attachment_mark(&self.ledger.view());
-            self.check_object_unused(&tested.key).await?;
+            // Message keys depend on their version's number. So a lost version can get its object back even if that was first
+            // attached under a wrong number.
+            let may_renumber = wanted.algorithm == Algorithm::Aes256Gcm && wanted.version.is_some();
+            self.check_object_unused(&tested.key, may_renumber.then_some(&name)).await?;
 
             let decide_if_still_unused = |txn_ctx: &TxnContext<'_>, permit, metadata, drbg: &mut Drbg| {
                 if decide::read_attachment_mark(txn_ctx.view) != mark {
@@ -227,7 +260,7 @@ impl Service {
         };
         let key = HsmKey { id, public_key, export };
         // The members' test would take five seconds to fail.
-        match self.sign_test_message(algorithm, &key).await {
+        match self.test_hsm_object(algorithm, &key).await {
             Err(HsmKeyFailed::WrongSignature) => {
                 let why = "the object's signature does not match the public key: check the ID, the algorithm and the public key";
                 Err(InvalidRequest::FailedPrecondition(why).into())
@@ -237,12 +270,10 @@ impl Service {
     }
 
     /// If two keys shared an object, disabling one of them would not stop its signatures.
-    async fn check_object_unused(&self, key: &HsmKey) -> Result<(), Error> {
-        for name in self.list_hsm_keys(Duration::ZERO).await? {
+    async fn check_object_unused(&self, key: &HsmKey, except_by: Option<&KeyName>) -> Result<(), Error> {
+        for name in self.list_hsm_keys(Duration::ZERO).await?.into_iter().filter(|name| Some(name) != except_by) {
             if self.read_hsm_versions(&name)?.iter().any(|(.., used)| used.public_key == key.public_key) {
-                let why =
-                    "names an object that a key version already uses; `claviger key list` shows the keys in the HSM";
-                return Err(InvalidRequest::BadField("hsm_id", why).into());
+                return Err(decide::HSM_OBJECT_IN_USE.into());
             }
         }
         Ok(())
@@ -265,7 +296,7 @@ impl Service {
         MaterialId(entropy::draw_fresh(&*self.env.entropy).into_bytes())
     }
 
-    /// Refuses unless this node and most voters sign with the key.
+    /// Refuses unless this node and most voters can use the key.
     async fn test_with_members(
         &self,
         algorithm: Algorithm,
@@ -297,7 +328,7 @@ impl Service {
 
         if failing.contains(&self.config.node) {
             // This node can tell the caller the exact reason.
-            self.sign_test_message(algorithm, &key).await.map_err(log_and_convert)?;
+            self.test_hsm_object(algorithm, &key).await.map_err(log_and_convert)?;
             failing.remove(&self.config.node);
         }
         if !most_voters_sign(&failing) {
@@ -308,7 +339,7 @@ impl Service {
             tracing::warn!(
                 id = HEXLOWER.encode(&key.id),
                 ?nodes,
-                "some members cannot sign with this key; copy it into their HSMs"
+                "some members cannot use this key; copy it into their HSMs"
             );
         }
         Ok(TestedHsmKey { material, key })
@@ -346,7 +377,7 @@ impl Service {
     /// A sealed node answers too.
     pub(crate) async fn answer_hsm_key_test(&self, test: &peer::TestHsmKey) -> peer::HsmKeyTested {
         let signs = match (Algorithm::from_number(test.algorithm), HsmKey::from_bytes(&test.reference)) {
-            (Some(algorithm), Ok(key)) => self.sign_test_message(algorithm, &key).await.is_ok(),
+            (Some(algorithm), Ok(key)) => self.test_hsm_object(algorithm, &key).await.is_ok(),
             _ => false,
         };
         if signs {

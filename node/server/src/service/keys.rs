@@ -148,7 +148,7 @@ impl Service {
         self.commit_change::<DisableKey, _>(ctx, req.name, req.idempotency_key, decide::disable_key).await
     }
 
-    /// Adds the next version to a signing key, without making it the primary one.
+    /// Adds the next version to a signing key or a key in an HSM, without making it the primary one.
     pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
         ctx.set_audited_key(&req.name);
         self.commit_new_key_version::<PrepareKeyVersion>(
@@ -182,7 +182,7 @@ impl Service {
             let commit = async {
                 let result = match A::OPERATION {
                     Operation::RotateKey | Operation::ForceRotateKey => {
-                        self.test_next_hsm_version_and_commit(&change).await
+                        self.test_hsm_version_and_commit(&change, |key| decide::next_hsm_version(key).ok()).await
                     }
                     _ => self.generate_hsm_key_and_commit(&change, algorithm).await,
                 };

@@ -27,6 +27,7 @@ mod denial;
 mod feature_level;
 mod grants;
 mod health;
+mod hsm_derivation;
 mod hsm_inventory;
 mod hsm_signing;
 mod hsm_status;
@@ -61,6 +62,7 @@ pub(crate) use clock_watch::ClockWatch;
 pub(crate) use cluster_time::tick_cluster_time_loop;
 pub(crate) use feature_level::FeatureLevelWatch;
 pub(crate) use health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
+pub(crate) use hsm_derivation::HsmDerivations;
 pub(crate) use hsm_inventory::{HsmInventory, check_hsm_keys_loop};
 pub(crate) use hsm_signing::HsmSigning;
 pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
@@ -80,7 +82,7 @@ pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 pub use data_keys::{DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX};
 pub use grants::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
 pub use hsm_status::AutoUnsealState;
-pub use hsm_versions::AttachKeyParams;
+pub use hsm_versions::{AttachKeyParams, ConfirmHsmBackupParams};
 pub use key_policy::UpdateKeyPolicyParams;
 pub use key_transfer::{ExportRequest, ImportRequest};
 pub use key_versions::KeyVersionRequest;
@@ -165,6 +167,7 @@ pub struct Service {
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) hsm_findings: HsmFindings,
     pub(crate) hsm_signing: HsmSigning,
+    pub(crate) hsm_derivations: HsmDerivations,
     pub(crate) hsm_inventory: HsmInventory,
 }
 

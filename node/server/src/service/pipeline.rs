@@ -3,7 +3,7 @@
 //!
 //! Items are processed only while gRPC asks for the next answer, a few at a time; an answer that became too old before
 //! it was sent is computed again. So a caller that stops reading stops its stream, and the stream costs no more than
-//! its limits. No key is held between two answers.
+//! its limits. No key is held between two answers, except for the message keys of items that have waited for the HSM.
 
 mod coalescer;
 mod limits;
@@ -16,12 +16,13 @@ use super::audit_items::AuditedKeys;
 use super::audit_versions::VersionedOutput;
 use super::caller_access::CallerAccess;
 use super::crypto::{COMPUTE_ATTEMPTS_MAX, DecryptRequest, EncryptRequest, KeyOperation, ReEncryptRequest};
+use super::hsm_derivation::DERIVATION_WAIT;
 use super::idle_timeout::{IdleTimeoutStream, IdleTimer};
 use super::request_context::{Audited, PendingResponse};
 use super::workers::compute_items_on_workers;
 use super::{AgeLimit, ReadOptions, ReadView, RequestContext, Service, check_seal_state_allows};
 use crate::call_origin::CallOrigin;
-use crate::key_cache::{DecryptOutput, EncryptOutput, ReEncryptOutput};
+use crate::key_cache::{DecryptOutput, EncryptOutput, HsmMessageKeys, ReEncryptOutput, WAITS_FOR_HSM};
 use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
 use claviger_core::policy::action::Pipeline as MayPipeline;
 use claviger_core::policy::{Caller, Cluster, NodeSealState, Operation};
@@ -98,6 +99,7 @@ struct ItemGroup {
     /// The result of their shared read index round. If it is an error, each item is answered with it.
     limit: Result<AgeLimit, Error>,
     read_attempts: usize,
+    hsm_keys: HsmMessageKeys,
 }
 
 /// A computed item, kept until its answer is sent.
@@ -109,8 +111,14 @@ struct ComputedItem {
     pending: PendingResponse<(PipelineOutput, u64)>,
 }
 
-/// Items of one group that were computed together, and the rest of the group.
-type ComputedBatch = (Vec<ComputedItem>, ItemGroup);
+/// Items of one group that were computed together.
+struct ComputedBatch {
+    computed: Vec<ComputedItem>,
+    /// The items that lack a message key from the HSM.
+    needs_hsm: Option<ItemGroup>,
+    /// The items that the batch had no room for.
+    rest: ItemGroup,
+}
 
 /// The answers of a pipeline. The stream ends without an error when the caller has sent its last item. Otherwise it
 /// answers the items under way, and then returns the error that ended it.
@@ -126,6 +134,8 @@ struct PipelineStream<S> {
     coalescer: ItemCoalescer,
     /// Groups that wait for their read view.
     awaiting_read_index: FuturesUnordered<BoxFuture<'static, ItemGroup>>,
+    /// Other items overtake these groups, so that a slow HSM delays only its own keys.
+    awaiting_hsm: FuturesUnordered<BoxFuture<'static, ItemGroup>>,
     /// Groups that have their read view.
     ready: VecDeque<ItemGroup>,
     computing: Option<BoxFuture<'static, ComputedBatch>>,
@@ -169,6 +179,7 @@ impl Service {
             arrived: Vec::new(),
             coalescer: ItemCoalescer::default(),
             awaiting_read_index: FuturesUnordered::new(),
+            awaiting_hsm: FuturesUnordered::new(),
             ready: VecDeque::new(),
             computing: None,
             computed: VecDeque::new(),
@@ -193,26 +204,58 @@ impl Service {
         group
     }
 
+    async fn await_message_keys(self: Arc<Self>, caller: Caller, group: ItemGroup) -> ItemGroup {
+        // A task of its own: other calls may wait for the same key, and a stream that its caller does not read is not polled.
+        let service = self.clone();
+        let hsm_keys = group.hsm_keys.clone();
+        let wait = self.config.request_wait.min(DERIVATION_WAIT);
+        let fetched = runtime::spawn(async move { service.fetch_message_keys(&caller, &hsm_keys, wait).await }).await;
+
+        match (fetched, &group.limit) {
+            (Err(_), _) => ItemGroup { limit: Err(UnavailableReason::Stopping.into()), ..group },
+            (Ok(_), Ok(limit)) if limit.has_half_of_max_age_left(self.boottime()) => group,
+            (Ok(_), _) => self.await_group_freshness(group).await,
+        }
+    }
+
     /// Computes some items of a group with the records as they are now, and writes their audit records in one batch.
     async fn compute_and_audit_batch(self: Arc<Self>, caller: Caller, mut group: ItemGroup) -> ComputedBatch {
         let batch_size = group.next_batch_size();
-        let (mut pending, mut requests) = (Vec::with_capacity(batch_size), Vec::with_capacity(batch_size));
         let items = group.items.drain(..batch_size).collect();
-        let (answers, items) = self.compute_items(&caller, (group.limit.clone(), group.read), items).await;
-        for (QueuedItem { id, req, ctx, bytes, attempts }, answer) in items.into_iter().zip(answers) {
-            pending.push(PendingResponse { ctx, answer });
-            requests.push((id, req, bytes, attempts + 1));
+        let (answers, items) = self.compute_items(&caller, &group, items).await;
+
+        let mut pending = Vec::with_capacity(batch_size);
+        let mut requests = Vec::with_capacity(batch_size);
+        let mut needs_hsm = VecDeque::new();
+        for (item, answer) in items.into_iter().zip(answers) {
+            if answer.as_ref().err() == Some(&WAITS_FOR_HSM) {
+                needs_hsm.push_back(item);
+                continue;
+            }
+            pending.push(PendingResponse { ctx: item.ctx, answer });
+            requests.push((item.id, item.req, item.bytes, item.attempts + 1));
         }
-        RequestContext::audit_batch(&self, &mut pending).await;
+
+        if !pending.is_empty() {
+            RequestContext::audit_batch(&self, &mut pending).await;
+        }
+
+        let needs_hsm = (!needs_hsm.is_empty()).then(|| ItemGroup {
+            items: needs_hsm,
+            read: group.read,
+            limit: group.limit.clone(),
+            read_attempts: 0,
+            hsm_keys: std::mem::take(&mut group.hsm_keys),
+        });
         let to_computed = |((id, req, bytes, attempts), pending)| ComputedItem { id, req, bytes, attempts, pending };
-        (requests.into_iter().zip(pending).map(to_computed).collect(), group)
+        ComputedBatch { computed: requests.into_iter().zip(pending).map(to_computed).collect(), needs_hsm, rest: group }
     }
 
     /// Computes in place, or on a worker if an item is slow.
     async fn compute_items(
         self: &Arc<Self>,
         caller: &Caller,
-        (limit, read): (Result<AgeLimit, Error>, ReadOptions),
+        group: &ItemGroup,
         items: Vec<QueuedItem>,
     ) -> (Vec<Result<(PipelineOutput, u64), Error>>, Vec<QueuedItem>) {
         let execute_all = |items: &[QueuedItem], read_view: &ReadView, access: &CallerAccess<'_>| -> Vec<_> {
@@ -220,26 +263,28 @@ impl Service {
         };
         let fail_all =
             |error: Error, items: Vec<QueuedItem>| (items.iter().map(|_| Err(error.clone())).collect(), items);
-        let limit = match limit {
+        let limit = match group.limit.clone() {
             Ok(limit) => limit,
             Err(error) => return fail_all(error, items),
         };
         let read_view = self.current_read_view(limit);
-        if let Some(answers) = CallerAccess::new(self, caller, &read_view)
+        if let Some(answers) = CallerAccess::new(self, caller, &read_view, &group.hsm_keys)
             .run_inline_unless_slow(|access| execute_all(&items, &read_view, access))
         {
             return (answers, items);
         }
         drop(read_view);
         // A task of its own: a stream that its caller does not read is not polled, and must hold neither a worker nor the keys.
-        let (service, caller) = (self.clone(), caller.clone());
+        let service = self.clone();
+        let caller = caller.clone();
+        let hsm_keys = group.hsm_keys.clone();
+        let read = group.read;
         let slow = runtime::spawn(async move {
             let answer = |item: &QueuedItem, read_view: &ReadView, access: &CallerAccess<'_>| {
                 execute_item(&item.ctx, &item.req, read_view, access)
             };
-            match compute_items_on_workers(&service, &caller, (limit, read), service.config.request_wait, items, answer)
-                .await
-            {
+            let wait = service.config.request_wait;
+            match compute_items_on_workers(&service, &caller, (limit, read), wait, &hsm_keys, items, answer).await {
                 (Ok(answers), items, _) => (answers, items),
                 (Err(error), items, _) => fail_all(error, items),
             }
@@ -352,6 +397,7 @@ impl ItemGroup {
             read,
             limit: Err(UnavailableReason::Overloaded.into()),
             read_attempts: 0,
+            hsm_keys: HsmMessageKeys::default(),
         }
     }
 
@@ -464,6 +510,10 @@ where
         while let Poll::Ready(Some(group)) = self.awaiting_read_index.poll_next_unpin(cx) {
             self.ready.push_back(group);
         }
+        while let Poll::Ready(Some(group)) = self.awaiting_hsm.poll_next_unpin(cx) {
+            self.ready.push_back(group);
+        }
+
         if self.computing.is_none() {
             let mut group = self.ready.pop_front()?;
             let is_stale = group.limit.as_ref().is_ok_and(|limit| !self.service.is_still_fresh(*limit));
@@ -476,9 +526,15 @@ where
             }
             self.computing = Some(Box::pin(self.service.clone().compute_and_audit_batch(self.caller.clone(), group)));
         }
-        let Poll::Ready((computed, mut rest)) = self.computing.as_mut()?.poll_unpin(cx) else { return None };
+
+        let Poll::Ready(batch) = self.computing.as_mut()?.poll_unpin(cx) else { return None };
+        let ComputedBatch { computed, needs_hsm, mut rest } = batch;
         self.computing = None;
         self.computed.extend(computed);
+
+        if let Some(group) = needs_hsm {
+            self.awaiting_hsm.push(Box::pin(self.service.clone().await_message_keys(self.caller.clone(), group)));
+        }
         if !rest.items.is_empty() {
             // The group has made progress, so its remaining items get the full number of read attempts again.
             rest.read_attempts = 0;

@@ -3,6 +3,7 @@
 use super::caller_access::CallerAccess;
 use super::caller_limit::CallsMax;
 use super::{Admission, AgeLimit, CallerLimit, PerCaller, ReadOptions, ReadView, Service};
+use crate::key_cache::HsmMessageKeys;
 use claviger_core::algorithm::Algorithm;
 use claviger_core::crypto::{private, sha256};
 use claviger_core::error::{Error, UnavailableReason};
@@ -91,13 +92,14 @@ impl ReservedWorker {
     /// The thread stays taken until `work` ends, even if the caller has left.
     pub(super) async fn run_on_blocking_thread<T: Send + 'static>(
         self,
+        hsm_keys: HsmMessageKeys,
         work: impl FnOnce(&ReadView, &CallerAccess<'_>) -> T + Send + 'static,
     ) -> (T, ReadView) {
         runtime::run_blocking(move || {
             let (_permits, read_view) = (self.permits, self.service.current_read_view(self.limit));
             let output = work(
                 &read_view,
-                &CallerAccess::new(&self.service, &self.caller, &read_view).allowing_slow_operations(),
+                &CallerAccess::new(&self.service, &self.caller, &read_view, &hsm_keys).allowing_slow_operations(),
             );
             (output, read_view)
         })
@@ -112,6 +114,7 @@ pub(super) async fn compute_items_on_workers<I, T>(
     caller: &Caller,
     (mut limit, read): (AgeLimit, ReadOptions),
     wait: Duration,
+    hsm_keys: &HsmMessageKeys,
     mut items: Vec<I>,
     answer: fn(&I, &ReadView, &CallerAccess<'_>) -> Result<T, Error>,
 ) -> (Result<Vec<Result<T, Error>>, Error>, Vec<I>, AgeLimit)
@@ -125,7 +128,7 @@ where
             Ok(worker) => worker,
             Err(error) => return (Err(error), items, limit),
         };
-        let turn = worker.run_on_blocking_thread(move |read_view, access| {
+        let turn = worker.run_on_blocking_thread(hsm_keys.clone(), move |read_view, access| {
             let turn_items = items.iter().skip(answers.len()).take(ITEMS_PER_TURN);
             answers.extend(turn_items.map(|item| answer(item, read_view, access)));
             (answers, items)

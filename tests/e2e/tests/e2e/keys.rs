@@ -367,7 +367,7 @@ fn keys_in_an_hsm_still_open_and_sign() {
         for file in *.sig; do app verify -k "${file%.sig}" --version 1 -s "$file" message; done
         admin key get attached > key.txt
         for text in '1 .*attached in HSM' '2 (next) .*generated in HSM' '1  *0a1b2c'; do grep "$text" key.txt; done
-        refused 'cannot sign with it now' app sign -k attached message -o new
+        refused 'cannot use it now' app sign -k attached message -o new
     "#;
     run_bash_script_expecting_success(&folder, script);
     node.kill().unwrap();
@@ -380,6 +380,33 @@ fn keys_in_an_hsm_still_open_and_sign() {
         admin key get attached --output json | grep '"primary_version": *2'
         for file in *.sig; do app sign -k "${file%.sig}" message -o "$file.new"; done
         cmp ec_sign_ed25519.sig{,.new}
+    "#;
+    run_bash_script_expecting_success(&folder, script);
+}
+
+#[test]
+fn aes_keys_in_an_hsm_still_open_and_decrypt() {
+    let folder = Folder::new("format-5-hsm-encryption").unwrap();
+    run_bash_script_expecting_success(&folder, r#"tar -xzf "$TOP/tests/compat/format-5/hsm-encryption.tar.gz""#);
+
+    // This node has no HSM. It also renews the certificates.
+    let mut node = spawn_dev_node_with_options(&folder, &folder.join("node"), &[]).unwrap();
+    wait_until_open_and_parse_banner(&folder, &mut node).unwrap();
+    let script = r#"
+        admin key get wrappable | grep 'under wrap'
+        refused 'claviger key confirm-backup' admin key rotate cards
+    "#;
+    run_bash_script_expecting_success(&folder, script);
+    node.kill().unwrap();
+
+    let script = r#"
+        . node/env
+        export CLAVIGERD_HSM_MODULE=$("$TOP/tools/softhsm-module")
+        SOFTHSM2_CONF=softhsm2.conf CLAVIGERD_LISTEN_CLIENTS=$CLAVIGER_ADDR "${PROGRAM}d" run --config node/clavigerd.toml > log 2>&1 &
+        trap "kill $!; wait" EXIT
+        for _ in {1..300}; do if admin key confirm-backup cards --version 2; then break; else sleep 0.1; fi; done
+        admin key rotate cards
+        for file in message long; do app decrypt -k cards $file.clav | cmp - $file; done
     "#;
     run_bash_script_expecting_success(&folder, script);
 }

@@ -28,7 +28,7 @@ pub fn consequences_note(operation: Operation, body: &[u8]) -> String {
             "\n(The requester may know this key, and so read or forge what it protects. wrapped_key is only a fingerprint.)"
         }
         Operation::AttachKey => {
-            "\n(Programs with the right `sign` on this name can then sign with this object of the HSM. The cluster cannot know who made \
+            "\n(Programs with rights on this name can then use this object of the HSM. The cluster cannot know who made \
              the object, or whether a copy exists elsewhere.)"
         }
         Operation::AddGrants => {

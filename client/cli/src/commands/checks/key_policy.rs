@@ -3,6 +3,7 @@
 
 use super::keys::rotation_age;
 use super::objects::{is_object_in_use, object_age_ms};
+use crate::commands::key::confirm_backup_command;
 use crate::display::{is_in_hsm, pluralize, primary_version, shell_quote, to_unix_ms};
 use crate::period;
 use claviger_client::v1;
@@ -31,7 +32,7 @@ pub fn find_key_violations(key: &v1::Key, rules: KeyRules, now: UnixMs) -> Vec<R
     let is_attached = key.hsm_objects.iter().any(|object| object.attached && object.version == key.primary_version);
     let properties = KeyProperties {
         algorithm,
-        is_exportable: key.exportable,
+        is_exportable: key.exportable || key.hsm_objects.iter().any(|object| object.exportable_under_wrap),
         is_imported: is_attached || primary_version(key).is_some_and(|primary| primary.imported),
         is_in_hsm: is_in_hsm(key),
     };
@@ -104,6 +105,14 @@ pub fn suggest_rotation(key: &v1::Key) -> String {
     let name = shell_quote(&key.name);
     let purposes = Algorithm::from_number(key.algorithm).map_or(&[][..], Algorithm::purposes);
 
+    if is_in_hsm(key) && key.algorithm() == v1::Algorithm::Aes256Gcm && !has_next_version(key) {
+        return format!(
+            "claviger key prepare {name}  # back up the HSM, confirm that, then: claviger key rotate {name}"
+        );
+    }
+    if let Some(confirm) = confirm_backup_command(key) {
+        return format!("{confirm}  # after a backup of the HSM; then: claviger key rotate {name}");
+    }
     if purposes == [Purpose::Sign, Purpose::PublicKey] && !has_next_version(key) {
         let backup = if is_in_hsm(key) { "back up the HSM, " } else { "" };
         return format!(
@@ -132,7 +141,7 @@ fn suggest_replacement(key: &v1::Key, algorithm: Algorithm, rules: KeyRules) -> 
     if rules.require_hsm && HsmKeyType::for_algorithm(algorithm).is_err() {
         let name = shell_quote(&key.name);
         return format!(
-            "claviger key disable {name}  # an HSM holds only signing keys; or set require_hsm only for other tenants"
+            "claviger key disable {name}  # an HSM cannot hold this algorithm; or set require_hsm only for other tenants"
         );
     }
 

@@ -228,6 +228,13 @@ fn find_key_risks(
         findings.push(Note.finding(message, format!("claviger key rotate {quoted}")));
     }
 
+    let awaits_backup = |object: &v1::HsmObject| object.version == key.primary_version && object.awaits_backup;
+    if primary.is_some() && key.hsm_objects.iter().any(awaits_backup) {
+        let message = format!("{short} cannot encrypt until you back up the HSM, and confirm that.");
+        let confirm = format!("claviger key confirm-backup {quoted} --version {}", key.primary_version);
+        findings.push(Note.finding(message, confirm));
+    }
+
     let violations = find_key_violations(key, rules, now);
     if violations.iter().all(|violation| violation.rule != "max_rotation_period") {
         findings.extend(find_late_rotation(key, &short, rules, now));

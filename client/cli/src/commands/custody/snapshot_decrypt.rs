@@ -209,6 +209,13 @@ fn find_key_material(opened: &OpenedSnapshot, path: &Path, header: &CiphertextHe
             .with_next_step("try a newer snapshot, or one of another cluster")
     };
     let (key, material) = found.ok_or_else(missing)?;
+
+    if key.is_in_hsm() {
+        return Err(file_error(path, format!("its key {} is in an HSM, so no snapshot holds it", key.name))
+            .with_next_step(
+                "restore the snapshot to a node that has the HSM's token, or a copy of it: runbook nothing-left",
+            ));
+    }
     if let Err(error) = key.version_for_decryption(header.version) {
         warn(&format!("{}: {} would not have decrypted it: {error}", path.display(), key.name));
     }

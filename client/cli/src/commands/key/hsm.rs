@@ -1,7 +1,8 @@
-//! Keys that stay in an HSM: `claviger key attach`, and what other commands say about such keys.
+//! Keys that stay in an HSM: `claviger key attach` and `key confirm-backup`, and what other commands say about such keys.
 
 use super::{KeyNameArgs, algorithm_parser, collect_unique_labels, full_key_name, key_report, read_public_key};
-use crate::display::is_in_hsm;
+use crate::confirm::confirm_only_if_interactive;
+use crate::display::{is_in_hsm, shell_quote};
 use crate::failure::Failure;
 use crate::output::{CommandReport, format_table, warn};
 use crate::pairs::parse_name_value_pair;
@@ -14,14 +15,25 @@ use claviger_core::crypto::hsm_key::HsmKeyType;
 use std::path::{Path, PathBuf};
 
 pub const ATTACH_EXAMPLES: &str = "\
-Use this command for a key that you generated in the HSM yourself, or that is newer than a restored snapshot. The private \
-key must be sensitive and not extractable, and must not need the PIN for each use. Most voters must be able to sign \
-with it. If KEY is already a key in the \
-HSM, the object becomes its next version, which signs after `claviger key rotate`.
+Use this command for a key that you generated in the HSM yourself, or that is newer than a restored snapshot. The object \
+must be sensitive and not extractable, and must not need the PIN for each use. Most voters must be able to use it. If \
+KEY is already a key in the HSM, the object becomes its next version, and `claviger key rotate` makes that primary.
+
+For aes_256_gcm, the object is a secret key of at least 32 bytes that can compute HMAC-SHA256. If a restore has lost a \
+version of such a key, `claviger inspect` shows the version of a ciphertext. Pass that number with --version. If the \
+whole key is lost, attach the object of version 1 first.
 
 Examples:
   claviger key attach root-ca --hsm-id 0a1b2c --algorithm ec_sign_p384_sha384
-  claviger key attach root-ca --hsm-id 0a1b2c -a ec_sign_p384_sha384 --public-key ca.crt";
+  claviger key attach root-ca --hsm-id 0a1b2c -a ec_sign_p384_sha384 --public-key ca.crt
+  claviger key attach cards --hsm-id 5f0c9e41d27ab836 -a aes_256_gcm --version 2";
+pub const CONFIRM_EXAMPLES: &str = "\
+Snapshots do not hold a key that is in an HSM. If you lose the HSM and its backups, you lose all data that the key has \
+encrypted. So first back up the HSM with the vendor's tools, and check that the backup holds the object that `claviger \
+key get` shows. The cluster cannot check that. Only a cluster administrator can run this command.
+
+Examples:
+  claviger key confirm-backup cards --version 1";
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProtectionLevel {
@@ -37,10 +49,10 @@ pub enum ProtectionLevel {
 pub struct KeyAttachArgs {
     #[command(flatten)]
     key: KeyNameArgs,
-    /// The CKA_ID of the private key, in hexadecimal.
+    /// The CKA_ID of the private or secret key, in hexadecimal.
     #[arg(long, value_name = "ID", value_parser = parse_object_id)]
     hsm_id: ::std::vec::Vec<u8>,
-    /// The key's algorithm: one of the ec_sign or rsa_sign algorithms.
+    /// The key's algorithm: aes_256_gcm, or one of the ec_sign or rsa_sign algorithms.
     #[arg(long, short, value_name = "ALGORITHM", ignore_case = true, value_parser = algorithm_parser())]
     algorithm: Algorithm,
     /// The public key or certificate that the object must match [default: the public key in the token].
@@ -49,13 +61,27 @@ pub struct KeyAttachArgs {
     /// The number that this version had before a recovery lost it [default: the next number].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
-    /// Accept a private key that the HSM can export under wrap. A YubiHSM can back up no other keys. If someone has the PIN and
+    /// Accept a key that the HSM can export under wrap. A YubiHSM can back up no other keys. If someone has the PIN and
     /// can use a wrap key of their own, they can copy such a key.
     #[arg(long)]
     exportable_under_wrap: bool,
     /// A label for the key. Can be used up to 32 times.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_name_value_pair)]
     labels: Vec<(String, String)>,
+}
+
+/// A version whose object is backed up.
+#[derive(Args)]
+#[command(disable_version_flag = true)]
+pub struct ConfirmBackupArgs {
+    #[command(flatten)]
+    key: KeyNameArgs,
+    /// The version whose object the backup holds.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: u32,
+    /// Do not ask for confirmation. The command asks only on a terminal.
+    #[arg(long)]
+    yes: bool,
 }
 
 /// Also accepts the forms that p11tool (`0a:1b`) and PKCS #11 URIs (`%0a%1b`) use.
@@ -86,9 +112,43 @@ pub async fn attach(args: KeyAttachArgs, settings: &CliSettings) -> Result<Comma
     let mut report = key_report(answer.key, answer.revision)?;
     if has_next {
         report.json["next_version"] = newest.into();
-        report.text += &format!("\nversion {newest} signs after the next `claviger key rotate`");
+        report.text += &format!("\nversion {newest} becomes primary at the next `claviger key rotate`");
     }
     Ok(report)
+}
+
+pub async fn confirm_backup(args: ConfirmBackupArgs, settings: &CliSettings) -> Result<CommandReport, Failure> {
+    let client = settings.client_for_slow_calls()?;
+    let name = full_key_name(&args.key, settings)?;
+    let version = args.version;
+
+    let key = client.get_key(&name).await?.key.unwrap_or_default();
+    let waiting = key.hsm_objects.iter().find(|object| object.version == version && object.awaits_backup);
+    if let Some(object) = waiting.filter(|_| !args.yes) {
+        let warning = format!(
+            "If the object {} is lost, all data that version {version} of {name} encrypts is lost too.",
+            hex::encode(&object.id)
+        );
+        confirm_only_if_interactive(&warning, "confirm that a backup of the HSM holds this object")?;
+    }
+
+    let answer = client.confirm_hsm_backup(&name, version).await?;
+    let mut report = key_report(answer.key, answer.revision)?;
+    if version > key.primary_version {
+        report.text += &format!("\nversion {version} encrypts after `claviger key rotate {}`", shell_quote(&name));
+    }
+    Ok(report)
+}
+
+/// None if neither the primary version nor the next one awaits a backup.
+pub fn confirm_backup_command(key: &v1::Key) -> Option<String> {
+    let is_enabled =
+        |number| key.versions.iter().any(|one| one.number == number && one.state() == v1::KeyVersionState::Enabled);
+    let waiting = key
+        .hsm_objects
+        .iter()
+        .rfind(|object| object.awaits_backup && object.version >= key.primary_version && is_enabled(object.version))?;
+    Some(format!("claviger key confirm-backup {} --version {}", shell_quote(&key.name), waiting.version))
 }
 
 /// Returns the key in PEM.
@@ -105,11 +165,12 @@ fn read_expected_key(path: &Path, algorithm: Algorithm) -> Result<String, Failur
 
 /// For every command that adds a version.
 pub fn warn_to_back_up(key: Option<&v1::Key>) {
-    if key.is_some_and(is_in_hsm) {
-        warn(
-            "back up the HSM now: snapshots do not hold this key. `claviger operator status` shows the nodes whose HSM lacks it",
-        );
-    }
+    let Some(key) = key.filter(|key| is_in_hsm(key)) else { return };
+    let next_step = match confirm_backup_command(key) {
+        Some(command) => format!("The new version encrypts only after you then run `{command}`"),
+        None => "`claviger operator status` shows the nodes whose HSM lacks it".to_owned(),
+    };
+    warn(&format!("back up the HSM now: snapshots do not hold this key. {next_step}"));
 }
 
 /// The objects of a key's versions, for `key get`. Empty for other keys.
@@ -134,9 +195,12 @@ pub fn objects_text(key: &v1::Key) -> String {
     let advice = "\nThe objects of destroyed versions are still in the HSM. Before you delete one, check that no other cluster \
          uses the token, and that `claviger key attach` has not given the object to another version or key.";
     let wrappable: String = (key.hsm_objects.iter().filter(|object| object.exportable_under_wrap))
-        .map(|object| format!("\nThe HSM can export the private key of version {} under wrap.", object.version))
+        .map(|object| format!("\nThe HSM can export the object of version {} under wrap.", object.version))
         .collect();
-    format!("\n\n{table}{wrappable}{}", if key.hsm_objects.iter().any(is_destroyed) { advice } else { "" })
+    let waiting = confirm_backup_command(key)
+        .map(|command| format!("\nA version may not encrypt yet. Back up the HSM, and then run `{command}`."))
+        .unwrap_or_default();
+    format!("\n\n{table}{wrappable}{waiting}{}", if key.hsm_objects.iter().any(is_destroyed) { advice } else { "" })
 }
 
 #[cfg(test)]

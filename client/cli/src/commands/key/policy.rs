@@ -44,7 +44,7 @@ pub struct KeyPolicyArgs {
     /// Refuse to import or attach keys, and to register KMIP keys.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     forbid_import: Option<bool>,
-    /// Refuse new keys that are not in an HSM. An HSM holds only signing keys, so this refuses all other new keys.
+    /// Refuse new keys that are not in an HSM. An HSM holds only AES, ec_sign and rsa_sign keys, so this refuses all other new keys.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     require_hsm: Option<bool>,
     /// The shortest wait before a key version or a KMIP object is destroyed, or 0 for no rule.

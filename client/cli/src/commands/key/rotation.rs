@@ -30,7 +30,8 @@ pub const PREPARE_EXAMPLES: &str = "\
 The next version does not sign yet, so you have time to distribute its public key to all verifiers. From now on, each \
 rotation makes the next version the primary version and prepares another one. You can then also rotate the key on a \
 schedule. Under the rule max_rotation_period, the nodes set that schedule themselves. A key in an HSM has no schedule, \
-and needs this command before each rotation.
+and needs this command before each rotation. For an AES key in an HSM, then back up the HSM, and run `claviger key \
+confirm-backup`.
 
 Examples:
   claviger key prepare tokens
@@ -124,10 +125,14 @@ pub async fn prepare_next_signing_version(
     let answer = settings.client_for_slow_calls()?.prepare_key_version(&full_key_name(args, settings)?).await?;
     super::hsm::warn_to_back_up(answer.key.as_ref());
     let next = answer.key.as_ref().and_then(|key| key.versions.last()).map_or(0, |newest| newest.number);
+    let effect = match answer.key.as_ref().map(v1::Key::algorithm) {
+        Some(v1::Algorithm::Aes256Gcm) => "encrypts after the next rotation",
+        _ => "signs after the next rotation: give its public key to all verifiers before that",
+    };
+
     let mut report = key_report(answer.key, answer.revision)?;
     report.json["next_version"] = next.into();
-    report.text +=
-        &format!("\nversion {next} signs after the next rotation: give its public key to all verifiers before that");
+    report.text += &format!("\nversion {next} {effect}");
     Ok(report)
 }
 

@@ -147,7 +147,8 @@ pub async fn destroy(args: KeyDestroyArgs, settings: &CliSettings) -> Result<Com
     let mut report = editor.report()?;
     report.text += &format!("\n\n{last_use} Until the time above, you can undo this: {undo}");
     if is_in_hsm(&editor.key) {
-        report.text += "\nThe private key stays in the HSM until you delete it there. Note its ID now: `claviger key get` shows it.";
+        report.text +=
+            "\nThe object stays in the HSM until you delete it there. Note its ID now: `claviger key get` shows it.";
     }
     Ok(report)
 }

@@ -213,7 +213,7 @@ impl ClusterPlan {
         let (fits, wanted) = match self.open_by.get_ref() {
             OpenBy::Custodians => (
                 self.hsm.is_none() || is_token,
-                "when custodians open the nodes, [hsm] is only for signing keys: set module, token, key and pin_file, and no program",
+                "when custodians open the nodes, [hsm] is only for HSM keys: set module, token, key and pin_file, and no program",
             ),
             OpenBy::Hsm => {
                 (is_token, "this needs an [hsm] section with module, token, key and pin_file, and without program")

@@ -111,6 +111,10 @@ fn hsm_evidence(keys: &[&v1::Key], members: &[v1::NodeStatus]) -> Vec<EvidenceLi
         finding += &format!(" The HSM can export {} under wrap.", key.name);
     }
 
+    if keys.iter().any(|key| key.algorithm() == v1::Algorithm::Aes256Gcm) {
+        finding += " For AES keys, the HSM derives message keys, and the nodes encrypt with these in their memory.";
+    }
+
     let row = |node: &&v1::NodeStatus| {
         vec![node.node.to_string(), node.hsm_keys_missing.map_or("not checked".into(), |count| count.to_string())]
     };

@@ -24,7 +24,7 @@ fn cluster_at(level: FeatureLevel) -> TestCluster {
 fn object(number: u8) -> TestedHsmKey {
     TestedHsmKey {
         material: MaterialId([number; 8]),
-        key: HsmKey { id: vec![number], public_key: vec![number; 91], export: HsmExport::Never },
+        key: HsmKey { id: vec![number; 8], public_key: vec![number; 91], export: HsmExport::Never },
     }
 }
 
@@ -68,7 +68,7 @@ fn a_key_is_created_only_from_a_valid_request_and_a_tested_object() {
     assert_eq!(at_level_7, Err(InvalidRequest::NeedsUpgrade.into()));
     let mut cluster = cluster_at(FeatureLevel::HSM_KEYS);
     for (algorithm, options, field) in [
-        (Algorithm::Aes256Gcm, IN_HSM, "algorithm"),
+        (Algorithm::HmacSha256, IN_HSM, "algorithm"),
         (Algorithm::RsaDecryptOaep2048, IN_HSM, "algorithm"),
         (ALGORITHM, KeyOptions { exportable: true, ..IN_HSM }, "exportable"),
         (ALGORITHM, KeyOptions { rotation_period_ms: Some(DAY_MS), ..IN_HSM }, "rotation_period"),
@@ -148,4 +148,83 @@ fn refuses_a_wrappable_object_until_every_member_reads_its_reference() {
         attach_key(txn_ctx, permit, &req, metadata, drbg)
     });
     assert_eq!(attached, Err(InvalidRequest::NeedsUpgrade.into()));
+}
+
+fn confirm(cluster: &mut TestCluster, version: u32, tested: Option<u8>) -> Result<KeyRecord, Error> {
+    change(cluster, tested, |txn_ctx, permit, metadata, drbg| {
+        confirm_hsm_backup(txn_ctx, permit, version, metadata, drbg)
+    })
+}
+
+#[test]
+fn refuses_an_aes_key_until_every_member_reads_it() {
+    let created = create(&mut cluster_at(FeatureLevel::HSM_KEYS), Algorithm::Aes256Gcm, IN_HSM, Some(1));
+    assert_eq!(created, Err(InvalidRequest::NeedsUpgrade.into()));
+}
+
+#[test]
+fn no_version_encrypts_before_its_backup_is_confirmed() {
+    let mut cluster = cluster_at(FeatureLevel::HSM_ENCRYPTION_KEYS);
+    let key = create(&mut cluster, Algorithm::Aes256Gcm, IN_HSM, Some(1)).unwrap();
+    assert_eq!(key.version_for_encryption(), Err(AWAITS_HSM_BACKUP));
+    assert!(key.version_for_decryption(1).is_ok());
+
+    assert_eq!(confirm(&mut cluster, 1, None), Err(NEEDS_HSM_KEY));
+    assert_eq!(confirm(&mut cluster, 2, Some(1)), Err(InvalidRequest::BadVersion.into()));
+    assert!(confirm(&mut cluster, 1, Some(1)).unwrap().version_for_encryption().is_ok());
+    assert!(confirm(&mut cluster, 1, None).is_ok(), "a repetition needs no test");
+
+    change(&mut cluster, Some(2), decide::prepare_next_signing_key_version).unwrap();
+    assert_eq!(change(&mut cluster, Some(2), decide::rotate_key), Err(AWAITS_HSM_BACKUP.into()));
+    assert_eq!(change(&mut cluster, Some(2), decide::force_rotation), Err(AWAITS_HSM_BACKUP.into()));
+
+    confirm(&mut cluster, 2, Some(2)).unwrap();
+    let key = change(&mut cluster, Some(2), decide::rotate_key).unwrap();
+    assert_eq!(key.version_for_encryption().map(|version| version.number), Ok(2));
+}
+
+#[test]
+fn refuses_to_confirm_the_backup_of_other_keys() {
+    for (algorithm, options) in [(ALGORITHM, IN_HSM), (Algorithm::Aes256Gcm, KeyOptions::default())] {
+        let mut cluster = cluster_at(FeatureLevel::HSM_ENCRYPTION_KEYS);
+        create(&mut cluster, algorithm, options, Some(1)).unwrap();
+        assert!(refusal(confirm(&mut cluster, 1, Some(1))).contains("only AES keys in an HSM"));
+    }
+}
+
+#[test]
+fn an_attached_object_gets_the_ids_that_its_ciphertexts_name() {
+    let ids = |key: KeyRecord| (key.id, key.versions[0].material);
+    let created = create(&mut cluster_at(FeatureLevel::HSM_ENCRYPTION_KEYS), Algorithm::Aes256Gcm, IN_HSM, Some(1));
+
+    let mut restored = cluster_at(FeatureLevel::HSM_ENCRYPTION_KEYS);
+    restored.fork_drbg();
+    assert_eq!(attach(&mut restored, Algorithm::Aes256Gcm, 1).map(ids), created.map(ids));
+}
+
+fn attach_as(cluster: &mut TestCluster, version: u32, tested: u8) -> Result<KeyRecord, Error> {
+    let algorithm = Algorithm::Aes256Gcm;
+    let req = AttachKeyRequest { version: Some(version), algorithm, labels: Labels::new(), export: HsmExport::Never };
+    change(cluster, Some(tested), |txn_ctx, permit, metadata, drbg| attach_key(txn_ctx, permit, &req, metadata, drbg))
+}
+
+#[test]
+fn refuses_to_begin_an_aes_key_with_a_later_version() {
+    let mut cluster = cluster_at(FeatureLevel::HSM_ENCRYPTION_KEYS);
+    assert!(refusal(attach_as(&mut cluster, 2, 2)).contains("attach version 1 first"));
+}
+
+#[test]
+fn a_wrong_object_can_be_replaced_until_its_backup_is_confirmed() {
+    let mut cluster = cluster_at(FeatureLevel::HSM_ENCRYPTION_KEYS);
+    attach_as(&mut cluster, 1, 1).unwrap();
+    attach_as(&mut cluster, 2, 9).unwrap();
+
+    let key = attach_as(&mut cluster, 2, 2).unwrap();
+    let materials: Vec<_> = key.versions.iter().map(|version| version.material).collect();
+    assert_eq!(materials, [MaterialId([1; 8]), MaterialId([2; 8])]);
+    assert!(refusal(attach_as(&mut cluster, 1, 9)).contains("has already"));
+
+    confirm(&mut cluster, 2, Some(2)).unwrap();
+    assert!(refusal(attach_as(&mut cluster, 2, 9)).contains("has already"));
 }

@@ -6,21 +6,23 @@
 //! has [`CHUNK_BYTES`] of plaintext. The last has at least one byte, unless the whole stream is empty. So each plaintext is cut
 //! in exactly one way, and a stream that was truncated, reordered or extended does not open.
 //!
-//! A sealer and an opener hold no key. Their caller checks the rights and the key's state for each chunk, and passes the
-//! material.
+//! The caller of a sealer or an opener checks the rights and the key's state for each chunk, and passes the material. Neither holds a
+//! key, unless an HSM has derived it.
 
+use super::derivation::bound_tenant_tag;
 use super::{
-    CiphertextHeader, DerivedKey, EncryptionContext, HEADER_BYTES, PREFIX_BYTES, Suite, Undecryptable, aad_parts,
-    bound_tenant_tag, derive_key_and_commitment,
+    CiphertextHeader, DerivedKey, EncryptionContext, HEADER_BYTES, KeyDerivation, PREFIX_BYTES, Suite, Undecryptable,
+    aad_parts,
 };
 use crate::codec::Malformed;
-use crate::crypto::{NONCE_BYTES, TAG_BYTES, sha256};
+use crate::crypto::{AeadKey, NONCE_BYTES, TAG_BYTES, sha256};
 use crate::drbg::Fresh;
-use crate::keys::material::Material;
+use crate::keys::material::{Material, MaterialContext};
 use crate::mutation;
 use crate::name::Digest;
 use crate::secret::{Secret32, SecretBytes};
 use std::fmt;
+use std::sync::Arc;
 use zeroize::Zeroizing;
 
 /// Plaintext of every chunk but the last, in bytes.
@@ -107,7 +109,27 @@ impl StreamHeader {
     }
 }
 
-/// The position in a stream. Holds no key.
+impl KeyDerivation {
+    pub fn for_new_stream(
+        material: &MaterialContext,
+        context: &EncryptionContext,
+        binding: StreamKeyBinding,
+        salt: Fresh<32>,
+    ) -> Self {
+        KeyDerivation::new(material, &salt.into_bytes(), Suite::Stream, binding.context_digest(context))
+    }
+
+    /// Fails if the header is of another material.
+    pub fn for_stream(
+        material: &MaterialContext,
+        context: &EncryptionContext,
+        header: &StreamHeader,
+    ) -> Result<Self, Undecryptable> {
+        KeyDerivation::for_header(material, &header.header, Suite::Stream, header.binding.context_digest(context))
+    }
+}
+
+/// The position in a stream.
 struct StreamState {
     header: StreamHeader,
     /// The AAD of every chunk: SHA-256 of a message's AAD.
@@ -116,6 +138,8 @@ struct StreamState {
     context_digest: Option<Digest>,
     /// Number of the next chunk.
     number: u32,
+    /// Set if the material is in an HSM, which is too slow to ask for each chunk.
+    kept_key: Option<Arc<DerivedKey>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,13 +150,19 @@ enum ChunkPosition {
 
 impl StreamState {
     fn new(header: StreamHeader, material: &Material, context: &EncryptionContext) -> Self {
-        let aad = sha256(&aad_parts(&header.head, &bound_tenant_tag(material), context));
-        StreamState { header, aad, context_digest: header.binding.context_digest(context), number: 0 }
+        let aad = sha256(&aad_parts(&header.head, &bound_tenant_tag(material.context()), context));
+        StreamState { header, aad, context_digest: header.binding.context_digest(context), number: 0, kept_key: None }
     }
 
     /// The stream's key. Fails if `material` is not the stream's own.
-    fn derive_key(&self, material: &Material) -> Result<DerivedKey, Undecryptable> {
-        DerivedKey::derive_for_header(material, self.header.header(), Suite::Stream, self.context_digest.as_ref())
+    fn derive_key(&self, material: &Material) -> Result<Arc<DerivedKey>, Undecryptable> {
+        let derivation =
+            KeyDerivation::for_header(material.context(), self.header.header(), Suite::Stream, self.context_digest)?;
+
+        match &self.kept_key {
+            Some(key) => Ok(key.clone()),
+            None => derivation.run_in_software(material).map(Arc::new),
+        }
     }
 
     /// Prefix 7, u32 i, u8 last.
@@ -164,7 +194,7 @@ impl StreamState {
 pub struct StreamSealer(StreamState);
 
 impl StreamSealer {
-    /// Begins a stream under its own salt and nonce prefix.
+    /// Begins a stream under its own salt and nonce prefix. The material must be in software.
     pub fn begin(
         material: &Material,
         context: &EncryptionContext,
@@ -173,16 +203,32 @@ impl StreamSealer {
         prefix: Fresh<NONCE_PREFIX_BYTES>,
     ) -> Self {
         let derived =
-            DerivedKey::derive(material, &salt.into_bytes(), Suite::Stream, binding.context_digest(context).as_ref());
+            KeyDerivation::for_new_stream(material.context(), context, binding, salt).run_in_software(material);
+        let derived = Arc::new(derived.expect("a new stream has no commitment yet"));
+
+        let sealer = StreamSealer::begin_with_key(derived, material, context, binding, prefix);
+        StreamSealer(StreamState { kept_key: None, ..sealer.0 })
+    }
+
+    /// `derived` is the result of [`KeyDerivation::for_new_stream`] with the same arguments. No other stream may use it.
+    pub fn begin_with_key(
+        derived: Arc<DerivedKey>,
+        material: &Material,
+        context: &EncryptionContext,
+        binding: StreamKeyBinding,
+        prefix: Fresh<NONCE_PREFIX_BYTES>,
+    ) -> Self {
         let mut nonce = [0; NONCE_BYTES];
         nonce[NONCE_PREFIX_BYTES] = binding as u8;
         nonce[..NONCE_PREFIX_BYTES].copy_from_slice(&prefix.into_bytes());
+
         let mut head = [0; HEADER_BYTES];
         head[..PREFIX_BYTES].copy_from_slice(&derived.prefix);
         head[PREFIX_BYTES..PREFIX_BYTES + NONCE_BYTES].copy_from_slice(&nonce);
         head[PREFIX_BYTES + NONCE_BYTES..].copy_from_slice(&derived.commitment);
         let header = StreamHeader::parse(&head).expect("a header of our own making");
-        StreamSealer(StreamState::new(header, material, context))
+
+        StreamSealer(StreamState { kept_key: Some(derived), ..StreamState::new(header, material, context) })
     }
 
     /// The header in front of the first chunk.
@@ -218,7 +264,7 @@ impl StreamSealer {
         let derived = self.0.derive_key(material).map_err(|_| ChunkSealError::OtherMaterial)?;
         let mut out = Vec::with_capacity(chunk.size_bytes() + TAG_BYTES);
         out.extend_from_slice(chunk.expose());
-        let tag = derived.key.seal_in_place(&self.0.chunk_nonce(position), &self.0.aad.0, &mut out);
+        let tag = AeadKey::new(&derived.secret).seal_in_place(&self.0.chunk_nonce(position), &self.0.aad.0, &mut out);
         out.extend_from_slice(&tag);
         Ok(out)
     }
@@ -229,7 +275,7 @@ impl StreamSealer {
 pub struct StreamOpener(StreamState);
 
 impl StreamOpener {
-    /// Fails if the header is of another material, or is bound to another context.
+    /// Fails if the header is of another material, or is bound to another context. The material must be in software.
     pub fn begin(
         material: &Material,
         context: &EncryptionContext,
@@ -238,6 +284,16 @@ impl StreamOpener {
         let state = StreamState::new(header, material, context);
         state.derive_key(material)?;
         Ok(StreamOpener(state))
+    }
+
+    /// `derived` is the result of [`KeyDerivation::for_stream`] with the same arguments.
+    pub fn begin_with_key(
+        derived: Arc<DerivedKey>,
+        material: &Material,
+        context: &EncryptionContext,
+        header: StreamHeader,
+    ) -> Self {
+        StreamOpener(StreamState { kept_key: Some(derived), ..StreamState::new(header, material, context) })
     }
 
     pub fn header(&self) -> &StreamHeader {
@@ -271,7 +327,7 @@ impl StreamOpener {
             return Err(Undecryptable);
         }
         let derived = self.0.derive_key(material)?;
-        derived.key.open(&self.0.chunk_nonce(position), &self.0.aad.0, sealed).ok_or(Undecryptable)
+        AeadKey::new(&derived.secret).open(&self.0.chunk_nonce(position), &self.0.aad.0, sealed).ok_or(Undecryptable)
     }
 }
 
@@ -296,12 +352,9 @@ impl StreamMessageKey {
     }
 
     fn from_state(state: &StreamState, material: &Material) -> Self {
-        let prefix = state.header.head.first_chunk().expect("a header is longer than its prefix");
-        StreamMessageKey {
-            header: state.header,
-            key: derive_key_and_commitment(material, prefix, state.context_digest.as_ref()).0,
-            aad: state.aad,
-        }
+        let derived = state.derive_key(material).expect("the stream began with this material");
+        let key = Secret32::copy_from(derived.secret.expose()).expect("32 bytes");
+        StreamMessageKey { header: state.header, key, aad: state.aad }
     }
 }
 

@@ -1,7 +1,10 @@
 //! Tests: ciphertexts open only with their own material and context.
 
 use super::*;
+use crate::crypto::hmac_sha256;
+use crate::crypto::hsm_key::{HsmExport, HsmKey, compute_check_value};
 use crate::keys::material::{Algorithm, MaterialContext, Origin, UsageMask};
+use crate::secret::Secret32;
 use proptest::prelude::*;
 
 fn material_context() -> MaterialContext {
@@ -154,4 +157,38 @@ fn refuses_contexts_with_too_many_too_long_or_duplicate_pairs() {
     assert_eq!(EncryptionContext::new(&[("k", "a"), ("l", ""), ("k", "b")]).err(), Some(ContextError::Duplicate));
     assert_eq!(EncryptionContext::new(&[("k", "a"), ("k", "a")]).err(), Some(ContextError::Duplicate));
     assert!(EncryptionContext::new::<&str, &str>(&[]).unwrap() == EncryptionContext::empty());
+}
+
+/// Derives with an object whose secret is 32 times `byte`. The reference is to the secret of `test_material(5)`.
+fn derive_in_hsm(derivation: &KeyDerivation, byte: u8) -> HsmDerived {
+    let hmac_with = |byte: u8| {
+        move |input: &[u8]| Secret32::copy_from(&hmac_sha256(&test_material(byte).aes_key(), &[input])).ok_or(())
+    };
+
+    let key = HsmKey { id: vec![1], public_key: compute_check_value(&hmac_with(5)).unwrap(), export: HsmExport::Never };
+    derivation.run_in_hsm(&key, hmac_with(byte)).unwrap()
+}
+
+#[test]
+fn an_hsm_derives_the_same_key_as_software() {
+    let derivation = KeyDerivation::for_new_message(&material_context(), Fresh::from_entropy([6; 32]));
+    let HsmDerived::Key(derived) = derive_in_hsm(&derivation, 5) else { panic!("the object is the right one") };
+
+    let sealed = MessageKey::new(&derived).seal(b"a card", &EncryptionContext::empty(), Fresh::from_entropy([7; 12]));
+    assert_eq!(sealed.unwrap(), encrypt_message(b"a card", &EncryptionContext::empty()));
+}
+
+#[test]
+fn a_wrong_object_is_told_from_a_damaged_ciphertext() {
+    let header = *Ciphertext::parse(&encrypt_message(b"a card", &EncryptionContext::empty())).unwrap().header();
+    let new = KeyDerivation::for_new_message(&material_context(), Fresh::from_entropy([6; 32]));
+    let sound = KeyDerivation::for_message(&material_context(), &header).unwrap();
+    let damaged =
+        KeyDerivation::for_message(&material_context(), &CiphertextHeader { salt: [0; 32], ..header }).unwrap();
+
+    assert!(matches!(derive_in_hsm(&sound, 5), HsmDerived::Key(_)));
+    assert!(matches!(derive_in_hsm(&damaged, 5), HsmDerived::Undecryptable));
+    for derivation in [new, sound, damaged] {
+        assert!(matches!(derive_in_hsm(&derivation, 9), HsmDerived::WrongObject));
+    }
 }

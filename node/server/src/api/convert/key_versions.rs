@@ -5,7 +5,9 @@ use super::{
     ConvertResult, bad_field, parse_bounded_bytes, parse_key_name, parse_labels, parse_name, take_idempotency_key,
 };
 use crate::key_cache::ExportedKeyVersion;
-use crate::service::{AttachKeyParams, ExportRequest, ImportRequest, KeyVersionRequest, KeyWithRevision};
+use crate::service::{
+    AttachKeyParams, ConfirmHsmBackupParams, ExportRequest, ImportRequest, KeyVersionRequest, KeyWithRevision,
+};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::hsm_key::{HSM_ID_BYTES_MAX, HsmExport, HsmKeyType};
 use claviger_core::crypto::key_wrap::WrapRecipient;
@@ -121,7 +123,7 @@ pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> Convert
     let algorithm = parse_algorithm(req.algorithm)?;
     let key_type = HsmKeyType::for_algorithm(algorithm)?;
     if req.hsm_id.is_empty() {
-        return Err(bad_field("hsm_id", "must be the CKA_ID of the private key"));
+        return Err(bad_field("hsm_id", "must be the CKA_ID of the private or secret key"));
     }
     let public_key = (!req.public_key.is_empty()).then(|| parse_one_pem_block(req.public_key)).transpose()?;
     if public_key.as_ref().is_some_and(|der| !key_type.is_type_of(der)) {
@@ -143,6 +145,21 @@ pub(in crate::api) fn parse_attach_key(mut req: v1::AttachKeyRequest) -> Convert
 
 pub(in crate::api) fn attach_key_response(key: KeyWithRevision) -> v1::AttachKeyResponse {
     v1::AttachKeyResponse { revision: key.1, key: Some(key_to_proto(key)) }
+}
+
+pub(in crate::api) fn parse_confirm_hsm_backup(
+    mut req: v1::ConfirmHsmBackupRequest,
+) -> ConvertResult<ConfirmHsmBackupParams> {
+    let idempotency_key = take_idempotency_key(&mut req, |req| &mut req.request_id)?;
+    Ok(ConfirmHsmBackupParams {
+        name: parse_key_name(&req.name)?,
+        version: require_nonzero_version(req.version)?,
+        idempotency_key,
+    })
+}
+
+pub(in crate::api) fn confirm_hsm_backup_response(key: KeyWithRevision) -> v1::ConfirmHsmBackupResponse {
+    v1::ConfirmHsmBackupResponse { revision: key.1, key: Some(key_to_proto(key)) }
 }
 
 /// Requires exactly one block, so that custodians cannot be shown a different key from the one that is used.

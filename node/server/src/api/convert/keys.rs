@@ -213,6 +213,7 @@ fn hsm_object_to_proto(version: &KeyVersion) -> v1::HsmObject {
         label: generated.map(hsm_label).unwrap_or_default(),
         attached: version.origin == Origin::AttachedInHsm,
         exportable_under_wrap: false,
+        awaits_backup: version.awaits_hsm_backup,
     }
 }
 

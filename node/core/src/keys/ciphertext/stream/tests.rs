@@ -209,7 +209,9 @@ fn refuses_an_empty_chunk_behind_a_full_one() {
     let header = StreamHeader::parse(&head).unwrap();
     let state = StreamState { number: 1, ..StreamState::new(header, &material, &test_context()) };
     let derived = state.derive_key(&material).unwrap();
-    let empty = derived.key.seal_in_place(&state.chunk_nonce(ChunkPosition::Last), &state.aad.0, &mut []).to_vec();
+    let empty = AeadKey::new(&derived.secret)
+        .seal_in_place(&state.chunk_nonce(ChunkPosition::Last), &state.aad.0, &mut [])
+        .to_vec();
     assert_eq!(open_stream(&join_stream(&head, &[&first, &empty])), None);
 }
 

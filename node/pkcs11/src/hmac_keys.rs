@@ -1,0 +1,69 @@
+//! The PKCS #11 calls for the secrets of AES keys. The token holds each as an HMAC key, and derives message keys from it.
+
+use crate::login::{Login, ObjectQuery};
+use crate::signing_keys::{Failure, use_key};
+use crate::token::is_protected;
+use claviger_core::crypto::hsm_key::{HsmExport, HsmKey, compute_check_value};
+use claviger_core::keys::ciphertext::{DerivedKey, HsmDerived, KeyDerivation};
+use claviger_core::secret::{Secret32, SecretBytes};
+use claviger_env::hsm::HsmKeyFailed;
+use cryptoki::mechanism::Mechanism;
+use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
+use cryptoki::session::Session;
+
+const KEY_BYTES: u64 = 32;
+
+/// Returns the check value.
+pub(crate) fn generate(session: &Session, names: &[Attribute]) -> Result<Vec<u8>, Failure> {
+    let mut template = names.to_vec();
+    template.extend([Attribute::Class(ObjectClass::SECRET_KEY), Attribute::KeyType(KeyType::GENERIC_SECRET)]);
+    template.extend([Attribute::ValueLen(KEY_BYTES.into()), Attribute::Token(true), Attribute::Private(true)]);
+    template.extend([Attribute::Sensitive(true), Attribute::Extractable(false), Attribute::Sign(true)]);
+    // Some mechanisms derive keys from parts of another key, which reveals that key piece by piece.
+    template.push(Attribute::Derive(false));
+    template.extend([Attribute::Encrypt(false), Attribute::Decrypt(false)]);
+    template.extend([Attribute::Wrap(false), Attribute::Unwrap(false)]);
+
+    let key = session.generate_key(&Mechanism::GenericSecretKeyGen, &template)?;
+    if !is_protected(session, key, HsmExport::Never)? {
+        return Err(HsmKeyFailed::Extractable.into());
+    }
+    read_check_value(session, key)
+}
+
+/// Refuses a key that is too short for AES-256, or that other keys may be derived from.
+pub(crate) fn read_check_value(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, Failure> {
+    if let [Attribute::ValueLen(bytes)] = session.get_attributes(key, &[AttributeType::ValueLen])?[..]
+        // Some tokens report 0 for a key that was imported.
+        && (1..KEY_BYTES).contains(&u64::from(bytes))
+    {
+        return Err(HsmKeyFailed::Unsupported(format!("the key has only {bytes} bytes, and needs {KEY_BYTES}")).into());
+    }
+    if session.get_attributes(key, &[AttributeType::Derive])?.contains(&Attribute::Derive(true)) {
+        return Err(HsmKeyFailed::Unsupported("the key has CKA_DERIVE, which can reveal it; unset that".into()).into());
+    }
+
+    compute_check_value(&|input: &[u8]| compute_hmac(session, key, input))
+}
+
+pub(crate) fn derive(
+    login: &Login,
+    key: &HsmKey,
+    derivation: &KeyDerivation,
+) -> Result<Option<DerivedKey>, HsmKeyFailed> {
+    let query = ObjectQuery { id: key.id.clone(), is_hmac_key: true, export: key.export };
+
+    use_key(login, &query, |session, handle| {
+        match derivation.run_in_hsm(key, |input| compute_hmac(session, handle, input))? {
+            HsmDerived::Key(derived) => Ok(Some(derived)),
+            HsmDerived::Undecryptable => Ok(None),
+            HsmDerived::WrongObject => Err(HsmKeyFailed::WrongCheckValue.into()),
+        }
+    })
+}
+
+fn compute_hmac(session: &Session, key: ObjectHandle, input: &[u8]) -> Result<Secret32, Failure> {
+    let output = SecretBytes::from_vec(session.sign(&Mechanism::Sha256Hmac, key, input)?);
+    let wrong_length = || HsmKeyFailed::Unsupported(format!("its HMAC has {} bytes", output.size_bytes())).into();
+    Secret32::copy_from(output.expose()).ok_or_else(wrong_length)
+}
