@@ -5,6 +5,7 @@ import sys
 
 import requests
 from conftest import free_port, running
+from cryptography.hazmat.primitives import serialization
 from manual import PRODUCTS, Cluster, cluster
 
 PAGE = "protocols/barbican", "OpenStack Barbican"
@@ -57,6 +58,13 @@ def test_secrets_are_stored_generated_fetched_and_deleted(cluster: Cluster):
         cluster.restart()
         assert [call("GET", f"{secret}/payload").content for secret in (password, blob)] == [b"two reams", b"\0\xff"]
         assert len(call("GET", f"{key}/payload").content) == 32
-        for secret in (password, blob, key):
+
+        order = call("POST", "orders", type="asymmetric", meta=dict(algorithm="rsa", bit_length=2048)).json()["order_ref"]
+        container = call("GET", call("GET", order).json()["container_ref"]).json()
+        pair = {entry["name"]: entry["secret_ref"] for entry in container["secret_refs"]}
+        private = serialization.load_pem_private_key(call("GET", f"{pair['private_key']}/payload").content, None)
+        assert serialization.load_pem_public_key(call("GET", f"{pair['public_key']}/payload").content) == private.public_key()
+
+        for secret in (password, blob, key, *pair.values()):
             call("DELETE", secret)
         assert list_objects() == []

@@ -15,6 +15,7 @@ from kmip.core import enums
 from kmip.core.enums import Operation as Op
 from test_google import SYMMETRIC, client_of
 from test_kmip import create, on, register
+from test_kmip_key_pairs import create_pair
 from ttlv import exchange, message
 
 DAY = 86400
@@ -91,6 +92,7 @@ NEW_KEY: dict[str, Attempt] = {
     "google": lambda c: c.create_in_google(),
     "kmip create": lambda c: c.kmip(create()),
     "kmip register": lambda c: c.kmip(register(os.urandom(32))),
+    "kmip key pair": lambda c: c.kmip(create_pair()),
 }
 # The other protocols refuse exportable and imported keys under any policy, and cannot set the wait of a new key.
 ATTEMPTS: dict[str, dict[str, Attempt]] = {

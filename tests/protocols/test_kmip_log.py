@@ -20,7 +20,7 @@ def read_log_until(node: Node, text: str) -> str:
 
 def test_each_kind_of_refusal_is_logged_once_and_without_values(node: Node, ask: Ask):
     for _ in range(3):
-        ask((Op.CREATE_KEY_PAIR, {}))
+        ask((Op.DERIVE_KEY, {}))
         ask((Op.LOCATE, dict(attributes=dict(name=dict(name_value="hunter2")))))
         ask(create(attribute("Lease Time", "hunter2")))
         ask(create(attribute("hunter2", 1)))
@@ -29,7 +29,7 @@ def test_each_kind_of_refusal_is_logged_once_and_without_values(node: Node, ask:
     log = read_log_until(node, "speaks KMIP 1.0 to 1.4")
     warnings = [line for line in log.splitlines() if "a KMIP request was refused" in line]
     expected = [
-        ("Create Key Pair", "OperationNotSupported"),
+        ("Derive Key", "OperationNotSupported"),
         ("Locate", "FeatureNotSupported", "Attributes"),
         ("Create", "InvalidField", "Lease Time"),
         ("Create", "InvalidField", "x-"),

@@ -27,14 +27,26 @@ kmip = {{ listen = "127.0.0.1:{0.kmip}", tls12 = true }}
 """
 
 
-def test_a_client_needs_a_certificate_and_tls_1_3(node: Node):
+def test_a_client_needs_a_certificate_and_tls_1_3_except_for_kmip_in_development(node: Node, tenant: str):
     for port in (node.kmip, node.transit):
         with pytest.raises(ssl.SSLError, match="CERTIFICATE_REQUIRED"):
             node.connect(port, who=None).recv(1)
-        with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
-            node.connect(port, newest=ssl.TLSVersion.TLSv1_2)
-    node.admin("operator", "status")
-    assert (node.folder / "node.log").read_text().count("tls12 = true") == 1
+    with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
+        node.connect(node.transit, newest=ssl.TLSVersion.TLSv1_2)
+    assert exchange(node.connect(node.kmip, newest=ssl.TLSVersion.TLSv1_2), LOCATE).result_status == 0
+
+
+def test_a_configured_node_refuses_tls_1_2_for_kmip_and_names_the_setting(tmp_path: Path):
+    node = Node(tmp_path)
+    with node.started():
+        (tmp_path / "node/node.toml").write_text(CONFIG.format(node).replace(", tls12 = true", ""))
+
+    with node.started("run", "--config", "node/node.toml"):
+        for _ in range(2):
+            with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
+                node.connect(node.kmip, newest=ssl.TLSVersion.TLSv1_2)
+        node.admin("operator", "status")
+        assert (node.folder / "node.log").read_text().count("tls12 = true") == 1
 
 
 def test_curl_fails_at_the_grpc_port(node: Node):

@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 from pathlib import Path
 
 import bson
@@ -76,10 +77,24 @@ def test_the_bao_command(node: Node, tenant: str):
     assert re.search(rf"{tenant}/ +transit", bao("secrets", "list"))
 
 
-@pytest.mark.parametrize("seal", ["transit", "kmip"])
-def test_openbao_unseals_itself(node: Node, tenant: str, tmp_path: Path, seal: str):
+def create_unseal_key_pair(node: Node, page: str) -> str:
+    program = re.search(r"^```python\n(.*?)^```", page, re.S | re.M)[1]
+    for theirs, ours in {
+        '"claviger.example.org", 5696': f'"127.0.0.1", {node.kmip}', "openbao.crt": node.cert, "openbao.key": node.key, '"ca.crt"': f'"{node.ca}"',
+    }.items():
+        program = program.replace(theirs, ours)
+    return run(sys.executable, "-W", "ignore", "-c", program).strip()
+
+
+@pytest.mark.parametrize("seal, uses_rsa", [("transit", False), ("kmip", False), ("kmip", True)])
+def test_openbao_unseals_itself(node: Node, tenant: str, tmp_path: Path, seal: str, uses_rsa: bool):
     node.admin("key", "create", f"tenants/{tenant}/keys/unseal")
-    config = re.search(rf'^seal "{seal}" {{.*?^}}', (TOP / "docs/protocols/openbao.md").read_text(), re.S | re.M)[0]
+    page = (TOP / "docs/protocols/openbao.md").read_text()
+    config = re.search(rf'^seal "{seal}" {{.*?^}}', page, re.S | re.M)[0]
+    if uses_rsa:
+        node.allow_objects(f"{tenant}=create,use")
+        config = config.replace('"OBJECT_ID"', f'"{create_unseal_key_pair(node, page)}"\n' + re.search("`(encrypt_alg = .*?)`", page)[1])
+
     for theirs, ours in {
         "claviger.example.org:8200": f"127.0.0.1:{node.transit}", "claviger.example.org:5696": f"127.0.0.1:{node.kmip}",
         "/etc/openbao/ca.crt": node.ca, "/etc/openbao/openbao.crt": node.cert, "/etc/openbao/openbao.key": node.key,

@@ -12,7 +12,7 @@ HVAC_FILES = ["tests/integration_tests/api/secrets_engines/test_transit.py"]
 
 
 @pytest.mark.parametrize("source, files, passed, with_token", [
-    ("pykmip", ["kmip/tests/integration/services/" + name for name in ("test_integration.py", "test_proxykmipclient.py")], 28, False),
+    ("pykmip", ["kmip/tests/integration/services/" + name for name in ("test_integration.py", "test_proxykmipclient.py")], 30, False),
     ("hvac", HVAC_FILES, 37, False),
     ("hvac", HVAC_FILES, 37, True),
 ])

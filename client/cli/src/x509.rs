@@ -36,6 +36,13 @@ pub struct CertificateFacts {
     pub serial: String,
 }
 
+impl CertificateFacts {
+    /// Only an RSA key is itself in DER (RFC 3279 §2.3.1). The keys of other algorithms are far shorter.
+    pub fn has_rsa_key(&self) -> bool {
+        self.public_key.starts_with(&[0x30, 0x82]) && self.public_key.len() > 256
+    }
+}
+
 /// Reads all certificates of a PEM file. Fails if there is none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateFacts>, Failure> {
     parse_pem_certificates(path, &files::read_text(path, PEM_BYTES_MAX)?)

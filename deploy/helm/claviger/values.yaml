@@ -33,6 +33,7 @@ retired: []
 # More settings for clavigerd.toml, by section, as listed in deploy/clavigerd.example.toml. Unknown settings are refused. For example:
 #   audit: { keep_bytes: 7GiB, keep_days_min: 3 }
 #   hsm: { program: [/etc/unwrap/run] }
+#   tls.kmip: { cert: /etc/kmip/tls.crt, key: /etc/kmip/tls.key }
 #   tls.workloads: { example.org: /etc/mesh/ca.crt }
 # Without audit.keep_bytes and audit.keep_days, `helm install` on new volumes limits the audit log to 70% of storage.size, but keeps at least
 # 3 days. Upgrades keep that limit, and never add one. `helm template` and Argo CD use only the limits that you set here.

@@ -20,6 +20,7 @@ pub const ATTRIBUTES_BYTES_MAX: usize = 16 << 10;
 pub const FRAME_BYTES_MAX: usize = 2 << 10;
 
 pub const AES: u32 = 3;
+pub const RSA: u32 = 4;
 
 const FORMAT: u16 = 1;
 
@@ -160,13 +161,18 @@ impl ObjectRecord {
         self.history.last().map_or(ObjectState::PreActive, |(state, _)| *state)
     }
 
-    /// Only an active key protects new data. A revoked one still decrypts and verifies.
+    /// For the uses of a symmetric key.
     pub fn check_use_is_allowed(&self, usage: ObjectUse) -> Result<(), InvalidRequest> {
+        if self.spec.kind != ObjectKind::SymmetricKey || self.spec.wrapped {
+            return Err(InvalidRequest::FailedPrecondition("the object is not a symmetric key that the node can read"));
+        }
+        self.check_state_and_usage_mask(usage)
+    }
+
+    /// Only an active key protects new data. A revoked one still decrypts and verifies.
+    pub(crate) fn check_state_and_usage_mask(&self, usage: ObjectUse) -> Result<(), InvalidRequest> {
         let protects = matches!(usage, ObjectUse::Encrypt | ObjectUse::MacGenerate);
         Err(InvalidRequest::FailedPrecondition(match self.state() {
-            _ if self.spec.kind != ObjectKind::SymmetricKey || self.spec.wrapped => {
-                "the object is not a symmetric key that the node can read"
-            }
             _ if self.spec.usage != 0 && self.spec.usage & usage as u32 == 0 => {
                 "the usage mask of the object does not allow this"
             }
@@ -175,6 +181,18 @@ impl ObjectRecord {
             _ if protects => "the object is revoked: it only decrypts and verifies",
             _ => return Ok(()),
         }))
+    }
+
+    /// True if a caller may learn the material's SHA-256 without the right to export the material.
+    ///
+    /// A digest lets a caller guess a password or a short key. And HMAC replaces a key of more than 64 bytes by its digest
+    /// (RFC 2104 §2), so that digest is as good as the key.
+    pub fn is_digest_harmless(&self, material_bytes: usize) -> bool {
+        match self.spec.kind {
+            ObjectKind::Certificate | ObjectKind::PublicKey | ObjectKind::PrivateKey => true,
+            ObjectKind::SymmetricKey => (16..=64).contains(&material_bytes),
+            ObjectKind::SplitKey | ObjectKind::SecretData | ObjectKind::Opaque => false,
+        }
     }
 }
 

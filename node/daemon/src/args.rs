@@ -65,7 +65,7 @@ pub enum DaemonVerb {
         /// Allow rotation intervals and destruction waiting periods as short as one second, for testing.
         #[arg(long)]
         short_periods: bool,
-        /// Also serve KMIP on this address, such as 127.0.0.1:5696.
+        /// Also serve KMIP on this address, such as 127.0.0.1:5696. This port also accepts TLS 1.2.
         #[arg(long, value_name = "ADDR")]
         kmip: Option<SocketAddr>,
         /// Also serve Vault's Transit API on this address, such as 127.0.0.1:8200.

@@ -245,6 +245,7 @@ fn dev_config(folder: &Path, listen: SocketAddr) -> Result<DaemonConfig, BoxErro
         tls_clients: files("callers-ca.pem", "server.pem", "server.key"),
         tls_peers: files("peers-ca.pem", "peer.pem", "peer.key"),
         tls_tokens: None,
+        tls_kmip: None,
         tls_workloads: BTreeMap::new(),
         // Never dialled: this is the only node.
         peers: BTreeMap::from([(NodeId(1), any.to_string())]),

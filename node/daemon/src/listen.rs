@@ -330,13 +330,13 @@ fn log_tls_incompatibility(error: &io::Error) {
         }
         NoSignatureSchemesInCommon => (
             &LOGGED[1],
-            "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens]",
+            "it lacks the algorithm of this node's certificate; use P-256 in [tls.clients] and [tls.tokens], or RSA in [tls.kmip]",
         ),
         // A client with only RSA key exchange sends no groups, and rustls notices that first.
         NoCipherSuitesInCommon | NoKxGroupsInCommon => (
             &LOGGED[2],
             "it has no cipher suite in common with this node, which needs ECDHE with AES-GCM or ChaCha20; the client may \
-             also need an RSA server certificate",
+             also need an RSA server certificate, which [tls.kmip] can hold",
         ),
         _ => return,
     };

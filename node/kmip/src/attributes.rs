@@ -13,7 +13,9 @@ pub const USAGE_MASK: &str = "Cryptographic Usage Mask";
 pub const PARAMETERS: &str = "Cryptographic Parameters";
 const ALGORITHM: &str = "Cryptographic Algorithm";
 const LENGTH: &str = "Cryptographic Length";
-const ACTIVATION_DATE: &str = "Activation Date";
+pub const ACTIVATION_DATE: &str = "Activation Date";
+pub const OBJECT_TYPE: &str = "Object Type";
+pub const ORIGINAL_CREATION_DATE: &str = "Original Creation Date";
 const POLICY_NAME: &str = "Operation Policy Name";
 
 /// An Activation Date up to this far ahead means "now" by a client's clock.
@@ -30,7 +32,7 @@ const DESCRIPTIVE_ATTRIBUTES: [(&str, u32); 13] = [
     ("Object Group", 0),
     (POLICY_NAME, 0),
     ("Alternative Name", 2),
-    ("Original Creation Date", 2),
+    (ORIGINAL_CREATION_DATE, 2),
     ("Comment", 4),
     ("Description", 4),
     ("Extractable", 4),
@@ -39,7 +41,7 @@ const DESCRIPTIVE_ATTRIBUTES: [(&str, u32); 13] = [
 /// A client that sets one of these relies on a restriction that no node would enforce.
 const NOT_ENFORCED: [&str; 5] =
     [ACTIVATION_DATE, "Deactivation Date", "Process Start Date", "Protect Stop Date", "Usage Limits"];
-/// Standard attributes that other servers derive from an object's material or history.
+/// Standard attributes that follow from an object's material or history. A client can neither set them nor search by them.
 pub const NOT_KEPT: &[&str] = &[
     "Always Sensitive",
     "Certificate Identifier",
@@ -71,12 +73,13 @@ const READ_ONLY: &[&str] = &[
     "Initial Date",
     "Key Value Location",
     "Last Change Date",
-    "Object Type",
+    OBJECT_TYPE,
     "PKCS#12 Friendly Name",
     "State",
     "Unique Identifier",
 ];
 
+#[derive(Clone)]
 pub struct Attribute<'a> {
     pub name: &'a str,
     /// Its place among the attributes of that name.
@@ -189,33 +192,82 @@ impl StoredAttribute {
 
 /// The object that the payload of a Create or a Register asks for.
 pub fn parse_new_object(req: &TtlvItem, now: UnixMs) -> Result<NewObject> {
-    let (kind, template) =
-        (req.required_field(Tag::ObjectType)?, req.required_field(Tag::TemplateAttribute)?.as_structure()?);
+    let kind = req.required_field(Tag::ObjectType)?;
+    let template = req.required_field(Tag::TemplateAttribute)?;
     let kind = ObjectKind::from_number(kind.as_enumeration()?.into())
         .ok_or_else(|| kind.invalid_field_error("one that Query lists"))?;
-    if template.find_field(Tag::Name).is_some() {
-        return Err(
-            ResultReason::ItemNotFound.with_message("this server has no templates: send the attributes themselves")
-        );
-    }
-    template.refuse_unknown_fields(&[Tag::Attribute])?;
 
-    let mut new = NewObject {
-        spec: ObjectSpec::for_raw_bytes(kind, 0, 0, 0),
-        metadata: ObjectMetadata::default(),
-        active: false,
-    };
-    for item in template.fields_with_tag(Tag::Attribute) {
-        let attribute = Attribute::parse(item)?;
-        match attribute.name {
-            ALGORITHM => set_once(ALGORITHM, &mut new.spec.algorithm, attribute.value.as_enumeration()?)?,
-            LENGTH => set_once(LENGTH, &mut new.spec.length_bits, attribute.value.as_integer()?)?,
-            USAGE_MASK => set_once(USAGE_MASK, &mut new.spec.usage, attribute.value.as_integer()?)?,
-            _ if attribute.is_activation_date_already_due(now) => new.active = true,
-            _ => attribute.to_stored()?.add_to(&mut new.metadata),
+    Ok(Template::parse(template, now)?.into_new_object(kind))
+}
+
+/// The attributes of a Template-Attribute (§2.1.8). A number is 0 if the client did not set it.
+#[derive(Clone, Default)]
+pub struct Template {
+    pub algorithm: u32,
+    pub length_bits: u32,
+    pub usage: u32,
+    pub metadata: ObjectMetadata,
+    pub active: bool,
+}
+
+impl Template {
+    fn parse(item: &TtlvItem, now: UnixMs) -> Result<Template> {
+        if item.find_field(Tag::Name).is_some() {
+            return Err(
+                ResultReason::ItemNotFound.with_message("this server has no templates: send the attributes themselves")
+            );
+        }
+        item.refuse_unknown_fields(&[Tag::Attribute])?;
+
+        let mut template = Template::default();
+        for item in item.fields() {
+            let attribute = Attribute::parse(item)?;
+            match attribute.name {
+                ALGORITHM => set_once(ALGORITHM, &mut template.algorithm, attribute.value.as_enumeration()?)?,
+                LENGTH => set_once(LENGTH, &mut template.length_bits, attribute.value.as_integer()?)?,
+                USAGE_MASK => set_once(USAGE_MASK, &mut template.usage, attribute.value.as_integer()?)?,
+                _ if attribute.is_activation_date_already_due(now) => template.active = true,
+                _ => attribute.to_stored()?.add_to(&mut template.metadata),
+            }
+        }
+        Ok(template)
+    }
+
+    /// Empty if `req` lacks the field.
+    pub fn parse_optional(req: &TtlvItem, tag: Tag, now: UnixMs) -> Result<Template> {
+        Ok(req.optional_field(tag, |item| Template::parse(item, now))?.unwrap_or_default())
+    }
+
+    /// Takes each attribute that this template lacks from `defaults`.
+    pub fn with_defaults(mut self, defaults: &Template) -> Template {
+        self.default_to_algorithm_and_length_of(defaults);
+        if self.usage == 0 {
+            self.usage = defaults.usage;
+        }
+        if self.metadata.names.is_empty() {
+            self.metadata.names.clone_from(&defaults.metadata.names);
+        }
+        self.active |= defaults.active;
+
+        let mut inherited = defaults.metadata.attributes.clone();
+        inherited.retain(|default| self.metadata.attributes.iter().all(|own| own.name != default.name));
+        self.metadata.attributes.extend(inherited);
+        self
+    }
+
+    pub fn default_to_algorithm_and_length_of(&mut self, other: &Template) {
+        if self.algorithm == 0 {
+            self.algorithm = other.algorithm;
+        }
+        if self.length_bits == 0 {
+            self.length_bits = other.length_bits;
         }
     }
-    Ok(new)
+
+    pub fn into_new_object(self, kind: ObjectKind) -> NewObject {
+        let spec = ObjectSpec::for_raw_bytes(kind, self.algorithm, self.length_bits, self.usage);
+        NewObject { spec, metadata: self.metadata, active: self.active }
+    }
 }
 
 /// `field` is 0 until it is set.
@@ -261,7 +313,7 @@ fn attributes_set_by_server(object: &ObjectRecord) -> Vec<(&str, TtlvValue)> {
     let spec = &object.spec;
     let mut values = vec![
         ("Unique Identifier", TtlvValue::Text(object.path.id.to_string())),
-        ("Object Type", TtlvValue::Enumeration(spec.kind as u32)),
+        (OBJECT_TYPE, TtlvValue::Enumeration(spec.kind as u32)),
         ("State", TtlvValue::Enumeration(state)),
         (USAGE_MASK, TtlvValue::Integer(spec.usage.cast_signed())),
         ("Last Change Date", object.updated.into()),

@@ -1,7 +1,8 @@
 //! Encrypt, Decrypt, MAC, MAC Verify, RNG Retrieve and Hash (§4.29 to §4.37), each in one part.
 
 use crate::attributes::{self, PARAMETERS};
-use crate::failure::{Result, ResultReason};
+use crate::failure::{KmipFailure, Result, ResultReason};
+use crate::oaep;
 use crate::operations::{BatchContext, PayloadResult, unique_identifier_item};
 use crate::tags::Tag;
 use crate::ttlv::TtlvItem;
@@ -17,6 +18,11 @@ use claviger_server::{ServiceError, call};
 pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult {
     let id = batch.requested_id_or_placeholder(req)?;
     let parameters = given_or_stored_crypto_parameters(batch, req).await?;
+    if oaep::asks_for_rsa(&parameters) {
+        // Boxed, so that the futures of other calls stay small.
+        return Box::pin(oaep::encrypt(batch, id, oaep::parse_input(req, &parameters)?)).await;
+    }
+
     let input = parse_cipher_input(req, &parameters)?;
     check_iv_parameters(&parameters, &input)?;
 
@@ -35,10 +41,16 @@ pub async fn encrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult 
 }
 
 pub async fn decrypt(batch: &BatchContext<'_>, req: &TtlvItem) -> PayloadResult {
-    let (id, mut input) = (
-        batch.requested_id_or_placeholder(req)?,
-        parse_cipher_input(req, &given_or_stored_crypto_parameters(batch, req).await?)?,
-    );
+    let id = batch.requested_id_or_placeholder(req)?;
+    let parameters = given_or_stored_crypto_parameters(batch, req).await?;
+    if oaep::asks_for_rsa(&parameters) {
+        return Box::pin(oaep::decrypt(batch, id, oaep::parse_input(req, &parameters)?)).await;
+    }
+
+    let mut input = parse_cipher_input(req, &parameters)?;
+    if input.iv.is_empty() {
+        return Err(KmipFailure::invalid_message("Decrypt needs the IvCounterNonce that the encryption used"));
+    }
     if let Some(tag) = req.optional_field(Tag::AuthenticatedEncryptionTag, TtlvItem::to_bytes)? {
         if input.mode != CipherMode::Gcm && !tag.is_empty() {
             return Err(
@@ -149,7 +161,11 @@ pub fn parse_cipher_input(req: &TtlvItem, parameters: &TtlvItem) -> Result<Ciphe
     let padding = parameters.optional_field(Tag::PaddingMethod, TtlvItem::as_enumeration)?.unwrap_or(NO_PADDING);
     let tag_bytes =
         parameters.optional_field(Tag::TagLength, TtlvItem::as_integer)?.map_or(TAG_BYTES, |bytes| bytes as usize);
-    let mode = match (algorithm, parameters.required_field(Tag::BlockCipherMode)?.as_enumeration()?, padding) {
+    let mode = parameters.optional_field(Tag::BlockCipherMode, TtlvItem::as_enumeration)?.ok_or_else(|| {
+        ResultReason::MissingData
+            .with_message("CryptographicParameters lacks the field BlockCipherMode for AES, or PaddingMethod for RSA")
+    })?;
+    let mode = match (algorithm, mode, padding) {
         (AES, GCM, NO_PADDING) if tag_bytes == TAG_BYTES => CipherMode::Gcm,
         (AES, CBC, PKCS5) => CipherMode::CbcPkcs7,
         (AES, CBC, NO_PADDING) => CipherMode::Cbc,

@@ -38,6 +38,10 @@ fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
     Some(match operation {
         Query | DiscoverVersions => return None,
         Create => &[Tag::ObjectType, Tag::TemplateAttribute],
+        CreateKeyPair => {
+            &[Tag::CommonTemplateAttribute, Tag::PrivateKeyTemplateAttribute, Tag::PublicKeyTemplateAttribute]
+        }
+        Rekey => &[Tag::UniqueIdentifier, Tag::Offset, Tag::TemplateAttribute],
         Register => &[
             Tag::ObjectType,
             Tag::TemplateAttribute,
@@ -82,7 +86,7 @@ fn payload_fields(operation: KmipOperation) -> Option<&'static [Tag]> {
 }
 
 /// All fields of §3.6. Clients use one set of parameters for several operations, so each reads only those about its algorithm.
-const CRYPTOGRAPHIC_PARAMETERS: &[Tag] = &[
+pub const CRYPTOGRAPHIC_PARAMETERS: &[Tag] = &[
     Tag::BlockCipherMode,
     Tag::PaddingMethod,
     Tag::HashingAlgorithm,

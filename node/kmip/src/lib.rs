@@ -8,12 +8,17 @@ mod failure;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;
+mod key_pair;
 mod known_fields;
+mod links;
 mod locate;
 mod managed_object;
 mod message;
+mod oaep;
 mod operations;
 mod refusal_log;
+mod rekey;
+mod requested_attributes;
 mod tags;
 pub mod ttlv;
 

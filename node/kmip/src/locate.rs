@@ -1,13 +1,17 @@
 //! Locate (§4.9).
 
-use crate::attributes::{self, Attribute, NAME, NOT_KEPT, USAGE_MASK};
+use crate::attributes::{self, Attribute, NAME, NOT_KEPT, OBJECT_TYPE, ORIGINAL_CREATION_DATE, USAGE_MASK};
 use crate::failure::{Result, ResultReason};
+use crate::links::LinkType;
 use crate::message::MINOR_MAX;
 use crate::operations::{BatchContext, PayloadResult, unique_identifier_item};
+use crate::requested_attributes::generation_attributes;
 use crate::tags::Tag;
 use crate::ttlv::{TtlvItem, TtlvValue};
-use claviger_core::object::ObjectRecord;
+use claviger_core::name::ObjectId;
+use claviger_core::object::{ObjectKind, ObjectRecord, ObjectState};
 use claviger_server::call;
+use std::sync::OnceLock;
 
 const CONDITIONS_MAX: usize = 32;
 /// This many identifiers fit into a response.
@@ -29,14 +33,26 @@ pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResu
             as usize;
     let only_archived = wants_only_archived(req)?;
 
+    let wants_public_key = name.is_some() && wanted.iter().any(is_type_public_key);
+    let linked_public_key = OnceLock::new();
     let is_wanted = |object: &ObjectRecord| {
-        !only_archived && matches_all_attributes(&wanted, &attributes::all_attributes(object, MINOR_MAX))
+        if wants_public_key && let Some(id) = find_public_key_with_same_names(object, &wanted) {
+            linked_public_key.get_or_init(|| id);
+        }
+        !only_archived && matches_object(&wanted, object)
     };
-    let found = call!(batch.session, ListObjects, |service, ctx| {
+    let mut found = call!(batch.session, ListObjects, |service, ctx| {
         service
             .find_matching_object_ids(ctx, service.choose_object_tenant(ctx, batch.user).await?, name, is_wanted)
             .await
     })?;
+
+    if let Some(&id) = linked_public_key.get()
+        && !only_archived
+        && Box::pin(matches_apart_from_names(batch, id, &wanted)).await?
+    {
+        found.push(id);
+    }
 
     let page: Vec<_> = found.iter().copied().skip(offset).take(limit).collect();
     if page.len() > RESULTS_MAX {
@@ -49,6 +65,36 @@ pub async fn locate(batch: &mut BatchContext<'_>, req: &TtlvItem) -> PayloadResu
     // Not before 1.3: Ceph's libkmip gives up at this field.
     let count = (batch.minor >= 3).then(|| Tag::LocatedItems.integer(found.len() as u32));
     Ok(count.into_iter().chain(page.into_iter().map(unique_identifier_item)).collect())
+}
+
+fn is_type_public_key(condition: &Attribute<'_>) -> bool {
+    condition.name == OBJECT_TYPE && condition.value.value == TtlvValue::Enumeration(ObjectKind::PublicKey as u32)
+}
+
+/// A name that both halves of a key pair were given is stored only with the private key.
+fn find_public_key_with_same_names(object: &ObjectRecord, wanted: &[Attribute<'_>]) -> Option<ObjectId> {
+    let names: Vec<_> = wanted.iter().filter(|condition| condition.name == NAME).cloned().collect();
+    let is_named = object.spec.kind == ObjectKind::PrivateKey && matches_object(&names, object);
+
+    LinkType::PublicKey.find_target(object).filter(|_| is_named)
+}
+
+async fn matches_apart_from_names(batch: &BatchContext<'_>, id: ObjectId, wanted: &[Attribute<'_>]) -> Result<bool> {
+    let object = match batch.fetch_object(&Tag::RequestPayload.structure([unique_identifier_item(id)])).await {
+        Err(failure) if failure.reason == ResultReason::ItemNotFound => return Ok(false),
+        found => found?,
+    };
+    let others: Vec<_> = wanted.iter().filter(|condition| condition.name != NAME).cloned().collect();
+
+    Ok(object.state() != ObjectState::Destroyed && matches_object(&others, &object))
+}
+
+fn matches_object(wanted: &[Attribute<'_>], object: &ObjectRecord) -> bool {
+    let mut attributes = attributes::all_attributes(object, MINOR_MAX);
+    if wanted.iter().any(|condition| condition.name == ORIGINAL_CREATION_DATE) {
+        attributes.extend(generation_attributes(object, MINOR_MAX));
+    }
+    matches_all_attributes(wanted, &attributes)
 }
 
 /// The standard puts the attributes directly into the payload. Some appliances wrap them in a Template-Attribute.
@@ -72,7 +118,7 @@ fn parse_conditions(req: &TtlvItem) -> Result<Vec<Attribute<'_>>> {
     // An empty result would deny that such an object exists.
     match conditions.iter().find(|one| NOT_KEPT.contains(&one.name)) {
         Some(Attribute { name, .. }) => Err(ResultReason::FeatureNotSupported
-            .with_message(format!("this server does not keep the attribute {name}: search by Name instead"))),
+            .with_message(format!("this server cannot search by the attribute {name}: search by Name instead"))),
         None => Ok(conditions),
     }
 }

@@ -3,12 +3,17 @@
 use crate::failure::{Result, ResultReason};
 use crate::tags::Tag;
 use crate::ttlv::{TtlvItem, TtlvValue};
-use claviger_core::object::{ObjectKind, ObjectSpec};
+use claviger_core::crypto::raw_rsa::{RsaPrivateKeyRef, RsaPublicKeyRef};
+use claviger_core::object::{ObjectKind, ObjectSpec, RSA};
 use claviger_core::secret::SecretBytes;
 
 /// Key Format Types.
 const RAW: u32 = 1;
+const PKCS1: u32 = 3;
+const PKCS8: u32 = 4;
+const X509: u32 = 5;
 const TRANSPARENT_SYMMETRIC: u32 = 7;
+const TRANSPARENT_RSA_PUBLIC: u32 = 0x0b;
 
 fn object_tag(kind: ObjectKind) -> Tag {
     match kind {
@@ -40,36 +45,73 @@ pub fn extract_material(req: &TtlvItem, spec: &mut ObjectSpec) -> Result<SecretB
     Ok(material)
 }
 
-/// Rebuilds the object as it was registered. Only a symmetric key can be returned in another `format`.
+/// Rebuilds the object as it was registered, unless the client asks for another `format`.
 pub fn assemble_object(spec: &ObjectSpec, material: SecretBytes, format: Option<u32>) -> Result<TtlvItem> {
-    let mut object = if spec.frame.is_empty() {
-        default_structure_without_material(spec, RAW)
-    } else {
-        TtlvItem::decode(&spec.frame)?
-    };
-    let stored_format =
-        object.find_field(Tag::KeyBlock).and_then(|block| block.find_field(Tag::KeyFormatType)?.as_enumeration().ok());
-    match format.filter(|format| stored_format.is_some_and(|stored_format| stored_format != *format)) {
-        None => {}
-        Some(format @ (RAW | TRANSPARENT_SYMMETRIC)) if spec.kind == ObjectKind::SymmetricKey && !spec.wrapped => {
-            object = default_structure_without_material(spec, format)
-        }
-        Some(_) => {
-            return Err(ResultReason::KeyFormatTypeNotSupported
-                .with_message("the object is only given in the format that it was registered in"));
-        }
+    let mut object = decode_frame(spec)?;
+
+    if let Some(format) = format.filter(|format| key_format(&object).is_some_and(|stored| stored != *format)) {
+        let key_material = convert_key_material(spec, material, format).ok_or_else(|| {
+            ResultReason::KeyFormatTypeNotSupported
+                .with_message("this object cannot be converted to that format: leave out KeyFormatType")
+        })?;
+        return Ok(build_object(spec, format, key_material));
     }
+
     *find_material_mut(&mut object)? = material.expose_owned();
     Ok(object)
 }
 
-/// The structure around the material, for objects that were generated, or registered through gRPC.
-fn default_structure_without_material(spec: &ObjectSpec, format: u32) -> TtlvItem {
+pub fn encode_pkcs1_frame(spec: &ObjectSpec) -> Vec<u8> {
+    build_object(spec, PKCS1, Tag::KeyMaterial.bytes([])).encode()
+}
+
+/// None for certificates and opaque objects.
+pub fn stored_key_format(spec: &ObjectSpec) -> Option<u32> {
+    key_format(&decode_frame(spec).ok()?)
+}
+
+fn key_format(object: &TtlvItem) -> Option<u32> {
+    object.find_field(Tag::KeyBlock)?.find_field(Tag::KeyFormatType)?.as_enumeration().ok()
+}
+
+/// Symmetric keys that were generated, and objects that were registered through gRPC, have no frame of their own.
+fn decode_frame(spec: &ObjectSpec) -> Result<TtlvItem> {
+    if spec.frame.is_empty() {
+        Ok(build_object(spec, RAW, Tag::KeyMaterial.bytes([])))
+    } else {
+        TtlvItem::decode(&spec.frame)
+    }
+}
+
+fn convert_key_material(spec: &ObjectSpec, material: SecretBytes, format: u32) -> Option<TtlvItem> {
+    let private = || RsaPrivateKeyRef::parse(&material).filter(|_| spec.algorithm == RSA);
+    let public = || RsaPublicKeyRef::parse(material.expose()).filter(|_| spec.algorithm == RSA);
+
+    Some(match (spec.kind, format) {
+        _ if spec.wrapped => return None,
+        (ObjectKind::SymmetricKey, RAW) => Tag::KeyMaterial.bytes(material.expose()),
+        (ObjectKind::SymmetricKey, TRANSPARENT_SYMMETRIC) => {
+            Tag::KeyMaterial.structure([Tag::Key.bytes(material.expose())])
+        }
+        (ObjectKind::PrivateKey, PKCS1) => Tag::KeyMaterial.bytes(private()?.to_pkcs1().expose_owned()),
+        (ObjectKind::PrivateKey, PKCS8) => Tag::KeyMaterial.bytes(private()?.to_pkcs8()?.expose_owned()),
+        (ObjectKind::PublicKey, PKCS1) => Tag::KeyMaterial.bytes(public()?.pkcs1),
+        (ObjectKind::PublicKey, X509) => Tag::KeyMaterial.bytes(public()?.to_x509()?),
+        (ObjectKind::PublicKey, TRANSPARENT_RSA_PUBLIC) => {
+            let key = public()?;
+            Tag::KeyMaterial
+                .structure([Tag::Modulus.big_integer(key.modulus), Tag::PublicExponent.big_integer(key.exponent)])
+        }
+        _ => return None,
+    })
+}
+
+/// The Key Value holds no attributes: Veeam fails on them.
+fn build_object(spec: &ObjectSpec, format: u32, key_material: TtlvItem) -> TtlvItem {
     const SEED: u32 = 2;
     const FIRST_EXTENSION: u32 = 0x8000_0000;
-    let material =
-        if format == RAW { Tag::KeyMaterial.bytes([]) } else { Tag::KeyMaterial.structure([Tag::Key.bytes([])]) };
-    let mut block = vec![Tag::KeyFormatType.enumeration(format), Tag::KeyValue.structure([material])];
+
+    let mut block = vec![Tag::KeyFormatType.enumeration(format), Tag::KeyValue.structure([key_material])];
     if spec.algorithm != 0 {
         block.extend([
             Tag::CryptographicAlgorithm.enumeration(spec.algorithm),

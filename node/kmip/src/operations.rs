@@ -1,14 +1,15 @@
 //! The operations of a batch (§4). Each that touches an object is a call of the service, with its own audit record.
 
-use crate::attributes::{self, Attribute};
+use crate::attributes::{self, ACTIVATION_DATE, Attribute};
 use crate::failure::{Result, ResultReason};
 use crate::message::{MINOR_MAX, protocol_version_item};
+use crate::requested_attributes::{self, DIGEST};
 use crate::tags::Tag;
 use crate::ttlv::TtlvItem;
-use crate::{crypto, known_fields, locate, managed_object};
+use crate::{crypto, key_pair, known_fields, locate, managed_object, rekey};
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::name::ObjectId;
-use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord};
+use claviger_core::name::{Digest, ObjectId};
+use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectState};
 use claviger_core::policy::Operation;
 use claviger_server::service::{NewObjectRequest, RequestContext};
 use claviger_server::{Session, call};
@@ -24,7 +25,8 @@ macro_rules! operations {
 }
 
 operations! {
-    Create 0x01 0, Register 0x03 0, Locate 0x08 0, Get 0x0a 0, GetAttributes 0x0b 0, GetAttributeList 0x0c 0,
+    Create 0x01 0, CreateKeyPair 0x02 0, Register 0x03 0, Rekey 0x04 0,
+    Locate 0x08 0, Get 0x0a 0, GetAttributes 0x0b 0, GetAttributeList 0x0c 0,
     AddAttribute 0x0d 0, ModifyAttribute 0x0e 0, DeleteAttribute 0x0f 0, Activate 0x12 0, Revoke 0x13 0, Destroy 0x14 0,
     Query 0x18 0, DiscoverVersions 0x1e 1, Encrypt 0x1f 2, Decrypt 0x20 2, Mac 0x23 2, MacVerify 0x24 2,
     RngRetrieve 0x25 2, Hash 0x27 2,
@@ -36,10 +38,14 @@ impl KmipOperation {
         OPERATIONS.iter().map(|(operation, _)| *operation).find(|operation| *operation as u32 == number)
     }
 
+    fn sets_placeholder(self) -> bool {
+        matches!(self, Self::Create | Self::CreateKeyPair | Self::Register | Self::Rekey | Self::Locate)
+    }
+
     /// The call of the service that carries it out, if there is one.
     pub fn to_service_operation(self) -> Option<Operation> {
         Some(match self {
-            Self::Create => Operation::CreateObject,
+            Self::Create | Self::CreateKeyPair | Self::Rekey => Operation::CreateObject,
             Self::Register => Operation::RegisterObject,
             Self::Locate => Operation::ListObjects,
             Self::Get => Operation::ExportObject,
@@ -78,9 +84,11 @@ impl BatchContext<'_> {
     pub async fn run_batch_item(&mut self, item: &TtlvItem) -> PayloadResult {
         let operation = KmipOperation::from_batch_item(item);
         // Also after a failure: the next operation must not hit an earlier object in place of the one that was meant.
-        if matches!(operation, None | Some(KmipOperation::Create | KmipOperation::Register | KmipOperation::Locate)) {
+        let placeholder = self.placeholder;
+        if operation.is_none_or(KmipOperation::sets_placeholder) {
             self.placeholder = None;
         }
+
         let unknown = || {
             ResultReason::OperationNotSupported
                 .with_message("this server does not have that operation; Query lists those it has")
@@ -98,6 +106,9 @@ impl BatchContext<'_> {
             KmipOperation::DiscoverVersions => Ok(discover_versions(req)),
             KmipOperation::Query => Ok(answer_capability_query(req, self.minor)),
             KmipOperation::Create => self.create_object(req).await,
+            // These two are boxed, so that the futures of frequent operations stay small.
+            KmipOperation::CreateKeyPair => Box::pin(key_pair::create_key_pair(self, req)).await,
+            KmipOperation::Rekey => Box::pin(rekey::rekey(self, req, parse_id_or(req, placeholder)?)).await,
             KmipOperation::Register => self.register_object(req).await,
             KmipOperation::Locate => locate::locate(self, req).await,
             KmipOperation::Get => self.export_object(req).await,
@@ -120,16 +131,8 @@ impl BatchContext<'_> {
         }
     }
 
-    /// A malformed identifier becomes one that no object has, so that the call is authorized and recorded like any
-    /// other.
     pub fn requested_id_or_placeholder(&self, req: &TtlvItem) -> Result<ObjectId> {
-        match (req.find_field(Tag::UniqueIdentifier), self.placeholder) {
-            (None, Some(id)) => Ok(id),
-            (None, None) => Err(ResultReason::MissingData.with_message(
-                "no earlier operation of this batch has found or made exactly one object: send a UniqueIdentifier",
-            )),
-            (Some(id), _) => Ok(id.as_text()?.parse().unwrap_or(ObjectId([0; 16]))),
-        }
+        parse_id_or(req, self.placeholder)
     }
 
     pub async fn object_path_in_callers_tenant(
@@ -148,8 +151,18 @@ impl BatchContext<'_> {
         .0)
     }
 
+    async fn fetch_object_with_digest(&self, req: &TtlvItem) -> Result<(ObjectRecord, Option<Digest>)> {
+        let id = self.requested_id_or_placeholder(req)?;
+        let (found, _) = call!(self.session, GetObject, |service, ctx| {
+            service.get_object_with_digest(ctx, self.object_path_in_callers_tenant(ctx, id).await?).await
+        })?;
+        Ok(found)
+    }
+
     async fn create_object(&mut self, req: &TtlvItem) -> PayloadResult {
-        let new = attributes::parse_new_object(req, self.session.now())?;
+        let mut new = attributes::parse_new_object(req, self.session.now())?;
+        requested_attributes::mark_as_generated(&mut new.metadata);
+
         let (object, _) = call!(self.session, CreateObject, |service, ctx| {
             let tenant = service.choose_object_tenant(ctx, self.user).await?;
             service.create_object(ctx, NewObjectRequest { tenant, new, idempotency_key: None }).await
@@ -211,8 +224,17 @@ impl BatchContext<'_> {
 
     async fn get_attributes(&self, req: &TtlvItem) -> PayloadResult {
         let names = req.fields_with_tag(Tag::AttributeName).map(TtlvItem::as_text).collect::<Result<Vec<_>>>()?;
-        let object = self.fetch_object(req).await?;
+        let (object, digest) = match names.contains(&DIGEST) {
+            true => self.fetch_object_with_digest(req).await?,
+            false => (self.fetch_object(req).await?, None),
+        };
+
         let mut found = attributes::all_attributes(&object, self.minor);
+        if !names.is_empty() {
+            found.extend(requested_attributes::generation_attributes(&object, self.minor));
+            found.extend(digest.map(|digest| requested_attributes::digest_attribute(&object, digest, self.minor)));
+        }
+
         found.retain(|one| names.is_empty() || names.contains(&one.name));
         found.sort_by_key(|one| names.iter().position(|name| *name == one.name));
         Ok([unique_identifier_item(object.path.id)]
@@ -238,6 +260,7 @@ impl BatchContext<'_> {
         let stored = attribute.to_stored()?;
         let object = self.update_metadata(req, |metadata| {
             stored.add_to(metadata);
+            requested_attributes::drop_mark_if_out_of_room(metadata);
             Ok(())
         });
         let object = object.await?;
@@ -247,6 +270,14 @@ impl BatchContext<'_> {
 
     async fn modify_attribute(&self, req: &TtlvItem) -> PayloadResult {
         let attribute = Attribute::parse(req.required_field(Tag::Attribute)?)?;
+        if attribute.name == ACTIVATION_DATE && self.fetch_object(req).await?.state() != ObjectState::PreActive {
+            return Err(ResultReason::PermissionDenied
+                .with_message("the Activation Date cannot change once the object has been activated or revoked"));
+        }
+        if attribute.is_activation_date_already_due(self.session.now()) {
+            return Ok([self.activate(req).await?, vec![attribute.into_item()]].concat());
+        }
+
         let stored = attribute.to_stored()?;
         let object = self.update_metadata(req, |metadata| stored.replace_in(metadata, attribute.index)).await?;
         Ok(vec![unique_identifier_item(object.path.id), attribute.into_item()])
@@ -309,6 +340,17 @@ impl BatchContext<'_> {
     }
 }
 
+/// A malformed identifier becomes one that no object has, so that the call is authorized and recorded like any other.
+fn parse_id_or(req: &TtlvItem, placeholder: Option<ObjectId>) -> Result<ObjectId> {
+    match (req.find_field(Tag::UniqueIdentifier), placeholder) {
+        (None, Some(id)) => Ok(id),
+        (None, None) => Err(ResultReason::MissingData.with_message(
+            "no earlier operation of this batch has found or made exactly one object: send a UniqueIdentifier",
+        )),
+        (Some(id), _) => Ok(id.as_text()?.parse().unwrap_or(ObjectId([0; 16]))),
+    }
+}
+
 pub(crate) fn unique_identifier_item(id: ObjectId) -> TtlvItem {
     Tag::UniqueIdentifier.text(id)
 }
@@ -325,5 +367,6 @@ fn answer_capability_query(req: &TtlvItem, minor: u32) -> Vec<TtlvItem> {
     let mut answer: Vec<TtlvItem> = known.map(|(operation, _)| Tag::Operation.enumeration(*operation as u32)).collect();
     answer.extend(ObjectKind::ALL.iter().filter(|_| objects).map(|kind| Tag::ObjectType.enumeration(*kind as u32)));
     answer.extend(server.then(|| Tag::VendorIdentification.text(concat!("Claviger ", env!("CARGO_PKG_VERSION")))));
+    answer.extend(server.then(|| Tag::ServerInformation.structure([])));
     answer
 }

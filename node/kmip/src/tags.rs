@@ -41,6 +41,7 @@ tags! {
     0x420013 Certificate
     0x42001d CertificateType
     0x42001e CertificateValue
+    0x42001f CommonTemplateAttribute
     0x420020 CompromiseDate
     0x420021 CompromiseOccurrenceDate
     0x4200d6 CorrelationValue
@@ -53,6 +54,7 @@ tags! {
     0x42002b CryptographicParameters
     0x4200c2 Data
     0x4200c4 DataLength
+    0x420035 DigestValue
     0x4200ae DigitalSignatureAlgorithm
     0x4200d8 FinalIndicator
     0x4200cf FixedFieldLength
@@ -72,6 +74,8 @@ tags! {
     0x420046 KeyWrappingData
     0x420047 KeyWrappingSpecification
     0x4200f8 KeyWrapType
+    0x42004c LinkedObjectIdentifier
+    0x42004b LinkType
     0x4200d5 LocatedItems
     0x4200c6 MacData
     0x420101 MaskGenerator
@@ -79,11 +83,13 @@ tags! {
     0x42004f MaximumItems
     0x420050 MaximumResponseSize
     0x420051 MessageExtension
+    0x420052 Modulus
     0x420053 Name
     0x420054 NameType
     0x420055 NameValue
     0x4200ac ObjectGroupMember
     0x420057 ObjectType
+    0x420058 Offset
     0x4200d4 OffsetItems
     0x420059 OpaqueDataType
     0x42005a OpaqueDataValue
@@ -91,11 +97,16 @@ tags! {
     0x42005c Operation
     0x42005f PaddingMethod
     0x420064 PrivateKey
+    0x420065 PrivateKeyTemplateAttribute
+    0x420066 PrivateKeyUniqueIdentifier
     0x420069 ProtocolVersion
     0x42006a ProtocolVersionMajor
     0x42006b ProtocolVersionMinor
     0x420103 PSource
+    0x42006c PublicExponent
     0x42006d PublicKey
+    0x42006e PublicKeyTemplateAttribute
+    0x42006f PublicKeyUniqueIdentifier
     0x420074 QueryFunction
     0x4200c5 RandomIv
     0x420077 RequestHeader
@@ -109,9 +120,11 @@ tags! {
     0x42007f ResultStatus
     0x420081 RevocationReason
     0x420082 RevocationReasonCode
+    0x4200da RngAlgorithm
     0x420100 SaltLength
     0x420085 SecretData
     0x420086 SecretDataType
+    0x420088 ServerInformation
     0x420089 SplitKey
     0x42008e StorageStatusMask
     0x42008f SymmetricKey

@@ -51,6 +51,12 @@ impl Tag {
         self.with_value(TtlvValue::Integer(number.cast_signed()))
     }
 
+    /// `magnitude` is big-endian. At least one zero byte goes before it, because the highest bit is the sign.
+    pub fn big_integer(self, magnitude: &[u8]) -> TtlvItem {
+        let padding = vec![0; 8 - magnitude.len() % 8];
+        self.with_value(TtlvValue::BigInteger([&padding[..], magnitude].concat()))
+    }
+
     pub fn enumeration(self, number: u32) -> TtlvItem {
         self.with_value(TtlvValue::Enumeration(number))
     }

@@ -1,7 +1,7 @@
 //! `claviger cert`: authorities, and certificates for nodes and callers. For clusters that have no PKI of their own.
 //!
-//! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 for callers whose TLS
-//! libraries require it.
+//! Callers and peers need separate authorities: run `create-ca` twice. Keys are Ed25519, or P-256 or RSA for callers whose
+//! TLS libraries require it.
 
 pub mod authority;
 pub mod bootstrap;
@@ -10,8 +10,10 @@ pub mod host;
 pub mod lifetime;
 mod renew;
 mod signing_request;
+mod subject;
 
 use self::host::Host;
+use self::signing_request::SigningRequest;
 use crate::clock;
 use crate::display::pluralize;
 use crate::failure::Failure;
@@ -26,7 +28,7 @@ use claviger_core::name::{Identity, IdentityKind, Segment};
 use claviger_core::spiffe::SpiffeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SanType, SerialNumber, SignatureAlgorithm,
+    PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256, RsaKeySize, SanType, SerialNumber, SignatureAlgorithm,
 };
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -47,7 +49,7 @@ certificates, so keep it off the nodes.
 
 A cluster needs two CAs: one for callers, and one for connections between nodes. Certificates use the same algorithm \
 as their CA. Connections between nodes need ed25519. For callers, choose p256, because some TLS libraries do not \
-support ed25519.
+support ed25519. Choose rsa3072 if a KMIP appliance accepts only RSA.
 
 Examples:
   claviger cert create-ca --out pki/callers --algorithm p256
@@ -114,6 +116,8 @@ enum CertAlgorithm {
     Ed25519,
     /// ECDSA on P-256 with SHA-256.
     P256,
+    /// RSA with 3,072 bits and SHA-256.
+    Rsa3072,
 }
 
 /// A new CA.
@@ -170,7 +174,8 @@ pub struct IssueArgs {
     /// Use this private key (PEM) instead of generating one. It must have the same algorithm as the CA.
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Certify the key in this signing request (PEM or DER). The command ignores the requested names and extensions.
+    /// Certify the key in this signing request (PEM or DER). The certificate keeps the request's subject, but not its
+    /// extensions or other names.
     #[arg(long, value_name = "FILE", conflicts_with = "key")]
     csr: Option<PathBuf>,
     /// Replace existing files. A node's private key is kept.
@@ -218,6 +223,7 @@ fn create_ca(args: &CreateCaArgs) -> Result<CommandReport, Failure> {
     let key = generate_key(match args.algorithm {
         None | Some(CertAlgorithm::Ed25519) => &PKCS_ED25519,
         Some(CertAlgorithm::P256) => &PKCS_ECDSA_P256_SHA256,
+        Some(CertAlgorithm::Rsa3072) => &PKCS_RSA_SHA256,
     })?;
     let certificate = params.self_signed(&key).map_err(generation_error)?;
     files::create_private_dir(&args.out)?;
@@ -252,8 +258,9 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
     let hosts: Vec<Host> = args.dns.iter().cloned().chain(args.ip.iter().copied().map(Host::Address)).collect();
     let leaf =
         leaf_params(&identity, &hosts, compute_not_after_s(args.days, default_lifetime_s(&identity), &authority)?)?;
-    let (certificate, made_key) = match &args.csr {
-        Some(file) => (leaf.signed_by(&signing_request::read_verified_public_key(file)?, &issuer), None),
+    let request = args.csr.as_deref().map(SigningRequest::read_and_verify).transpose()?;
+    let (certificate, made_key) = match &request {
+        Some(request) => (leaf.signed_by(&request.public_key, &issuer), None),
         None if keeps_key => {
             let other_key = "give --new-key to replace it; the key in [tls.peers] of a node that has run must stay";
             let key = read_private_key(&key_file)
@@ -275,6 +282,11 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         }
     };
     let certificate = certificate.map_err(generation_error)?;
+    let der = match request.as_ref().and_then(|request| request.subject.as_deref()) {
+        Some(subject) => subject::replace_subject(&certificate, subject, issuer.key())?,
+        None => certificate.der().to_vec(),
+    };
+
     if let Some(folder) = certificate_file.parent().filter(|f| !f.as_os_str().is_empty()) {
         files::create_private_dir(folder)?;
     }
@@ -285,14 +297,28 @@ fn issue(args: &IssueArgs) -> Result<CommandReport, Failure> {
         }
         write_private_key(&key_file, key)?;
     }
-    files::write_atomically(&certificate_file, certificate.pem().as_bytes(), ReadableBy::Anyone)?;
+    files::write_atomically(&certificate_file, certificate_to_pem(&der).as_bytes(), ReadableBy::Anyone)?;
     if let Some(old) = replaced.filter(|old| !old.hosts.is_empty() && hosts.is_empty()) {
         output::warn(&format!(
             "the new certificate lacks the hosts of the old one, {}; give --dns or --ip",
             old.hosts.join(", ")
         ));
     }
-    certificate_report(&certificate_file, (made_key.is_some() || keeps_key).then_some(&key_file), certificate.der())
+
+    let mut report =
+        certificate_report(&certificate_file, (made_key.is_some() || keeps_key).then_some(&key_file), &der)?;
+    if request.is_some() {
+        // The requester chose this text, so JSON's quoting keeps it away from the terminal.
+        report.text += &format!("subject      {}\n", report.json["subject"]);
+    }
+    Ok(report)
+}
+
+fn certificate_to_pem(der: &[u8]) -> String {
+    pem::encode_config(
+        &pem::Pem::new("CERTIFICATE", der),
+        pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
+    )
 }
 
 /// Copies a key that is about to be replaced, and its certificate, to names that are free.
@@ -424,15 +450,19 @@ fn load_certificate_authority(folder: &Path) -> Result<(rcgen::Issuer<'static, K
 }
 
 fn generate_key(algorithm: &'static SignatureAlgorithm) -> Result<KeyPair, Failure> {
-    KeyPair::generate_for(algorithm).map_err(generation_error)
+    let generated = match algorithm == &PKCS_RSA_SHA256 {
+        true => KeyPair::generate_rsa_for(algorithm, RsaKeySize::_3072),
+        false => KeyPair::generate_for(algorithm),
+    };
+    generated.map_err(generation_error)
 }
 
 /// Reads an existing private key. Fails if other users can read the file.
 fn read_private_key(path: &Path) -> Result<KeyPair, Failure> {
     let text = files::read_text_of_owner_only_file(path, PEM_BYTES_MAX)?;
     let key = KeyPair::from_pem(&text).map_err(|_| files::file_error(path, "holds no private key in PEM"))?;
-    let known = [&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256].contains(&key.algorithm());
-    if known { Ok(key) } else { Err(files::file_error(path, "is neither an Ed25519 nor a P-256 key")) }
+    let known = [&PKCS_ED25519, &PKCS_ECDSA_P256_SHA256, &PKCS_RSA_SHA256].contains(&key.algorithm());
+    if known { Ok(key) } else { Err(files::file_error(path, "is not an Ed25519, P-256 or RSA key")) }
 }
 
 /// Writes Ed25519 keys in version 1 of PKCS #8: OpenSSL before 3.2 cannot read version 2, which rcgen writes.

@@ -107,14 +107,14 @@ fn apply_plan(args: &PlanArgs, plan: &ClusterPlan, out: &Path) -> Result<Command
             return Err(file_error(out, "has no certificates to renew")
                 .with_next_step("name the cluster's directory with --out; if it is lost, use --take-over instead"));
         }
-        create_directory(out)?;
+        create_directory(plan, out)?;
     }
 
     if args.change_ca == Some(CaChangeStep::Retire) {
         renewal::check_no_folder_is_missing(plan, out)?;
     }
 
-    let renews = is_renewal && prepare_authorities(out, args.change_ca)?;
+    let renews = is_renewal && prepare_authorities(plan, out, args.change_ca)?;
     let folders = write_folders(plan, last.as_ref(), out, renews)?;
     let mut steps = match &initial {
         None => steps::list_first_steps(plan, out),
@@ -126,6 +126,7 @@ fn apply_plan(args: &PlanArgs, plan: &ClusterPlan, out: &Path) -> Result<Command
     write_scripts(plan, initial.as_ref().unwrap_or(plan), out, &steps)?;
 
     let mut warnings = renewal::list_warnings(out, &folders, renews)?;
+    warnings.extend(renewal::list_rsa_warnings(plan, out)?);
     if let Some(last) = last.as_ref().filter(|_| initial.is_some()) {
         warnings.extend(changes::describe_unapplied_changes(plan, last));
     }
@@ -157,8 +158,8 @@ fn take_over(plan: &ClusterPlan, out: &Path) -> Result<CommandReport, Failure> {
 }
 
 /// Writes the CAs, and the choices that only a new cluster gets without asking.
-fn create_directory(out: &Path) -> Result<(), Failure> {
-    ensure_authorities(out)?;
+fn create_directory(plan: &ClusterPlan, out: &Path) -> Result<(), Failure> {
+    ensure_authorities(out, plan.callers_ca)?;
     AuditLimits::OF_NEW_CLUSTER.save_as_default(out)?;
 
     let note = "configure.sh will make rotations wait for a backup.\n";
@@ -166,9 +167,9 @@ fn create_directory(out: &Path) -> Result<(), Failure> {
 }
 
 /// True if the CAs can renew. Only the first step of a change goes on without that, because it leads to CAs that can.
-fn prepare_authorities(out: &Path, step: Option<CaChangeStep>) -> Result<bool, Failure> {
+fn prepare_authorities(plan: &ClusterPlan, out: &Path, step: Option<CaChangeStep>) -> Result<bool, Failure> {
     if let Some(step) = step {
-        AuthorityFolders::both(out).iter().try_for_each(|authority| authority.apply_step(step))?;
+        AuthorityFolders::both(out).iter().try_for_each(|authority| authority.apply_step(step, plan.callers_ca))?;
     }
 
     match renewal::check_can_sign(out) {

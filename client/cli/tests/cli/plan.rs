@@ -143,3 +143,39 @@ fn scripts_of_a_plan_pass_shellcheck() {
     let checked = Command::new("shellcheck").args(scripts).output().unwrap();
     assert!(checked.status.success(), "{}", stdout_text(&checked));
 }
+
+/// The size of the public key in a certificate of the directory.
+fn count_key_bytes(home: &CallerHome, file: &str) -> usize {
+    let path = format!("acme/{file}");
+    let shown = home.cli_command_with_empty_env(&["cert", "show", &path, "--output", "json"]).output().unwrap();
+    let shown: serde_json::Value = serde_json::from_slice(&shown.stdout).unwrap();
+    shown[0]["public_key"].as_str().unwrap().len() / 2
+}
+
+#[test]
+fn an_existing_directory_is_led_to_an_rsa_ca() {
+    const RSA_3072_BYTES: usize = 398;
+    let home = CallerHome::new();
+    run_plan(&home, example_plan());
+
+    let plan = format!("callers_ca = \"rsa3072\"\n{}", example_plan());
+    assert!(stderr_text(&run_plan(&home, &plan)).contains("--change-ca trust"));
+    for step in ["trust", "switch", "retire"] {
+        let words = ["plan", "plan.toml", "--out", "acme", "--change-ca", step];
+        assert_eq!(exit_code(&home.cli_command_with_empty_env(&words).output().unwrap()), 0);
+    }
+    assert_eq!(count_key_bytes(&home, "callers/ca.crt"), RSA_3072_BYTES);
+    assert_eq!(count_key_bytes(&home, "peers/ca.crt"), 32);
+
+    assert!(stderr_text(&run_plan(&home, &plan)).contains("host-1/tls/server.pem has no RSA key yet"));
+    for file in (1..=3).flat_map(|node| ["pem", "key"].map(|end| format!("acme/host-{node}/tls/server.{end}"))) {
+        fs::remove_file(home.path(&file)).unwrap();
+    }
+    assert_eq!(stderr_text(&run_plan(&home, &plan)), "");
+    assert_eq!(count_key_bytes(&home, "host-1/tls/server.pem"), RSA_3072_BYTES);
+
+    // A plan without the setting does not go back to P-256.
+    run_plan(&home, example_plan());
+    home.cli_command_with_empty_env(&["plan", "plan.toml", "--out", "acme", "--change-ca", "trust"]).output().unwrap();
+    assert_eq!(count_key_bytes(&home, "callers-next/ca.crt"), RSA_3072_BYTES);
+}

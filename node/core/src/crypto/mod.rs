@@ -14,6 +14,7 @@ mod low_s;
 pub mod lthash;
 pub mod private;
 pub mod raw;
+pub mod raw_rsa;
 mod rust_crypto;
 pub mod scheme;
 mod signing;

@@ -23,6 +23,7 @@ mod key_transfer;
 mod key_versions;
 mod keys;
 mod last_use;
+mod linked_objects;
 pub(crate) mod members;
 mod names;
 mod objects;
@@ -99,6 +100,9 @@ pub use keys::{
     prepare_next_signing_key_version, read_key, read_key_version_material, update_key,
 };
 pub use last_use::{KeyUses, read_last_use, store_last_use_days};
+pub use linked_objects::{
+    NewKeyPair, Replacement, ReplacementRequest, generate_key_pair_objects, replace_symmetric_key_object,
+};
 pub use members::{
     IssuedTicket, JoinDecision, JoinTicketRequest, MemberRoleRequest, begin_generation_from_mandate,
     create_join_ticket, member_list_after_recovery, read_member_list, redeem_join_ticket,

@@ -44,22 +44,26 @@ pub fn generate_symmetric_key_object(
     txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> ObjectDecision {
-    let bits = new.spec.length_bits as usize;
-    let fits = match (new.spec.kind, new.spec.algorithm) {
+    let material = generate_symmetric_material(&new.spec, drbg)?;
+    store_new_object(txn_ctx, &permit, id, new, &material, txn_metadata, drbg)
+}
+
+pub(super) fn generate_symmetric_material(spec: &ObjectSpec, drbg: &mut Drbg) -> Result<SecretBytes, InvalidRequest> {
+    let bits = spec.length_bits as usize;
+    let fits = match (spec.kind, spec.algorithm) {
         // 512 bits: two keys for XTS.
         (ObjectKind::SymmetricKey, AES) => [128, 192, 256, 512].contains(&bits),
         // HMAC, Blowfish to Twofish, ChaCha20: any random bytes are a key.
         (ObjectKind::SymmetricKey, 0x07..=0x0b | 0x10..=0x19 | 0x1c | 0x1e) => {
             bits.is_multiple_of(8) && (16..=GENERATED_BYTES_MAX).contains(&(bits / 8))
         }
-        _ => return Err(InvalidRequest::BadField("algorithm", "must be that of a symmetric key, such as AES").into()),
+        _ => return Err(InvalidRequest::BadField("algorithm", "must be that of a symmetric key, such as AES")),
     };
     if !fits {
-        return Err(InvalidRequest::BadField("length_bits", "does not suit the algorithm: try 256").into());
+        return Err(InvalidRequest::BadField("length_bits", "does not suit the algorithm: try 256"));
     }
-    let material =
-        SecretBytes::from_vec(Secret::<GENERATED_BYTES_MAX>::from_fresh(drbg.fresh()).expose()[..bits / 8].to_vec());
-    store_new_object(txn_ctx, &permit, id, new, &material, txn_metadata, drbg)
+
+    Ok(SecretBytes::from_vec(Secret::<GENERATED_BYTES_MAX>::from_fresh(drbg.fresh()).expose()[..bits / 8].to_vec()))
 }
 
 pub fn store_object_with_given_material(
@@ -86,41 +90,68 @@ fn store_new_object<A: Action<On = Segment>>(
     if !(1..=MATERIAL_BYTES_MAX).contains(&material.size_bytes()) {
         return Err(InvalidRequest::BadField("material", "must have 1 byte to 32 KiB").into());
     }
+
+    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
+    let mut object = begin_new_object(txn_ctx, &mut draft, permit, id, new)?;
+    charge_object_quota(txn_ctx, &mut draft, permit.scope(), 1, drbg)?;
+    set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
+
+    write_object_material(txn_ctx, &mut draft, &object, material, drbg);
+    write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
+}
+
+/// Checks a new object against the key policy. The record that it returns has no metadata yet.
+pub(super) fn begin_new_object<A: Action<On = Segment>>(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    permit: &Permit<A>,
+    id: ObjectId,
+    new: &NewObject,
+) -> Result<ObjectRecord, Error> {
     if new.spec.frame.len() > FRAME_BYTES_MAX {
         return Err(InvalidRequest::FieldTooLong("the object without its material", FRAME_BYTES_MAX).into());
     }
     txn_ctx.check_shares_verified_for_new_keys()?;
-    let (path, now) = (ObjectPath { tenant: permit.scope().clone(), id }, txn_ctx.display_time());
+
+    let path = ObjectPath { tenant: permit.scope().clone(), id };
     if read_live_or_destroyed_object(txn_ctx, &path)?.is_some() {
         return Err(InternalError("a random object id was drawn twice").into());
     }
-    let history = new.active.then_some((ObjectState::Active, now)).into_iter().collect();
-    let mut object = ObjectRecord {
-        path,
-        spec: new.spec.clone(),
-        metadata: ObjectMetadata::default(),
-        created: now,
-        updated: now,
-        history,
-    };
-    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
+
     let properties = ObjectProperties {
         kind: new.spec.kind,
         algorithm: new.spec.algorithm,
         length_bits: new.spec.length_bits,
         is_imported: A::OPERATION == Operation::RegisterObject,
     };
-    let rules = rely_on_key_rules(txn_ctx, &mut draft, permit.scope())?;
+    let rules = rely_on_key_rules(txn_ctx, draft, permit.scope())?;
     if let Some(rule) = rules.find_rules_broken_by_object(properties).next() {
         return Err(rule.into());
     }
 
-    charge_object_quota(txn_ctx, &mut draft, permit.scope(), drbg)?;
-    set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, new.metadata.clone(), drbg)?;
+    let now = txn_ctx.display_time();
+    Ok(ObjectRecord {
+        path,
+        spec: new.spec.clone(),
+        metadata: ObjectMetadata::default(),
+        created: now,
+        updated: now,
+        history: new.active.then_some((ObjectState::Active, now)).into_iter().collect(),
+    })
+}
+
+pub(super) fn write_object_material(
+    txn_ctx: &TxnContext<'_>,
+    draft: &mut TxnDraft<'_, '_>,
+    object: &ObjectRecord,
+    material: &SecretBytes,
+    drbg: &mut Drbg,
+) {
+    // This precondition also marks the transaction as one that needs a backup: see `Txn::adds_key_material`.
     draft.require_unchanged(&txn_ctx.keyring.wrapping_keys_record_key());
-    let sealed = txn_ctx.wrapping_keys.seal_object_material(&object, material, drbg.fresh());
+
+    let sealed = txn_ctx.wrapping_keys.seal_object_material(object, material, drbg.fresh());
     draft.put_sealed(txn_ctx.keyring.object_material_record_key(&object.path), &sealed, drbg);
-    write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
 
 pub fn update_object_metadata(
@@ -273,7 +304,7 @@ pub fn read_live_or_destroyed_object(
     }
 }
 
-fn read_live_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<ObjectRecord, Error> {
+pub(super) fn read_live_object(txn_ctx: &TxnContext<'_>, path: &ObjectPath) -> Result<ObjectRecord, Error> {
     let found = read_live_or_destroyed_object(txn_ctx, path)?.filter(|object| object.state() != ObjectState::Destroyed);
     Ok(found.ok_or(InvalidRequest::NotFound)?)
 }

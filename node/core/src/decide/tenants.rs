@@ -72,11 +72,12 @@ pub fn set_object_quota(
     Ok(draft.finish_into_decision(metadata, &bytes, policy, drbg))
 }
 
-/// Counts a new object against the quota, if there is one.
+/// Counts new objects against the quota, if there is one. A transaction can do this only once.
 pub(super) fn charge_object_quota(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     tenant: &Segment,
+    count: u32,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     let (record_key, mut policy) =
@@ -85,7 +86,7 @@ pub(super) fn charge_object_quota(
     if policy.objects_max == 0 {
         return Ok(());
     }
-    if policy.objects >= policy.objects_max {
+    if policy.objects + count > policy.objects_max {
         return Err(InvalidRequest::TooMany("objects in this tenant: destroy some, or have its quota raised").into());
     }
     let stored_max = policy.objects_max * STORED_OBJECTS_PER_QUOTA;
@@ -95,12 +96,12 @@ pub(super) fn charge_object_quota(
         // A count that stopped early is not stored: it is above the limit.
         policy.restorable_objects = Some(count_records_until_over_limit(txn_ctx, &restorable, stored_max));
     }
-    if policy.objects + policy.restorable_objects.unwrap_or(0) >= stored_max {
+    if policy.objects + policy.restorable_objects.unwrap_or(0) + count > stored_max {
         let limit = "objects in this tenant: with the destroyed ones that can still be restored, it may have ten times its quota; \
                      wait until their material is deleted, or have its quota raised";
         return Err(InvalidRequest::TooMany(limit).into());
     }
-    draft.put_sealed(record_key, &TenantPolicy { objects: policy.objects + 1, ..policy }.to_bytes(), drbg);
+    draft.put_sealed(record_key, &TenantPolicy { objects: policy.objects + count, ..policy }.to_bytes(), drbg);
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use super::key::{CLOCKS_APART_MS_MAX, KeyRecord};
 use crate::algorithm::{Algorithm, AlgorithmSet, Curve, Family, HashAlgorithm, TransitCipher};
 use crate::codec::{Canonical, Malformed, Reader, Writer};
 use crate::error::BrokenRule;
-use crate::object::{AES, ObjectKind};
+use crate::object::{AES, ObjectKind, RSA};
 use crate::time::{DAY_MS, UnixMs};
 
 /// The longest rotation period, and the longest wait before a destruction.
@@ -167,7 +167,6 @@ impl KeyRules {
 impl ObjectProperties {
     /// True if a key of `algorithm` has the same primitive and size. KMIP 1.4 §9.1.3.2.13 defines the numbers.
     fn fits(self, algorithm: Algorithm) -> bool {
-        const RSA: u32 = 0x04;
         const HMAC_SHA256: u32 = 0x09;
         const HMAC_SHA384: u32 = 0x0a;
         const HMAC_SHA512: u32 = 0x0b;

@@ -32,8 +32,10 @@ impl fmt::Display for DaemonConfig {
             }
             writeln!(f)?;
         }
-        if let Some(files) = &self.tls_tokens {
-            writeln!(f, "[tls.tokens]\ncert = {:?}\nkey = {:?}\n", files.cert, files.key)?;
+        for (section, files) in [("tls.tokens", &self.tls_tokens), ("tls.kmip", &self.tls_kmip)] {
+            if let Some(files) = files {
+                writeln!(f, "[{section}]\ncert = {:?}\nkey = {:?}\n", files.cert, files.key)?;
+            }
         }
         write_tls_section(f, "tls.clients", &self.tls_clients)?;
         write_tls_section(f, "tls.peers", &self.tls_peers)?;

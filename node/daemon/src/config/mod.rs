@@ -48,6 +48,8 @@ pub struct DaemonConfig {
     pub tls_peers: TlsFiles,
     /// What the ports for tokens show. None: the certificate of `tls_clients`.
     pub tls_tokens: Option<CertificateFiles>,
+    /// What the KMIP port shows. None: the certificate of `tls_clients`.
+    pub tls_kmip: Option<CertificateFiles>,
     /// For each trust domain, a PEM file of authorities that count only for its workloads.
     pub tls_workloads: BTreeMap<String, PathBuf>,
     /// Addresses (`host:port`) of all nodes in the cluster, including this one.
@@ -120,7 +122,7 @@ pub struct TokenPorts {
     pub aws: Option<SocketAddr>,
 }
 
-/// `[tls.tokens]`: PEM files, from any authority.
+/// `[tls.tokens]` or `[tls.kmip]`: PEM files, from any authority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFiles {
     pub cert: PathBuf,
@@ -256,6 +258,7 @@ impl DaemonConfig {
             let protocols = read_protocols(&mut r, listen.as_ref());
             let (tls_clients, tls_peers) = (read_tls_files(&mut r, "tls.clients"), read_tls_files(&mut r, "tls.peers"));
             let tls_tokens = read_token_certificate(&mut r, protocols.as_ref());
+            let tls_kmip = read_kmip_certificate(&mut r, protocols.as_ref());
             let (peers, administrators) =
                 (read_peer_addresses(&mut r, node.as_ref().map(|n| n.id)), read_administrators(&mut r));
             let (unseal, by_peers, hsm) =
@@ -273,6 +276,7 @@ impl DaemonConfig {
                 tls_clients: tls_clients?,
                 tls_peers: tls_peers?,
                 tls_tokens: tls_tokens?,
+                tls_kmip: tls_kmip?,
                 tls_workloads,
                 peers: peers?,
                 administrators: administrators?,
@@ -381,20 +385,37 @@ fn read_protocols(r: &mut ConfigReader, listen: Option<&ListenSection>) -> Optio
     Some(Protocols { kmip, kmip_tls12: kmip_tls12?, transit, google, tokens, allow_stale_ms })
 }
 
-/// The outer `None`: a setting is wrong. The inner one: the section is absent.
 fn read_token_certificate(r: &mut ConfigReader, protocols: Option<&Protocols>) -> Option<Option<CertificateFiles>> {
-    const SECTION: &str = "tls.tokens";
-    r.require_absent(SECTION, "ca", "the ports for tokens never ask for a client's certificate; remove this");
-    if !r.declare_keys_and_check_if_any_set(SECTION, &["cert", "key"]) {
+    r.require_absent("tls.tokens", "ca", "the ports for tokens never ask for a client's certificate; remove this");
+
+    let is_unused = protocols.is_some_and(|protocols| protocols.tokens == TokenPorts::default());
+    let problem = "no port shows this certificate; set transit, grpc or aws under [tokens], or remove it";
+    read_optional_certificate(r, "tls.tokens", is_unused.then_some(problem))
+}
+
+fn read_kmip_certificate(r: &mut ConfigReader, protocols: Option<&Protocols>) -> Option<Option<CertificateFiles>> {
+    r.require_absent("tls.kmip", "ca", "KMIP clients need a certificate from the CA in [tls.clients]; remove this");
+
+    let is_unused = protocols.is_some_and(|protocols| protocols.kmip.is_none());
+    let problem = "no port shows this certificate; set listen under [kmip], or remove it";
+    read_optional_certificate(r, "tls.kmip", is_unused.then_some(problem))
+}
+
+/// The outer `None`: a setting is wrong. The inner one: the section is absent.
+fn read_optional_certificate(
+    r: &mut ConfigReader,
+    section: &'static str,
+    problem_if_set: Option<&'static str>,
+) -> Option<Option<CertificateFiles>> {
+    if !r.declare_keys_and_check_if_any_set(section, &["cert", "key"]) {
         return Some(None);
     }
-    if protocols.is_some_and(|protocols| protocols.tokens == TokenPorts::default()) {
-        r.reject_section(
-            SECTION,
-            "no port shows this certificate; set transit, grpc or aws under [tokens], or remove it",
-        );
+    if let Some(problem) = problem_if_set {
+        r.reject_section(section, problem);
     }
-    let (cert, key) = (r.read_path(SECTION, "cert"), r.read_path(SECTION, "key"));
+
+    let cert = r.read_path(section, "cert");
+    let key = r.read_path(section, "key");
     Some(Some(CertificateFiles { cert: cert?, key: key? }))
 }
 

@@ -414,3 +414,17 @@ fn audit_limit_takes_units_and_comes_with_a_minimum_age() {
         assert!(read(&format!("keep_bytes = {size}")).unwrap_err().contains("7GiB"), "{size}");
     }
 }
+
+#[test]
+fn the_kmip_port_may_have_its_own_certificate() {
+    let with = |lines: &str| parse_config(&format!("{GOOD}{lines}"), &[]);
+    let port = "[kmip]\nlisten = \"0.0.0.0:5696\"\n";
+    let files = "[tls.kmip]\ncert = \"a.pem\"\nkey = \"a.key\"\n";
+
+    let config = with(&format!("{port}{files}")).unwrap();
+    assert_eq!(config.tls_kmip.as_ref().unwrap().cert, Path::new("/etc/a.pem"));
+    assert_eq!(parse_config(&config.to_string(), &[]).unwrap(), config);
+
+    assert!(with(files).unwrap_err().contains("tls.kmip: no port shows this certificate"));
+    assert!(with(&format!("{port}{files}ca = \"ca.pem\"")).unwrap_err().contains("from the CA in [tls.clients]"));
+}

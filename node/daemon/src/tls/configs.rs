@@ -90,7 +90,7 @@ impl TlsConfigs {
 
     fn build(config: &DaemonConfig, contents: TlsContents) -> Result<TlsConfigs, KeyFileError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let TlsContents { clients, tokens, peers, clients_ca, peers_ca, meshes } = &contents;
+        let TlsContents { clients, tokens, kmip, peers, clients_ca, peers_ca, meshes } = &contents;
         let (domain, identity) = peers.peer_identity()?;
         let callers = RefusalLoggingVerifier::new(CallerVerifier::new(clients_ca, meshes, &provider)?, "tls.clients");
         let nodes = Arc::new(peers.new_peer_verifier(peers_ca, AuthorityKeys::of(meshes.values()))?);
@@ -102,14 +102,17 @@ impl TlsConfigs {
             ("tls.peers.ca", peers_ca.validity),
         ];
         expiries.extend(tokens.as_ref().map(|tokens| ("tls.tokens", ValidityPeriod::of(&tokens.cert_info))));
-        let for_callers = |protocol, tls12| clients.to_server_config(&provider, callers.clone(), protocol, tls12);
+        expiries.extend(kmip.as_ref().map(|kmip| ("tls.kmip", ValidityPeriod::of(&kmip.cert_info))));
+
+        let kmip = kmip.as_ref().unwrap_or(clients);
+        let for_callers = |protocol| clients.to_server_config(&provider, callers.clone(), protocol, false);
         let for_tokens = |protocol| {
             tokens.as_ref().unwrap_or(clients).to_server_config(&provider, Arc::new(NoClientAuth), protocol, false)
         };
         Ok(TlsConfigs {
-            clients: for_callers(listen::HTTP2, false)?,
-            kmip: for_callers(listen::NO_ALPN, config.protocols.kmip_tls12)?,
-            transit: for_callers(listen::NO_ALPN, false)?,
+            clients: for_callers(listen::HTTP2)?,
+            kmip: kmip.to_server_config(&provider, callers.clone(), listen::NO_ALPN, config.protocols.kmip_tls12)?,
+            transit: for_callers(listen::NO_ALPN)?,
             token_grpc: for_tokens(listen::HTTP2)?,
             token_http: for_tokens(listen::NO_ALPN)?,
             peers: peers.to_server_config(&provider, logging_nodes_verifier.clone(), peer_framing::PROTOCOL, false)?,

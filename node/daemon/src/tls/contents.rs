@@ -4,7 +4,7 @@
 use super::authorities::{Authorities, AuthorityKeys};
 use super::files::{KeyFileError, file_error};
 use super::node_certificate::NodeCertificateAndKey;
-use crate::config::DaemonConfig;
+use crate::config::{CertificateFiles, DaemonConfig};
 use claviger_core::time::UnixMs;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ pub(super) type Meshes = BTreeMap<String, Arc<Authorities>>;
 pub(super) struct TlsContents {
     pub clients: Arc<NodeCertificateAndKey>,
     pub tokens: Option<Arc<NodeCertificateAndKey>>,
+    pub kmip: Option<Arc<NodeCertificateAndKey>>,
     pub peers: Arc<NodeCertificateAndKey>,
     pub clients_ca: Arc<Authorities>,
     pub peers_ca: Arc<Authorities>,
@@ -39,11 +40,8 @@ impl ContentsReader<'_> {
         let (config, now, old) = (self.config, self.now, self.old);
         let clients = NodeCertificateAndKey::read_for_callers(&config.tls_clients, config.node.id, now);
         let clients = self.or_old(clients, old.map(|old| &old.clients))?;
-        let tokens = config.tls_tokens.as_ref().map(|files| {
-            let tokens = NodeCertificateAndKey::read_for_tokens(&files.cert, &files.key, now);
-            self.or_old(tokens, old.and_then(|old| old.tokens.as_ref()))
-        });
-        let tokens = tokens.transpose()?;
+        let tokens = self.read_optional(config.tls_tokens.as_ref(), old.and_then(|old| old.tokens.as_ref()))?;
+        let kmip = self.read_optional(config.tls_kmip.as_ref(), old.and_then(|old| old.kmip.as_ref()))?;
         let mut meshes = Meshes::new();
         for (domain, file) in &config.tls_workloads {
             let mesh = self.or_old(Authorities::read_for_mesh(file), old.and_then(|old| old.meshes.get(domain)))?;
@@ -67,7 +65,16 @@ impl ContentsReader<'_> {
             let old = old.and_then(|old| old.meshes.get(domain)).filter(|old| check(old).is_ok());
             *mesh = self.or_old(check(mesh), old)?;
         }
-        Ok(TlsContents { clients, tokens, peers, clients_ca, peers_ca, meshes })
+        Ok(TlsContents { clients, tokens, kmip, peers, clients_ca, peers_ca, meshes })
+    }
+
+    fn read_optional(
+        &mut self,
+        files: Option<&CertificateFiles>,
+        old: Option<&Arc<NodeCertificateAndKey>>,
+    ) -> Result<Option<Arc<NodeCertificateAndKey>>, KeyFileError> {
+        let Some(files) = files else { return Ok(None) };
+        self.or_old(NodeCertificateAndKey::read_with_any_name(&files.cert, &files.key, self.now), old).map(Some)
     }
 
     /// Keeps the old file if the new one would trust a mesh for all names. If the old one would too, the fault is in the mesh's file.

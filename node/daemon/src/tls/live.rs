@@ -132,9 +132,9 @@ impl LiveTls {
 type FileStamp = (u64, i64, i64, u64);
 
 fn file_stamps(config: &DaemonConfig) -> Vec<Option<FileStamp>> {
-    let DaemonConfig { tls_clients, tls_peers, tls_tokens, tls_workloads, .. } = config;
+    let DaemonConfig { tls_clients, tls_peers, tls_tokens, tls_kmip, tls_workloads, .. } = config;
     let files = [tls_clients, tls_peers].into_iter().flat_map(|t| [&t.ca, &t.cert, &t.key]);
-    let files = files.chain(tls_tokens.iter().flat_map(|t| [&t.cert, &t.key]));
+    let files = files.chain(tls_tokens.iter().chain(tls_kmip).flat_map(|t| [&t.cert, &t.key]));
     files.chain(tls_workloads.values()).map(|f| file_stamp(f)).collect()
 }
 

@@ -35,8 +35,7 @@ impl NodeCertificateAndKey {
         own.check_key_matches()
     }
 
-    /// Its certificate may have any name.
-    pub fn read_for_tokens(cert_file: &Path, key_file: &Path, now: UnixMs) -> Result<Arc<Self>, KeyFileError> {
+    pub fn read_with_any_name(cert_file: &Path, key_file: &Path, now: UnixMs) -> Result<Arc<Self>, KeyFileError> {
         Self::read(cert_file, key_file, now)?.check_key_matches()
     }
 

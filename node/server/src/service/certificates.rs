@@ -39,12 +39,13 @@ pub(crate) struct CertificateStatus {
 }
 
 impl Service {
-    /// A valid certificate for tokens keeps the node healthy, or load balancers would stop those callers too.
+    /// A valid certificate for tokens or KMIP keeps the node healthy, or those callers would be turned away too.
     pub(super) fn check_server_certificate(&self) -> Result<(), UnavailableReason> {
-        match (self.has_expired("tls.clients"), self.has_expired("tls.tokens")) {
-            (Some(true), Some(true) | None) => Err(UnavailableReason::ServerCertificateExpired),
-            _ => Ok(()),
+        let has_other = || ["tls.tokens", "tls.kmip"].iter().any(|setting| self.has_expired(setting) == Some(false));
+        if self.has_expired("tls.clients") == Some(true) && !has_other() {
+            return Err(UnavailableReason::ServerCertificateExpired);
         }
+        Ok(())
     }
 
     /// To Raft, an expired certificate looks like a broken network.

@@ -5,10 +5,11 @@ use super::stale_reads::ReadAttempts;
 use super::{OptionalIdempotencyKey, ReadOptions, ReadView, RequestContext, Service};
 use claviger_core::codec::Canonical;
 use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
+use claviger_core::crypto::sha256;
 use claviger_core::decide::{self, NewObject, ObjectList, ObjectQuery, RestorableObjectList, TxnContext, subject};
 use claviger_core::error::{Error, InvalidRequest};
-use claviger_core::name::{ObjectId, Segment};
-use claviger_core::object::{ObjectMetadata, ObjectPath, ObjectRecord};
+use claviger_core::name::{Digest, ObjectId, Segment};
+use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectState};
 use claviger_core::policy::action::{DecryptRaw, EncryptRaw, ExportObject, GetObject, MacRaw};
 use claviger_core::policy::{Action, Permit};
 use claviger_core::secret::SecretBytes;
@@ -18,7 +19,7 @@ const SEARCH_PAGE_OBJECTS: usize = 256;
 /// A search that is not by name reads this many pages at most: about 100,000 objects.
 const SEARCH_PAGES_MAX: usize = 400;
 
-type ResultWithRevision<T> = Result<(T, u64), Error>;
+pub(super) type ResultWithRevision<T> = Result<(T, u64), Error>;
 
 pub struct NewObjectRequest {
     pub tenant: Segment,
@@ -115,10 +116,14 @@ impl Service {
     }
 
     /// Draws the ID before the decision, so that the audit record inside the transaction names the object.
-    fn draw_object_id_and_set_audit_subject(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
-        let id = ObjectId(entropy::new_drbg(&*self.env.entropy).fresh().into_bytes());
+    pub(super) fn draw_object_id_and_set_audit_subject(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
+        let id = self.draw_object_id();
         ctx.set_audit_subject(ObjectPath { tenant: tenant.clone(), id }.to_string());
         id
+    }
+
+    pub fn draw_object_id(&self) -> ObjectId {
+        ObjectId(entropy::new_drbg(&*self.env.entropy).fresh().into_bytes())
     }
 
     /// `edit` runs again if another call has changed the object meanwhile.
@@ -197,6 +202,30 @@ impl Service {
         self.read_object(ctx, path, ReadOptions::default()).await
     }
 
+    /// As [`Service::get_object`], with the SHA-256 of the material. That is None if the object is destroyed, or if it would reveal
+    /// too much to a caller who may not export the object.
+    pub async fn get_object_with_digest(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+    ) -> ResultWithRevision<(ObjectRecord, Option<Digest>)> {
+        ctx.set_audit_subject(path.to_string());
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        let may_export = self.authorize::<ExportObject>(ctx.caller()?, path.clone(), &read_view).is_ok();
+
+        self.authorize_and_read::<GetObject, _>(ctx, &read_view, path, |txn_ctx, permit| {
+            let object =
+                decide::read_live_or_destroyed_object(txn_ctx, permit.scope())?.ok_or(InvalidRequest::NotFound)?;
+            if object.state() == ObjectState::Destroyed {
+                return Ok((object, None));
+            }
+
+            let (object, material) = decide::read_object_with_material(txn_ctx, permit)?;
+            let is_shown = may_export || object.is_digest_harmless(material.size_bytes());
+            Ok((object, is_shown.then(|| sha256(&[material.expose()]))))
+        })
+    }
+
     /// As [`Service::get_object`], for attributes that a use of the object needs. Where the node allows stale reads, an older state is
     /// good enough if `has_attributes` accepts it.
     pub async fn get_object_before_use(
@@ -266,14 +295,23 @@ impl Service {
         Err(InvalidRequest::TooMany("objects in this tenant to search them all: search by name").into())
     }
 
+    /// For a public key, the right to encrypt is enough.
     pub async fn export_object(
         &self,
         ctx: &RequestContext,
         path: ObjectPath,
     ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
-        self.use_object_material::<ExportObject, _>(ctx, path, |object, key| Ok((object, key)))
-            .await
-            .inspect(|_| _ = self.metrics.objects_exported.inc())
+        let exported = self.use_object_material::<ExportObject, _>(ctx, &path, |object, key| Ok((object, key))).await;
+        if !matches!(exported, Err(Error::Denied)) {
+            return exported.inspect(|_| _ = self.metrics.objects_exported.inc());
+        }
+
+        let only_public_key = |object: ObjectRecord, key| match object.spec.kind {
+            ObjectKind::PublicKey => Ok((object, key)),
+            _ => Err(Error::Denied),
+        };
+        // Boxed, so that the futures of other exports stay small.
+        Box::pin(self.use_object_material::<EncryptRaw, _>(ctx, &path, only_public_key)).await
     }
 
     pub async fn encrypt_raw(
@@ -281,7 +319,7 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
     ) -> ResultWithRevision<RawCiphertext> {
-        self.use_object_material::<EncryptRaw, _>(ctx, path, |object, key| {
+        self.use_object_material::<EncryptRaw, _>(ctx, &path, |object, key| {
             Ok(raw::encrypt(&object, &key, &input, entropy::new_drbg(&*self.env.entropy).fresh())?)
         })
         .await
@@ -292,7 +330,7 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, CipherInput),
     ) -> ResultWithRevision<SecretBytes> {
-        self.use_object_material::<DecryptRaw, _>(ctx, path, |object, key| Ok(raw::decrypt(&object, &key, &input)?))
+        self.use_object_material::<DecryptRaw, _>(ctx, &path, |object, key| Ok(raw::decrypt(&object, &key, &input)?))
             .await
     }
 
@@ -301,7 +339,7 @@ impl Service {
         ctx: &RequestContext,
         (path, input): (ObjectPath, MacInput),
     ) -> ResultWithRevision<Vec<u8>> {
-        self.use_object_material::<MacRaw, _>(ctx, path, |object, key| {
+        self.use_object_material::<MacRaw, _>(ctx, &path, |object, key| {
             Ok(raw::compute_or_verify_mac(&object, &key, &input)?)
         })
         .await
@@ -310,7 +348,7 @@ impl Service {
     async fn use_object_material<A: Action<On = ObjectPath>, T>(
         &self,
         ctx: &RequestContext,
-        path: ObjectPath,
+        path: &ObjectPath,
         work: impl Fn(ObjectRecord, SecretBytes) -> Result<T, Error>,
     ) -> ResultWithRevision<T> {
         ctx.set_audit_subject(path.to_string());
@@ -346,7 +384,7 @@ impl Service {
 
 /// Corrects the subject of the audit record: a refused request created no object, and a repeated request created it
 /// earlier, with another ID.
-fn correct_audit_subject_after_creation(
+pub(super) fn correct_audit_subject_after_creation(
     ctx: &RequestContext,
     tenant: &Segment,
     answer: ResultWithRevision<ObjectRecord>,

@@ -58,6 +58,7 @@ fn only_listed_files_expose_secrets() {
         "node/server/src/api/convert/objects.rs",
         "node/kmip/src/crypto.rs",
         "node/kmip/src/managed_object.rs",
+        "node/kmip/src/oaep.rs",
         "node/transit/src/crypto.rs",
         "node/transit/src/random.rs",
         "node/transit/src/tokens.rs",

@@ -10,11 +10,22 @@ use crate::files::{self, ReadableBy, file_error};
 use crate::x509::{self, PEM_BYTES_MAX};
 use clap::ValueEnum;
 use claviger_core::time::UnixMs;
+use serde::Deserialize;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The certificates of all CAs that hosts must no longer trust.
 pub const RETIRED_CAS: &str = "retired-cas.pem";
+
+const CALLERS: &str = "callers";
+
+/// The algorithm of a new CA for callers. The CA for peers always has Ed25519.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CallersCa {
+    P256,
+    Rsa3072,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum CaChangeStep {
@@ -28,7 +39,6 @@ pub enum CaChangeStep {
 
 pub struct AuthorityFolders {
     pub name: &'static str,
-    algorithm: CertAlgorithm,
     pub current: PathBuf,
     next: PathBuf,
     old: PathBuf,
@@ -36,20 +46,20 @@ pub struct AuthorityFolders {
 
 impl AuthorityFolders {
     pub fn callers(out: &Path) -> Self {
-        Self::new(out, "callers", CertAlgorithm::P256)
+        Self::new(out, CALLERS)
     }
 
     pub fn peers(out: &Path) -> Self {
-        Self::new(out, "peers", CertAlgorithm::Ed25519)
+        Self::new(out, "peers")
     }
 
     pub fn both(out: &Path) -> [Self; 2] {
         [Self::callers(out), Self::peers(out)]
     }
 
-    fn new(out: &Path, name: &'static str, algorithm: CertAlgorithm) -> Self {
+    fn new(out: &Path, name: &'static str) -> Self {
         let folder = |suffix: &str| out.join(format!("{name}{suffix}"));
-        Self { name, algorithm, current: folder(""), next: folder("-next"), old: folder("-old") }
+        Self { name, current: folder(""), next: folder("-next"), old: folder("-old") }
     }
 
     /// False after a takeover, until the new CA signs.
@@ -85,14 +95,24 @@ impl AuthorityFolders {
         self.old.exists().then_some(CaChangeStep::Retire)
     }
 
-    fn create(&self, folder: &Path, name: Option<String>) -> Result<(), Failure> {
-        let algorithm = Some(self.algorithm);
+    pub fn has_rsa_key(&self) -> bool {
+        x509::read_certificates(&self.current.join("ca.crt")).is_ok_and(|all| all.iter().any(|ca| ca.has_rsa_key()))
+    }
+
+    /// Without `callers_ca`, an RSA CA stays one: an appliance may depend on that.
+    fn create(&self, folder: &Path, name: Option<String>, callers_ca: Option<CallersCa>) -> Result<(), Failure> {
+        let algorithm = Some(match callers_ca {
+            _ if self.name != CALLERS => CertAlgorithm::Ed25519,
+            Some(CallersCa::Rsa3072) => CertAlgorithm::Rsa3072,
+            None if self.has_rsa_key() => CertAlgorithm::Rsa3072,
+            Some(CallersCa::P256) | None => CertAlgorithm::P256,
+        });
         create_ca(&CreateCaArgs { out: folder.to_owned(), name, algorithm, days: AUTHORITY_DAYS, force: true })
             .map(drop)
     }
 
     /// Repeating a step changes nothing, or finishes it after an interruption.
-    pub fn apply_step(&self, step: CaChangeStep) -> Result<(), Failure> {
+    pub fn apply_step(&self, step: CaChangeStep, callers_ca: Option<CallersCa>) -> Result<(), Failure> {
         use CaChangeStep::{Retire, Switch, Trust};
 
         let retired = self.current.with_file_name(RETIRED_CAS);
@@ -103,7 +123,9 @@ impl AuthorityFolders {
 
         match (step, self.pending_step()) {
             // Some TLS libraries look a CA up only by its name, so the new name differs.
-            (Trust, None) => self.create(&self.next, Some(format!("Claviger CA {} {}", self.name, clock::now()))),
+            (Trust, None) => {
+                self.create(&self.next, Some(format!("Claviger CA {} {}", self.name, clock::now())), callers_ca)
+            }
             (Switch, Some(Switch)) => {
                 if self.current.exists() {
                     fs::rename(&self.current, &self.old).map_err(|error| file_error(&self.old, error))?;
@@ -125,13 +147,13 @@ impl AuthorityFolders {
 }
 
 /// Creates the CAs only in an empty directory: new CAs beside old certificates would split the cluster. True if they are new.
-pub fn ensure_authorities(out: &Path) -> Result<bool, Failure> {
+pub fn ensure_authorities(out: &Path, callers_ca: Option<CallersCa>) -> Result<bool, Failure> {
     let is_empty = fs::read_dir(out).map_or(true, |mut entries| entries.next().is_none());
 
     for authority in AuthorityFolders::both(out) {
         let key = authority.signer().join("ca.key");
         if is_empty {
-            authority.create(&authority.current, None)?;
+            authority.create(&authority.current, None, callers_ca)?;
         } else if !key.exists() {
             return Err(file_error(&key, "is missing, and --out is not empty")
                 .with_next_step("put the CA back; for a new cluster, name an empty directory"));

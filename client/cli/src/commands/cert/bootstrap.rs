@@ -112,7 +112,7 @@ pub fn run(args: &BootstrapArgs) -> Result<CommandReport, Failure> {
             .with_next_step("name the directory of the first run with --out"));
     }
 
-    let is_new = ensure_authorities(&args.out)?;
+    let is_new = ensure_authorities(&args.out, None)?;
     if args.kubernetes.is_none() && args.out.join(KUSTOMIZATION).exists() {
         return Err(
             file_error(&args.out, "was made for Kubernetes").with_next_step("give --kubernetes as in the first run")

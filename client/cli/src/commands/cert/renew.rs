@@ -2,9 +2,10 @@
 
 use super::host::Host;
 use super::lifetime::{CertificateUse, RENEWED_DAYS_MAX, longest_lifetime_s};
+use super::subject::replace_subject;
 use super::{
-    DAY_S, SKEW_S, certificate_report, compute_not_after_s, default_lifetime_s, generation_error, kind_of, leaf_params,
-    load_certificate_authority, now_s,
+    DAY_S, SKEW_S, certificate_report, certificate_to_pem, compute_not_after_s, default_lifetime_s, generation_error,
+    kind_of, leaf_params, load_certificate_authority, now_s,
 };
 use crate::failure::Failure;
 use crate::files::{self, file_error};
@@ -13,7 +14,7 @@ use crate::x509::{self, CertificateFacts, PEM_BYTES_MAX};
 use clap::Args;
 use claviger_core::name::IdentityKind;
 use claviger_core::spiffe::SpiffeId;
-use rcgen::{Certificate, DistinguishedName, DnType, Issuer, KeyPair, SubjectPublicKeyInfo};
+use rcgen::{Issuer, KeyPair, SubjectPublicKeyInfo};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -87,7 +88,7 @@ pub fn run(args: &RenewArgs) -> Result<CommandReport, Failure> {
             "the certificate keeps the name {host:?}, which is not a valid host; `claviger cert issue --key KEY_FILE --dns NAME` gives it other names"
         ));
     }
-    certificate_report(file, None, renewed.der())
+    certificate_report(file, None, &renewed)
 }
 
 /// The old certificate's lifetime, unless the expiry of its CA had shortened it.
@@ -149,24 +150,22 @@ impl<'a> CertificateFile<'a> {
         }))
     }
 
-    /// Replaces the certificate in its file. The caller has checked who signed the old one.
-    pub fn reissue(&self, issuer: &Issuer<'_, KeyPair>, until_s: u64) -> Result<Certificate, Failure> {
+    /// Replaces the certificate in its file, and returns it in DER. The caller has checked who signed the old one.
+    pub fn reissue(&self, issuer: &Issuer<'_, KeyPair>, until_s: u64) -> Result<Vec<u8>, Failure> {
         let old = self.parse()?;
         let hosts: Vec<Host> = self.facts.hosts.iter().map(|host| Host::from_certificate(host)).collect();
-        let mut params = leaf_params(&owner_identity(self.path, &self.facts)?, &hosts, until_s)?;
-        params.distinguished_name = copy_subject(&old);
+        let params = leaf_params(&owner_identity(self.path, &self.facts)?, &hosts, until_s)?;
 
         let key = SubjectPublicKeyInfo::from_der(old.public_key().raw)
             .map_err(|_| file_error(self.path, "has a key of an unknown algorithm"))?;
         let renewed = params.signed_by(&key, issuer).map_err(generation_error)?;
-        if parse_der(renewed.der())
-            .is_none_or(|new| sorted_subject_and_alt_names(&new) != sorted_subject_and_alt_names(&old))
-        {
+        let renewed = replace_subject(&renewed, old.subject().as_raw(), issuer.key())?;
+        if parse_der(&renewed).is_none_or(|new| sorted_alt_names(&new) != sorted_alt_names(&old)) {
             return Err(file_error(self.path, "has names that cannot be copied")
                 .with_next_step("issue a new one: `claviger cert issue --key KEY_FILE`"));
         }
 
-        let pem = renewed.pem();
+        let pem = certificate_to_pem(&renewed);
         let whole =
             Zeroizing::new([&self.text[..self.place.start], pem.trim_end(), &self.text[self.place.end..]].concat());
         files::rewrite_keeping_permissions(self.path, whole.as_bytes())?;
@@ -196,22 +195,10 @@ fn owner_identity(file: &Path, facts: &CertificateFacts) -> Result<SpiffeId, Fai
     uri.parse().map_err(|bad| file_error(file, format!("its URI: {bad}")))
 }
 
-/// Leaves out attributes that are not text; [`sorted_subject_and_alt_names`] of the old and the new certificate then differ.
-fn copy_subject(certificate: &X509Certificate<'_>) -> DistinguishedName {
-    let mut subject = DistinguishedName::new();
-    for attribute in certificate.subject().iter_attributes() {
-        if let (Some(oid), Ok(value)) = (attribute.attr_type().iter(), attribute.as_str()) {
-            subject.push(DnType::from_oid(&oid.collect::<Vec<u64>>()), value);
-        }
-    }
-    subject
-}
-
-/// The subject and all alternative names, sorted.
-fn sorted_subject_and_alt_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+fn sorted_alt_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let alternative = certificate.subject_alternative_name().ok().flatten();
-    let alternative = alternative.iter().flat_map(|names| &names.value.general_names).map(|name| format!("{name:?}"));
-    let mut names: Vec<String> = alternative.chain([certificate.subject().to_string()]).collect();
+    let mut names: Vec<String> =
+        alternative.iter().flat_map(|names| &names.value.general_names).map(|name| format!("{name:?}")).collect();
     names.sort_unstable();
     names
 }

@@ -8,22 +8,36 @@ use std::path::Path;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
-/// The key of the request, which must have signed it.
-pub fn read_verified_public_key(file: &Path) -> Result<SubjectPublicKeyInfo, Failure> {
-    let not_a_request = || file_error(file, "holds no certificate signing request");
-    let mut der = files::read_file_up_to(file, PEM_BYTES_MAX)?.to_vec();
-    if X509CertificationRequest::from_der(&der).is_err() {
-        let blocks = pem::parse_many(files::read_text(file, PEM_BYTES_MAX)?.as_bytes()).map_err(|_| not_a_request())?;
-        // Windows and Java write NEW CERTIFICATE REQUEST.
-        der = blocks
-            .into_iter()
-            .find(|block| block.tag().ends_with("CERTIFICATE REQUEST"))
-            .ok_or_else(not_a_request)?
-            .into_contents();
+pub struct SigningRequest {
+    pub public_key: SubjectPublicKeyInfo,
+    /// In DER. None if it is empty.
+    pub subject: Option<Vec<u8>>,
+}
+
+impl SigningRequest {
+    /// The request's own key must have signed it.
+    pub fn read_and_verify(file: &Path) -> Result<Self, Failure> {
+        let not_a_request = || file_error(file, "holds no certificate signing request");
+        let mut der = files::read_file_up_to(file, PEM_BYTES_MAX)?.to_vec();
+        if X509CertificationRequest::from_der(&der).is_err() {
+            let blocks =
+                pem::parse_many(files::read_text(file, PEM_BYTES_MAX)?.as_bytes()).map_err(|_| not_a_request())?;
+            // Windows and Java write NEW CERTIFICATE REQUEST.
+            der = blocks
+                .into_iter()
+                .find(|block| block.tag().ends_with("CERTIFICATE REQUEST"))
+                .ok_or_else(not_a_request)?
+                .into_contents();
+        }
+        let (_, request) = X509CertificationRequest::from_der(&der).map_err(|_| not_a_request())?;
+        let unusable =
+            || file_error(file, "is damaged, or its key is not RSA of 2,048 bits or more, P-256, P-384 or Ed25519");
+        request.verify_signature().map_err(|_| unusable())?;
+
+        let info = &request.certification_request_info;
+        Ok(SigningRequest {
+            public_key: SubjectPublicKeyInfo::from_der(info.subject_pki.raw).map_err(|_| unusable())?,
+            subject: info.subject.iter_attributes().next().map(|_| info.subject.as_raw().to_vec()),
+        })
     }
-    let (_, request) = X509CertificationRequest::from_der(&der).map_err(|_| not_a_request())?;
-    let unusable =
-        || file_error(file, "is damaged, or its key is not RSA of 2,048 bits or more, P-256, P-384 or Ed25519");
-    request.verify_signature().map_err(|_| unusable())?;
-    SubjectPublicKeyInfo::from_der(request.certification_request_info.subject_pki.raw).map_err(|_| unusable())
 }

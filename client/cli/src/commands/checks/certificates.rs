@@ -110,7 +110,13 @@ fn find_expiring_of_node(seal: &v1::GetSealStatusResponse, now: UnixMs) -> Vec<C
             setting => format!("Its setting is {setting}"),
         };
         let message = format!("A certificate or CA of node {} {}. {which}.", seal.node, describe_expiry(end, now));
-        let fix = if longest_ms > expiry::WARNING_MS_MAX { CHANGE_CA } else { RENEW };
+        let fix = match certificate.name.as_str() {
+            "tls.kmip" | "tls.tokens" => {
+                "clavigerd check  # get a new one from its CA; with an expired one, the node does not start"
+            }
+            _ if longest_ms > expiry::WARNING_MS_MAX => CHANGE_CA,
+            _ => RENEW,
+        };
         Some(severity.finding(message, fix).due_at(end))
     };
     all.iter().filter_map(find).collect()

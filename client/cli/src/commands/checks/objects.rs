@@ -45,7 +45,7 @@ pub fn find_old_object(object: &v1::Object, rules: KeyRules, now: UnixMs) -> Opt
     (rules.rotation_period_max_ms == 0 && is_object_overdue(object, rules, now)).then(|| {
         let age = pluralize(object_age_ms(object, now) / DAY_MS, "day");
         let message =
-            format!("The KMIP key {} is {age} old. Rotate it in the product that uses it.", describe_object(object));
+            format!("The KMIP key {} is {age} old. Rotate it in the product that uses it, and then revoke it if the product allows.", describe_object(object));
         Note.finding(message, format!("claviger audit search --key {} --by caller", shell_quote(&object.name)))
     })
 }

@@ -1,6 +1,7 @@
 //! Reads and checks a plan file. Each error and warning names its line.
 
 use super::node_settings::{AuditLimits, KmipPlan, ListenPlan, TokensPlan, TransitPlan, check_node_settings};
+use crate::commands::cert::authority::CallersCa;
 use crate::commands::cert::host::Host;
 use crate::commands::cert::lifetime::{BACKUP_NAME, RENEWED_DAYS_MAX};
 use crate::display::pluralize;
@@ -64,6 +65,7 @@ pub struct ClusterPlan {
     pub backup: BackupPlan,
     pub hsm: Option<HsmPlan>,
     certificate_days: Option<Spanned<u64>>,
+    pub callers_ca: Option<CallersCa>,
     pub max_rotation_period: Option<Spanned<PeriodSetting>>,
     pub notify: Option<Located<String>>,
     pub audit: Option<Spanned<AuditLimits>>,

@@ -4,12 +4,13 @@ use super::cluster_plan::{ClusterPlan, caller_folder, host_folder};
 use super::folders::PlannedFolder;
 use super::steps::{PlanStep, delete_keys_step, new_step, script_command};
 use crate::clock;
-use crate::commands::cert::authority::{AuthorityFolders, CaChangeStep};
+use crate::commands::cert::authority::{AuthorityFolders, CaChangeStep, CallersCa};
 use crate::commands::cert::directory::CertificateState;
 use crate::commands::cert::lifetime::RENEWED_DAYS_MAX;
 use crate::display::pluralize;
 use crate::failure::Failure;
 use crate::files::file_error;
+use crate::x509;
 use claviger_core::time::DAY_MS;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -95,6 +96,33 @@ pub fn list_warnings(out: &Path, folders: &[PlannedFolder], renews: bool) -> Res
             pluralize(days, "day"),
             change_command(out, CaChangeStep::Trust)
         ));
+    }
+    Ok(warnings)
+}
+
+/// A run never replaces a key, so an existing directory needs some steps before an appliance sees only RSA.
+pub fn list_rsa_warnings(plan: &ClusterPlan, out: &Path) -> Result<Vec<String>, Failure> {
+    let callers = AuthorityFolders::callers(out);
+    if plan.callers_ca != Some(CallersCa::Rsa3072) || callers.pending_step().is_some() {
+        return Ok(Vec::new());
+    }
+
+    if !callers.has_rsa_key() {
+        let change = change_command(out, CaChangeStep::Trust);
+        return Ok(vec![format!(
+            "warning: callers_ca applies only to a new CA. Start to change the CAs with `{change}`"
+        )]);
+    }
+
+    let mut warnings = Vec::new();
+    for (number, _) in plan.nodes() {
+        let file = out.join(host_folder(number)).join("tls/server.pem");
+        if file.exists() && !x509::read_certificates(&file)?[0].has_rsa_key() {
+            warnings.push(format!(
+                "warning: {} has no RSA key yet. Delete it and server.key, run this command again, and then deploy.sh",
+                file.display()
+            ));
+        }
     }
     Ok(warnings)
 }

@@ -58,7 +58,7 @@ pub fn adopt_hosts(plan: &ClusterPlan, out: &Path) -> Result<Vec<String>, Failur
             files::create_private_dir(&folder.join("tls"))?;
             write_generated_files(&folder, &[(certificate, read_pem(&file)?)])?;
         }
-        authority.apply_step(CaChangeStep::Trust)?;
+        authority.apply_step(CaChangeStep::Trust, plan.callers_ca)?;
     }
 
     // No host gets a limit that it does not have yet.

@@ -1,0 +1,43 @@
+//! The attribute Link (§3.35), by which an object names another one.
+
+use crate::tags::Tag;
+use crate::ttlv::TtlvItem;
+use claviger_core::name::ObjectId;
+use claviger_core::object::{ObjectAttribute, ObjectRecord};
+
+const LINK: &str = "Link";
+
+/// §9.1.3.2.20.
+#[derive(Clone, Copy)]
+pub enum LinkType {
+    PublicKey = 0x102,
+    PrivateKey = 0x103,
+    ReplacementObject = 0x106,
+    ReplacedObject = 0x107,
+}
+
+impl LinkType {
+    /// Replaces the links of this type.
+    pub fn set(self, attributes: &mut Vec<ObjectAttribute>, target: ObjectId) {
+        let link = [Tag::LinkType.enumeration(self as u32), Tag::LinkedObjectIdentifier.text(target)];
+
+        self.remove(attributes);
+        attributes.push(ObjectAttribute { name: LINK.into(), value: Tag::AttributeValue.structure(link).encode() });
+    }
+
+    pub fn remove(self, attributes: &mut Vec<ObjectAttribute>) {
+        attributes.retain(|attribute| self.decode(attribute).is_none());
+    }
+
+    /// Skips a link that a client has set to an identifier of another server.
+    pub fn find_target(self, object: &ObjectRecord) -> Option<ObjectId> {
+        let mut links = object.metadata.attributes.iter().filter_map(|attribute| self.decode(attribute));
+        links.find_map(|link| link.find_field(Tag::LinkedObjectIdentifier)?.as_text().ok()?.parse().ok())
+    }
+
+    /// None unless the attribute is a link of this type.
+    fn decode(self, attribute: &ObjectAttribute) -> Option<TtlvItem> {
+        let value = (attribute.name == LINK).then(|| TtlvItem::decode(&attribute.value).ok())??;
+        value.fields().contains(&Tag::LinkType.enumeration(self as u32)).then_some(value)
+    }
+}

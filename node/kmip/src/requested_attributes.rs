@@ -1,0 +1,57 @@
+//! The attributes that a client gets only if it names them. Some clients fail on attributes that they do not know.
+
+use crate::attributes::{Attribute, ORIGINAL_CREATION_DATE};
+use crate::managed_object;
+use crate::tags::Tag;
+use crate::ttlv::TtlvItem;
+use claviger_core::name::Digest;
+use claviger_core::object::{ObjectAttribute, ObjectMetadata, ObjectRecord};
+
+pub const DIGEST: &str = "Digest";
+/// Nothing else in a record tells a generated key from a registered one. A KMIP client cannot set this attribute.
+const GENERATOR: &str = "Random Number Generator";
+
+pub fn mark_as_generated(metadata: &mut ObjectMetadata) {
+    // The standard's list has no generator that is built on ChaCha20.
+    const UNSPECIFIED: u32 = 1;
+    let value = Tag::AttributeValue.structure([Tag::RngAlgorithm.enumeration(UNSPECIFIED)]).encode();
+
+    metadata.attributes.retain(|attribute| attribute.name != GENERATOR);
+    metadata.attributes.push(ObjectAttribute { name: GENERATOR.into(), value });
+    drop_mark_if_out_of_room(metadata);
+}
+
+/// The limits on attributes are promised to the client, so the mark must not count.
+pub fn drop_mark_if_out_of_room(metadata: &mut ObjectMetadata) {
+    if metadata.validate().is_err() {
+        metadata.attributes.retain(|attribute| attribute.name != GENERATOR);
+    }
+}
+
+/// Original Creation Date and Random Number Generator of a generated key, as far as KMIP 1.`minor` has them.
+pub fn generation_attributes(object: &ObjectRecord, minor: u32) -> Vec<Attribute<'static>> {
+    let find = |name: &str| object.metadata.attributes.iter().find(|attribute| attribute.name == name);
+    let Some(generator) = find(GENERATOR).and_then(|stored| TtlvItem::decode(&stored.value).ok()) else {
+        return Vec::new();
+    };
+
+    let mut attributes = Vec::new();
+    if minor >= 2 && find(ORIGINAL_CREATION_DATE).is_none() {
+        let value = Tag::AttributeValue.with_value(object.created.into());
+        attributes.push(Attribute { name: ORIGINAL_CREATION_DATE, index: 0, value });
+    }
+    if minor >= 3 {
+        attributes.push(Attribute { name: GENERATOR, index: 0, value: generator });
+    }
+    attributes
+}
+
+/// §3.17.
+pub fn digest_attribute(object: &ObjectRecord, digest: Digest, minor: u32) -> Attribute<'static> {
+    const SHA_256: u32 = 6;
+    let mut fields = vec![Tag::HashingAlgorithm.enumeration(SHA_256), Tag::DigestValue.bytes(digest.0)];
+
+    let format = managed_object::stored_key_format(&object.spec).filter(|_| minor >= 1);
+    fields.extend(format.map(|format| Tag::KeyFormatType.enumeration(format)));
+    Attribute { name: DIGEST, index: 0, value: Tag::AttributeValue.structure(fields) }
+}
