@@ -229,7 +229,8 @@ const (
 	ProtectionLevel_PROTECTION_LEVEL_UNSPECIFIED ProtectionLevel = 0
 	// In the memory of the nodes.
 	ProtectionLevel_PROTECTION_LEVEL_SOFTWARE ProtectionLevel = 1
-	// In an HSM that the nodes share. Snapshots do not hold the private key.
+	// In an HSM that the nodes share. Snapshots do not hold the key. For an AES key, the HSM derives message keys, with which
+	// the nodes encrypt.
 	ProtectionLevel_PROTECTION_LEVEL_HSM ProtectionLevel = 2
 )
 
@@ -654,7 +655,7 @@ func (x *KeyVersion) GetLastUseTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// The private key of one version, in the HSM.
+// The private or secret key of one version, in the HSM.
 type HsmObject struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
@@ -662,12 +663,14 @@ type HsmObject struct {
 	Id []byte `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// The CKA_LABEL. Empty for an attached version.
 	Label string `protobuf:"bytes,3,opt,name=label,proto3" json:"label,omitempty"`
-	// True if the version comes from AttachKey. The cluster cannot know whether a copy of its private key exists elsewhere.
+	// True if the version comes from AttachKey. The cluster cannot know whether a copy of its object exists elsewhere.
 	Attached bool `protobuf:"varint,4,opt,name=attached,proto3" json:"attached,omitempty"`
 	// True if AttachKey accepted an object that the HSM may export under wrap. Only GetKey returns this field.
 	ExportableUnderWrap bool `protobuf:"varint,5,opt,name=exportable_under_wrap,json=exportableUnderWrap,proto3" json:"exportable_under_wrap,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// True if the version does not encrypt until ConfirmHsmBackup.
+	AwaitsBackup  bool `protobuf:"varint,6,opt,name=awaits_backup,json=awaitsBackup,proto3" json:"awaits_backup,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HsmObject) Reset() {
@@ -731,6 +734,13 @@ func (x *HsmObject) GetAttached() bool {
 func (x *HsmObject) GetExportableUnderWrap() bool {
 	if x != nil {
 		return x.ExportableUnderWrap
+	}
+	return false
+}
+
+func (x *HsmObject) GetAwaitsBackup() bool {
+	if x != nil {
+		return x.AwaitsBackup
 	}
 	return false
 }
@@ -2693,10 +2703,10 @@ func (x *ImportKeyResponse) GetExistingVersion() uint32 {
 type AttachKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// An EC_SIGN or RSA_SIGN algorithm that fits the object.
+	// An EC_SIGN or RSA_SIGN algorithm that fits the object, or AES_256_GCM for a secret key that can compute HMAC-SHA256.
 	Algorithm Algorithm         `protobuf:"varint,2,opt,name=algorithm,proto3,enum=claviger.v1.Algorithm" json:"algorithm,omitempty"`
 	Labels    map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The CKA_ID of the private key, up to 255 bytes. The object must be sensitive and not extractable.
+	// The CKA_ID of the private or secret key, up to 255 bytes. The object must be sensitive and not extractable.
 	HsmId []byte `protobuf:"bytes,4,opt,name=hsm_id,json=hsmId,proto3" json:"hsm_id,omitempty"`
 	// Optional: the PEM-encoded public key that the object must match. Without it, the node reads the public key from the token.
 	PublicKey string `protobuf:"bytes,5,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
@@ -2847,6 +2857,118 @@ func (x *AttachKeyResponse) GetRevision() uint64 {
 	return 0
 }
 
+type ConfirmHsmBackupRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Version       uint32                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	RequestId     []byte                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmHsmBackupRequest) Reset() {
+	*x = ConfirmHsmBackupRequest{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmHsmBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmHsmBackupRequest) ProtoMessage() {}
+
+func (x *ConfirmHsmBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmHsmBackupRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmHsmBackupRequest) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *ConfirmHsmBackupRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ConfirmHsmBackupRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *ConfirmHsmBackupRequest) GetRequestId() []byte {
+	if x != nil {
+		return x.RequestId
+	}
+	return nil
+}
+
+type ConfirmHsmBackupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           *Key                   `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmHsmBackupResponse) Reset() {
+	*x = ConfirmHsmBackupResponse{}
+	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmHsmBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmHsmBackupResponse) ProtoMessage() {}
+
+func (x *ConfirmHsmBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmHsmBackupResponse.ProtoReflect.Descriptor instead.
+func (*ConfirmHsmBackupResponse) Descriptor() ([]byte, []int) {
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *ConfirmHsmBackupResponse) GetKey() *Key {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *ConfirmHsmBackupResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type ExportKeyVersionRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2860,7 +2982,7 @@ type ExportKeyVersionRequest struct {
 
 func (x *ExportKeyVersionRequest) Reset() {
 	*x = ExportKeyVersionRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	mi := &file_claviger_v1_keys_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2872,7 +2994,7 @@ func (x *ExportKeyVersionRequest) String() string {
 func (*ExportKeyVersionRequest) ProtoMessage() {}
 
 func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[37]
+	mi := &file_claviger_v1_keys_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2885,7 +3007,7 @@ func (x *ExportKeyVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionRequest.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{37}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ExportKeyVersionRequest) GetName() string {
@@ -2929,7 +3051,7 @@ type ExportKeyVersionResponse struct {
 
 func (x *ExportKeyVersionResponse) Reset() {
 	*x = ExportKeyVersionResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	mi := &file_claviger_v1_keys_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2941,7 +3063,7 @@ func (x *ExportKeyVersionResponse) String() string {
 func (*ExportKeyVersionResponse) ProtoMessage() {}
 
 func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[38]
+	mi := &file_claviger_v1_keys_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2954,7 +3076,7 @@ func (x *ExportKeyVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportKeyVersionResponse.ProtoReflect.Descriptor instead.
 func (*ExportKeyVersionResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{38}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ExportKeyVersionResponse) GetWrappedKey() []byte {
@@ -3010,7 +3132,7 @@ type Tenant struct {
 
 func (x *Tenant) Reset() {
 	*x = Tenant{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[39]
+	mi := &file_claviger_v1_keys_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3144,7 @@ func (x *Tenant) String() string {
 func (*Tenant) ProtoMessage() {}
 
 func (x *Tenant) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[39]
+	mi := &file_claviger_v1_keys_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3157,7 @@ func (x *Tenant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tenant.ProtoReflect.Descriptor instead.
 func (*Tenant) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{39}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Tenant) GetName() string {
@@ -3104,7 +3226,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[40]
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3116,7 +3238,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[40]
+	mi := &file_claviger_v1_keys_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3129,7 +3251,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{40}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListTenantsRequest) GetPageToken() []byte {
@@ -3154,7 +3276,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[41]
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3288,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[41]
+	mi := &file_claviger_v1_keys_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3301,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{41}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListTenantsResponse) GetNames() []string {
@@ -3220,7 +3342,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3354,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[42]
+	mi := &file_claviger_v1_keys_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3367,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{42}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -3272,7 +3394,7 @@ type GetTenantResponse struct {
 
 func (x *GetTenantResponse) Reset() {
 	*x = GetTenantResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3406,7 @@ func (x *GetTenantResponse) String() string {
 func (*GetTenantResponse) ProtoMessage() {}
 
 func (x *GetTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[43]
+	mi := &file_claviger_v1_keys_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3419,7 @@ func (x *GetTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantResponse.ProtoReflect.Descriptor instead.
 func (*GetTenantResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{43}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetTenantResponse) GetTenant() *Tenant {
@@ -3329,7 +3451,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3463,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[44]
+	mi := &file_claviger_v1_keys_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3476,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{44}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -3402,7 +3524,7 @@ type UpdateTenantResponse struct {
 
 func (x *UpdateTenantResponse) Reset() {
 	*x = UpdateTenantResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3414,7 +3536,7 @@ func (x *UpdateTenantResponse) String() string {
 func (*UpdateTenantResponse) ProtoMessage() {}
 
 func (x *UpdateTenantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[45]
+	mi := &file_claviger_v1_keys_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3427,7 +3549,7 @@ func (x *UpdateTenantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantResponse.ProtoReflect.Descriptor instead.
 func (*UpdateTenantResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{45}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UpdateTenantResponse) GetTenant() *Tenant {
@@ -3457,7 +3579,7 @@ type KeyPolicy struct {
 
 func (x *KeyPolicy) Reset() {
 	*x = KeyPolicy{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3469,7 +3591,7 @@ func (x *KeyPolicy) String() string {
 func (*KeyPolicy) ProtoMessage() {}
 
 func (x *KeyPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[46]
+	mi := &file_claviger_v1_keys_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3482,7 +3604,7 @@ func (x *KeyPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPolicy.ProtoReflect.Descriptor instead.
 func (*KeyPolicy) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{46}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *KeyPolicy) GetRotateAfterBackup() bool {
@@ -3521,7 +3643,7 @@ type KeyRules struct {
 
 func (x *KeyRules) Reset() {
 	*x = KeyRules{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3533,7 +3655,7 @@ func (x *KeyRules) String() string {
 func (*KeyRules) ProtoMessage() {}
 
 func (x *KeyRules) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[47]
+	mi := &file_claviger_v1_keys_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3546,7 +3668,7 @@ func (x *KeyRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyRules.ProtoReflect.Descriptor instead.
 func (*KeyRules) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{47}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *KeyRules) GetMaxRotationPeriod() *durationpb.Duration {
@@ -3612,7 +3734,7 @@ type UpdateKeyPolicyRequest struct {
 
 func (x *UpdateKeyPolicyRequest) Reset() {
 	*x = UpdateKeyPolicyRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3624,7 +3746,7 @@ func (x *UpdateKeyPolicyRequest) String() string {
 func (*UpdateKeyPolicyRequest) ProtoMessage() {}
 
 func (x *UpdateKeyPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[48]
+	mi := &file_claviger_v1_keys_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3637,7 +3759,7 @@ func (x *UpdateKeyPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyPolicyRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{48}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *UpdateKeyPolicyRequest) GetRotateAfterBackup() bool {
@@ -3712,7 +3834,7 @@ type AlgorithmList struct {
 
 func (x *AlgorithmList) Reset() {
 	*x = AlgorithmList{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3846,7 @@ func (x *AlgorithmList) String() string {
 func (*AlgorithmList) ProtoMessage() {}
 
 func (x *AlgorithmList) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[49]
+	mi := &file_claviger_v1_keys_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +3859,7 @@ func (x *AlgorithmList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlgorithmList.ProtoReflect.Descriptor instead.
 func (*AlgorithmList) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{49}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AlgorithmList) GetAlgorithms() []Algorithm {
@@ -3758,7 +3880,7 @@ type UpdateKeyPolicyResponse struct {
 
 func (x *UpdateKeyPolicyResponse) Reset() {
 	*x = UpdateKeyPolicyResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3770,7 +3892,7 @@ func (x *UpdateKeyPolicyResponse) String() string {
 func (*UpdateKeyPolicyResponse) ProtoMessage() {}
 
 func (x *UpdateKeyPolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[50]
+	mi := &file_claviger_v1_keys_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3783,7 +3905,7 @@ func (x *UpdateKeyPolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyPolicyResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyPolicyResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{50}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UpdateKeyPolicyResponse) GetPolicy() *KeyPolicy {
@@ -3815,7 +3937,7 @@ type KeyAnnotations struct {
 
 func (x *KeyAnnotations) Reset() {
 	*x = KeyAnnotations{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3827,7 +3949,7 @@ func (x *KeyAnnotations) String() string {
 func (*KeyAnnotations) ProtoMessage() {}
 
 func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[51]
+	mi := &file_claviger_v1_keys_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3840,7 +3962,7 @@ func (x *KeyAnnotations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyAnnotations.ProtoReflect.Descriptor instead.
 func (*KeyAnnotations) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{51}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *KeyAnnotations) GetDescription() string {
@@ -3873,7 +3995,8 @@ type CreateKeyWithOptionsRequest struct {
 	// Used if `key.request_id` is empty.
 	RequestId []byte `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// The default is software, and you cannot change it later. Only a cluster administrator can create a key in an HSM. Such a key needs
-	// an EC_SIGN or RSA_SIGN algorithm, and cannot be exportable. The call fails unless most voters can sign with the new key.
+	// AES_256_GCM, or an EC_SIGN or RSA_SIGN algorithm, and cannot be exportable. The call fails unless most voters can use the new key.
+	// An AES key encrypts only after ConfirmHsmBackup.
 	ProtectionLevel ProtectionLevel `protobuf:"varint,5,opt,name=protection_level,json=protectionLevel,proto3,enum=claviger.v1.ProtectionLevel" json:"protection_level,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -3881,7 +4004,7 @@ type CreateKeyWithOptionsRequest struct {
 
 func (x *CreateKeyWithOptionsRequest) Reset() {
 	*x = CreateKeyWithOptionsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3893,7 +4016,7 @@ func (x *CreateKeyWithOptionsRequest) String() string {
 func (*CreateKeyWithOptionsRequest) ProtoMessage() {}
 
 func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[52]
+	mi := &file_claviger_v1_keys_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3906,7 +4029,7 @@ func (x *CreateKeyWithOptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyWithOptionsRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyWithOptionsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{52}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CreateKeyWithOptionsRequest) GetKey() *CreateKeyRequest {
@@ -3960,7 +4083,7 @@ type UpdateKeyAnnotationsRequest struct {
 
 func (x *UpdateKeyAnnotationsRequest) Reset() {
 	*x = UpdateKeyAnnotationsRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3972,7 +4095,7 @@ func (x *UpdateKeyAnnotationsRequest) String() string {
 func (*UpdateKeyAnnotationsRequest) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[53]
+	mi := &file_claviger_v1_keys_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3985,7 +4108,7 @@ func (x *UpdateKeyAnnotationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{53}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UpdateKeyAnnotationsRequest) GetName() string {
@@ -4032,7 +4155,7 @@ type UpdateKeyAnnotationsResponse struct {
 
 func (x *UpdateKeyAnnotationsResponse) Reset() {
 	*x = UpdateKeyAnnotationsResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4044,7 +4167,7 @@ func (x *UpdateKeyAnnotationsResponse) String() string {
 func (*UpdateKeyAnnotationsResponse) ProtoMessage() {}
 
 func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[54]
+	mi := &file_claviger_v1_keys_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4057,7 +4180,7 @@ func (x *UpdateKeyAnnotationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyAnnotationsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyAnnotationsResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{54}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UpdateKeyAnnotationsResponse) GetRevision() uint64 {
@@ -4081,7 +4204,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[55]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4093,7 +4216,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[55]
+	mi := &file_claviger_v1_keys_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4106,7 +4229,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{55}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Alias) GetName() string {
@@ -4150,7 +4273,7 @@ type CreateAliasRequest struct {
 
 func (x *CreateAliasRequest) Reset() {
 	*x = CreateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[56]
+	mi := &file_claviger_v1_keys_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4162,7 +4285,7 @@ func (x *CreateAliasRequest) String() string {
 func (*CreateAliasRequest) ProtoMessage() {}
 
 func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[56]
+	mi := &file_claviger_v1_keys_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4175,7 +4298,7 @@ func (x *CreateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasRequest.ProtoReflect.Descriptor instead.
 func (*CreateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{56}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CreateAliasRequest) GetName() string {
@@ -4209,7 +4332,7 @@ type CreateAliasResponse struct {
 
 func (x *CreateAliasResponse) Reset() {
 	*x = CreateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[57]
+	mi := &file_claviger_v1_keys_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4221,7 +4344,7 @@ func (x *CreateAliasResponse) String() string {
 func (*CreateAliasResponse) ProtoMessage() {}
 
 func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[57]
+	mi := &file_claviger_v1_keys_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4234,7 +4357,7 @@ func (x *CreateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAliasResponse.ProtoReflect.Descriptor instead.
 func (*CreateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{57}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CreateAliasResponse) GetAlias() *Alias {
@@ -4264,7 +4387,7 @@ type UpdateAliasRequest struct {
 
 func (x *UpdateAliasRequest) Reset() {
 	*x = UpdateAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[58]
+	mi := &file_claviger_v1_keys_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4399,7 @@ func (x *UpdateAliasRequest) String() string {
 func (*UpdateAliasRequest) ProtoMessage() {}
 
 func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[58]
+	mi := &file_claviger_v1_keys_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4412,7 @@ func (x *UpdateAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{58}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UpdateAliasRequest) GetName() string {
@@ -4323,7 +4446,7 @@ type UpdateAliasResponse struct {
 
 func (x *UpdateAliasResponse) Reset() {
 	*x = UpdateAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[59]
+	mi := &file_claviger_v1_keys_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4335,7 +4458,7 @@ func (x *UpdateAliasResponse) String() string {
 func (*UpdateAliasResponse) ProtoMessage() {}
 
 func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[59]
+	mi := &file_claviger_v1_keys_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4348,7 +4471,7 @@ func (x *UpdateAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateAliasResponse.ProtoReflect.Descriptor instead.
 func (*UpdateAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{59}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *UpdateAliasResponse) GetAlias() *Alias {
@@ -4376,7 +4499,7 @@ type DeleteAliasRequest struct {
 
 func (x *DeleteAliasRequest) Reset() {
 	*x = DeleteAliasRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[60]
+	mi := &file_claviger_v1_keys_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4511,7 @@ func (x *DeleteAliasRequest) String() string {
 func (*DeleteAliasRequest) ProtoMessage() {}
 
 func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[60]
+	mi := &file_claviger_v1_keys_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4524,7 @@ func (x *DeleteAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasRequest.ProtoReflect.Descriptor instead.
 func (*DeleteAliasRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{60}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DeleteAliasRequest) GetName() string {
@@ -4429,7 +4552,7 @@ type DeleteAliasResponse struct {
 
 func (x *DeleteAliasResponse) Reset() {
 	*x = DeleteAliasResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[61]
+	mi := &file_claviger_v1_keys_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4564,7 @@ func (x *DeleteAliasResponse) String() string {
 func (*DeleteAliasResponse) ProtoMessage() {}
 
 func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[61]
+	mi := &file_claviger_v1_keys_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4577,7 @@ func (x *DeleteAliasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteAliasResponse.ProtoReflect.Descriptor instead.
 func (*DeleteAliasResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{61}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeleteAliasResponse) GetAlias() *Alias {
@@ -4485,7 +4608,7 @@ type ListAliasesRequest struct {
 
 func (x *ListAliasesRequest) Reset() {
 	*x = ListAliasesRequest{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[62]
+	mi := &file_claviger_v1_keys_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4497,7 +4620,7 @@ func (x *ListAliasesRequest) String() string {
 func (*ListAliasesRequest) ProtoMessage() {}
 
 func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[62]
+	mi := &file_claviger_v1_keys_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4510,7 +4633,7 @@ func (x *ListAliasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesRequest.ProtoReflect.Descriptor instead.
 func (*ListAliasesRequest) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{62}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListAliasesRequest) GetParent() string {
@@ -4546,7 +4669,7 @@ type ListAliasesResponse struct {
 
 func (x *ListAliasesResponse) Reset() {
 	*x = ListAliasesResponse{}
-	mi := &file_claviger_v1_keys_proto_msgTypes[63]
+	mi := &file_claviger_v1_keys_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4558,7 +4681,7 @@ func (x *ListAliasesResponse) String() string {
 func (*ListAliasesResponse) ProtoMessage() {}
 
 func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_claviger_v1_keys_proto_msgTypes[63]
+	mi := &file_claviger_v1_keys_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4571,7 +4694,7 @@ func (x *ListAliasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAliasesResponse.ProtoReflect.Descriptor instead.
 func (*ListAliasesResponse) Descriptor() ([]byte, []int) {
-	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{63}
+	return file_claviger_v1_keys_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListAliasesResponse) GetAliases() []*Alias {
@@ -4636,13 +4759,14 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x01(\x0e2\x1c.claviger.v1.KeyVersionStateR\x05state\x12=\n" +
 	"\fdestroy_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vdestroyTime\x12\x1a\n" +
 	"\bimported\x18\x05 \x01(\bR\bimported\x12>\n" +
-	"\rlast_use_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vlastUseTime\"\x9b\x01\n" +
+	"\rlast_use_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vlastUseTime\"\xc0\x01\n" +
 	"\tHsmObject\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
 	"\x05label\x18\x03 \x01(\tR\x05label\x12\x1a\n" +
 	"\battached\x18\x04 \x01(\bR\battached\x122\n" +
-	"\x15exportable_under_wrap\x18\x05 \x01(\bR\x13exportableUnderWrap\"\xe5\x03\n" +
+	"\x15exportable_under_wrap\x18\x05 \x01(\bR\x13exportableUnderWrap\x12#\n" +
+	"\rawaits_backup\x18\x06 \x01(\bR\fawaitsBackup\"\xe5\x03\n" +
 	"\x10CreateKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x16.claviger.v1.AlgorithmR\talgorithm\x12A\n" +
@@ -4814,6 +4938,14 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
 	"\x11AttachKeyResponse\x12\"\n" +
+	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"f\n" +
+	"\x17ConfirmHsmBackupRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x03 \x01(\fR\trequestId\"Z\n" +
+	"\x18ConfirmHsmBackupResponse\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.claviger.v1.KeyR\x03key\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\x85\x01\n" +
 	"\x17ExportKeyVersionRequest\x12\x12\n" +
@@ -5032,7 +5164,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x19KEY_VERSION_STATE_ENABLED\x10\x01\x12\x1e\n" +
 	"\x1aKEY_VERSION_STATE_DISABLED\x10\x02\x12'\n" +
 	"#KEY_VERSION_STATE_DESTROY_SCHEDULED\x10\x03\x12\x1f\n" +
-	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\x94\x14\n" +
+	"\x1bKEY_VERSION_STATE_DESTROYED\x10\x042\xfb\x14\n" +
 	"\x04Keys\x12P\n" +
 	"\tCreateKey\x12\x1d.claviger.v1.CreateKeyRequest\x1a\x1e.claviger.v1.CreateKeyResponse\"\x04\x88\xc3\x1c\x01\x12G\n" +
 	"\x06GetKey\x12\x1a.claviger.v1.GetKeyRequest\x1a\x1b.claviger.v1.GetKeyResponse\"\x04\x88\xc3\x1c\x01\x12M\n" +
@@ -5058,6 +5190,7 @@ const file_claviger_v1_keys_proto_rawDesc = "" +
 	"\x11RestoreKeyVersion\x12%.claviger.v1.RestoreKeyVersionRequest\x1a&.claviger.v1.RestoreKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
 	"\tImportKey\x12\x1d.claviger.v1.ImportKeyRequest\x1a\x1e.claviger.v1.ImportKeyResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
 	"\tAttachKey\x12\x1d.claviger.v1.AttachKeyRequest\x1a\x1e.claviger.v1.AttachKeyResponse\"\x04\x88\xc3\x1c\x02\x12e\n" +
+	"\x10ConfirmHsmBackup\x12$.claviger.v1.ConfirmHsmBackupRequest\x1a%.claviger.v1.ConfirmHsmBackupResponse\"\x04\x88\xc3\x1c\x02\x12e\n" +
 	"\x10ExportKeyVersion\x12$.claviger.v1.ExportKeyVersionRequest\x1a%.claviger.v1.ExportKeyVersionResponse\"\x04\x88\xc3\x1c\x01\x12V\n" +
 	"\vListTenants\x12\x1f.claviger.v1.ListTenantsRequest\x1a .claviger.v1.ListTenantsResponse\"\x04\x88\xc3\x1c\x01\x12P\n" +
 	"\tGetTenant\x12\x1d.claviger.v1.GetTenantRequest\x1a\x1e.claviger.v1.GetTenantResponse\"\x04\x88\xc3\x1c\x01\x12Y\n" +
@@ -5077,7 +5210,7 @@ func file_claviger_v1_keys_proto_rawDescGZIP() []byte {
 }
 
 var file_claviger_v1_keys_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_claviger_v1_keys_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_claviger_v1_keys_proto_goTypes = []any{
 	(Algorithm)(0),                       // 0: claviger.v1.Algorithm
 	(ProtectionLevel)(0),                 // 1: claviger.v1.ProtectionLevel
@@ -5120,182 +5253,187 @@ var file_claviger_v1_keys_proto_goTypes = []any{
 	(*ImportKeyResponse)(nil),            // 38: claviger.v1.ImportKeyResponse
 	(*AttachKeyRequest)(nil),             // 39: claviger.v1.AttachKeyRequest
 	(*AttachKeyResponse)(nil),            // 40: claviger.v1.AttachKeyResponse
-	(*ExportKeyVersionRequest)(nil),      // 41: claviger.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),     // 42: claviger.v1.ExportKeyVersionResponse
-	(*Tenant)(nil),                       // 43: claviger.v1.Tenant
-	(*ListTenantsRequest)(nil),           // 44: claviger.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),          // 45: claviger.v1.ListTenantsResponse
-	(*GetTenantRequest)(nil),             // 46: claviger.v1.GetTenantRequest
-	(*GetTenantResponse)(nil),            // 47: claviger.v1.GetTenantResponse
-	(*UpdateTenantRequest)(nil),          // 48: claviger.v1.UpdateTenantRequest
-	(*UpdateTenantResponse)(nil),         // 49: claviger.v1.UpdateTenantResponse
-	(*KeyPolicy)(nil),                    // 50: claviger.v1.KeyPolicy
-	(*KeyRules)(nil),                     // 51: claviger.v1.KeyRules
-	(*UpdateKeyPolicyRequest)(nil),       // 52: claviger.v1.UpdateKeyPolicyRequest
-	(*AlgorithmList)(nil),                // 53: claviger.v1.AlgorithmList
-	(*UpdateKeyPolicyResponse)(nil),      // 54: claviger.v1.UpdateKeyPolicyResponse
-	(*KeyAnnotations)(nil),               // 55: claviger.v1.KeyAnnotations
-	(*CreateKeyWithOptionsRequest)(nil),  // 56: claviger.v1.CreateKeyWithOptionsRequest
-	(*UpdateKeyAnnotationsRequest)(nil),  // 57: claviger.v1.UpdateKeyAnnotationsRequest
-	(*UpdateKeyAnnotationsResponse)(nil), // 58: claviger.v1.UpdateKeyAnnotationsResponse
-	(*Alias)(nil),                        // 59: claviger.v1.Alias
-	(*CreateAliasRequest)(nil),           // 60: claviger.v1.CreateAliasRequest
-	(*CreateAliasResponse)(nil),          // 61: claviger.v1.CreateAliasResponse
-	(*UpdateAliasRequest)(nil),           // 62: claviger.v1.UpdateAliasRequest
-	(*UpdateAliasResponse)(nil),          // 63: claviger.v1.UpdateAliasResponse
-	(*DeleteAliasRequest)(nil),           // 64: claviger.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),          // 65: claviger.v1.DeleteAliasResponse
-	(*ListAliasesRequest)(nil),           // 66: claviger.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),          // 67: claviger.v1.ListAliasesResponse
-	nil,                                  // 68: claviger.v1.Key.LabelsEntry
-	nil,                                  // 69: claviger.v1.CreateKeyRequest.LabelsEntry
-	nil,                                  // 70: claviger.v1.Labels.LabelsEntry
-	nil,                                  // 71: claviger.v1.ImportKeyRequest.LabelsEntry
-	nil,                                  // 72: claviger.v1.AttachKeyRequest.LabelsEntry
-	nil,                                  // 73: claviger.v1.KeyAnnotations.TagsEntry
-	nil,                                  // 74: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	nil,                                  // 75: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	(*timestamppb.Timestamp)(nil),        // 76: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),          // 77: google.protobuf.Duration
-	(*ReadOptions)(nil),                  // 78: claviger.v1.ReadOptions
+	(*ConfirmHsmBackupRequest)(nil),      // 41: claviger.v1.ConfirmHsmBackupRequest
+	(*ConfirmHsmBackupResponse)(nil),     // 42: claviger.v1.ConfirmHsmBackupResponse
+	(*ExportKeyVersionRequest)(nil),      // 43: claviger.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),     // 44: claviger.v1.ExportKeyVersionResponse
+	(*Tenant)(nil),                       // 45: claviger.v1.Tenant
+	(*ListTenantsRequest)(nil),           // 46: claviger.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),          // 47: claviger.v1.ListTenantsResponse
+	(*GetTenantRequest)(nil),             // 48: claviger.v1.GetTenantRequest
+	(*GetTenantResponse)(nil),            // 49: claviger.v1.GetTenantResponse
+	(*UpdateTenantRequest)(nil),          // 50: claviger.v1.UpdateTenantRequest
+	(*UpdateTenantResponse)(nil),         // 51: claviger.v1.UpdateTenantResponse
+	(*KeyPolicy)(nil),                    // 52: claviger.v1.KeyPolicy
+	(*KeyRules)(nil),                     // 53: claviger.v1.KeyRules
+	(*UpdateKeyPolicyRequest)(nil),       // 54: claviger.v1.UpdateKeyPolicyRequest
+	(*AlgorithmList)(nil),                // 55: claviger.v1.AlgorithmList
+	(*UpdateKeyPolicyResponse)(nil),      // 56: claviger.v1.UpdateKeyPolicyResponse
+	(*KeyAnnotations)(nil),               // 57: claviger.v1.KeyAnnotations
+	(*CreateKeyWithOptionsRequest)(nil),  // 58: claviger.v1.CreateKeyWithOptionsRequest
+	(*UpdateKeyAnnotationsRequest)(nil),  // 59: claviger.v1.UpdateKeyAnnotationsRequest
+	(*UpdateKeyAnnotationsResponse)(nil), // 60: claviger.v1.UpdateKeyAnnotationsResponse
+	(*Alias)(nil),                        // 61: claviger.v1.Alias
+	(*CreateAliasRequest)(nil),           // 62: claviger.v1.CreateAliasRequest
+	(*CreateAliasResponse)(nil),          // 63: claviger.v1.CreateAliasResponse
+	(*UpdateAliasRequest)(nil),           // 64: claviger.v1.UpdateAliasRequest
+	(*UpdateAliasResponse)(nil),          // 65: claviger.v1.UpdateAliasResponse
+	(*DeleteAliasRequest)(nil),           // 66: claviger.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),          // 67: claviger.v1.DeleteAliasResponse
+	(*ListAliasesRequest)(nil),           // 68: claviger.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),          // 69: claviger.v1.ListAliasesResponse
+	nil,                                  // 70: claviger.v1.Key.LabelsEntry
+	nil,                                  // 71: claviger.v1.CreateKeyRequest.LabelsEntry
+	nil,                                  // 72: claviger.v1.Labels.LabelsEntry
+	nil,                                  // 73: claviger.v1.ImportKeyRequest.LabelsEntry
+	nil,                                  // 74: claviger.v1.AttachKeyRequest.LabelsEntry
+	nil,                                  // 75: claviger.v1.KeyAnnotations.TagsEntry
+	nil,                                  // 76: claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	nil,                                  // 77: claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	(*timestamppb.Timestamp)(nil),        // 78: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),          // 79: google.protobuf.Duration
+	(*ReadOptions)(nil),                  // 80: claviger.v1.ReadOptions
 }
 var file_claviger_v1_keys_proto_depIdxs = []int32{
 	0,   // 0: claviger.v1.Key.algorithm:type_name -> claviger.v1.Algorithm
 	2,   // 1: claviger.v1.Key.state:type_name -> claviger.v1.KeyState
 	5,   // 2: claviger.v1.Key.versions:type_name -> claviger.v1.KeyVersion
-	68,  // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
-	76,  // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	76,  // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
-	77,  // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	76,  // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	77,  // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	70,  // 3: claviger.v1.Key.labels:type_name -> claviger.v1.Key.LabelsEntry
+	78,  // 4: claviger.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	78,  // 5: claviger.v1.Key.update_time:type_name -> google.protobuf.Timestamp
+	79,  // 6: claviger.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	78,  // 7: claviger.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	79,  // 8: claviger.v1.Key.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	1,   // 9: claviger.v1.Key.protection_level:type_name -> claviger.v1.ProtectionLevel
 	6,   // 10: claviger.v1.Key.hsm_objects:type_name -> claviger.v1.HsmObject
-	76,  // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	78,  // 11: claviger.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
 	3,   // 12: claviger.v1.KeyVersion.state:type_name -> claviger.v1.KeyVersionState
-	76,  // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
-	76,  // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
+	78,  // 13: claviger.v1.KeyVersion.destroy_time:type_name -> google.protobuf.Timestamp
+	78,  // 14: claviger.v1.KeyVersion.last_use_time:type_name -> google.protobuf.Timestamp
 	0,   // 15: claviger.v1.CreateKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	69,  // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
-	77,  // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	77,  // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	71,  // 16: claviger.v1.CreateKeyRequest.labels:type_name -> claviger.v1.CreateKeyRequest.LabelsEntry
+	79,  // 17: claviger.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	79,  // 18: claviger.v1.CreateKeyRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
 	4,   // 19: claviger.v1.CreateKeyResponse.key:type_name -> claviger.v1.Key
-	78,  // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	80,  // 20: claviger.v1.GetKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	4,   // 21: claviger.v1.GetKeyResponse.key:type_name -> claviger.v1.Key
-	55,  // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
-	78,  // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
+	57,  // 22: claviger.v1.GetKeyResponse.annotations:type_name -> claviger.v1.KeyAnnotations
+	80,  // 23: claviger.v1.ListKeysRequest.read:type_name -> claviger.v1.ReadOptions
 	4,   // 24: claviger.v1.ListKeysResponse.keys:type_name -> claviger.v1.Key
 	14,  // 25: claviger.v1.UpdateKeyRequest.labels:type_name -> claviger.v1.Labels
-	77,  // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	70,  // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
+	79,  // 26: claviger.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	72,  // 27: claviger.v1.Labels.labels:type_name -> claviger.v1.Labels.LabelsEntry
 	4,   // 28: claviger.v1.UpdateKeyResponse.key:type_name -> claviger.v1.Key
 	4,   // 29: claviger.v1.EnableKeyResponse.key:type_name -> claviger.v1.Key
 	4,   // 30: claviger.v1.DisableKeyResponse.key:type_name -> claviger.v1.Key
 	4,   // 31: claviger.v1.RotateKeyResponse.key:type_name -> claviger.v1.Key
 	4,   // 32: claviger.v1.PrepareKeyVersionResponse.key:type_name -> claviger.v1.Key
-	78,  // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
-	78,  // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
+	80,  // 33: claviger.v1.GetPublicKeySetRequest.read:type_name -> claviger.v1.ReadOptions
+	80,  // 34: claviger.v1.GetPublicKeyRequest.read:type_name -> claviger.v1.ReadOptions
 	0,   // 35: claviger.v1.GetPublicKeyResponse.algorithm:type_name -> claviger.v1.Algorithm
 	4,   // 36: claviger.v1.EnableKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,   // 37: claviger.v1.DisableKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,   // 38: claviger.v1.DestroyKeyVersionResponse.key:type_name -> claviger.v1.Key
 	4,   // 39: claviger.v1.RestoreKeyVersionResponse.key:type_name -> claviger.v1.Key
 	0,   // 40: claviger.v1.ImportKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	71,  // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
+	73,  // 41: claviger.v1.ImportKeyRequest.labels:type_name -> claviger.v1.ImportKeyRequest.LabelsEntry
 	4,   // 42: claviger.v1.ImportKeyResponse.key:type_name -> claviger.v1.Key
 	0,   // 43: claviger.v1.AttachKeyRequest.algorithm:type_name -> claviger.v1.Algorithm
-	72,  // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
+	74,  // 44: claviger.v1.AttachKeyRequest.labels:type_name -> claviger.v1.AttachKeyRequest.LabelsEntry
 	4,   // 45: claviger.v1.AttachKeyResponse.key:type_name -> claviger.v1.Key
-	0,   // 46: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
-	77,  // 47: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
-	77,  // 48: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	51,  // 49: claviger.v1.Tenant.key_rules:type_name -> claviger.v1.KeyRules
-	78,  // 50: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
-	43,  // 51: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	77,  // 52: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
-	77,  // 53: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
-	43,  // 54: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
-	51,  // 55: claviger.v1.KeyPolicy.rules:type_name -> claviger.v1.KeyRules
-	77,  // 56: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
-	0,   // 57: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
-	77,  // 58: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
-	77,  // 59: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
-	53,  // 60: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
-	77,  // 61: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
-	0,   // 62: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
-	50,  // 63: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
-	73,  // 64: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
-	7,   // 65: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
-	74,  // 66: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
-	1,   // 67: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
-	75,  // 68: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
-	76,  // 69: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	76,  // 70: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
-	59,  // 71: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
-	59,  // 72: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
-	59,  // 73: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
-	59,  // 74: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
-	7,   // 75: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
-	9,   // 76: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
-	11,  // 77: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
-	13,  // 78: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
-	16,  // 79: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
-	18,  // 80: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
-	20,  // 81: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
-	21,  // 82: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
-	23,  // 83: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
-	25,  // 84: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
-	27,  // 85: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
-	56,  // 86: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
-	57,  // 87: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
-	60,  // 88: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
-	62,  // 89: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
-	64,  // 90: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
-	66,  // 91: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
-	29,  // 92: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
-	31,  // 93: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
-	33,  // 94: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
-	35,  // 95: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
-	37,  // 96: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
-	39,  // 97: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
-	41,  // 98: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
-	44,  // 99: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
-	46,  // 100: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
-	48,  // 101: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
-	52,  // 102: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
-	8,   // 103: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
-	10,  // 104: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
-	12,  // 105: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
-	15,  // 106: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
-	17,  // 107: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
-	19,  // 108: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
-	22,  // 109: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
-	22,  // 110: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
-	24,  // 111: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
-	26,  // 112: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
-	28,  // 113: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
-	8,   // 114: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
-	58,  // 115: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
-	61,  // 116: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
-	63,  // 117: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
-	65,  // 118: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
-	67,  // 119: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
-	30,  // 120: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
-	32,  // 121: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
-	34,  // 122: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
-	36,  // 123: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
-	38,  // 124: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
-	40,  // 125: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
-	42,  // 126: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
-	45,  // 127: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
-	47,  // 128: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
-	49,  // 129: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
-	54,  // 130: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
-	103, // [103:131] is the sub-list for method output_type
-	75,  // [75:103] is the sub-list for method input_type
-	75,  // [75:75] is the sub-list for extension type_name
-	75,  // [75:75] is the sub-list for extension extendee
-	0,   // [0:75] is the sub-list for field type_name
+	4,   // 46: claviger.v1.ConfirmHsmBackupResponse.key:type_name -> claviger.v1.Key
+	0,   // 47: claviger.v1.ExportKeyVersionResponse.algorithm:type_name -> claviger.v1.Algorithm
+	79,  // 48: claviger.v1.Tenant.rotation_period:type_name -> google.protobuf.Duration
+	79,  // 49: claviger.v1.Tenant.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	53,  // 50: claviger.v1.Tenant.key_rules:type_name -> claviger.v1.KeyRules
+	80,  // 51: claviger.v1.GetTenantRequest.read:type_name -> claviger.v1.ReadOptions
+	45,  // 52: claviger.v1.GetTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	79,  // 53: claviger.v1.UpdateTenantRequest.rotation_period:type_name -> google.protobuf.Duration
+	79,  // 54: claviger.v1.UpdateTenantRequest.destroy_scheduled_duration:type_name -> google.protobuf.Duration
+	45,  // 55: claviger.v1.UpdateTenantResponse.tenant:type_name -> claviger.v1.Tenant
+	53,  // 56: claviger.v1.KeyPolicy.rules:type_name -> claviger.v1.KeyRules
+	79,  // 57: claviger.v1.KeyRules.max_rotation_period:type_name -> google.protobuf.Duration
+	0,   // 58: claviger.v1.KeyRules.allowed_algorithms:type_name -> claviger.v1.Algorithm
+	79,  // 59: claviger.v1.KeyRules.min_destroy_wait:type_name -> google.protobuf.Duration
+	79,  // 60: claviger.v1.UpdateKeyPolicyRequest.max_rotation_period:type_name -> google.protobuf.Duration
+	55,  // 61: claviger.v1.UpdateKeyPolicyRequest.allowed_algorithms:type_name -> claviger.v1.AlgorithmList
+	79,  // 62: claviger.v1.UpdateKeyPolicyRequest.min_destroy_wait:type_name -> google.protobuf.Duration
+	0,   // 63: claviger.v1.AlgorithmList.algorithms:type_name -> claviger.v1.Algorithm
+	52,  // 64: claviger.v1.UpdateKeyPolicyResponse.policy:type_name -> claviger.v1.KeyPolicy
+	75,  // 65: claviger.v1.KeyAnnotations.tags:type_name -> claviger.v1.KeyAnnotations.TagsEntry
+	7,   // 66: claviger.v1.CreateKeyWithOptionsRequest.key:type_name -> claviger.v1.CreateKeyRequest
+	76,  // 67: claviger.v1.CreateKeyWithOptionsRequest.tags:type_name -> claviger.v1.CreateKeyWithOptionsRequest.TagsEntry
+	1,   // 68: claviger.v1.CreateKeyWithOptionsRequest.protection_level:type_name -> claviger.v1.ProtectionLevel
+	77,  // 69: claviger.v1.UpdateKeyAnnotationsRequest.set_tags:type_name -> claviger.v1.UpdateKeyAnnotationsRequest.SetTagsEntry
+	78,  // 70: claviger.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	78,  // 71: claviger.v1.Alias.update_time:type_name -> google.protobuf.Timestamp
+	61,  // 72: claviger.v1.CreateAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 73: claviger.v1.UpdateAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 74: claviger.v1.DeleteAliasResponse.alias:type_name -> claviger.v1.Alias
+	61,  // 75: claviger.v1.ListAliasesResponse.aliases:type_name -> claviger.v1.Alias
+	7,   // 76: claviger.v1.Keys.CreateKey:input_type -> claviger.v1.CreateKeyRequest
+	9,   // 77: claviger.v1.Keys.GetKey:input_type -> claviger.v1.GetKeyRequest
+	11,  // 78: claviger.v1.Keys.ListKeys:input_type -> claviger.v1.ListKeysRequest
+	13,  // 79: claviger.v1.Keys.UpdateKey:input_type -> claviger.v1.UpdateKeyRequest
+	16,  // 80: claviger.v1.Keys.EnableKey:input_type -> claviger.v1.EnableKeyRequest
+	18,  // 81: claviger.v1.Keys.DisableKey:input_type -> claviger.v1.DisableKeyRequest
+	20,  // 82: claviger.v1.Keys.RotateKey:input_type -> claviger.v1.RotateKeyRequest
+	21,  // 83: claviger.v1.Keys.ForceRotateKey:input_type -> claviger.v1.ForceRotateKeyRequest
+	23,  // 84: claviger.v1.Keys.PrepareKeyVersion:input_type -> claviger.v1.PrepareKeyVersionRequest
+	25,  // 85: claviger.v1.Keys.GetPublicKeySet:input_type -> claviger.v1.GetPublicKeySetRequest
+	27,  // 86: claviger.v1.Keys.GetPublicKey:input_type -> claviger.v1.GetPublicKeyRequest
+	58,  // 87: claviger.v1.Keys.CreateKeyWithOptions:input_type -> claviger.v1.CreateKeyWithOptionsRequest
+	59,  // 88: claviger.v1.Keys.UpdateKeyAnnotations:input_type -> claviger.v1.UpdateKeyAnnotationsRequest
+	62,  // 89: claviger.v1.Keys.CreateAlias:input_type -> claviger.v1.CreateAliasRequest
+	64,  // 90: claviger.v1.Keys.UpdateAlias:input_type -> claviger.v1.UpdateAliasRequest
+	66,  // 91: claviger.v1.Keys.DeleteAlias:input_type -> claviger.v1.DeleteAliasRequest
+	68,  // 92: claviger.v1.Keys.ListAliases:input_type -> claviger.v1.ListAliasesRequest
+	29,  // 93: claviger.v1.Keys.EnableKeyVersion:input_type -> claviger.v1.EnableKeyVersionRequest
+	31,  // 94: claviger.v1.Keys.DisableKeyVersion:input_type -> claviger.v1.DisableKeyVersionRequest
+	33,  // 95: claviger.v1.Keys.DestroyKeyVersion:input_type -> claviger.v1.DestroyKeyVersionRequest
+	35,  // 96: claviger.v1.Keys.RestoreKeyVersion:input_type -> claviger.v1.RestoreKeyVersionRequest
+	37,  // 97: claviger.v1.Keys.ImportKey:input_type -> claviger.v1.ImportKeyRequest
+	39,  // 98: claviger.v1.Keys.AttachKey:input_type -> claviger.v1.AttachKeyRequest
+	41,  // 99: claviger.v1.Keys.ConfirmHsmBackup:input_type -> claviger.v1.ConfirmHsmBackupRequest
+	43,  // 100: claviger.v1.Keys.ExportKeyVersion:input_type -> claviger.v1.ExportKeyVersionRequest
+	46,  // 101: claviger.v1.Keys.ListTenants:input_type -> claviger.v1.ListTenantsRequest
+	48,  // 102: claviger.v1.Keys.GetTenant:input_type -> claviger.v1.GetTenantRequest
+	50,  // 103: claviger.v1.Keys.UpdateTenant:input_type -> claviger.v1.UpdateTenantRequest
+	54,  // 104: claviger.v1.Keys.UpdateKeyPolicy:input_type -> claviger.v1.UpdateKeyPolicyRequest
+	8,   // 105: claviger.v1.Keys.CreateKey:output_type -> claviger.v1.CreateKeyResponse
+	10,  // 106: claviger.v1.Keys.GetKey:output_type -> claviger.v1.GetKeyResponse
+	12,  // 107: claviger.v1.Keys.ListKeys:output_type -> claviger.v1.ListKeysResponse
+	15,  // 108: claviger.v1.Keys.UpdateKey:output_type -> claviger.v1.UpdateKeyResponse
+	17,  // 109: claviger.v1.Keys.EnableKey:output_type -> claviger.v1.EnableKeyResponse
+	19,  // 110: claviger.v1.Keys.DisableKey:output_type -> claviger.v1.DisableKeyResponse
+	22,  // 111: claviger.v1.Keys.RotateKey:output_type -> claviger.v1.RotateKeyResponse
+	22,  // 112: claviger.v1.Keys.ForceRotateKey:output_type -> claviger.v1.RotateKeyResponse
+	24,  // 113: claviger.v1.Keys.PrepareKeyVersion:output_type -> claviger.v1.PrepareKeyVersionResponse
+	26,  // 114: claviger.v1.Keys.GetPublicKeySet:output_type -> claviger.v1.GetPublicKeySetResponse
+	28,  // 115: claviger.v1.Keys.GetPublicKey:output_type -> claviger.v1.GetPublicKeyResponse
+	8,   // 116: claviger.v1.Keys.CreateKeyWithOptions:output_type -> claviger.v1.CreateKeyResponse
+	60,  // 117: claviger.v1.Keys.UpdateKeyAnnotations:output_type -> claviger.v1.UpdateKeyAnnotationsResponse
+	63,  // 118: claviger.v1.Keys.CreateAlias:output_type -> claviger.v1.CreateAliasResponse
+	65,  // 119: claviger.v1.Keys.UpdateAlias:output_type -> claviger.v1.UpdateAliasResponse
+	67,  // 120: claviger.v1.Keys.DeleteAlias:output_type -> claviger.v1.DeleteAliasResponse
+	69,  // 121: claviger.v1.Keys.ListAliases:output_type -> claviger.v1.ListAliasesResponse
+	30,  // 122: claviger.v1.Keys.EnableKeyVersion:output_type -> claviger.v1.EnableKeyVersionResponse
+	32,  // 123: claviger.v1.Keys.DisableKeyVersion:output_type -> claviger.v1.DisableKeyVersionResponse
+	34,  // 124: claviger.v1.Keys.DestroyKeyVersion:output_type -> claviger.v1.DestroyKeyVersionResponse
+	36,  // 125: claviger.v1.Keys.RestoreKeyVersion:output_type -> claviger.v1.RestoreKeyVersionResponse
+	38,  // 126: claviger.v1.Keys.ImportKey:output_type -> claviger.v1.ImportKeyResponse
+	40,  // 127: claviger.v1.Keys.AttachKey:output_type -> claviger.v1.AttachKeyResponse
+	42,  // 128: claviger.v1.Keys.ConfirmHsmBackup:output_type -> claviger.v1.ConfirmHsmBackupResponse
+	44,  // 129: claviger.v1.Keys.ExportKeyVersion:output_type -> claviger.v1.ExportKeyVersionResponse
+	47,  // 130: claviger.v1.Keys.ListTenants:output_type -> claviger.v1.ListTenantsResponse
+	49,  // 131: claviger.v1.Keys.GetTenant:output_type -> claviger.v1.GetTenantResponse
+	51,  // 132: claviger.v1.Keys.UpdateTenant:output_type -> claviger.v1.UpdateTenantResponse
+	56,  // 133: claviger.v1.Keys.UpdateKeyPolicy:output_type -> claviger.v1.UpdateKeyPolicyResponse
+	105, // [105:134] is the sub-list for method output_type
+	76,  // [76:105] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_claviger_v1_keys_proto_init() }
@@ -5305,16 +5443,16 @@ func file_claviger_v1_keys_proto_init() {
 	}
 	file_claviger_v1_common_proto_init()
 	file_claviger_v1_keys_proto_msgTypes[9].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[44].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[48].OneofWrappers = []any{}
-	file_claviger_v1_keys_proto_msgTypes[53].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[46].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[50].OneofWrappers = []any{}
+	file_claviger_v1_keys_proto_msgTypes[55].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_claviger_v1_keys_proto_rawDesc), len(file_claviger_v1_keys_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   72,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

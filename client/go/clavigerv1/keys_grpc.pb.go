@@ -44,6 +44,7 @@ const (
 	Keys_RestoreKeyVersion_FullMethodName    = "/claviger.v1.Keys/RestoreKeyVersion"
 	Keys_ImportKey_FullMethodName            = "/claviger.v1.Keys/ImportKey"
 	Keys_AttachKey_FullMethodName            = "/claviger.v1.Keys/AttachKey"
+	Keys_ConfirmHsmBackup_FullMethodName     = "/claviger.v1.Keys/ConfirmHsmBackup"
 	Keys_ExportKeyVersion_FullMethodName     = "/claviger.v1.Keys/ExportKeyVersion"
 	Keys_ListTenants_FullMethodName          = "/claviger.v1.Keys/ListTenants"
 	Keys_GetTenant_FullMethodName            = "/claviger.v1.Keys/GetTenant"
@@ -73,7 +74,7 @@ type KeysClient interface {
 	// the added version becomes the new next version. If the old next version is not enabled, the added version replaces it, and the
 	// primary version does not change.
 	//
-	// A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
+	// A key in an HSM must have an enabled next version that awaits no backup. That version becomes primary, and no version is added.
 	//
 	// Under the rule `rotate_after_backup`, the call waits up to 15 seconds until the new version is safe, so give it a long deadline.
 	// It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
@@ -81,7 +82,8 @@ type KeysClient interface {
 	// Works like RotateKey, but overrides the rule `rotate_after_backup`. Use it after a leak. Needs feature level 9.
 	ForceRotateKey(ctx context.Context, in *ForceRotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
-	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
+	// publish its public key in advance. The call does nothing if the key already has an enabled next version. It also works for
+	// an AES key in an HSM. Needs feature level 7.
 	PrepareKeyVersion(ctx context.Context, in *PrepareKeyVersionRequest, opts ...grpc.CallOption) (*PrepareKeyVersionResponse, error)
 	// Returns a key's public keys as a JWK Set (RFC 7517 section 5). The set contains the newest 16 versions that can verify,
 	// including the next version. Needs feature level 7.
@@ -115,9 +117,12 @@ type KeysClient interface {
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
 	// If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
 	ImportKey(ctx context.Context, in *ImportKeyRequest, opts ...grpc.CallOption) (*ImportKeyResponse, error)
-	// Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
+	// Creates a key from an object that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
 	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.
 	AttachKey(ctx context.Context, in *AttachKeyRequest, opts ...grpc.CallOption) (*AttachKeyResponse, error)
+	// Confirms that a backup of the HSM holds the object of an AES key's version. The version does not encrypt before that. The call
+	// fails unless most voters can use the object. Only cluster administrators can call it. Needs feature level 9.
+	ConfirmHsmBackup(ctx context.Context, in *ConfirmHsmBackupRequest, opts ...grpc.CallOption) (*ConfirmHsmBackupResponse, error)
 	// Exports one version of an exportable key, wrapped with an RSA public key that you provide. If the cluster has custodians, they
 	// must approve each export.
 	ExportKeyVersion(ctx context.Context, in *ExportKeyVersionRequest, opts ...grpc.CallOption) (*ExportKeyVersionResponse, error)
@@ -370,6 +375,16 @@ func (c *keysClient) AttachKey(ctx context.Context, in *AttachKeyRequest, opts .
 	return out, nil
 }
 
+func (c *keysClient) ConfirmHsmBackup(ctx context.Context, in *ConfirmHsmBackupRequest, opts ...grpc.CallOption) (*ConfirmHsmBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfirmHsmBackupResponse)
+	err := c.cc.Invoke(ctx, Keys_ConfirmHsmBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *keysClient) ExportKeyVersion(ctx context.Context, in *ExportKeyVersionRequest, opts ...grpc.CallOption) (*ExportKeyVersionResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExportKeyVersionResponse)
@@ -442,7 +457,7 @@ type KeysServer interface {
 	// the added version becomes the new next version. If the old next version is not enabled, the added version replaces it, and the
 	// primary version does not change.
 	//
-	// A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
+	// A key in an HSM must have an enabled next version that awaits no backup. That version becomes primary, and no version is added.
 	//
 	// Under the rule `rotate_after_backup`, the call waits up to 15 seconds until the new version is safe, so give it a long deadline.
 	// It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
@@ -450,7 +465,8 @@ type KeysServer interface {
 	// Works like RotateKey, but overrides the rule `rotate_after_backup`. Use it after a leak. Needs feature level 9.
 	ForceRotateKey(context.Context, *ForceRotateKeyRequest) (*RotateKeyResponse, error)
 	// Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
-	// publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
+	// publish its public key in advance. The call does nothing if the key already has an enabled next version. It also works for
+	// an AES key in an HSM. Needs feature level 7.
 	PrepareKeyVersion(context.Context, *PrepareKeyVersionRequest) (*PrepareKeyVersionResponse, error)
 	// Returns a key's public keys as a JWK Set (RFC 7517 section 5). The set contains the newest 16 versions that can verify,
 	// including the next version. Needs feature level 7.
@@ -484,9 +500,12 @@ type KeysServer interface {
 	// Creates a key from material that you provide. If an imported key with this name already exists, the call adds a version to it.
 	// If the key already holds the material, the call changes nothing. With `version_id`, only the version that it names counts.
 	ImportKey(context.Context, *ImportKeyRequest) (*ImportKeyResponse, error)
-	// Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
+	// Creates a key from an object that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
 	// as its next version. The call needs approval if ImportKey does. Needs feature level 8.
 	AttachKey(context.Context, *AttachKeyRequest) (*AttachKeyResponse, error)
+	// Confirms that a backup of the HSM holds the object of an AES key's version. The version does not encrypt before that. The call
+	// fails unless most voters can use the object. Only cluster administrators can call it. Needs feature level 9.
+	ConfirmHsmBackup(context.Context, *ConfirmHsmBackupRequest) (*ConfirmHsmBackupResponse, error)
 	// Exports one version of an exportable key, wrapped with an RSA public key that you provide. If the cluster has custodians, they
 	// must approve each export.
 	ExportKeyVersion(context.Context, *ExportKeyVersionRequest) (*ExportKeyVersionResponse, error)
@@ -577,6 +596,9 @@ func (UnimplementedKeysServer) ImportKey(context.Context, *ImportKeyRequest) (*I
 }
 func (UnimplementedKeysServer) AttachKey(context.Context, *AttachKeyRequest) (*AttachKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AttachKey not implemented")
+}
+func (UnimplementedKeysServer) ConfirmHsmBackup(context.Context, *ConfirmHsmBackupRequest) (*ConfirmHsmBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfirmHsmBackup not implemented")
 }
 func (UnimplementedKeysServer) ExportKeyVersion(context.Context, *ExportKeyVersionRequest) (*ExportKeyVersionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ExportKeyVersion not implemented")
@@ -1028,6 +1050,24 @@ func _Keys_AttachKey_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Keys_ConfirmHsmBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfirmHsmBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KeysServer).ConfirmHsmBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Keys_ConfirmHsmBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KeysServer).ConfirmHsmBackup(ctx, req.(*ConfirmHsmBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Keys_ExportKeyVersion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExportKeyVersionRequest)
 	if err := dec(in); err != nil {
@@ -1216,6 +1256,10 @@ var Keys_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AttachKey",
 			Handler:    _Keys_AttachKey_Handler,
+		},
+		{
+			MethodName: "ConfirmHsmBackup",
+			Handler:    _Keys_ConfirmHsmBackup_Handler,
 		},
 		{
 			MethodName: "ExportKeyVersion",

@@ -77,7 +77,7 @@ type ObjectsClient interface {
 	ListRestorableObjects(ctx context.Context, in *ListRestorableObjectsRequest, opts ...grpc.CallOption) (*ListRestorableObjectsResponse, error)
 	// Sets the maximum number of objects in a tenant. Only cluster administrators can call it. Needs feature level 7.
 	SetObjectQuota(ctx context.Context, in *SetObjectQuotaRequest, opts ...grpc.CallOption) (*SetObjectQuotaResponse, error)
-	// Returns an object's material in plaintext. Needs the right `export`.
+	// Returns an object's material in plaintext. Needs the right `export`. For a public key, `use` is enough.
 	ExportObject(ctx context.Context, in *ExportObjectRequest, opts ...grpc.CallOption) (*ExportObjectResponse, error)
 	// Encrypts up to 64 KiB with standard AES, without Claviger's ciphertext format. Needs the right `use`.
 	EncryptRaw(ctx context.Context, in *EncryptRawRequest, opts ...grpc.CallOption) (*EncryptRawResponse, error)
@@ -286,7 +286,7 @@ type ObjectsServer interface {
 	ListRestorableObjects(context.Context, *ListRestorableObjectsRequest) (*ListRestorableObjectsResponse, error)
 	// Sets the maximum number of objects in a tenant. Only cluster administrators can call it. Needs feature level 7.
 	SetObjectQuota(context.Context, *SetObjectQuotaRequest) (*SetObjectQuotaResponse, error)
-	// Returns an object's material in plaintext. Needs the right `export`.
+	// Returns an object's material in plaintext. Needs the right `export`. For a public key, `use` is enough.
 	ExportObject(context.Context, *ExportObjectRequest) (*ExportObjectResponse, error)
 	// Encrypts up to 64 KiB with standard AES, without Claviger's ciphertext format. Needs the right `use`.
 	EncryptRaw(context.Context, *EncryptRawRequest) (*EncryptRawResponse, error)

@@ -34,8 +34,7 @@ class Method:
                 return True
             request = request.key
         creates_rsa_key = isinstance(request, keys.CreateKeyRequest) and request.algorithm in _RSA_ALGORITHMS
-        may_wait_for_hsm = self.path.startswith("/claviger.v1.Crypto/Sign")
-        return creates_rsa_key or may_wait_for_hsm or self.retry_policy == common.RETRY_POLICY_SEQUENTIAL
+        return creates_rsa_key or self.retry_policy == common.RETRY_POLICY_SEQUENTIAL
 
 
 @cache

@@ -121,6 +121,24 @@ class AttachKeyResponse(_message.Message):
     revision: int
     def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
+class ConfirmHsmBackupRequest(_message.Message):
+    __slots__ = ["name", "request_id", "version"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    request_id: bytes
+    version: int
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class ConfirmHsmBackupResponse(_message.Message):
+    __slots__ = ["key", "revision"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    key: Key
+    revision: int
+    def __init__(self, key: _Optional[_Union[Key, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
+
 class CreateAliasRequest(_message.Message):
     __slots__ = ["key", "name", "request_id"]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -406,18 +424,20 @@ class GetTenantResponse(_message.Message):
     def __init__(self, tenant: _Optional[_Union[Tenant, _Mapping]] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class HsmObject(_message.Message):
-    __slots__ = ["attached", "exportable_under_wrap", "id", "label", "version"]
+    __slots__ = ["attached", "awaits_backup", "exportable_under_wrap", "id", "label", "version"]
     ATTACHED_FIELD_NUMBER: _ClassVar[int]
+    AWAITS_BACKUP_FIELD_NUMBER: _ClassVar[int]
     EXPORTABLE_UNDER_WRAP_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     LABEL_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     attached: bool
+    awaits_backup: bool
     exportable_under_wrap: bool
     id: bytes
     label: str
     version: int
-    def __init__(self, version: _Optional[int] = ..., id: _Optional[bytes] = ..., label: _Optional[str] = ..., attached: bool = ..., exportable_under_wrap: bool = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., id: _Optional[bytes] = ..., label: _Optional[str] = ..., attached: bool = ..., exportable_under_wrap: bool = ..., awaits_backup: bool = ...) -> None: ...
 
 class ImportKeyRequest(_message.Message):
     __slots__ = ["algorithm", "labels", "name", "request_id", "version_id", "wrapped_key", "wrapping_key"]

@@ -129,6 +129,11 @@ class KeysStub(object):
                 request_serializer=claviger_dot_v1_dot_keys__pb2.AttachKeyRequest.SerializeToString,
                 response_deserializer=claviger_dot_v1_dot_keys__pb2.AttachKeyResponse.FromString,
                 )
+        self.ConfirmHsmBackup = channel.unary_unary(
+                '/claviger.v1.Keys/ConfirmHsmBackup',
+                request_serializer=claviger_dot_v1_dot_keys__pb2.ConfirmHsmBackupRequest.SerializeToString,
+                response_deserializer=claviger_dot_v1_dot_keys__pb2.ConfirmHsmBackupResponse.FromString,
+                )
         self.ExportKeyVersion = channel.unary_unary(
                 '/claviger.v1.Keys/ExportKeyVersion',
                 request_serializer=claviger_dot_v1_dot_keys__pb2.ExportKeyVersionRequest.SerializeToString,
@@ -208,7 +213,7 @@ class KeysServicer(object):
         the added version becomes the new next version. If the old next version is not enabled, the added version replaces it, and the
         primary version does not change.
 
-        A key in an HSM must have an enabled next version. That version becomes primary, and no version is added.
+        A key in an HSM must have an enabled next version that awaits no backup. That version becomes primary, and no version is added.
 
         Under the rule `rotate_after_backup`, the call waits up to 15 seconds until the new version is safe, so give it a long deadline.
         It then fails with FAILED_PRECONDITION, and repeating it adds no further version.
@@ -226,7 +231,8 @@ class KeysServicer(object):
 
     def PrepareKeyVersion(self, request, context):
         """Adds a next version to an asymmetric signing key. A next version does not sign until a rotation makes it primary, so you can
-        publish its public key in advance. The call does nothing if the key already has an enabled next version. Needs feature level 7.
+        publish its public key in advance. The call does nothing if the key already has an enabled next version. It also works for
+        an AES key in an HSM. Needs feature level 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -330,8 +336,16 @@ class KeysServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AttachKey(self, request, context):
-        """Creates a key from a private key that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
+        """Creates a key from an object that the nodes' HSM already holds. If a key in the HSM has this name, the call adds the object
         as its next version. The call needs approval if ImportKey does. Needs feature level 8.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConfirmHsmBackup(self, request, context):
+        """Confirms that a backup of the HSM holds the object of an AES key's version. The version does not encrypt before that. The call
+        fails unless most voters can use the object. Only cluster administrators can call it. Needs feature level 9.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -491,6 +505,11 @@ def add_KeysServicer_to_server(servicer, server):
                     servicer.AttachKey,
                     request_deserializer=claviger_dot_v1_dot_keys__pb2.AttachKeyRequest.FromString,
                     response_serializer=claviger_dot_v1_dot_keys__pb2.AttachKeyResponse.SerializeToString,
+            ),
+            'ConfirmHsmBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.ConfirmHsmBackup,
+                    request_deserializer=claviger_dot_v1_dot_keys__pb2.ConfirmHsmBackupRequest.FromString,
+                    response_serializer=claviger_dot_v1_dot_keys__pb2.ConfirmHsmBackupResponse.SerializeToString,
             ),
             'ExportKeyVersion': grpc.unary_unary_rpc_method_handler(
                     servicer.ExportKeyVersion,
@@ -915,6 +934,23 @@ class Keys(object):
         return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/AttachKey',
             claviger_dot_v1_dot_keys__pb2.AttachKeyRequest.SerializeToString,
             claviger_dot_v1_dot_keys__pb2.AttachKeyResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ConfirmHsmBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/claviger.v1.Keys/ConfirmHsmBackup',
+            claviger_dot_v1_dot_keys__pb2.ConfirmHsmBackupRequest.SerializeToString,
+            claviger_dot_v1_dot_keys__pb2.ConfirmHsmBackupResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

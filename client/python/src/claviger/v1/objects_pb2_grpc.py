@@ -191,7 +191,7 @@ class ObjectsServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ExportObject(self, request, context):
-        """Returns an object's material in plaintext. Needs the right `export`.
+        """Returns an object's material in plaintext. Needs the right `export`. For a public key, `use` is enough.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
