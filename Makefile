@@ -325,22 +325,32 @@ unusual-table: setup-demo ## What `claviger audit unusual` finds in invented usa
 
 RELEASE_COMMIT = $(or $(CLAVIGER_COMMIT),$(shell tools/release-commit))
 
+# FOR=x86_64 or FOR=aarch64 builds for that CPU and for glibc 2.28, with a compiler from conda-forge.
+RELEASE_BUILD = $(if $(FOR),tools/cross-cargo $(FOR)-unknown-linux-gnu build,$(RELEASE_CARGO) build --locked) --release
+RELEASE_FOLDER = $(TARGET)/$(if $(FOR),cross/$(FOR)-unknown-linux-gnu/)release
+PACKAGES = $(TARGET)/package$(if $(FOR),-$(FOR))
+
 # Without --workspace, so that no library has features that only tests want.
 .PHONY: release
+## FOR=x86_64|aarch64
 release: setup-build ## Build the programs and the PKCS #11 module for real hosts, in target/release
-	CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_CARGO) build --locked --release -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin
-	CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_CARGO) $(MODULE) --release
+	CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_BUILD) -p clavigerd -p claviger-cli -p claviger-backup -p claviger-kms-plugin
+	CLAVIGER_COMMIT=$(RELEASE_COMMIT) $(RELEASE_BUILD) -p claviger-pkcs11-module
 
 .PHONY: package
-## FROM=folder of built programs
-package: setup-package $(if $(FROM),,release) ## Build two Debian packages, a tar file and an SBOM, in target/package
-	@deploy/package/build.sh $(or $(FROM),$(TARGET)/release) $(TARGET)/package
+## FOR=x86_64|aarch64 packs for glibc 2.28, with an RPM; FROM=folder of built programs
+package: setup-package $(if $(FOR),setup-portable) $(if $(FROM),,release) ## Build two Debian packages, a tar file and an SBOM, in target/package
+	@FOR=$(FOR) deploy/package/build.sh $(or $(FROM),$(RELEASE_FOLDER)) $(PACKAGES)
 
 .PHONY: package-check
-## FROM=folder of built programs
-package-check: setup-package-check $(if $(FROM),,setup-demo) ## Install the package into an empty root, and take the tour (root)
+## FROM=folder of built programs; FOR=x86_64|aarch64 checks the files of `make package`
+package-check: setup-package-check $(if $(FOR),setup-portable,$(if $(FROM),,setup-demo)) ## Install the package into an empty root, and take the tour (root)
+ifdef FOR
+	deploy/package/check-portable.sh $(FOR) $(PACKAGES)
+else
 	$(if $(FROM),,$(PROGRAMS))
 	deploy/package/check.sh $(or $(FROM),$(TARGET)/ci)
+endif
 
 .PHONY: test-upgrade
 ## OLD=folder of its built programs
@@ -349,15 +359,34 @@ test-upgrade: setup-test $(if $(OLD),,$(OLD_BUILD)/clavigerd) ## Build the last 
 	CLAVIGER_TEST_OLD_PROGRAMS="$(abspath $(or $(OLD),$(OLD_BUILD)))" $(TEST) --test e2e -- --ignored upgrade::
 
 UNPACKED = $(abspath $(TARGET))/unpacked
+PACKAGED = $(UNPACKED)/$(if $(FOR),launchers,usr/bin)
 
 .PHONY: test-kept-data
+## FOR=x86_64|aarch64
 test-kept-data: setup-test ## Open every release's kept data with the programs of `make package`
 	rm -rf "$(UNPACKED)"
-	dpkg-deb --extract $(TARGET)/package/claviger_*.deb "$(UNPACKED)"
-	"$(UNPACKED)/usr/bin/clavigerd" --version
-	"$(UNPACKED)/usr/bin/claviger" --version
+	dpkg-deb --extract $(PACKAGES)/claviger_*.deb "$(UNPACKED)"
+	$(if $(FOR),tools/cross-launchers $(FOR) "$(UNPACKED)/usr/bin" "$(PACKAGED)")
+	"$(PACKAGED)/clavigerd" --version
+	"$(PACKAGED)/claviger" --version
 	$(PROGRAMS) --tests
-	CLAVIGER_TEST_PROGRAMS="$(UNPACKED)/usr/bin" $(TEST) --test compat --test e2e -- stored::a_ stored_in_format_2 still_open
+	CLAVIGER_TEST_PROGRAMS="$(PACKAGED)" $(TEST) --test compat --test e2e -- stored::a_ stored_in_format_2 still_open
+
+.PHONY: test-arm
+test-arm: setup-protocols setup-portable ## Let the node of `make package FOR=aarch64` join two x86 nodes, under qemu (root)
+	$(PROGRAMS)
+	tools/pytest platforms -k test_arm
+
+.PHONY: test-windows
+test-windows: setup-windows ## A custodian and a program under Wine; installs 2 GB (root)
+	tools/debian-root "$(TOOLS)/cross/wine" trixie --include=wine,wine64
+	tools/cross-cargo x86_64-pc-windows-gnu build --profile demo -p claviger-cli -p claviger-client --bin claviger --example file
+	$(PROGRAMS)
+	tools/pytest platforms -k test_windows
+
+.PHONY: test-install
+test-install: setup-protocols ## Install only the command line, with the README's command (root)
+	tools/pytest platforms -k test_install
 
 .PHONY: test-fresh
 ## KEEP=1 continues in the last run's root

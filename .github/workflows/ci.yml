@@ -37,6 +37,42 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: make ci
 
+  # The nodes need Linux, so these jobs run only what a custodian does without a cluster.
+  laptop:
+    if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup update stable
+      - run: cargo test --locked -p claviger-host
+      - run: cargo install --locked --path client/cli --profile demo
+      - run: |
+          claviger custodian keygen --name spiffe://example.org/claviger/custodian/ada --out ada
+          claviger cert create-ca --out ca --algorithm p256
+          claviger cert issue --ca ca --out ada/tls --uri spiffe://example.org/claviger/custodian/ada
+          claviger cert renew ada/tls.crt --ca ca
+
+  arm:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 150
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make test-workspace
+
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15

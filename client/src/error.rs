@@ -104,7 +104,7 @@ impl fmt::Display for ConfigError {
             ConfigError::BadAddress => f.write_str("an address is not host:port"),
             ConfigError::Unreadable(path, why) => write!(f, "{}: {why}", path.display()),
             ConfigError::KeyTooOpen(path) => {
-                let next = "run: chmod 600 on it; in Kubernetes, give its volume the defaultMode 0440";
+                let next = claviger_host::os::MAKE_PRIVATE;
                 write!(f, "{}: other users can read this private key; {next}", path.display())
             }
             ConfigError::NotPem(path, wanted) => write!(f, "{}: holds no {wanted} in PEM", path.display()),

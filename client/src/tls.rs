@@ -195,7 +195,8 @@ fn read_pem_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
     if length > PEM_BYTES_MAX {
         return Err(unreadable("longer than any certificate or key".into()));
     }
-    fs::read(path).map_err(|e| unreadable(e.to_string()))
+    let bytes = fs::read(path).map_err(|e| unreadable(e.to_string()))?;
+    Ok(claviger_host::utf16::decode_if_marked(&bytes).map_or(bytes, String::into_bytes))
 }
 
 fn is_authority(der: &CertificateDer<'_>) -> bool {

@@ -101,9 +101,7 @@ fn read_token(path: &Path) -> Result<BearerToken, ConfigError> {
     let token = parse_token(&bytes).map_err(unreadable)?;
     // Not for the other forms, which soon expire: Kubernetes mounts its JWTs with mode 0644.
     if is_access_key(token) && metadata.is_file() && is_accessible_to_other_users(path, &metadata) {
-        return Err(unreadable(
-            "other users can read this access key; run: chmod 600 on it; in Kubernetes, give its volume the defaultMode 0440",
-        ));
+        return Err(unreadable(&format!("other users can read this access key; {}", claviger_host::os::MAKE_PRIVATE)));
     }
     let header = Zeroizing::new([&b"Bearer "[..], token].concat());
     let mut value = AsciiMetadataValue::try_from(&header[..]).map_err(|_| unreadable("holds no token"))?;

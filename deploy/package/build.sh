@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Packs programs that are already built: the Debian packages claviger and claviger-pkcs11, a tar file for other systems, an SBOM and checksums.
+# With FOR, it also packs an RPM.
 #
 #   deploy/package/build.sh PROGRAMS OUT
 #
@@ -11,17 +12,16 @@
 # shellcheck source=deploy/package/common.sh
 . "$(dirname "$0")/common.sh"
 
-built=$("$programs/clavigerd" --version)
+built=$("$runnable/clavigerd" --version)
 for program in claviger claviger-backup claviger-kms-plugin; do
-  if [ "$("$programs/$program" --version)" != "$program ${built#* }" ]; then
+  if [ "$("$runnable/$program" --version)" != "$program ${built#* }" ]; then
     fail "$program in $programs is of another build than $built; build all four with: make release"
   fi
 done
 set_version "$built"
 
-name=claviger-$version-linux-$(uname -m)
+name=claviger-$version-linux-$cpu
 tree=$work/$name
-doc=$root/usr/share/doc/claviger
 crates=(clavigerd claviger-cli claviger-backup claviger-kms-plugin claviger-pkcs11-module)
 
 # What the tar file and the package claviger both hold: the programs, their man pages, and the manual where it lies in the repository, so
@@ -29,27 +29,18 @@ crates=(clavigerd claviger-cli claviger-backup claviger-kms-plugin claviger-pkcs
 make_tree() {
   mkdir -p "$tree/bin"
   for program in clavigerd claviger claviger-backup claviger-kms-plugin; do
-    strip --strip-unneeded -o "$tree/bin/$program" "$programs/$program"
+    copy_stripped "$programs/$program" "$tree/bin/$program"
   done
   [ -n "${QUICK:-}" ] || deploy/package/links.py > "$work/linked"
   printf '%s\n' client/examples docs deploy proto/proto >> "$work/linked"
   deploy/package/files.py < "$work/linked" > "$work/packed"
   tar --create --null --files-from="$work/packed" | tar --extract --no-same-permissions -C "$tree"
-  deploy/package/man.py "$programs" "$tree/man"
+  deploy/package/man.py "$runnable" "$tree/man"
   [ -n "${QUICK:-}" ] || deploy/package/licences.py "${crates[@]}" > "$tree/LICENSES-of-libraries.txt"
 }
 
 make_root() {
-  mkdir -p "$root/usr" "$doc"
-  cp -r "$tree/bin" "$root/usr"
-  cp -r "$tree"/* "$doc"
-  rm -r "${doc:?}/bin"
-  mv "$doc/man" "$root/usr/share"
-  ln -s deploy "$doc/examples"
-  install -D -m 644 -t "$root/usr/lib/systemd/system" deploy/{clavigerd,claviger-backup,claviger-audit}.service deploy/claviger-issuer@.{service,timer}
-  install -D -m 644 deploy/package/sysusers.conf "$root/usr/lib/sysusers.d/claviger.conf"
-  install -D -m 644 deploy/package/tmpfiles.conf "$root/usr/lib/tmpfiles.d/claviger.conf"
-  install -D -m 644 deploy/package/needrestart.conf "$root/etc/needrestart/conf.d/claviger.conf"
+  DESTDIR=$root sh "$tree/deploy/package/install.sh"
   completions bash bash-completion/completions/claviger
   completions zsh zsh/vendor-completions/_claviger
   completions fish fish/vendor_completions.d/claviger.fish
@@ -59,14 +50,29 @@ make_root() {
 
 completions() {
   mkdir -p "$(dirname "$root/usr/share/$2")"
-  "$programs/claviger" completions "$1" > "$root/usr/share/$2"
+  "$runnable/claviger" completions "$1" > "$root/usr/share/$2"
 }
 
 make_tar() {
   mkdir "$tree/lib"
-  strip --strip-unneeded -o "$tree/lib/claviger-pkcs11.so" "$programs/libclaviger_pkcs11_module.so"
+  copy_stripped "$programs/libclaviger_pkcs11_module.so" "$tree/lib/claviger-pkcs11.so"
   tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
   echo "$out/$name.tar.gz"
+}
+
+# One package with the programs and the PKCS #11 module. It runs the Debian package's scripts.
+make_rpm() {
+  local files=$work/rpm/files
+  mkdir -p "$files"
+  cp -a "$root/usr" "$files"
+  install -D -m 755 -t "$files/usr/lib64/pkcs11" "$tree/lib/claviger-pkcs11.so"
+  install -D -m 644 /dev/stdin "$files/usr/share/p11-kit/modules/claviger.module" <<< 'module: claviger-pkcs11.so'
+  mv "$files"/usr/share/zsh/{vendor-completions,site-functions}
+
+  rpmbuild -bb --quiet --target "$cpu-linux" --buildroot "$work/rpm/root" --define "_topdir $work/rpm" --define "_rpmdir $out" \
+    --define "files_folder $files" --define "scripts_folder $PWD/deploy/package" --define "built_version $debian_version" \
+    --define "commit $commit" deploy/package/claviger.spec > /dev/null
+  ls "$out"/claviger-*.rpm
 }
 
 make_sbom_and_checksums() {
@@ -99,4 +105,5 @@ END
 mv "$work"/pkcs11/*.deb "$out"
 ls "$out"/claviger-pkcs11_*.deb
 [ -n "${QUICK:-}" ] || make_tar
+[ -n "${QUICK:-}" ] || [ -z "${FOR:-}" ] || make_rpm
 [ -n "${QUICK:-}" ] || make_sbom_and_checksums

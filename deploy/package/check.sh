@@ -35,6 +35,7 @@ main() {
   tar -C "$work" -xzf "$work"/out/*.tar.gz
   quietly "the programs of the tar file do not start" "$work"/claviger-*/bin/clavigerd --version
   load_module "$work"/claviger-*/lib/claviger-pkcs11.so
+  refuses_rpath_and_new_symbols
   echo "package: installed into an empty root, loaded, toured, upgraded and purged"
 }
 
@@ -69,6 +70,17 @@ refuses_workspace_module() {
   grep -q 'tokio::runtime::signal::' "$work/symbols" || return 0
   ! FOR_THIS_MACHINE='' "$here/pkcs11.sh" "$1" "$work/refused" > "$work/said" 2>&1 || fail "pkcs11.sh packs a module with a signal driver"
   grep -q 'signal driver.*make release' "$work/said" || fail "pkcs11.sh fails for another reason: $(cat "$work/said")"
+}
+
+refuses_rpath_and_new_symbols() {
+  echo 'int f(void) { return 0; }' | cc -x c -shared -Wl,-rpath,/build -o "$work/rpath.so" -
+  # close_range is new in glibc 2.34.
+  echo 'int close_range(); int f(void) { return close_range(); }' | cc -x c -shared -o "$work/newer.so" -
+
+  for name in rpath newer; do
+    ! "$here/check-symbols.sh" "$work/$name.so" 2> "$work/said" || fail "check-symbols.sh accepts $name.so"
+    grep -qE 'has an RPATH|needs GLIBC_2.34' "$work/said" || fail "check-symbols.sh fails for another reason: $(cat "$work/said")"
+  done
 }
 
 load_module() {

@@ -4,6 +4,8 @@
 # DEBFULLNAME and DEBEMAIL say who maintains the package, as for Debian's own tools. The same commit, or the same SOURCE_DATE_EPOCH, gives
 # the same files. The programs may need only libraries of Debian's packages, and the PKCS #11 module must be built alone. Tests lift both
 # rules with FOR_THIS_MACHINE=1, because they throw their packages away.
+#
+# FOR=x86_64 or FOR=aarch64 packs the programs of `make release FOR=...`, which run on glibc 2.28.
 set -euo pipefail
 umask 022
 
@@ -27,6 +29,23 @@ trap 'rm -rf "$work"' EXIT
 # The files of the Debian package.
 root=$work/root
 
+cpu=${FOR:-$(uname -m)}
+debian_cpu=$(dpkg --print-architecture)
+tool_prefix=
+# The same programs, in a form that runs on this machine.
+runnable=$programs
+if [ -n "${FOR:-}" ]; then
+  debian_cpu=$(dpkg-architecture --host-type "$cpu-linux-gnu" --query DEB_HOST_ARCH 2> /dev/null)
+  tool_prefix=${CARGO_TARGET_DIR:-target}/tools/cross/gcc-$cpu/bin/$cpu-conda-linux-gnu-
+  runnable=$work/launchers
+  tools/cross-launchers "$cpu" "$programs" "$runnable"
+fi
+
+# copy_stripped FROM TO
+copy_stripped() {
+  "${tool_prefix}strip" --strip-unneeded -o "$2" "$1"
+}
+
 # Takes `NAME VERSION (COMMIT)` from what is packed, which may have been built from another commit than the one that is checked out.
 set_version() {
   read -r _ version commit <<< "${1//[()]/}"
@@ -36,6 +55,11 @@ set_version() {
 
 # Prints the packages, and their versions, that the given programs or libraries need to start.
 list_dependencies() {
+  if [ -n "${FOR:-}" ]; then
+    deploy/package/check-symbols.sh "$@" && echo 'libc6 (>= 2.28), libgcc-s1 | libgcc1'
+    return
+  fi
+
   mkdir -p "$work/debian"
   touch "$work/debian/control"
   # Its warnings are about the missing debian/ folder, so they are shown only if it fails.
@@ -66,7 +90,7 @@ END
   cat > "$root/DEBIAN/control" <<END
 Package: $package
 Version: $debian_version
-Architecture: $(dpkg --print-architecture)
+Architecture: $debian_cpu
 Maintainer: $maintainer
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f 1)
 Priority: optional
@@ -75,6 +99,7 @@ $(cat)
  Built from commit $commit.
 END
   rm -f "$out/$package"_*.deb
-  dpkg-deb --root-owner-group --build "$root" "$out" > /dev/null
+  # Ubuntu's default is zstd, which Debian 11 cannot read.
+  DPKG_DEB_COMPRESSOR_TYPE=${DPKG_DEB_COMPRESSOR_TYPE:-xz} dpkg-deb --root-owner-group --build "$root" "$out" > /dev/null
   ls "$out/$package"_*.deb
 }

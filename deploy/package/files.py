@@ -11,7 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-SOURCE_SUFFIXES = {".c", ".go", ".h", ".java", ".js", ".ld", ".md", ".mod", ".proto", ".py", ".rs", ".service", ".sh", ".sum", ".timer", ".tpl"}
+SOURCE_SUFFIXES = {".c", ".go", ".h", ".java", ".js", ".ld", ".md", ".mod", ".proto", ".py", ".rs", ".service", ".sh", ".spec", ".sum", ".timer", ".tpl"}
 # Settings and data can hold secrets, so they are named more closely. A pattern matches the end of a path.
 OTHER_SOURCES = """
     Chart.yaml values.yaml values.schema.json .helmignore templates/*.yaml templates/NOTES.txt claviger.json claviger.*.yml

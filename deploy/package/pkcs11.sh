@@ -20,16 +20,16 @@ fi
 built=$(LC_ALL=C grep --text --only-matching --max-count=1 -E 'claviger-pkcs11 [0-9][!-~]* \([!-(*-~]*\)' "$library" | sed -n 1p) ||
   fail "$library does not name its version; build it with: make release"
 if [ -e "$programs/clavigerd" ]; then
-  node=$("$programs/clavigerd" --version)
+  node=$("$runnable/clavigerd" --version)
   [ "${built#* }" = "${node#* }" ] || fail "$library is $built, which is another build than $node; build both with: make release"
 fi
 set_version "$built"
 
 # p11-kit's default directory for modules. ssh-agent also allows it.
-modules=$root/usr/lib/$(dpkg-architecture --query DEB_HOST_MULTIARCH)/pkcs11
+modules=$root/usr/lib/$(dpkg-architecture --host-arch "$debian_cpu" --query DEB_HOST_MULTIARCH 2> /dev/null)/pkcs11
 doc=$root/usr/share/doc/claviger-pkcs11
 mkdir -p "$modules" "$doc" "$root/etc/claviger-pkcs11" "$root/usr/share/p11-kit/modules"
-strip --strip-unneeded -o "$modules/claviger-pkcs11.so" "$library"
+copy_stripped "$library" "$modules/claviger-pkcs11.so"
 chmod 644 "$modules/claviger-pkcs11.so"
 cat > "$root/usr/share/p11-kit/modules/claviger.module" <<END
 # Registers Claviger's PKCS #11 module with p11-kit. See pkcs11.conf(5).

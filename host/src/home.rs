@@ -1,18 +1,21 @@
 //! Paths that begin in a home folder: `~/` and `$HOME/`, as a shell reads them.
 
+use crate::os::HOME_VARIABLE;
 use std::env;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, is_separator};
 
-const HOME: [&str; 3] = ["~/", "$HOME/", "${HOME}/"];
+const HOME: [&str; 3] = ["~", "$HOME", "${HOME}"];
 
-/// Resolves a path in a configuration file of the folder `base`. None if it begins in the home folder and `HOME` is not
-/// set. An existing folder named `~` is used as it is: 0.1.0 created one.
+pub fn find_home_folder() -> Option<PathBuf> {
+    env::var_os(HOME_VARIABLE).filter(|home| !home.is_empty()).map(PathBuf::from)
+}
+
+/// Resolves a path in a configuration file of the folder `base`. None if it begins in the home folder and there is
+/// none. An existing folder named `~` is used as it is: 0.1.0 created one.
 pub fn resolve_against_home_or_base(base: &Path, given: &str) -> Option<PathBuf> {
     let literal = base.join(given);
-    match HOME.into_iter().find_map(|home| given.strip_prefix(home)) {
-        Some(rest) if !literal.exists() => {
-            env::var_os("HOME").filter(|home| !home.is_empty()).map(|home| Path::new(&home).join(rest))
-        }
+    match HOME.into_iter().find_map(|home| given.strip_prefix(home)?.strip_prefix(is_separator)) {
+        Some(rest) if !literal.exists() => find_home_folder().map(|home| home.join(rest)),
         _ => Some(literal),
     }
 }
@@ -24,7 +27,7 @@ mod tests {
     #[test]
     fn a_path_can_begin_in_the_home_folder() {
         let folder = tempfile::tempdir().unwrap();
-        let home = PathBuf::from(env::var_os("HOME").unwrap());
+        let home = find_home_folder().unwrap();
         for given in ["~/pki/x", "$HOME/pki/x", "${HOME}/pki/x"] {
             assert_eq!(resolve_against_home_or_base(folder.path(), given).unwrap(), home.join("pki/x"));
         }

@@ -1,13 +1,17 @@
 //! claviger-host: reads files, certificates, paths and environment variables, so that the node, the client library and every program accept
-//! the same ones.
+//! the same ones. It also holds everything that differs between Unix and Windows.
 //!
 //! Must not contain: anything about keys of the cluster, or the network.
 
 pub mod expiry;
 pub mod home;
+pub mod os;
 pub mod pem_file;
 pub mod private_file;
+#[cfg(feature = "signals")]
+pub mod signals;
 pub mod size;
+pub mod utf16;
 #[cfg(feature = "variables")]
 pub mod variables;
 pub mod x509;

@@ -1,26 +1,35 @@
 //! Checks who can read a file with a private key, a PIN or another secret.
 
-use std::{env, fs::Metadata, os::unix::fs::MetadataExt, path::Path};
-
-/// All rights of the group and of others.
-const GROUP_AND_OTHERS: u32 = 0o077;
-/// The same, except that the group may read.
-const ALL_BUT_GROUP_READS: u32 = 0o037;
+use std::fs::Metadata;
+use std::path::Path;
 
 /// True if the file's permissions let other users read or change it. Its group may read it if root owns the file, as
 /// Kubernetes mounts secrets for a pod's `fsGroup`, or if it is a systemd credential, in a folder that only the service
 /// can enter.
+#[cfg(unix)]
 pub fn is_accessible_to_other_users(file: &Path, metadata: &Metadata) -> bool {
-    let folder = env::var_os("CREDENTIALS_DIRECTORY").filter(|folder| !folder.is_empty());
+    use std::os::unix::fs::MetadataExt;
+
+    let folder = std::env::var_os("CREDENTIALS_DIRECTORY").filter(|folder| !folder.is_empty());
     let credential = folder.is_some_and(|folder| file.starts_with(folder));
     metadata.mode() & forbidden_mode_bits(metadata.uid(), credential) != 0
 }
 
+/// Also true if the file's access list cannot be read.
+#[cfg(windows)]
+pub fn is_accessible_to_other_users(file: &Path, _: &Metadata) -> bool {
+    !crate::os::is_owner_only(file).unwrap_or(false)
+}
+
+#[cfg(unix)]
 fn forbidden_mode_bits(owner: u32, credential: bool) -> u32 {
+    const GROUP_AND_OTHERS: u32 = 0o077;
+    const ALL_BUT_GROUP_READS: u32 = 0o037;
+
     if owner == 0 || credential { ALL_BUT_GROUP_READS } else { GROUP_AND_OTHERS }
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use super::*;
 

@@ -7,6 +7,7 @@ import re
 import runpy
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 import grpc
@@ -151,8 +152,8 @@ class Member(Node):
     def wait_until_serving(self) -> None:
         wait_until(f"node {self.number} serves", lambda: self.is_serving("claviger.v1.Crypto"))
 
-    def run_as_custodians(self, *words: str) -> None:
-        for name in CUSTODIANS[:2]:
+    def run_as_custodians(self, *words: str, names: Sequence[str] = CUSTODIANS[:2]) -> None:
+        for name in names:
             own_words = (word.replace("NAME", name) for word in (*words, "--private-file", "NAME.custodian"))
             run("claviger", *own_words, env=self.variables(name), cwd=self.cluster.folder)
 
@@ -272,7 +273,8 @@ class HsmCluster:
         self.nodes = [Member(self, number, *hsm) for number, hsm in enumerate(zip(tokens or [self.token] * 3, devices), 1)]
         return self.start_and_initialize()
 
-    def start_and_initialize(self) -> list[Member]:
+    def initialize(self) -> None:
+        """The nodes are sealed afterwards."""
         for node in self.nodes:
             node.start()
         first, custodians = self.nodes[0], (f"--custodian={self.folder}/{name}.custodian.pub" for name in CUSTODIANS)
@@ -280,6 +282,10 @@ class HsmCluster:
             "operator", "init", "--threshold=2", "--few-spares", "--unproven-shares", "--no-approvals", *custodians,
             f"--administrator={ADMINISTRATOR}", f"--out={self.folder}/shares", "--addr", self.addresses(),
         )
+
+    def start_and_initialize(self) -> list[Member]:
+        self.initialize()
+        first = self.nodes[0]
         first.run_as_custodians("custodian", "offer", "shares/NAME.share")
         for node in self.nodes:
             node.wait_until_serving()

@@ -121,7 +121,10 @@ impl From<ConfigError> for Failure {
                 let advice = file_modes::advise_on_exposed_file(path);
                 return Failure::new(format!("{}: other users can read this private key", path.display()))
                     .with_reason("config")
-                    .with_next_step(format!("{advice}; in Kubernetes, give its volume the defaultMode 0440"));
+                    .with_next_step(match cfg!(target_os = "linux") {
+                        true => format!("{advice}; in Kubernetes, give its volume the defaultMode 0440"),
+                        false => advice,
+                    });
             }
             ConfigError::NoIdentity(_) => {
                 "issue another with `claviger cert issue`; `claviger cert show` shows what this one says"

@@ -5,9 +5,9 @@ use crate::file_modes;
 use crate::output::warn;
 use clap::Args;
 use claviger_host::private_file::is_accessible_to_other_users;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use claviger_host::{os, utf16};
+use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 use zeroize::Zeroizing;
@@ -62,7 +62,7 @@ pub fn refuse_existing(paths: &[&Path], force: bool) -> Result<(), Failure> {
 
 /// Makes a folder with mode 0700, and its parents. An existing folder keeps its mode.
 pub fn create_private_dir(path: &Path) -> Result<(), Failure> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|e| file_error(path, e))
+    os::create_private_folder(path).map_err(|e| file_error(path, e))
 }
 
 /// Writes a file whole or not at all: writes a temporary file beside it, syncs it and renames it. Replaces an existing file.
@@ -75,14 +75,13 @@ pub fn write_atomically(path: &Path, bytes: &[u8], readers: ReadableBy) -> Resul
 /// Like [`write_atomically`] for a file that exists, which keeps its owner and its mode: the program that reads it
 /// still can.
 pub fn rewrite_keeping_permissions(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let old = fs::metadata(path).map_err(|e| file_error(path, e))?;
     let (mut file, mut temp_file) = TempFile::create(path, ReadableBy::Owner)?;
     // The file is private only until it gets the old mode.
     temp_file.readers = ReadableBy::Anyone;
 
-    fchown(&file, Some(old.uid()), Some(old.gid()))
-        .map_err(|e| file_error(path, format!("cannot keep its owner: {e}")))?;
-    file.set_permissions(old.permissions()).and_then(|()| file.write_all(bytes)).map_err(|e| file_error(path, e))?;
+    let temp_path = temp_file.temp_path.as_deref().expect("the file is not persisted yet");
+    os::copy_access(path, temp_path, &file).map_err(|e| file_error(path, format!("cannot keep its owner: {e}")))?;
+    file.write_all(bytes).map_err(|e| file_error(path, e))?;
     temp_file.persist(&file)
 }
 
@@ -98,21 +97,18 @@ impl TempFile {
     pub fn create(path: &Path, readers: ReadableBy) -> Result<(File, TempFile), Failure> {
         let path = follow_links_to_regular_file(path)?;
         let temp_path = temp_path_beside(&path)?;
-        let mode = if readers == ReadableBy::Owner { 0o600 } else { 0o666 };
-        let file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&temp_path)
-            .map_err(|e| file_error(&path, e))?;
+        let created = match readers {
+            ReadableBy::Owner => os::create_private_file(&temp_path),
+            ReadableBy::Anyone => File::create_new(&temp_path),
+        };
+        let file = created.map_err(|e| file_error(&path, e))?;
         Ok((file, TempFile { path, temp_path: Some(temp_path), readers }))
     }
 
     /// Syncs the file and its folder, so that it survives a power cut at its final path.
     pub fn persist(mut self, file: &File) -> Result<(), Failure> {
         let Some(temp_path) = &self.temp_path else { return Ok(()) };
-        let put = file
-            .sync_all()
+        let put = os::sync_file(file)
             .and_then(|()| fs::rename(temp_path, &self.path))
             .and_then(|()| sync_parent_folder(&self.path));
         put.map_err(|e| file_error(&self.path, e))?;
@@ -137,7 +133,7 @@ pub fn warn_if_mode_was_ignored(path: &Path) {
             "warning: other users can read {}, and Claviger refuses private keys in such a place. Its file system ignores \
              modes, as FAT does: {}",
             path.display(),
-            file_modes::WAY_OUT
+            os::ADVICE_FOR_FAT
         ));
     });
 }
@@ -166,7 +162,7 @@ fn follow_links_to_regular_file(path: &Path) -> Result<PathBuf, Failure> {
 
 pub fn sync_parent_folder(path: &Path) -> std::io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()
+    os::sync_folder(folder)
 }
 
 fn temp_path_beside(path: &Path) -> Result<PathBuf, Failure> {
@@ -204,8 +200,13 @@ pub fn read_bounded(mut from: impl Read, bytes_max: usize) -> std::io::Result<Op
 
 pub fn read_text(path: &Path, bytes_max: usize) -> Result<Zeroizing<String>, Failure> {
     let mut bytes = read_file_up_to(path, bytes_max)?;
-    let text = String::from_utf8(std::mem::take(&mut *bytes))
-        .map_err(|_| file_error(path, "is not text").with_next_step("if it is UTF-16, save it as UTF-8"))?;
+    if let Some(text) = utf16::decode_if_marked(&bytes) {
+        return Ok(Zeroizing::new(text));
+    }
+
+    let text = String::from_utf8(std::mem::take(&mut *bytes)).map_err(|_| {
+        file_error(path, "is not text").with_next_step("if it is in another encoding, save it as UTF-8")
+    })?;
     Ok(Zeroizing::new(text))
 }
 

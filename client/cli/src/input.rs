@@ -3,10 +3,8 @@
 use crate::base64::Decoder;
 use crate::failure::Failure;
 use crate::files;
-use std::fs::{File, Metadata};
+use claviger_host::os::{FileId, duplicate_stream};
 use std::io::Cursor;
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tokio::io::{AsyncRead, AsyncReadExt, Chain};
 use zeroize::Zeroizing;
@@ -26,7 +24,7 @@ impl InputSource {
     /// Opens a file; without a path or with `-`, the standard input.
     pub fn open(file: Option<&Path>) -> Result<InputSource, Failure> {
         let Some(path) = file.filter(|path| *path != Path::new("-")) else {
-            let input = Box::new(to_unbuffered_file(std::io::stdin())?);
+            let input = Box::new(tokio::fs::File::from_std(duplicate_stream(std::io::stdin())?));
             return Ok(InputSource { name: "the standard input".into(), input, bytes: None });
         };
         let file = std::fs::File::open(path).map_err(|e| files::file_error(path, e))?;
@@ -78,33 +76,26 @@ pub struct RejoinedInput<'a> {
     pub bytes: Option<u64>,
 }
 
-/// A standard stream without the standard library's buffer, which would keep a copy of the data.
-pub fn to_unbuffered_file(stream: impl AsFd) -> Result<tokio::fs::File, Failure> {
-    Ok(tokio::fs::File::from_std(std::fs::File::from(stream.as_fd().try_clone_to_owned()?)))
-}
-
 /// The shell empties the file after `>` before it starts a program.
 pub fn check_stdout_is_not_input(file: Option<&Path>) -> Result<(), Failure> {
-    let Some(output) = file_descriptor_metadata(std::io::stdout()).filter(|output| is_input_file(file, output)) else {
+    let Ok(output) = duplicate_stream(std::io::stdout()) else { return Ok(()) };
+    if !is_input_file(file, FileId::of_file(&output)) {
         return Ok(());
-    };
+    }
+
     let name = file.map_or("the input".into(), |file| file.display().to_string());
-    Err(match output.len() {
+    Err(match output.metadata()?.len() {
         0 => Failure::new(format!("{name} is also the output, and the shell has emptied it"))
             .with_next_step("restore its content from a copy, and write to another file: -o FILE"),
         _ => Failure::new(format!("{name} is also the output")).with_next_step("write to another file: -o FILE"),
     })
 }
 
-/// True if the input is this file.
-pub fn is_input_file(file: Option<&Path>, output: &Metadata) -> bool {
+/// True if the input is this regular file.
+pub fn is_input_file(file: Option<&Path>, output: Option<FileId>) -> bool {
     let input = match file.filter(|path| *path != Path::new("-")) {
-        Some(path) => std::fs::metadata(path).ok(),
-        None => file_descriptor_metadata(std::io::stdin()),
+        Some(path) => FileId::of_path(path),
+        None => duplicate_stream(std::io::stdin()).ok().and_then(|input| FileId::of_file(&input)),
     };
-    input.is_some_and(|input| input.is_file() && (input.dev(), input.ino()) == (output.dev(), output.ino()))
-}
-
-fn file_descriptor_metadata(stream: impl AsFd) -> Option<Metadata> {
-    File::from(stream.as_fd().try_clone_to_owned().ok()?).metadata().ok()
+    input.is_some() && input == output
 }

@@ -54,6 +54,10 @@ use settings::CliSettings;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    claviger_host::os::run_with_full_stack(parse_and_run)
+}
+
+fn parse_and_run() -> ExitCode {
     match parse_command_line() {
         Ok(cli) => run_command_and_print_result(cli),
         Err(usage) => print_usage_error(&role::add_quote_hint(without_env_in_usage(usage))),
@@ -61,7 +65,8 @@ fn main() -> ExitCode {
 }
 
 fn parse_command_line() -> Result<Cli, clap::Error> {
-    let matches = variables::ignore_empty(help::group_commands(Cli::command())).try_get_matches()?;
+    let matches = variables::ignore_empty(help::group_commands(Cli::command()))
+        .try_get_matches_from(claviger_host::os::read_arguments())?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.global.is_tenant_typed = matches.value_source("tenant") == Some(ValueSource::CommandLine);
     Ok(cli)

@@ -4,7 +4,7 @@ use crate::output::warn;
 use crate::request_text::{fingerprint_lines, format_request_body};
 use claviger_client::Unconfirmed;
 use claviger_core::policy::Operation;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{IsTerminal, stderr, stdin};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -46,7 +46,7 @@ pub fn sign_with_ssh_keygen(key: Option<&Path>, message: &str) -> Result<Vec<u8>
 fn terminal_stdin() -> Stdio {
     match (stdin().is_terminal(), stderr().is_terminal()) {
         (true, _) => Stdio::inherit(),
-        (false, true) => File::open("/dev/tty").map_or_else(|_| Stdio::null(), Stdio::from),
+        (false, true) => claviger_host::os::open_terminal().map_or_else(|_| Stdio::null(), Stdio::from),
         (false, false) => Stdio::null(),
     }
 }

@@ -20,7 +20,7 @@ const DEADLINE_MS_MAX: u64 = 600_000;
 /// Default deadline of calls that wait for nodes which may not answer.
 const SLOW_CALL_DEADLINE: Duration = Duration::from_secs(60);
 
-const NO_HOME_MESSAGE: &str = "there is no home directory: HOME is not set";
+const NO_HOME_MESSAGE: &str = "there is no home directory: HOME, or USERPROFILE on Windows, is not set";
 
 #[derive(Debug)]
 pub struct CliSettings {
@@ -103,8 +103,8 @@ impl CliSettings {
     pub fn token_path(&self) -> Result<Option<&Path>, Failure> {
         if self.token_file.is_some() && (self.cert.is_some() || self.key_file.is_some()) {
             return Err(Failure::new("both a certificate and a token are configured").with_reason("config").with_next_step(
-                "remove one: --token-file, CLAVIGER_TOKEN_FILE or `token_file`; or --tls-cert and --tls-key, CLAVIGER_CERT and \
-                 CLAVIGER_KEY_FILE, or `cert` and `key_file`. --config /dev/null ignores the configuration file",
+                format!("remove one: --token-file, CLAVIGER_TOKEN_FILE or `token_file`; or --tls-cert and --tls-key, CLAVIGER_CERT and \
+                 CLAVIGER_KEY_FILE, or `cert` and `key_file`. --config {} ignores the configuration file", claviger_host::os::NULL_DEVICE),
             ));
         }
         Ok(self.token_file.as_deref())
@@ -216,7 +216,7 @@ fn require_path(path: &Option<PathBuf>, option: &str, variable: &str, key: &str)
 
 fn default_config_path() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
-    let folder = set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config")))?;
+    let folder = set("XDG_CONFIG_HOME").or_else(|| home::find_home_folder().map(|home| home.join(".config")))?;
     Some(folder.join("claviger/config.toml"))
 }
 

@@ -33,17 +33,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, Failure> {
         return Err(file_error(path, format!("is longer than {bytes_max} bytes")));
     }
 
-    // Windows PowerShell writes UTF-16 for `>`.
-    let decode = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, odd) = rest.as_chunks();
-        String::from_utf16(&Vec::from_iter(units.iter().copied().map(unit))).ok().filter(|_| odd.is_empty())
-    };
-    let text = match &bytes[..] {
-        [0xff, 0xfe, rest @ ..] => decode(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
-    };
-
+    let text = claviger_host::utf16::decode_if_marked(&bytes).or_else(|| String::from_utf8(bytes).ok());
     let text = text.filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| file_error(path, "is not text in UTF-8").with_next_step("save it as UTF-8"))?;
     Ok(files::normalize_line_ends_and_bom(&text).to_string())

@@ -1,5 +1,6 @@
 //! claviger-fake-node: real TCP, TLS and gRPC, with the answers that a test wants. For tests of the client and the command line.
 
+#[cfg(unix)]
 pub mod pod;
 mod roles;
 
@@ -15,7 +16,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use services::{cluster_server, crypto_server, keys_server, roles_server, seal_server};
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -90,7 +90,8 @@ impl TestPki {
         let (cert_path, key_path) = (self.file_path(stem, "crt"), self.file_path(stem, "key"));
         fs::write(&cert_path, certificate.pem()).unwrap();
         fs::write(&key_path, key.serialize_pem()).unwrap();
-        fs::set_permissions(&key_path, fs::Permissions::from_mode(0o600)).unwrap();
+        #[cfg(unix)]
+        fs::set_permissions(&key_path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         (cert_path, key_path)
     }
 

@@ -99,10 +99,8 @@ pub async fn run(args: &ConsoleArgs, settings: &CliSettings, out: &Printer) -> R
 }
 
 fn open_browser(url: &str) {
-    let program = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-    let mut command = tokio::process::Command::new(program);
-    // Without the terminal, so that Ctrl-C does not end the browser.
-    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+    let mut command = tokio::process::Command::from(claviger_host::os::browser_command(url));
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if command.spawn().is_err() {
         warn("no browser can be started from here: copy the address into one");
     }

@@ -21,7 +21,7 @@ use claviger_client::{CIPHERTEXT_EXTRA_BYTES, Client, Error, PLAINTEXT_BYTES_MAX
 use claviger_core::algorithm::{Family, HashAlgorithm, RsaScheme};
 use claviger_core::keys::ciphertext::Suite;
 use claviger_core::name::KeyName;
-use std::fs::Metadata;
+use claviger_host::os::{self, FileId};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
@@ -112,8 +112,7 @@ impl CryptArgs {
     /// replaced, unless it is the input and `in_place` is true.
     pub fn check_output_overwrite(&self, in_place: bool) -> Result<(), Failure> {
         let Some(path) = self.output_path() else { return check_stdout_is_not_input(self.file.as_deref()) };
-        let existing = std::fs::metadata(path).ok().filter(Metadata::is_file);
-        if self.force || existing.is_none_or(|existing| in_place && is_input_file(self.file.as_deref(), &existing)) {
+        if self.force || !path.is_file() || in_place && is_input_file(self.file.as_deref(), FileId::of_path(path)) {
             return Ok(());
         }
         confirm_only_if_interactive(&format!("{} exists already.", path.display()), "replace it")
@@ -195,11 +194,20 @@ impl CryptArgs {
 
     /// Refuses to write a ciphertext to a terminal.
     pub fn refuse_terminal_output(&self) -> Result<(), Failure> {
-        if self.output_path().is_some() || !std::io::stdout().is_terminal() {
+        if self.output_path().is_some() {
             return Ok(());
         }
-        Err(Failure::new("a ciphertext is not written to a terminal")
-            .with_next_step("give -o FILE, or redirect the output"))
+        if std::io::stdout().is_terminal() {
+            let next = if cfg!(windows) { "give -o FILE" } else { "give -o FILE, or redirect the output" };
+            return Err(Failure::new("a ciphertext is not written to a terminal").with_next_step(next));
+        }
+
+        if os::may_garble_output() {
+            output::warn(
+                "warning: before version 7.4, PowerShell destroys a ciphertext that goes through `>` or `|`; use -o FILE",
+            );
+        }
+        Ok(())
     }
 
     pub fn write_ciphertext(&self, bytes: &[u8]) -> Result<CommandReport, Failure> {

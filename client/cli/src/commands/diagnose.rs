@@ -4,7 +4,6 @@ use crate::failure::{EXIT_FAILED, Failure};
 use crate::output::{CommandReport, format_table};
 use serde_json::json;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 
 pub const EXAMPLES: &str = "\
 Checks how well each clavigerd process on this host is protected from other programs. You need neither a certificate \
@@ -67,7 +66,9 @@ fn measure_row(pid: u32, measure: &HardeningMeasure) -> Vec<String> {
 }
 
 fn clavigerd_pids() -> Result<Vec<u32>, Failure> {
-    let listed = fs::read_dir("/proc").map_err(|error| Failure::new(format!("/proc cannot be read: {error}")))?;
+    let listed = fs::read_dir("/proc").map_err(|error| {
+        Failure::new(format!("/proc cannot be read: {error}")).with_next_step("run this command on the node's host")
+    })?;
     let numbers = listed.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let ours = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "clavigerd\n");
     let mut pids: Vec<u32> = numbers.filter(ours).collect();
@@ -79,7 +80,7 @@ impl ProcessInfo {
     /// None if the process has ended in the meantime.
     fn from_proc(pid: u32) -> Option<ProcessInfo> {
         let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-        let owner = fs::metadata(format!("/proc/{pid}/status")).ok()?.uid();
+        let owner = claviger_host::os::owner_id(&fs::metadata(format!("/proc/{pid}/status")).ok()?)?;
         let swaps = fs::read_to_string("/proc/swaps").map_or(0, |swaps| swaps.lines().count().saturating_sub(1));
         Some(ProcessInfo { pid, status: read("status")?, limits: read("limits")?, owner, swaps })
     }

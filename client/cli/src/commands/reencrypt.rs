@@ -12,7 +12,6 @@ use crate::settings::CliSettings;
 use clap::Args;
 use claviger_client::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, Client, Each, v1};
 use serde_json::json;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 pub const EXAMPLES: &str = "\
@@ -217,7 +216,7 @@ impl ReEncryptProgress {
 
 /// A file that only its owner can read stays private.
 fn replace_file_keeping_it_private(path: &Path, ciphertext: &[u8]) -> Result<(), Failure> {
-    let mode = std::fs::metadata(path).map_err(|e| files::file_error(path, e))?.permissions().mode();
-    let readers = if mode & 0o077 == 0 { ReadableBy::Owner } else { ReadableBy::Anyone };
+    let is_private = claviger_host::os::is_owner_only(path).map_err(|e| files::file_error(path, e))?;
+    let readers = if is_private { ReadableBy::Owner } else { ReadableBy::Anyone };
     files::write_atomically(path, ciphertext, readers)
 }

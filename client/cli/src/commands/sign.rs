@@ -205,7 +205,7 @@ pub async fn sign(args: SignDataArgs, settings: &CliSettings) -> Result<CommandR
     let file = args.data.file.as_deref().or(args.data.digest.as_deref().map(Path::new));
     match out.map(|out| (out, std::fs::metadata(out))) {
         None => crate::input::check_stdout_is_not_input(file)?,
-        Some((out, Ok(existing))) if crate::input::is_input_file(file, &existing) => {
+        Some((out, _)) if crate::input::is_input_file(file, claviger_host::os::FileId::of_path(out)) => {
             return Err(files::file_error(out, "is the file to sign, and the signature would replace it")
                 .with_next_step("name another file after -o"));
         }

@@ -59,6 +59,10 @@ fn only_listed_files_expose_secrets() {
         "node/kmip/src/crypto.rs",
         "node/kmip/src/managed_object.rs",
         "node/kmip/src/oaep.rs",
+        // The digest of an object, for callers who may know it.
+        "node/server/src/service/objects.rs",
+        // Material that the fuzzer has made up.
+        "node/kmip/src/fuzz.rs",
         "node/transit/src/crypto.rs",
         "node/transit/src/random.rs",
         "node/transit/src/tokens.rs",
@@ -126,4 +130,31 @@ fn rpc_handlers_have_no_branches_or_loops() {
         hits.retain(|hit| tables.iter().any(|table| table.split(':').next() == hit.split(':').next()));
         assert_eq!(hits, Vec::<String>::new(), "{pattern:?}");
     }
+}
+
+/// The command line and the Rust client also run on Windows. Tests may use Unix.
+#[test]
+fn only_the_host_crate_knows_the_operating_system() {
+    const UNIX_ONLY: [&str; 10] = [
+        "os::unix",
+        "os::fd",
+        "signal::unix",
+        "rustix::",
+        "libc::",
+        ".sync_all()",
+        "process_group(",
+        "\"/dev/",
+        "\"HOME\"",
+        "new(\"sh\")",
+    ];
+
+    let mut found = Vec::new();
+    for (path, text) in
+        ["client/src", "client/cli/src", "proto/src", "node/core/src"].into_iter().flat_map(read_rust_sources)
+    {
+        let code =
+            text.split("#[cfg(test)]\nmod tests {").next().filter(|_| !path.contains("tests")).unwrap_or_default();
+        found.extend(UNIX_ONLY.iter().filter(|call| code.contains(*call)).map(|call| format!("{path}: {call}")));
+    }
+    assert_eq!(found, Vec::<String>::new());
 }

@@ -19,7 +19,6 @@ use claviger_client::v1;
 use cursor_file::CursorFile;
 use serde_json::json;
 use std::path::Path;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub async fn run(
     settings: &CliSettings,
@@ -28,7 +27,7 @@ pub async fn run(
     follow: bool,
 ) -> Result<CommandReport, Failure> {
     // Rotation scripts send SIGHUP, which ends a process that has no handler. The feed has nothing to reopen.
-    let _hangup = signal(SignalKind::hangup()).map_err(|e| Failure::new(format!("cannot handle SIGHUP: {e}")))?;
+    claviger_host::signals::ignore_hangup().map_err(|e| Failure::new(format!("cannot handle SIGHUP: {e}")))?;
     let client = &settings.new_client()?;
     if [cursor_path, out].contains(&Path::new("-")) {
         return Err(Failure::new("--cursor and --out must be files, not -").with_next_step(

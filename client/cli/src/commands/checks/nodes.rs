@@ -196,7 +196,7 @@ pub fn check_versions(members: &[NodeStatus], cluster: Option<&GetClusterStatusR
     let each = each.collect::<Vec<_>>().join("; ");
     let mixed = Warning.finding(
         format!("The nodes run different versions: {each}. Finish the upgrade, one node at a time."),
-        "sudo dpkg -i PACKAGE && sudo systemctl restart clavigerd  # then open that node",
+        "sudo dpkg -i PACKAGE && sudo systemctl restart clavigerd  # or rpm -U; then open that node",
     );
     CheckResult {
         findings: Vec::from_iter(

@@ -4,10 +4,9 @@ use crate::failure::Failure;
 use crate::files::{file_error, sync_parent_folder, warn_if_mode_was_ignored};
 use crate::output::warn;
 use claviger_client::SecretText;
-use std::io::Write;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use claviger_host::os::{create_private_file, sync_file};
+use std::io::{Seek, Write};
+use std::path::{Path, PathBuf, is_separator};
 use tempfile::NamedTempFile;
 use zeroize::Zeroizing;
 
@@ -30,7 +29,7 @@ impl ReservedTokenFile {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(file_error(path, error)),
             Err(_) => {}
         }
-        let is_folder = path.as_os_str().as_bytes().ends_with(b"/") || path.file_name().is_none();
+        let is_folder = path.to_string_lossy().ends_with(is_separator) || path.file_name().is_none();
         let folder = path.parent().filter(|_| !is_folder).ok_or_else(|| file_error(path, "is not a file name"))?;
         let unwritable = |error: std::io::Error| {
             file_error(path, format!("cannot be written: {}", error.kind()))
@@ -38,9 +37,9 @@ impl ReservedTokenFile {
         };
         let mut hidden = tempfile::Builder::new()
             .prefix(".claviger-")
-            .tempfile_in(Path::new(".").join(folder))
+            .make_in(Path::new(".").join(folder), create_private_file)
             .map_err(unwritable)?;
-        hidden.write_all(&[b'\n'; RESERVED_BYTES]).and_then(|()| hidden.as_file().sync_all()).map_err(unwritable)?;
+        hidden.write_all(&[b'\n'; RESERVED_BYTES]).and_then(|()| sync_file(hidden.as_file())).map_err(unwritable)?;
         Ok(ReservedTokenFile { path: path.into(), hidden })
     }
 
@@ -51,9 +50,10 @@ impl ReservedTokenFile {
 
     fn write_line(self, line: &str) -> Result<PathBuf, Failure> {
         let ReservedTokenFile { path, hidden } = self;
-        let file = hidden.as_file();
-        let written = file.write_all_at(line.as_bytes(), 0).and_then(|()| file.set_len(line.len() as u64));
-        written.and_then(|()| file.sync_all()).map_err(|error| file_error(&path, error))?;
+        let mut file = hidden.as_file();
+        let written = file.rewind().and_then(|()| file.write_all(line.as_bytes()));
+        let written = written.and_then(|()| file.set_len(line.len() as u64));
+        written.and_then(|()| sync_file(file)).map_err(|error| file_error(&path, error))?;
         let path = match hidden.persist_noclobber(&path) {
             Ok(_) => path,
             Err(refused) => {

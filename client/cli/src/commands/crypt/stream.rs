@@ -6,13 +6,13 @@ use crate::base64::Encoder;
 use crate::commands::crypt::CryptArgs;
 use crate::failure::Failure;
 use crate::files::{self, ReadableBy, TempFile};
-use crate::input::{RejoinedInput, to_unbuffered_file};
+use crate::input::RejoinedInput;
 use crate::output::CommandReport;
 use claviger_client::{Client, StreamDone, StreamError};
+use claviger_host::{os, signals};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::future::Future;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::signal::unix::{SignalKind, signal};
 
 const BAR: &str = "{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
 const SPINNER: &str = "{spinner} {bytes} {bytes_per_sec}";
@@ -58,7 +58,9 @@ impl StreamTransfer<'_> {
         pass: impl AsyncFnOnce(Output) -> Result<StreamDone, StreamError>,
     ) -> Result<CommandReport, Failure> {
         let Some(path) = self.job.output_path() else {
-            let result = run_until_interrupted(pass(Box::new(to_unbuffered_file(std::io::stdout())?))).await;
+            // The standard library's buffer would keep a copy of the data.
+            let output = tokio::fs::File::from_std(os::duplicate_stream(std::io::stdout())?);
+            let result = run_until_interrupted(pass(Box::new(output))).await;
             bar.finish_and_clear();
             result.map_err(|failure| {
                 add_input_name_and_next_step(name, failure, "the output is incomplete: delete it")
@@ -95,13 +97,10 @@ fn add_input_name_and_next_step(name: &str, failure: Failure, next: &str) -> Fai
 async fn run_until_interrupted(
     transfer: impl Future<Output = Result<StreamDone, StreamError>>,
 ) -> Result<StreamDone, Failure> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let mut hangup = signal(SignalKind::hangup())?;
+    let stop = signals::listen_for_stop()?;
     tokio::select! {
         biased;
-        _ = interrupt.recv() => Err(Failure::new("interrupted")),
-        _ = terminate.recv() => Err(Failure::new("terminated")),
-        _ = hangup.recv() => Err(Failure::new("the terminal was closed")),
+        reason = stop => Err(Failure::new(reason)),
         result = transfer => Ok(result?),
     }
 }

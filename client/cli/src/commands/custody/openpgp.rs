@@ -79,9 +79,16 @@ pub fn decrypt_if_encrypted(
     if !starts_like_pgp_message(&text) {
         return Ok(text);
     }
+    if claviger_host::utf16::decode_if_marked(&crate::files::read_file_up_to(path, bytes_max)?).is_some() {
+        return Err(file_error(path, "is UTF-16 text, which gpg cannot read").with_next_step("save it as UTF-8"));
+    }
+
     let decrypt_error = || {
-        file_error(path, "does not open: gpg has no key for it, or may not use it")
-            .with_next_step(format!("`gpg --decrypt {} > /dev/null` says more", path.display()))
+        file_error(path, "does not open: gpg has no key for it, or may not use it").with_next_step(format!(
+            "`gpg --decrypt {} > {}` says more",
+            path.display(),
+            claviger_host::os::NULL_DEVICE
+        ))
     };
     let name = path.to_str().ok_or_else(|| file_error(path, "has a name that is not UTF-8"))?;
     run_gpg(&["--quiet", "--decrypt", "--", name], None, bytes_max)?.ok_or_else(decrypt_error)

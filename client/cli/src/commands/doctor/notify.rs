@@ -5,7 +5,7 @@ use crate::output::{CommandReport, warn};
 use crate::output_format::OutputFormat;
 use clap::Args;
 use std::io::{self, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ impl NotifyArgs {
 
 fn run_with_input(command: &str, input: String) -> io::Result<()> {
     // Our standard output holds only the report.
-    let mut child = Command::new("sh").args(["-c", command]).stdin(Stdio::piped()).stdout(io::stderr()).spawn()?;
+    let mut child = claviger_host::os::shell_command(command).stdin(Stdio::piped()).stdout(io::stderr()).spawn()?;
 
     // A command need not read its input, so only its exit status counts.
     let mut stdin = child.stdin.take().expect("a piped input");

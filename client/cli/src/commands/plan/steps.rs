@@ -178,8 +178,14 @@ pub fn list_custodian_steps(plan: &ClusterPlan, name: &Segment) -> Vec<PlanStep>
     let options = format!("--private-file {name}.custodian --config config.toml");
     vec![
         new_step(
+            "Use your own computer: on a shared host, root could collect every share. Install the program `claviger`, as\n\
+             docs/platforms.md says. Copy this directory into your home folder, and open a terminal there.\n\
+             On Windows, use PowerShell, and skip this command. On Linux and macOS, make your key private:",
+            ["chmod 600 tls.key".into()],
+        ),
+        new_step(
             format!(
-                "On your own machine, go to this directory, and create your private file. Never give that file away.\n\
+                "Create your private file. Never give that file away.\n\
                  Send only {name}.custodian.pub to the administrator."
             ),
             [format!("claviger custodian keygen --name {} --out .", plan.identity(IdentityKind::Custodian, name))],
@@ -208,8 +214,12 @@ pub fn list_custodian_steps(plan: &ClusterPlan, name: &Segment) -> Vec<PlanStep>
         ),
         new_step(
             "Runbooks and messages leave out --config. To use their commands as they are, make these files your default.\n\
-             Repeat this whenever you get new files.",
-            ["mkdir -p ~/.config/claviger && cp -i config.toml ca.crt tls.crt tls.key ~/.config/claviger/".into()],
+             Repeat this whenever you get new files. The first line is for Linux and macOS, and the second for Windows.",
+            [
+                "mkdir -p ~/.config/claviger && cp -i config.toml ca.crt tls.crt tls.key ~/.config/claviger/".into(),
+                "Copy-Item config.toml, ca.crt, tls.crt, tls.key (mkdir -Force ~/.config/claviger).FullName -Confirm"
+                    .into(),
+            ],
         ),
     ]
 }

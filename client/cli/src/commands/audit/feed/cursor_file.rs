@@ -48,10 +48,14 @@ impl CursorFile {
         }
         // The file itself cannot be locked: each save replaces it.
         let lock_path = path.canonicalize().unwrap_or_else(|_| path.to_owned()).with_added_extension("lock");
-        let lock = File::options().append(true).create(true).open(&lock_path).map_err(|e| match e.kind() {
-            ErrorKind::NotFound => file_error(path.parent().unwrap_or(path), "there is no such directory for --cursor"),
-            _ => file_error(&lock_path, e).with_next_step(DIRECTORY_HINT),
-        })?;
+        // Windows locks only a file that is open for reading or writing, and appending is neither.
+        let lock =
+            File::options().read(true).append(true).create(true).open(&lock_path).map_err(|e| match e.kind() {
+                ErrorKind::NotFound => {
+                    file_error(path.parent().unwrap_or(path), "there is no such directory for --cursor")
+                }
+                _ => file_error(&lock_path, e).with_next_step(DIRECTORY_HINT),
+            })?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => file_error(path, "another `claviger audit tail` is using this file")
                 .with_next_step("stop that one, or give each feed its own --cursor and --out"),

@@ -2,9 +2,9 @@
 
 use crate::failure::Failure;
 use crate::files::{file_error, sync_parent_folder};
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use claviger_host::os::{FileId, open_log_file, sync_file};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 /// Appends whole lines durably, and creates the file if there is none.
@@ -13,33 +13,28 @@ pub fn append_lines(path: &Path, lines: &str) -> Result<(), Failure> {
         return Err(file_error(path, "is not a regular file")
             .with_next_step("name a file, and let the collector read that: a pipe loses lines in a crash"));
     }
-    open(path).and_then(|file| append_across_rotations(file, path, lines)).map_err(|error| match error.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => file_error(path, error).with_next_step(
-            "make room, and start this command again: it goes on after the last record that was stored",
-        ),
-        _ => file_error(path, error),
+    open_log_file(path).and_then(|file| append_across_rotations(file, path, lines)).map_err(|error| {
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => file_error(path, error).with_next_step(
+                "make room, and start this command again: it goes on after the last record that was stored",
+            ),
+            _ => file_error(path, error),
+        }
     })
-}
-
-fn open(path: &Path) -> io::Result<File> {
-    // The group may read it: a collector usually runs as another user.
-    OpenOptions::new().read(true).append(true).create(true).mode(0o640).open(path)
 }
 
 /// If `file` was rotated during the write, the new file gets the lines too: a collector may have finished the old one.
 fn append_across_rotations(file: File, path: &Path, lines: &str) -> io::Result<()> {
     append_and_sync(&file, path, lines)?;
-    let written = file.metadata()?;
-    match path.metadata() {
-        Ok(current) if (current.dev(), current.ino()) == (written.dev(), written.ino()) => Ok(()),
-        Ok(_) | Err(_) => append_and_sync(&open(path)?, path, lines),
-    }
+
+    let is_rotated = FileId::of_path(path) != FileId::of_file(&file);
+    if is_rotated { append_and_sync(&open_log_file(path)?, path, lines) } else { Ok(()) }
 }
 
 fn append_and_sync(mut file: &File, path: &Path, lines: &str) -> io::Result<()> {
     let (length, mut last_byte) = (file.metadata()?.len(), [b'\n']);
     match length.checked_sub(1) {
-        Some(last) => _ = file.read_at(&mut last_byte, last)?,
+        Some(last) => _ = file.seek(SeekFrom::Start(last)).and_then(|_| file.read(&mut last_byte))?,
         // A rotation may have renamed the file already.
         None => sync_parent_folder(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?,
     }
@@ -49,7 +44,7 @@ fn append_and_sync(mut file: &File, path: &Path, lines: &str) -> io::Result<()> 
         file.write_all(b"\n")?;
     }
     file.write_all(lines.as_bytes())?;
-    file.sync_data()
+    sync_file(file)
 }
 
 #[cfg(test)]
@@ -78,7 +73,7 @@ mod tests {
     fn lines_of_a_write_that_a_rotation_overtakes_are_in_the_new_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out");
-        let file = open(&path).unwrap();
+        let file = open_log_file(&path).unwrap();
         fs::rename(&path, folder.path().join("out.1")).unwrap();
         append_across_rotations(file, &path, "late\n").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "late\n");

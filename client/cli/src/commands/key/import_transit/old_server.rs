@@ -12,7 +12,6 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
@@ -276,7 +275,7 @@ fn read_token() -> Result<Zeroizing<String>, Failure> {
         return Ok(Zeroizing::new(token));
     }
 
-    match std::env::var_os("HOME").map(|home| Path::new(&home).join(".vault-token")).filter(|file| file.exists()) {
+    match claviger_host::home::find_home_folder().map(|home| home.join(".vault-token")).filter(|file| file.exists()) {
         Some(file) => files::read_text(&file, TOKEN_BYTES_MAX),
         None => Err(Failure::new("there is no token for the old server").with_next_step(
             "run `vault login` or `bao login`; with a token helper, export VAULT_TOKEN=$(vault print token)",

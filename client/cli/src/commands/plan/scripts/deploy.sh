@@ -1,6 +1,6 @@
 # Usage: sh deploy.sh [host-N | service-backup]...
 # Copies each directory to its host, and runs its install.sh there. Without arguments, it updates all hosts. A new host also gets
-# claviger_*.deb from the current directory. Once a host has its private keys, the script deletes them here.
+# the packages in the current directory. Once a host has its private keys, the script deletes them here.
 here=$(CDPATH='' cd "$(dirname "$0")" && pwd)
 named=$*
 
@@ -15,15 +15,21 @@ deploy() {
     return 1
   fi
 
-  if [ -e "$folder/tls/peer.key" ] || [ -e "$folder/tls.key" ]; then set -- claviger_*.deb; fi
-  [ -e "${1:-}" ] || set --
+  packages=
+  if [ -e "$folder/tls/peer.key" ] || [ -e "$folder/tls.key" ]; then
+    for file in claviger_*.deb claviger-[0-9]*.rpm claviger-[0-9]*.tar.gz; do
+      [ -e "$file" ] || continue
+      set -- "$@" "$file"
+      packages="$packages '$(printf %s "$file" | sed "s/'/'\\\\''/g")'"
+    done
+  fi
   case $host in *:*) destination="[$host]:" ;; *) destination=$host: ;; esac
 
   # A failed run may have left old keys or an old ticket there.
   # shellcheck disable=SC2029
   ssh "$host" "rm -rf $name" || return
   scp -r "$@" "$folder" "$destination" || return
-  ssh -t "$host" "sudo sh $name/install.sh ${1:+claviger_*.deb }&& rm -r $name" || return
+  ssh -t "$host" "sudo sh $name/install.sh$packages && rm -r $name" || return
 
   [ ! -e "$folder/$RESTART_NEEDED" ] || restarts="$restarts $host"
   rm -f "$folder/tls/peer.key" "$folder/tls/server.key" "$folder/tls.key" "$folder/$RESTART_NEEDED"

@@ -1,5 +1,5 @@
-# Usage: sudo sh install.sh [PACKAGE.deb]
-# The script installs the package only on a host that does not have Claviger yet. It does not upgrade.
+# Usage: sudo sh install.sh [PACKAGE...]
+# A package is a .deb, an .rpm or the tar file. The script installs the one that fits, but only on a host that does not have Claviger yet.
 here=$(dirname "$0")
 
 fail() { echo "$0: $*" >&2; exit 1; }
@@ -54,10 +54,46 @@ has_same_key() {
   hash=$(claviger cert show "$1" --output table | grep -m 1 '^key hash') && claviger cert show "$2" --output table | grep -q -x -F "$hash"
 }
 
+install_package() {
+  case $1 in
+    *.deb) dpkg --install "$1" ;;
+    *.rpm) rpm --install "$1" ;;
+    *.tar.gz)
+      unpacked=$(mktemp -d "$here/unpacked.XXXXXX")
+      # deploy.sh could not delete a folder of root's.
+      trap 'rm -rf "$unpacked"' EXIT
+      tar -xzf "$1" -C "$unpacked" --strip-components 1
+      sh "$unpacked/deploy/package/install.sh"
+      ;;
+    *) fail "$1 is no package: pass a .deb, an .rpm or a .tar.gz" ;;
+  esac
+}
+
+# Prints the file for this host's CPU and package manager, or else the tar file for its CPU.
+choose_package() {
+  if [ $# = 1 ]; then echo "$1"; return; fi
+  if command -v dpkg > /dev/null; then
+    native=_$(dpkg --print-architecture).deb
+  elif command -v rpm > /dev/null; then
+    native=.$(uname -m).rpm
+  fi
+
+  for ending in ${native:-} "-$(uname -m).tar.gz"; do
+    chosen=
+    for file; do
+      case $file in *"$ending") ;; *) continue ;; esac
+      [ -z "$chosen" ] || fail "both $chosen and $file fit this host. Keep exactly one package of each kind"
+      chosen=$file
+    done
+    if [ -n "$chosen" ]; then echo "$chosen"; return; fi
+  done
+  fail "Claviger is not installed. Install it on this host, or pass a package for $(uname -m): sudo sh $0 PACKAGE"
+}
+
 [ "$(id -u)" = 0 ] || fail "run this script with sudo"
 if ! command -v clavigerd > /dev/null; then
-  [ $# = 1 ] || fail "Claviger is not installed. Install it on this host, or pass exactly one package: sudo sh $0 claviger_VERSION.deb"
-  dpkg --install "$1"
+  package=$(choose_package "$@")
+  install_package "$package"
 elif [ $# != 0 ]; then
   echo "Keeping the installed $(clavigerd --version)."
 fi

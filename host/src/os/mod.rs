@@ -1,0 +1,37 @@
+//! What differs between Unix and Windows. Both modules have the same functions, and `unix` documents them.
+
+#[cfg(any(windows, test))]
+mod access_list;
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+#[cfg(unix)]
+pub use unix::*;
+#[cfg(windows)]
+pub use windows::*;
+
+use std::fs::File;
+use std::path::Path;
+
+/// Equal for two names or handles of one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileId {
+    device: u64,
+    number: u64,
+}
+
+impl FileId {
+    /// None unless this is a regular file.
+    pub fn of_file(file: &File) -> Option<FileId> {
+        file.metadata().ok().filter(|metadata| metadata.is_file())?;
+        identify_file(file)
+    }
+
+    /// None unless this is a regular file.
+    pub fn of_path(path: &Path) -> Option<FileId> {
+        path.metadata().ok().filter(|metadata| metadata.is_file())?;
+        identify_path(path)
+    }
+}

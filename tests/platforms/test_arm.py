@@ -1,0 +1,35 @@
+"""The packaged node for Arm, under qemu, beside two nodes for this machine. That shows nothing about speed or memory ordering."""
+
+import os
+from pathlib import Path
+
+from conftest import TOP, run
+from hsm_cluster import HsmCluster, Member, new_key_name, wait_until
+
+PACKAGES = Path(os.environ["CLAVIGER_TEST_CROSS"]).with_name("package-aarch64")
+ALGORITHMS = "aes_256_gcm", "ec_sign_ed25519", "ec_sign_p256_sha256", "hmac_sha256"
+
+
+class ArmMember(Member):
+    def program(self) -> tuple:
+        folder = self.cluster.folder
+        run("dpkg-deb", "--extract", next(PACKAGES.glob("claviger_*_arm64.deb")), folder / "arm")
+        run(TOP / "tools/cross-launchers", "aarch64", folder / "arm/usr/bin", folder / "launchers", env=dict(CARGO_TARGET_DIR=str(PACKAGES.parent)))
+        return (folder / "launchers/clavigerd",)
+
+
+def test_a_node_for_arm_joins_and_agrees_on_the_state(tmp_path: Path):
+    with HsmCluster(tmp_path) as cluster:
+        cluster.nodes = [Member(cluster, 1, None), Member(cluster, 2, None), ArmMember(cluster, 3, None)]
+        first, _, arm = cluster.start_and_initialize()
+
+        for writer, reader in (first, arm), (arm, first):
+            name, *_ = [writer.manage_key("create", new_key_name(), "--algorithm", algorithm)["name"] for algorithm in ALGORITHMS]
+            assert reader.try_decrypt(name, writer.encrypt(name)) == "ok"
+
+        def read_hash(node: Member) -> str:
+            node.admin("operator", "snapshot", "save", "--out", file := tmp_path / f"{node.number}.snapshot", "--force")
+            return node.admin("operator", "snapshot", "inspect", file)["state_hash"]["shared"]
+
+        wait_until("all nodes have the same state", lambda: len({read_hash(node) for node in cluster.nodes}) == 1)
+        assert not any(node.read_metric("state_disputes_total") for node in cluster.nodes)
