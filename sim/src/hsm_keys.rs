@@ -106,7 +106,8 @@ struct KeyChange {
 impl KeyChange {
     async fn apply(self, process: SimProcess, ctx: &RequestContext) -> Result<KeyRecord, Error> {
         let (service, name, idempotency_key) = (process.node.service(), self.name, Some(self.idempotency_key));
-        let (algorithm, labels) = (self.algorithm, Labels::new());
+        let algorithm = self.algorithm;
+        let labels = Labels::new();
         let changed = match (self.operation, self.attached) {
             (_, Some((id, public_key))) => {
                 let key = AttachKeyRequest { version: None, algorithm, labels, export: HsmExport::Never };
@@ -248,7 +249,8 @@ impl HsmKeyWorkload {
 
     /// The caller sometimes hangs up at a random point of the change.
     async fn try_once(&self, change: &KeyChange) -> Option<KeyRecord> {
-        let (node, sent) = (*self.prng.pick(&self.nodes_at_level(FeatureLevel::HSM_KEYS))?, change.clone());
+        let node = *self.prng.pick(&self.nodes_at_level(FeatureLevel::HSM_KEYS))?;
+        let sent = change.clone();
         let hangs_up = self.prng.is_true_once_in(5);
         let timeout = if hangs_up { Duration::from_millis(self.prng.log_uniform(16, 2_000)) } else { CHANGE_TIMEOUT };
         let call = ApiCall { timeout, ..ApiCall::as_root(&self.sim, change.operation, &self.prng) };
