@@ -53,7 +53,7 @@ pub fn describe_access(path: &Path) -> io::Result<String> {
     Ok(if is_owner_only(path)? { "private" } else { "open to other users" }.into())
 }
 
-/// Works in PowerShell and in cmd. `/reset` removes the file's own entries, and `/inheritance:r` those of its folder.
+/// The command works in PowerShell and in cmd. `/reset` removes the file's own access entries, and `/inheritance:r` removes the inherited ones.
 pub fn make_private_command(path: &Path) -> String {
     let file = path.display();
     let user = ffi::current_user().map_or_else(|_| "YOUR_NAME".into(), |sid| format!("*{sid}"));

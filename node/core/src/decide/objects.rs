@@ -57,7 +57,7 @@ pub(super) fn generate_symmetric_material(spec: &ObjectSpec, drbg: &mut Drbg) ->
         (ObjectKind::SymmetricKey, 0x07..=0x0b | 0x10..=0x19 | 0x1c | 0x1e) => {
             bits.is_multiple_of(8) && (16..=GENERATED_BYTES_MAX).contains(&(bits / 8))
         }
-        _ => return Err(InvalidRequest::BadField("algorithm", "must be that of a symmetric key, such as AES")),
+        _ => return Err(InvalidRequest::BadField("algorithm", "must be a symmetric algorithm, such as AES")),
     };
     if !fits {
         return Err(InvalidRequest::BadField("length_bits", "does not suit the algorithm: try 256"));
