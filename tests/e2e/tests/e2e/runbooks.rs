@@ -229,7 +229,6 @@ fn cluster_is_backed_up_sealed_and_opened_again() {
         let mut shell = RunbookShell::start_with_open_cluster("runbook-seal").await;
         let lineage = lineage_hex(&shell.cluster).await;
         shell = shell.with_variable("LINEAGE", lineage).with_variable("AUDITOR", identity_uri("operator", "audit"));
-        shell.follow_runbook("keep-a-snapshot").await;
         let bucket = S3Bucket::start_server_and_create_bucket(&shell.cluster.folder).unwrap();
         for (name, value) in bucket.environment() {
             shell = shell.with_variable(name, value);
@@ -372,7 +371,7 @@ fn new_node_recovers_the_cluster_from_a_snapshot() {
         let sealed = encrypt_as_service(&shell.cluster, 1, TEST_KEY, b"before").await.unwrap();
         let lineage = lineage_hex(&shell.cluster).await;
         shell = shell.with_variable("LINEAGE", lineage).with_variable("NEW", 9);
-        shell.follow_runbook("keep-a-snapshot").await;
+        shell.follow_runbook("backups#Save one snapshot manually").await;
         ensure_key(&shell.cluster, "tenants/default/keys/after").await.unwrap();
 
         let root = shell.tool_for_person("administrator").in_folder(shell.cluster.folder.path());

@@ -24,10 +24,16 @@ pub struct CodeBlock {
     pub code: String,
 }
 
-/// Reads the code blocks of a runbook. Only `sh` blocks are run.
+/// Reads the code blocks of a runbook. Only `sh` blocks are run. The name `PAGE#Heading` selects one section.
 fn read_code_blocks(name: &str) -> Vec<CodeBlock> {
-    let path = format!("{}/../../deploy/runbooks/{name}.md", env!("CARGO_MANIFEST_DIR"));
-    let text = std::fs::read_to_string(&path).unwrap();
+    let page = name.split_once('#').map_or(name, |(page, _)| page);
+    let path = format!("{}/../../deploy/runbooks/{page}.md", env!("CARGO_MANIFEST_DIR"));
+    let whole = std::fs::read_to_string(&path).unwrap();
+    let text = match name.split_once('#') {
+        Some((_, heading)) => whole.split("\n## ").find(|section| section.starts_with(heading)).unwrap(),
+        None => whole.as_str(),
+    };
+
     let mut blocks = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
