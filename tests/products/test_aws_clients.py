@@ -112,7 +112,8 @@ def test_the_aws_command_encrypts_and_decrypts(cluster: Cluster, env: dict[str, 
 @pytest.mark.parametrize("way", WAYS)
 def test_opentofu_encrypts_its_state_and_opens_it_after_a_rotation(cluster: Cluster, env: dict[str, str]):
     tofu = lambda verb, *words: run("tofu", verb, "-no-color", *words, env=env | dict(CHECKPOINT_DISABLE="1"), cwd=cluster.folder)
-    (cluster.folder / "main.tf").write_text(cluster.read_block(PAGE, "OpenTofu", "hcl") + 'output "word" { value = "first-secret" }\n')
+    config = cluster.read_block("protocols/opentofu", "With the AWS KMS API", "hcl")
+    (cluster.folder / "main.tf").write_text(config + 'output "word" { value = "first-secret" }\n')
     tofu("init")
     tofu("apply", "-auto-approve")
     assert "first-secret" not in (cluster.folder / "terraform.tfstate").read_text()
@@ -125,7 +126,8 @@ def test_opentofu_encrypts_its_state_and_opens_it_after_a_rotation(cluster: Clus
 
 def test_seaweedfs_opens_objects_until_their_key_is_disabled(cluster: Cluster, env: dict[str, str]):
     user = dict(name="user", credentials=[dict(accessKey=ACCESS_KEY, secretKey=SECRET_KEY)], actions=["Admin"])
-    (cluster.folder / "s3.json").write_text(json.dumps(json.loads(cluster.read_block(PAGE, "SeaweedFS", "json")) | dict(identities=[user])))
+    config = cluster.read_block("protocols/seaweedfs", "With the AWS KMS API", "json")
+    (cluster.folder / "s3.json").write_text(json.dumps(json.loads(config) | dict(identities=[user])))
     (cluster.folder / "volumes").mkdir()
     port = free_port()
     s3 = S3Client(cluster, port)

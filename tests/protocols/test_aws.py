@@ -46,8 +46,8 @@ def jwt_variables(issuer: JwtIssuer, folder: Path) -> dict[str, str]:
     return dict(AWS_WEB_IDENTITY_TOKEN_FILE=str(folder / "jwt"), AWS_ROLE_ARN=ROLE)
 
 
-def read_lines(heading: str) -> str:
-    return re.search(rf"### {heading}\n.*?```sh\n(.*?)```", (TOP / "docs/protocols/aws.md").read_text(), re.S)[1]
+def read_lines(page: str) -> str:
+    return re.search(r"## With the AWS KMS API\n.*?```sh\n(.*?)```", (TOP / f"docs/protocols/{page}.md").read_text(), re.S)[1]
 
 
 def wait_for(condition: Callable[[], object]) -> None:
@@ -311,7 +311,7 @@ def test_sops_encrypts_and_decrypts_as_the_page_says(node: Node, app: AwsCaller,
     env = jwt_variables(issuer, tmp_path) if way == "JWT" else dict(AWS_ACCESS_KEY_ID=app.id, AWS_SECRET_ACCESS_KEY=app.secret)
     env |= endpoint_variables(node) | dict(HOME=str(tmp_path))
     (tmp_path / "secrets.yaml").write_text("password: first try\n")
-    assert run("bash", "-euc", read_lines("SOPS"), env=env, cwd=tmp_path) == "password: first try\n"
+    assert run("bash", "-euc", read_lines("sops"), env=env, cwd=tmp_path) == "password: first try\n"
     assert " try" not in (tmp_path / "secrets.yaml").read_text()
 
 

@@ -164,7 +164,8 @@ def test_encrypt_creates_a_missing_key_only_with_the_right_to_manage(node: Node,
 def test_cosign_makes_a_key_signs_and_verifies_as_its_page_says(node: Node, vault: hvac.Client, tmp_path: Path):
     needs("cosign")
     (tmp_path / "app.tar").write_bytes(DATA)
-    commands = re.findall(r"```sh\n(.*?)```", (TOP / "docs/protocols/cosign.md").read_text(), re.S)[-1]
+    blocks = re.findall(r"```sh\n(.*?)```", (TOP / "docs/protocols/cosign.md").read_text(), re.S)
+    (commands,) = (block for block in blocks if block.startswith("cosign generate-key-pair --kms hashivault:"))
     env = dict(HOME=str(tmp_path), VAULT_ADDR=node.url, VAULT_TOKEN="unused", VAULT_CACERT=node.ca)
     # Nothing but the node may be asked: the proxy's port is closed.
     env |= dict(VAULT_CLIENT_CERT=node.cert, VAULT_CLIENT_KEY=node.key, HTTPS_PROXY="http://127.0.0.1:9")
