@@ -16,7 +16,8 @@ def run_page(folder: Path, name: str, after: str, env: dict[str, str] | None = N
     """Runs the page and then `after` in one shell, after "Try it" if the page needs that. Its Python and HCL blocks are in `$BLOCKS`."""
     text = (TOP / "docs" / name).read_text() + f"\n```sh\n{after}\n```\n"
     if "tokens.md#try-it" in text:
-        text = (TOP / "docs/tokens.md").read_text() + text
+        try_it, _ = (TOP / "docs/tokens.md").read_text().split("\n## Ports\n")
+        text = f"{try_it}\n{text}"
     # These tests bring an issuer. tests/e2e/pages/tokens-ci.sh runs the page's simulated one.
     text = re.sub(r"### Without a CI service\n.*?(?=\n##)", "", text, flags=re.S)
     for port in "8443", "7004":
@@ -37,7 +38,7 @@ claviger issuer set {name} --replace --keys jwks.json --subject-claim {claim} --
 
 
 def test_access_keys_and_the_agent(tmp_path: Path) -> None:
-    out = run_page(tmp_path, "tokens-access-keys.md", """
+    out = run_page(tmp_path, "tokens.md", """
         VAULT_TOKEN=$token bao write shop/encrypt/orders plaintext=AA== && false
         claviger credential create $app -o app.key
         cut -d_ -f2 app.key > role-id; cut -d_ -f3 app.key > secret-id
@@ -48,9 +49,9 @@ def test_access_keys_and_the_agent(tmp_path: Path) -> None:
 
 def test_grpc_with_the_command_line_and_grpcio(tmp_path: Path) -> None:
     ask = 'print("grpcio:", channel.unary_unary("/claviger.v1.Roles/GetCaller")(b"", timeout=20))'
-    out = run_page(tmp_path, "tokens-grpc.md", f"""
+    out = run_page(tmp_path, "tokens.md", f"""
         {{ echo 'import grpc; from pathlib import Path'; cat "$BLOCKS/block.python"; echo '{ask}'; }} | /usr/bin/python3 -""")
-    assert "\nhello\n" in out and re.search("grpcio: .*example.org/claviger/service/app", out)
+    assert "\nit works\n" in out and re.search("grpcio: .*example.org/claviger/service/app", out)
 
 
 def test_ci_job_and_the_systemd_refresher(tmp_path: Path) -> None:

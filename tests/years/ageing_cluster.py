@@ -56,7 +56,7 @@ class AgeingCluster(PlannedCluster):
             claviger role grant {SERVICE}/shop invoices=encrypt
             echo paper | claviger encrypt {AS_APP} -o invoice.clav
         """)
-        self.run_with_approval(f"app={SERVICE}/shop\n" + read_section("docs/tokens-access-keys.md", "Create an access key"))
+        self.run_with_approval(f"app={SERVICE}/shop\n" + read_section("docs/tokens.md", "Create an access key"))
         return Load((self.workstation.home / "app.key").read_text().strip())
 
     def live_until(self, day: int, batches: int) -> str:

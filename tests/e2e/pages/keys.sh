@@ -9,3 +9,9 @@ openssl dgst -sha256 -verify releases.pem -signature invoice.sig invoice.txt
 . dev/env-app
 claviger decrypt --key invoices --context customer=17 invoice.clav | cmp - invoice.txt
 [ "$(claviger decrypt --key invoices --context table=customers --base64 datakey.txt | wc -c)" = 32 ]
+
+# The imported key signs as its original file does, and the exported file holds the cluster's key.
+claviger sign --key legacy invoice.txt -o legacy.sig
+openssl pkeyutl -verify -inkey old.pem -rawin -in invoice.txt -sigfile legacy.sig
+run_page docs/keys-reference.md 'Exporting keys'
+openssl pkey -inform der -in escrow.der -pubout | cmp - <(claviger key public escrow)

@@ -1,4 +1,4 @@
-//! Runs the commands of the manual as they stand there: the tours, `docs/audit.md`, and the pages with a script in `pages/`.
+//! Runs the commands of the manual as they stand there: the tour, `docs/audit.md`, and the pages with a script in `pages/`.
 
 use claviger_harness::folder::Folder;
 use claviger_harness::ports;
@@ -33,14 +33,6 @@ fn run_with_our_programs(script: &mut Command) -> String {
 fn the_tour_works_as_written() {
     let trace = run_commands_of_doc_page(&Path::new(DOCS).join("tour.md"));
     for line in ["claviger operator init", "claviger custodian offer", "claviger audit tail"] {
-        assert!(trace.contains(line), "the tour did not run {line:?}");
-    }
-}
-
-#[test]
-fn the_tour_of_keys_works_as_written() {
-    let trace = run_commands_of_doc_page(&Path::new(DOCS).join("keys-tour.md"));
-    for line in ["openssl dgst", "claviger key restore", "claviger key import", "claviger key export"] {
         assert!(trace.contains(line), "the tour did not run {line:?}");
     }
 }
