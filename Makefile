@@ -98,6 +98,10 @@ generate: setup-generate ## Write the reference pages, the stubs and the copies 
 doc: setup-demo ## Build the crates' documentation in target/doc
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps $(PROFILE)
 
+.PHONY: book
+book: setup-book ## Build the manual as a searchable website in target/book, and check its links
+	/usr/bin/python3 tools/book/build.py $(TARGET)
+
 .PHONY: deny
 deny: setup-deny ## Check the dependencies' licences, bans and sources
 	$(CARGO) deny --all-features check bans licenses sources
@@ -300,6 +304,10 @@ BENCH_PROGRAMS = $(RELEASE_CARGO) build --workspace --release --lib $(addprefix 
 bench: setup-bench ## What operations cost, beside etcd and OpenBao; 20 minutes
 	$(BENCH_PROGRAMS)
 	tools/bench/run $(TARGET) "$(ONLY)" "$(AGAINST)"
+
+.PHONY: bench-chart
+bench-chart: ## Redraw the manual's chart from the last `make bench`
+	/usr/bin/python3 tools/bench/chart.py $(TARGET)/bench.json docs/speed-openbao.svg
 
 .PHONY: bench-scale
 bench-scale: setup-build ## A node with 100, 100,000 and a million keys
