@@ -299,7 +299,8 @@ files: setup-test ## Encrypt many gigabytes in constant memory
 BENCH_PROGRAMS = $(RELEASE_CARGO) build --workspace --release --lib $(addprefix --bin ,clavigerd claviger claviger-backup claviger-baseline claviger-kms-plugin bench)
 
 .PHONY: bench
-## ONLY=calls,bulk,algorithms,pkcs11,hsm,protocols,file,writes,failover,openbao,growth,libraries
+## ONLY=calls,bulk,algorithms,pkcs11,hsm,protocols,file,writes,failover,openbao,
+## import,access,overload,growth,backups,libraries
 ## not in the whole run: ONLY=teams, ONLY=audit, ONLY=builds AGAINST=another clavigerd
 bench: setup-bench ## What operations cost, beside etcd and OpenBao; 20 minutes
 	$(BENCH_PROGRAMS)
