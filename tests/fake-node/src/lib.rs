@@ -457,9 +457,9 @@ impl seal_server::Seal for FakeService {
         };
         Ok(Response::new(answer))
     }
-    /// The message shows a test that the command has got past its own checks.
     async fn initialize(&self, _: Request<v1::InitializeRequest>) -> RpcResult<v1::InitializeResponse> {
-        Err(Status::unimplemented("fake"))
+        let revision = self.record_call_and_run_script("Initialize", &[], None)?;
+        Ok(Response::new(v1::InitializeResponse { lineage: vec![7; 32].into(), revision, ..Default::default() }))
     }
     async fn seal_node(&self, _: Request<v1::SealNodeRequest>) -> RpcResult<v1::SealNodeResponse> {
         self.record_call_and_run_script("SealNode", &[], None)?;

@@ -9,7 +9,7 @@ use crate::commands::status::{self, GatheredStatus};
 use crate::commands::{diagnose, members, snapshot};
 use crate::display::{ceremony_json, ceremony_text, group_digits_in_fours, name_node};
 use crate::failure::{EXIT_FAILED, EXIT_SEALED, Failure};
-use crate::output::{CommandReport, Printer};
+use crate::output::{CommandReport, Printer, warn};
 use crate::settings::CliSettings;
 use clap::{Args, Subcommand};
 use claviger_client::{Client, Endpoint, Error, Why, v1};
@@ -342,6 +342,14 @@ async fn init_cluster_and_write_shares(args: &InitArgs, settings: &CliSettings) 
         Some(folder) => dealt_shares::write_share_files(folder, &answer.shares, &holders, &answer.lineage)?,
         None => Vec::new(),
     };
+
+    // Custodians may offer their shares to any node as soon as this command ends.
+    for endpoint in status::wait_for_nodes_to_initialize(&client).await {
+        warn(&format!(
+            "the node at {endpoint} has not joined the new cluster yet; check that [peers] names it, and read its log"
+        ));
+    }
+
     let then = if args.unproven_shares { "" } else { UNPROVEN_SHARES_NOTE };
     let files = match written.is_empty() {
         true => String::new(),

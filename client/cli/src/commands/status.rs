@@ -28,6 +28,8 @@ pub use feature_level::describe_feature_level_wait;
 const WATCH_MS: u64 = 500;
 /// Longest time that nodes may take to seal themselves.
 const SEALS_WITHIN: Duration = Duration::from_secs(3);
+/// How long `operator init` waits for nodes outside of the majority that initialized the cluster.
+const INITIALIZES_WITHIN: Duration = Duration::from_secs(5);
 
 /// Each node's answers about itself and about the cluster.
 pub struct GatheredStatus {
@@ -320,6 +322,24 @@ pub async fn wait_until_serving(client: &Client, limit: Duration) -> Result<Comm
         let report = GatheredStatus::gather(client).await.and_then(|status| status.to_report_requiring_all_serving());
         if report.as_ref().is_ok_and(|report| report.exit == 0) || since.elapsed() >= limit {
             return report;
+        }
+        tokio::time::sleep(Duration::from_millis(WATCH_MS)).await;
+    }
+}
+
+/// Waits a few seconds until the asked nodes have applied the cluster's first transaction. Returns those that have not.
+pub async fn wait_for_nodes_to_initialize(client: &Client) -> Vec<Endpoint> {
+    let since = Instant::now();
+    loop {
+        let mut left = Vec::new();
+        for (endpoint, answer) in fetch_each_seal_status(client).await {
+            if answer.is_ok_and(|status| status.state() == v1::SealState::Uninitialized) {
+                left.push(endpoint);
+            }
+        }
+
+        if left.is_empty() || since.elapsed() > INITIALIZES_WITHIN {
+            return left;
         }
         tokio::time::sleep(Duration::from_millis(WATCH_MS)).await;
     }

@@ -403,7 +403,8 @@ fn a_usage_error_ends_with_1_and_help_with_0() {
 #[test]
 fn refuses_an_init_whose_administrators_may_all_be_mistyped() {
     let home = CallerHome::new();
-    let node = home.start_fake_node(1, SealState::Uninitialized, constant_script(|| Ok(1)));
+    let node =
+        home.start_fake_node(1, SealState::Uninitialized, constant_script(|| Err(Status::unimplemented("fake"))));
     let init = |administrator: &str, more: &[&str]| {
         let words = ["operator", "init", "--static-slot", "--administrator", administrator];
         stderr_text(&home.run_cli(&[&node], &[&words, more].concat()))
@@ -415,6 +416,22 @@ fn refuses_an_init_whose_administrators_may_all_be_mistyped() {
     for stderr in [init(me, &[]), init(typo, &["--without-me"])] {
         assert!(stderr.contains("fake"), "the node is asked: {stderr}");
     }
+}
+
+#[test]
+fn init_waits_for_a_node_that_is_not_initialized_yet_and_names_it() {
+    let home = CallerHome::new();
+    let ready = home.start_fake_node(1, SealState::Sealed, constant_script(|| Ok(1)));
+    let late = home.start_fake_node(2, SealState::Uninitialized, constant_script(|| Ok(1)));
+    let init = ["operator", "init", "--static-slot", "--administrator", "spiffe://example.org/claviger/service/app"];
+
+    let output = home.run_cli(&[&ready, &late], &init);
+
+    let stderr = stderr_text(&output);
+    assert_eq!(exit_code(&output), 0, "{stderr}");
+    assert!(stderr.contains(&format!("{} has not joined", late.address)), "{stderr}");
+    assert!(!stderr.contains(&ready.address.to_string()), "{stderr}");
+    assert!(late.count_calls("GetSealStatus") > 2);
 }
 
 /// Makes certificates and custodians' files as a new user does, and asks a node that has one of these certificates.

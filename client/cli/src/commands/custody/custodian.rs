@@ -405,6 +405,13 @@ pub fn check_share_is_current(
         )
         .with_next_step("keep it, and name the nodes of its own cluster: --addr"));
     }
+    if epoch == 0 {
+        return Err(file_error(
+            path,
+            "cannot be compared with its cluster, because the nodes that were asked are not initialized",
+        )
+        .with_next_step("keep it, and check --addr"));
+    }
     if file.context.epoch() > epoch {
         return Err(file_error(
             path,
