@@ -68,10 +68,23 @@ pub fn prompt_yes_or_no(question: &str) -> Option<bool> {
     if !stdin.is_terminal() || !stderr.is_terminal() {
         return None;
     }
-    let _ = write!(stderr, "claviger: {question} Type yes or no: "); // read_line fails, too, if the terminal is gone
-    let mut answer = String::new();
-    let read = stdin.lock().read_line(&mut answer);
-    Some(read.is_ok() && answer.trim().eq_ignore_ascii_case("yes"))
+    Some(ask_yes_or_no(question, &mut stdin.lock(), &mut stderr))
+}
+
+/// A person who types `y` means yes, but may do so from habit. They are asked again. Any other answer but `yes` means no.
+fn ask_yes_or_no(question: &str, input: &mut impl BufRead, output: &mut impl Write) -> bool {
+    let _ = write!(output, "claviger: {question} Type yes or no: "); // read_line fails, too, if the terminal is gone
+    loop {
+        let mut answer = String::new();
+        if input.read_line(&mut answer).is_err() {
+            return false;
+        }
+        if !answer.trim().eq_ignore_ascii_case("y") {
+            return answer.trim().eq_ignore_ascii_case("yes");
+        }
+
+        let _ = write!(output, "Type the whole word, yes or no: ");
+    }
 }
 
 /// Writes bytes to standard output. It is no error if the reader closes the pipe early.
@@ -121,6 +134,15 @@ pub fn format_table(head: &[&str], rows: &[Vec<String>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_single_y_is_neither_yes_nor_no() {
+        for (typed, expected) in
+            [("yes\n", true), ("y\nyes\n", true), ("Y\nno\n", false), ("y\n", false), ("\nyes\n", false)]
+        {
+            assert_eq!(ask_yes_or_no("Sign it?", &mut typed.as_bytes(), &mut Vec::new()), expected, "{typed:?}");
+        }
+    }
 
     #[test]
     fn table_columns_are_aligned() {
