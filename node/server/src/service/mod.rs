@@ -4,109 +4,71 @@
 //!
 //! Must not contain: gRPC, the callers' protobuf types, TLS.
 
-mod aliases;
-mod approvals;
-mod audit_items;
-mod audit_record;
-mod audit_versions;
-mod authentication;
-mod backups;
-mod batch;
-mod caller_access;
-mod caller_limit;
-mod certificates;
+mod access;
+mod auditing;
 pub(crate) mod change;
-mod chunks;
-mod clock_offset;
-mod clock_watch;
-mod cluster_time;
-mod credentials;
+mod cluster;
 mod crypto;
-mod data_keys;
-mod denial;
-mod feature_level;
-mod grants;
-mod health;
-mod hsm_derivation;
-mod hsm_inventory;
-mod hsm_signing;
-mod hsm_status;
-mod hsm_versions;
-mod idle_timeout;
-mod key_policy;
-mod key_transfer;
-mod key_versions;
+mod hsm;
 mod keys;
-mod linked_objects;
-mod node_status;
 mod objects;
-mod overlapping_rounds;
 pub(crate) mod peer_calls;
-mod pipeline;
-mod priority;
-mod request_context;
-mod roles;
-mod rotation;
-mod rsa_objects;
-mod second_region;
-mod security_keys;
-mod signatures;
-mod snapshot;
-mod stale_reads;
-mod tenants;
-mod workers;
+mod request;
+mod time;
 
-pub use backups::{BackupStatus, SnapshotConfirmation};
-pub(crate) use caller_limit::{Admission, CallLimits, CallerLimit, PerCaller};
-pub(crate) use certificates::CertificateStatus;
-pub use certificates::ValidityPeriod;
-pub(crate) use clock_watch::ClockWatch;
-pub(crate) use cluster_time::tick_cluster_time_loop;
-pub(crate) use feature_level::FeatureLevelWatch;
-pub(crate) use health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
-pub(crate) use hsm_derivation::HsmDerivations;
-pub(crate) use hsm_inventory::{HsmInventory, check_hsm_keys_loop};
-pub(crate) use hsm_signing::HsmSigning;
-pub(crate) use hsm_status::{HsmFindings, UnlockAttempt};
-pub use second_region::SecondRegion;
+pub use cluster::backups::{BackupStatus, SnapshotConfirmation};
+pub(crate) use cluster::certificates::CertificateStatus;
+pub use cluster::certificates::ValidityPeriod;
+pub(crate) use cluster::feature_level::FeatureLevelWatch;
+pub(crate) use cluster::health::{ClusterProbe, PROBE_EVERY, not_serving_reason};
+pub use cluster::second_region::SecondRegion;
+pub(crate) use hsm::derivation::HsmDerivations;
+pub(crate) use hsm::inventory::{HsmInventory, check_hsm_keys_loop};
+pub(crate) use hsm::signing::HsmSigning;
+pub(crate) use hsm::status::{HsmFindings, UnlockAttempt};
+pub(crate) use request::caller_limit::{Admission, CallLimits, CallerLimit, PerCaller};
+pub(crate) use time::clock_watch::ClockWatch;
+pub(crate) use time::cluster_time::tick_cluster_time_loop;
 
 pub use crate::send_tracker::STREAM_IDLE_MS_MAX;
-pub use aliases::AliasRequest;
-pub use approvals::ApprovalsPage;
-pub use authentication::LoginOutput;
-pub use batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BatchRequest, BatchResponse};
+pub use access::approvals::ApprovalsPage;
+pub use access::authentication::LoginOutput;
+pub use access::credentials::{CreatedCredential, IssuerKeysOutcome, SetIssuerKeysRequest, SetIssuerRequest};
+pub use access::grants::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
+pub use access::roles::{DeleteRoleRequest, RolePage, RoleWithRevision, SetRoleRequest};
+pub use access::tenants::TenantWithRevision;
 pub use change::OptionalIdempotencyKey;
-pub use chunks::{
+pub use cluster::node_status::NodeStatusView;
+pub use cluster::snapshot::SnapshotFile;
+pub use crypto::batch::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BatchRequest, BatchResponse};
+pub use crypto::chunks::{
     ChunkProcessor, ChunkStream, DecryptStreamRequest, EncryptStreamRequest, PIECE_BYTES_MAX, StreamInput, StreamStart,
 };
-pub use credentials::{CreatedCredential, IssuerKeysOutcome, SetIssuerKeysRequest, SetIssuerRequest};
-pub use crypto::{DecryptRequest, EncryptRequest, ReEncryptRequest};
-pub use data_keys::{DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX};
-pub use grants::{CallerSummary, ChangeGrantsRequest, ListGrantsRequest};
-pub use hsm_status::AutoUnsealState;
-pub use hsm_versions::{AttachKeyParams, ConfirmHsmBackupParams};
-pub use key_policy::UpdateKeyPolicyParams;
-pub use key_transfer::{ExportRequest, ImportRequest};
-pub use key_versions::KeyVersionRequest;
-pub use keys::{
-    CreateKeyParams, DERIVED_LABEL, KeyDetails, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, UpdateKeyParams,
+pub use crypto::data_keys::{
+    DATA_KEY_BYTES_MIN, DataKeyRequest, GeneratedDataKey, MessageKeyRequest, RANDOM_BYTES_MAX,
 };
-pub use node_status::NodeStatusView;
-pub use objects::NewObjectRequest;
+pub use crypto::encryption::{DecryptRequest, EncryptRequest, ReEncryptRequest};
 #[cfg(test)]
-pub(crate) use pipeline::{ANSWERS_UNREAD_MS_MAX, ITEMS_PER_BATCH_MAX};
-pub use pipeline::{
+pub(crate) use crypto::pipeline::{ANSWERS_UNREAD_MS_MAX, ITEMS_PER_BATCH_MAX};
+pub use crypto::pipeline::{
     ItemOutcome, PIPELINE_BYTES_MAX, PIPELINE_ITEMS_MAX, PipelineItem, PipelineItemAnswer, PipelineOutput,
     PipelinePermit, PipelineRequest,
 };
-pub use priority::Priority;
-pub use request_context::{Audited, RequestContext};
-pub use roles::{DeleteRoleRequest, RolePage, RoleWithRevision, SetRoleRequest};
-pub use signatures::{DecapsulateRequest, KeyVersionRef, SignRequest, SignVersionRequest};
-pub use snapshot::SnapshotFile;
-pub(crate) use stale_reads::may_read_stale;
-pub use tenants::TenantWithRevision;
-pub(crate) use workers::WorkerPool;
+pub use crypto::signatures::{DecapsulateRequest, KeyVersionRef, SignRequest, SignVersionRequest};
+pub(crate) use crypto::workers::WorkerPool;
+pub use hsm::status::AutoUnsealState;
+pub use hsm::versions::{AttachKeyParams, ConfirmHsmBackupParams};
+pub use keys::aliases::AliasRequest;
+pub use keys::lifecycle::{
+    CreateKeyParams, DERIVED_LABEL, KeyDetails, KeyPage, KeyRequest, KeyWithRevision, ListKeysParams, UpdateKeyParams,
+};
+pub use keys::policy::UpdateKeyPolicyParams;
+pub use keys::transfer::{ExportRequest, ImportRequest};
+pub use keys::versions::KeyVersionRequest;
+pub use objects::lifecycle::NewObjectRequest;
+pub use request::context::{Audited, RequestContext};
+pub use request::priority::Priority;
+pub(crate) use request::stale_reads::may_read_stale;
 
 use crate::audit::{AuditLog, DiskUsage};
 use crate::authorizer::Authorizer;
@@ -119,7 +81,7 @@ use claviger_core::policy::{AccessRule, Action, Caller, Cluster, NodeSealState, 
 use claviger_env::watch;
 use claviger_ledger::LedgerEnv;
 use claviger_ledger::{AppliedPosition, Ledger, LedgerUnavailable, LedgerView};
-use overlapping_rounds::{OVERLAP_SYNC_TIME_MIN, await_overlapping_rounds};
+use request::overlapping_rounds::{OVERLAP_SYNC_TIME_MIN, await_overlapping_rounds};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -60,7 +60,7 @@ fn only_listed_files_expose_secrets() {
         "node/kmip/src/managed_object.rs",
         "node/kmip/src/oaep.rs",
         // The digest of an object, for callers who may know it.
-        "node/server/src/service/objects.rs",
+        "node/server/src/service/objects/lifecycle.rs",
         // Material that the fuzzer has made up.
         "node/kmip/src/fuzz.rs",
         "node/transit/src/crypto.rs",

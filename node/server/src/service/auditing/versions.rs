@@ -1,0 +1,48 @@
+//! Which key versions an answer was made with, for its audit record.
+
+use crate::key_cache::{
+    DecryptOutput, EncryptOutput, ExportedKeyVersion, PublicKey, PublicKeySet, ReEncryptOutput, Signing,
+};
+use crate::service::crypto::data_keys::GeneratedDataKey;
+use crate::service::crypto::pipeline::PipelineOutput;
+use claviger_core::keys::ciphertext::StreamMessageKey;
+use claviger_core::secret::SecretBytes;
+
+/// The version that was used, and that of the new ciphertext of a re-encryption. 0 for none.
+pub(crate) type UsedVersions = [u32; 2];
+
+pub(crate) trait VersionedOutput {
+    fn used_versions(&self) -> UsedVersions;
+}
+
+macro_rules! versioned_outputs {
+    ($($output:ty => |$it:pat_param| $versions:expr;)+) => {$(
+        impl VersionedOutput for $output {
+            fn used_versions(&self) -> UsedVersions {
+                let $it = self;
+                $versions
+            }
+        }
+    )+};
+}
+
+versioned_outputs! {
+    EncryptOutput => |output| [output.version, 0];
+    DecryptOutput => |output| [output.version, 0];
+    ReEncryptOutput => |output| [output.source_version, output.version];
+    GeneratedDataKey => |key| key.encrypted.used_versions();
+    StreamMessageKey => |key| [key.header.header().version, 0];
+    Signing => |signing| [signing.version, 0];
+    // The answer of `Verify`.
+    u32 => |version| [*version, 0];
+    PublicKey => |key| [key.version, 0];
+    PublicKeySet => |_| [0, 0];
+    ExportedKeyVersion => |exported| [exported.id.number, 0];
+    // An unwrapped key that is being imported.
+    SecretBytes => |_| [0, 0];
+    PipelineOutput => |output| match output {
+        PipelineOutput::Encrypted(output) => output.used_versions(),
+        PipelineOutput::Decrypted(output) => output.used_versions(),
+        PipelineOutput::ReEncrypted(output) => output.used_versions(),
+    };
+}

@@ -1,0 +1,123 @@
+//! Whether this node can answer calls that use keys. gRPC health, Transit, KMIP, the status and a metric all report this one value.
+
+use crate::seal::Seal;
+use crate::service::{READ_VIEW_AGE_MAX, Service, to_unavailable_reason};
+use claviger_core::error::UnavailableReason;
+use claviger_core::policy::NodeSealState;
+use claviger_env::clock::Clock;
+use claviger_env::runtime;
+use claviger_ledger::{Ledger, LedgerUnavailable};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Pause between two probes while they succeed. With `READ_VIEW_AGE_MAX` for the probe itself, a failure is known after
+/// 2.5 s.
+pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(500);
+/// How long a caller waits for the cluster while the probe fails. gRPC clients that ignore health checks then try the next node.
+const WAIT_WHILE_FAILING: Duration = Duration::from_millis(250);
+
+impl Service {
+    /// The reason that a call which uses a key would fail with now, if any.
+    pub fn check_health(&self) -> Result<(), UnavailableReason> {
+        self.check_own_state().map_err(|reason| self.name_expired_peer_certificate(reason))?;
+        self.check_server_certificate()
+    }
+
+    fn check_own_state(&self) -> Result<(), UnavailableReason> {
+        match self.current_seal_state() {
+            _ if *self.stopping.borrow() => Err(UnavailableReason::Stopping),
+            NodeSealState::Uninitialized => Err(UnavailableReason::NotInitialized),
+            NodeSealState::Sealed => Err(UnavailableReason::Sealed),
+            NodeSealState::Open if self.audit_log.is_unwritable() => Err(UnavailableReason::AuditLogFull),
+            // The probe has not ended yet: the process has just started, or was paused.
+            NodeSealState::Open if self.probe.is_overdue() => {
+                Err(self.probe.current_failure().unwrap_or(UnavailableReason::NoQuorum))
+            }
+            NodeSealState::Open => match self.probe.current_failure() {
+                Some(failure) => Err(failure),
+                None if self.audit_log.is_reserve_in_use() => Err(UnavailableReason::AuditLogFull),
+                None => Ok(()),
+            },
+        }
+    }
+}
+
+/// Finds out regularly whether this node can read fresh state.
+pub(crate) struct ClusterProbe {
+    ledger: Ledger,
+    clock: Arc<dyn Clock>,
+    /// Why the last probe failed; none if it succeeded.
+    failure: Mutex<Option<UnavailableReason>>,
+}
+
+impl ClusterProbe {
+    pub(crate) fn new(ledger: Ledger, clock: Arc<dyn Clock>) -> Self {
+        ClusterProbe { ledger, clock, failure: Mutex::default() }
+    }
+
+    /// Gets a read index and applies the log up to it, as every call does, unless a call has just done so. It also runs while the
+    /// node is sealed, so that the result is known when the node opens. True if it succeeded.
+    pub(crate) async fn run_once(&self, seal: &Seal) -> bool {
+        let failure = match self.has_read_index_confirmed_within(PROBE_EVERY) {
+            true => None,
+            false => self.read_fresh_state().await.err().map(to_unavailable_reason),
+        };
+        let before = std::mem::replace(&mut *self.failure.lock(), failure);
+        if seal.is_open() {
+            match (before, failure) {
+                (None, Some(why)) => tracing::warn!(%why, "the node cannot answer calls"),
+                (Some(_), None) => tracing::info!("the node answers calls again"),
+                _ => {}
+            }
+        }
+        failure.is_none()
+    }
+
+    /// On a slow disk, the read index can be too old when it has been applied. A call then asks again, and so does the probe.
+    async fn read_fresh_state(&self) -> Result<(), LedgerUnavailable> {
+        let deadline = runtime::now() + READ_VIEW_AGE_MAX + 2 * self.ledger.slow_disk_allowance();
+        while !deadline.remaining().is_zero() {
+            self.ledger.wait_for_read_index_or_stall(READ_VIEW_AGE_MAX, deadline.remaining()).await?;
+            if self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX) {
+                return Ok(());
+            }
+        }
+        Err(LedgerUnavailable::Behind)
+    }
+
+    /// How long a caller waits for a leader, and for progress in applying the log.
+    pub(in crate::service) fn limit_leader_wait(&self, configured: Duration) -> Duration {
+        match self.current_failure() {
+            Some(_) => configured.min(WAIT_WHILE_FAILING),
+            None => configured,
+        }
+    }
+
+    /// Why the last probe failed, unless a call has succeeded since.
+    fn current_failure(&self) -> Option<UnavailableReason> {
+        let failure = *self.failure.lock();
+        failure.filter(|_| !self.has_read_index_confirmed_within(READ_VIEW_AGE_MAX))
+    }
+
+    /// A slow disk may have delayed both the last probe and the current one.
+    fn is_overdue(&self) -> bool {
+        !self.has_read_index_confirmed_within(
+            2 * PROBE_EVERY + 3 * self.ledger.slow_disk_allowance() + READ_VIEW_AGE_MAX,
+        )
+    }
+
+    fn has_read_index_confirmed_within(&self, limit: Duration) -> bool {
+        self.ledger.last_confirmed_round_start().is_some_and(|at| self.clock.boottime().saturating_sub(at) < limit)
+    }
+}
+
+/// The reason as `docs/errors.md` names it; empty for a healthy node.
+pub(crate) fn not_serving_reason(health: Result<(), UnavailableReason>) -> &'static str {
+    match health {
+        Ok(()) => "",
+        Err(UnavailableReason::PeerCertificateExpired) => "peer_certificate_expired",
+        Err(UnavailableReason::ServerCertificateExpired) => "server_certificate_expired",
+        Err(reason) => reason.kind().as_str(),
+    }
+}

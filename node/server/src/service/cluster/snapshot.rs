@@ -1,0 +1,111 @@
+//! Exports the state as a backup file: ciphertext, with its proof.
+
+use crate::service::{ReadOptions, RequestContext, Service};
+use claviger_core::error::{Error, InternalError, InvalidRequest, UnavailableReason};
+use claviger_core::name::Digest;
+use claviger_core::policy::Cluster;
+use claviger_core::policy::action::SaveSnapshot;
+use claviger_core::snapshot::file;
+use claviger_env::{runtime, watch};
+use claviger_ledger::SnapshotExport;
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Most snapshots that are exported at the same time: each keeps old versions of the records on the disk.
+const CONCURRENT_EXPORTS_MAX: usize = 2;
+
+/// Longest time for one file, in seconds. Otherwise a caller that stops reading would keep old versions forever.
+const EXPORT_SECONDS_MAX: u64 = 3_600;
+
+type PinnedExport = Mutex<Option<(SnapshotExport, Arc<()>)>>;
+
+/// A file that is being sent.
+pub struct SnapshotFile {
+    service: Arc<Service>,
+    /// Counts towards [`CONCURRENT_EXPORTS_MAX`]. None once the time limit has passed, or the node stops.
+    pinned: Arc<PinnedExport>,
+    stage: SnapshotFileStage,
+}
+
+enum SnapshotFileStage {
+    Head,
+    Parts,
+    Seal(Digest),
+    Done,
+}
+
+impl Service {
+    /// Exports the current state, as fresh as every other answer.
+    pub async fn begin_snapshot_export(self: &Arc<Self>, ctx: &RequestContext, (): ()) -> Result<SnapshotFile, Error> {
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        let _permit = self.authorize::<SaveSnapshot>(ctx.caller()?, Cluster, &read_view)?;
+        drop(read_view);
+        // A snapshot of a rehearsal node would look like the newest backup.
+        if self.ledger.is_restore_rehearsal() {
+            return Err(InvalidRequest::FailedPrecondition(
+                "this node only rehearses a restore: save the real cluster",
+            )
+            .into());
+        }
+        // This node signs the file, so its state must be confirmed first, as before it is opened.
+        self.require_state_confirmed_by_voters().await?;
+        let export_guard = self.limits.snapshot_exports.clone();
+        if Arc::strong_count(&export_guard) > CONCURRENT_EXPORTS_MAX + 1 {
+            return Err(UnavailableReason::Overloaded.into());
+        }
+        let export = self
+            .ledger
+            .export_snapshot()
+            .map_err(export_failure_to_logged_error)?
+            .ok_or(UnavailableReason::NotInitialized)?;
+        let pinned = Arc::new(Mutex::new(Some((export, export_guard))));
+        runtime::spawn(release_export_on_timeout_or_stop(Arc::downgrade(&pinned), self.stopping.subscribe()));
+        Ok(SnapshotFile { service: self.clone(), pinned, stage: SnapshotFileStage::Head })
+    }
+}
+
+impl SnapshotFile {
+    /// The next bytes of the file, at most one part; none after its end.
+    pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let mut pinned = self.pinned.lock();
+        let (export, _) = pinned.as_mut().ok_or(UnavailableReason::Deadline)?;
+        let (stage, piece) = match &self.stage {
+            SnapshotFileStage::Head => (SnapshotFileStage::Parts, file::encode_header(export.header())),
+            SnapshotFileStage::Parts => {
+                let (part, link) =
+                    export.next_part().map_err(export_failure_to_logged_error)?.ok_or(MISSING_END_ERROR)?;
+                let is_last = file::is_end_part(&part);
+                (
+                    if is_last { SnapshotFileStage::Seal(link) } else { SnapshotFileStage::Parts },
+                    file::encode_part(&part, &link),
+                )
+            }
+            SnapshotFileStage::Seal(link) => {
+                let config = &self.service.config;
+                (SnapshotFileStage::Done, file::encode_signed_trailer(config.node, &config.identity, link))
+            }
+            SnapshotFileStage::Done => return Ok(None),
+        };
+        drop(pinned);
+        self.stage = stage;
+        Ok(Some(piece))
+    }
+}
+
+/// Releases the old versions after the time limit, or when the node stops, even if the caller stopped reading.
+async fn release_export_on_timeout_or_stop(pinned: Weak<PinnedExport>, mut stopping: watch::Receiver<bool>) {
+    let stops = stopping.wait_for(|stopping| stopping.then_some(()));
+    // Ends at the time limit, when the node stops, or when the service is gone.
+    let _ = runtime::timeout(Duration::from_secs(EXPORT_SECONDS_MAX), stops).await;
+    if let Some(pinned) = pinned.upgrade() {
+        *pinned.lock() = None;
+    }
+}
+
+const MISSING_END_ERROR: InternalError = InternalError("an image has no end");
+
+fn export_failure_to_logged_error(why: String) -> InternalError {
+    tracing::error!(why, "a snapshot of the state cannot be made");
+    InternalError("a snapshot of the state cannot be made")
+}

@@ -1,0 +1,47 @@
+//! One caller's use of keys with one read view. Each use is authorized on its own, but the caller's rights are looked
+//! up only once, since a read view does not change.
+
+use crate::authorizer::CallerRights;
+use crate::key_cache::{HsmMessageKeys, KeyAccess};
+use crate::service::{ReadView, Service};
+use claviger_core::error::Error;
+use claviger_core::policy::{Action, Caller, Permit};
+
+/// The rights of a caller, and access to the keys.
+pub struct CallerAccess<'a> {
+    rights: Result<CallerRights, Error>,
+    key_access: Result<KeyAccess<'a>, Error>,
+}
+
+impl<'a> CallerAccess<'a> {
+    /// If the node is sealed, each use of a key returns that error.
+    pub(in crate::service) fn new(
+        service: &'a Service,
+        caller: &Caller,
+        read_view: &'a ReadView,
+        hsm_keys: &'a HsmMessageKeys,
+    ) -> Self {
+        let rights = service.authorizer.rights_of(caller, &read_view.ledger, read_view.opened.as_deref());
+        CallerAccess { rights, key_access: service.key_access(read_view, hsm_keys) }
+    }
+
+    pub(super) fn allowing_slow_operations(self) -> Self {
+        CallerAccess { key_access: self.key_access.map(KeyAccess::allowing_slow_operations), ..self }
+    }
+
+    /// Runs `work`. None if it met a slow operation, and must be repeated on a worker.
+    pub(super) fn run_inline_unless_slow<T>(self, work: impl FnOnce(&Self) -> T) -> Option<T> {
+        let output = work(&self);
+        (!self.key_access.is_ok_and(|keys| keys.must_repeat_on_worker_thread())).then_some(output)
+    }
+
+    /// Authorizes `A`.
+    pub(in crate::service) fn authorize<A: Action>(&self, on: A::On) -> Result<Permit<A>, Error> {
+        self.rights.as_ref().map_err(Clone::clone)?.authorize(on)
+    }
+
+    /// The keys; `Sealed` if the node is sealed.
+    pub(in crate::service) fn key_access(&self) -> Result<&KeyAccess<'a>, Error> {
+        self.key_access.as_ref().map_err(Clone::clone)
+    }
+}

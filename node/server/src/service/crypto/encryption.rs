@@ -1,0 +1,329 @@
+//! Encrypts, decrypts and re-encrypts single messages. Batches and pipelines use the same requests for their items.
+
+use super::caller_access::CallerAccess;
+use super::workers::ReservedWorker;
+use crate::key_cache::{
+    self, DecryptOutput, EncryptOptions, EncryptOutput, HsmMessageKeys, KeyAccess, ReEncryptOutput,
+};
+use crate::service::auditing::items::{AuditedKeys, KeyNames};
+use crate::service::auditing::versions::VersionedOutput;
+use crate::service::request::stale_reads::ReadAttempts;
+use crate::service::{ReadOptions, ReadView, RequestContext, Service};
+use claviger_core::crypto::scheme::OaepHash;
+use claviger_core::error::{Error, UnavailableReason};
+use claviger_core::keys::ciphertext::EncryptionContext;
+use claviger_core::name::KeyName;
+use claviger_core::policy::Operation;
+use claviger_core::policy::action::{Decrypt, Encrypt, ReEncrypt};
+use claviger_core::secret::SecretBytes;
+
+/// How often an answer that became too old is computed again.
+pub(super) const COMPUTE_ATTEMPTS_MAX: usize = 8;
+
+pub struct EncryptRequest {
+    pub name: KeyName,
+    /// At most 64 KiB.
+    pub plaintext: SecretBytes,
+    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
+    pub version: u32,
+    /// Authenticated with the ciphertext.
+    pub context: EncryptionContext,
+    /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
+    pub read: ReadOptions,
+}
+
+pub struct DecryptRequest {
+    pub name: KeyName,
+    pub ciphertext: Vec<u8>,
+    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
+    pub version: u32,
+    /// The context that it was encrypted with.
+    pub context: EncryptionContext,
+    /// How fresh the key's state must be. Ignored in a batch, which has one read view for all items.
+    pub read: ReadOptions,
+}
+
+pub struct ReEncryptRequest {
+    /// The key that the ciphertext was made with.
+    pub name: KeyName,
+    pub ciphertext: Vec<u8>,
+    /// The version of an RSA or Transit key; 0 for its primary one, and for other keys.
+    pub version: u32,
+    /// The context that it was encrypted with.
+    pub context: EncryptionContext,
+    /// The key for the new ciphertext, if it is another one.
+    pub destination: Option<KeyName>,
+    /// As [`EncryptRequest::version`].
+    pub new_version: u32,
+    /// The context for the new ciphertext, if it is another one.
+    pub new_context: Option<EncryptionContext>,
+    /// How fresh the state of the keys must be. Ignored in a batch, which has one read view for all items.
+    pub read: ReadOptions,
+}
+
+/// A use of keys that needs no transaction: rights and the keys' state are checked with one read view.
+pub(crate) trait KeyOperation: Send + Sync + 'static {
+    type Output: VersionedOutput + Send + 'static;
+    /// The operation that it is authorized and recorded as.
+    const OPERATION: Operation;
+    fn key_names(&self) -> KeyNames;
+    /// Size of the plaintext or ciphertext.
+    fn payload_bytes(&self) -> usize;
+    /// Of a re-encryption, the old context.
+    fn context(&self) -> &EncryptionContext;
+    /// Size of the contexts.
+    fn context_bytes(&self) -> usize {
+        self.context().size_bytes()
+    }
+    fn audited_keys(&self, service: &Service) -> AuditedKeys {
+        AuditedKeys::new(self.key_names(), self.context(), &service.config.audit_context)
+    }
+    fn read_options(&self) -> ReadOptions;
+    /// Authorizes and computes. The caller must check the read view's age before it sends the result.
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<Self::Output, Error>;
+}
+
+impl KeyOperation for EncryptRequest {
+    type Output = EncryptOutput;
+    const OPERATION: Operation = Operation::Encrypt;
+    fn key_names(&self) -> KeyNames {
+        KeyNames::single(&self.name)
+    }
+    fn payload_bytes(&self) -> usize {
+        self.plaintext.size_bytes()
+    }
+    fn context(&self) -> &EncryptionContext {
+        &self.context
+    }
+    fn read_options(&self) -> ReadOptions {
+        self.read
+    }
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<EncryptOutput, Error> {
+        self.execute_with_oaep(access, OaepHash::KeyDefault)
+    }
+}
+
+impl EncryptRequest {
+    fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: OaepHash) -> Result<EncryptOutput, Error> {
+        let permit = access.authorize::<Encrypt>(self.name.clone())?;
+        let options = EncryptOptions { version: self.version, oaep };
+        key_cache::encrypt(access.key_access()?, permit, &self.plaintext, &self.context, options)
+    }
+}
+
+impl KeyOperation for DecryptRequest {
+    type Output = DecryptOutput;
+    const OPERATION: Operation = Operation::Decrypt;
+    fn key_names(&self) -> KeyNames {
+        KeyNames::single(&self.name)
+    }
+    fn payload_bytes(&self) -> usize {
+        self.ciphertext.len()
+    }
+    fn context(&self) -> &EncryptionContext {
+        &self.context
+    }
+    fn read_options(&self) -> ReadOptions {
+        self.read
+    }
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<DecryptOutput, Error> {
+        self.execute_with_oaep(access, OaepHash::KeyDefault)
+    }
+}
+
+impl DecryptRequest {
+    fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: OaepHash) -> Result<DecryptOutput, Error> {
+        let permit = access.authorize::<Decrypt>(self.name.clone())?;
+        key_cache::decrypt(access.key_access()?, permit, (&self.ciphertext, self.version), &self.context, oaep)
+    }
+}
+
+impl KeyOperation for ReEncryptRequest {
+    type Output = ReEncryptOutput;
+    const OPERATION: Operation = Operation::ReEncrypt;
+    fn key_names(&self) -> KeyNames {
+        KeyNames::pair(&self.name, self.destination_key())
+    }
+    fn payload_bytes(&self) -> usize {
+        self.ciphertext.len()
+    }
+    fn context(&self) -> &EncryptionContext {
+        &self.context
+    }
+    fn context_bytes(&self) -> usize {
+        self.context.size_bytes() + self.new_context.as_ref().map_or(0, EncryptionContext::size_bytes)
+    }
+    fn read_options(&self) -> ReadOptions {
+        self.read
+    }
+    fn execute(&self, access: &CallerAccess<'_>) -> Result<ReEncryptOutput, Error> {
+        self.execute_with_oaep(access, [OaepHash::KeyDefault; 2])
+    }
+}
+
+impl ReEncryptRequest {
+    fn destination_key(&self) -> &KeyName {
+        self.destination.as_ref().unwrap_or(&self.name)
+    }
+
+    fn execute_with_oaep(&self, access: &CallerAccess<'_>, oaep: [OaepHash; 2]) -> Result<ReEncryptOutput, Error> {
+        let from = access.authorize::<ReEncrypt>(self.name.clone())?;
+        let contexts = (&self.context, self.new_context.as_ref().unwrap_or(&self.context));
+        // With another key or context, an accomplice could decrypt the result. So that needs the rights to do both.
+        let is_in_place = *self.destination_key() == self.name && contexts.0 == contexts.1;
+        let to = if is_in_place && from.allows_same_key_and_context() {
+            None
+        } else {
+            drop(access.authorize::<Decrypt>(self.name.clone())?);
+            Some(access.authorize::<Encrypt>(self.destination_key().clone())?)
+        };
+
+        let [old_oaep, new_oaep] = oaep;
+        let options = EncryptOptions { version: self.new_version, oaep: new_oaep };
+        let source = (&self.ciphertext[..], self.version);
+        key_cache::re_encrypt(access.key_access()?, from, to, source, contexts, old_oaep, options)
+    }
+}
+
+impl Service {
+    /// Also returns the revision that the answer reflects.
+    pub async fn encrypt(&self, ctx: &RequestContext, req: EncryptRequest) -> Result<(EncryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
+    }
+
+    /// Also returns the revision that the answer reflects.
+    pub async fn decrypt(&self, ctx: &RequestContext, req: DecryptRequest) -> Result<(DecryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
+    }
+
+    /// Decrypts a ciphertext and encrypts it with the primary version of the same key or of another one. Needs the rights
+    /// to decrypt with the first and to encrypt with the second; or `reencrypt`, if key and context stay the same.
+    pub async fn re_encrypt(
+        &self,
+        ctx: &RequestContext,
+        req: ReEncryptRequest,
+    ) -> Result<(ReEncryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute(access)).await
+    }
+
+    /// As [`Service::encrypt`], with a choice of the hash for RSA keys.
+    pub async fn encrypt_with_oaep(
+        &self,
+        ctx: &RequestContext,
+        req: EncryptRequest,
+        oaep: OaepHash,
+    ) -> Result<(EncryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
+    }
+
+    /// As [`Service::decrypt`], with a choice of the hash for RSA keys.
+    pub async fn decrypt_with_oaep(
+        &self,
+        ctx: &RequestContext,
+        req: DecryptRequest,
+        oaep: OaepHash,
+    ) -> Result<(DecryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
+    }
+
+    /// As [`Service::re_encrypt`], with a choice of the hash for RSA keys.
+    pub async fn re_encrypt_with_oaep(
+        &self,
+        ctx: &RequestContext,
+        req: ReEncryptRequest,
+        oaep: [OaepHash; 2],
+    ) -> Result<(ReEncryptOutput, u64), Error> {
+        ctx.set_audited_key_use(req.audited_keys(self));
+        self.run_key_operation(ctx, req.read, move |access| req.execute_with_oaep(access, oaep)).await
+    }
+
+    /// Takes a read view, and lets `work` authorize and compute; repeats that if it lacked a key from the HSM, or if the
+    /// view became too old meanwhile. The keys must already be set in `ctx`.
+    pub(in crate::service) async fn run_key_operation<T: VersionedOutput + Send + 'static>(
+        &self,
+        ctx: &RequestContext,
+        read: ReadOptions,
+        mut work: impl Fn(&CallerAccess<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(T, u64), Error> {
+        let mut attempts = ReadAttempts::new(ctx, read);
+        let hsm_keys = HsmMessageKeys::default();
+        let mut reusable_limit = None;
+
+        for _ in 0..COMPUTE_ATTEMPTS_MAX {
+            let read = attempts.options();
+            let limit = match reusable_limit.take() {
+                Some(limit) => limit,
+                None => ctx.await_freshness(read).await?,
+            };
+
+            let (output, read_view);
+            ((output, work), read_view) =
+                self.run_inline_or_on_worker(ctx, self.current_read_view(limit), read, &hsm_keys, work).await?;
+
+            if hsm_keys.has_requests() {
+                let limit = read_view.age_limit();
+                drop(read_view);
+                Box::pin(self.fetch_keys_for_call(ctx, &hsm_keys)).await?;
+                reusable_limit = limit.has_half_of_max_age_left(self.boottime()).then_some(limit);
+                continue;
+            }
+            if attempts.must_repeat(output.as_ref().err()) {
+                continue;
+            }
+            let output = output?;
+            if self.has_time_to_send(read_view.age_limit()) {
+                ctx.bind_output_to_read_view(&read_view, output.used_versions());
+                return Ok((output, read_view.revision()));
+            }
+        }
+        Err(UnavailableReason::Overloaded.into())
+    }
+
+    /// Runs `work` inline, or on a worker if it turns out to be slow. Returns its output, `work` itself, and the read
+    /// view that it used.
+    async fn run_inline_or_on_worker<T, W>(
+        &self,
+        ctx: &RequestContext,
+        read_view: ReadView,
+        read: ReadOptions,
+        hsm_keys: &HsmMessageKeys,
+        work: W,
+    ) -> Result<((T, W), ReadView), Error>
+    where
+        T: Send + 'static,
+        W: Fn(&CallerAccess<'_>) -> T + Send + 'static,
+    {
+        if let Some(output) = CallerAccess::new(self, ctx.caller()?, &read_view, hsm_keys).run_inline_unless_slow(&work)
+        {
+            return Ok(((output, work), read_view));
+        }
+        let limit = read_view.age_limit();
+        drop(read_view);
+        // Boxed, so that the futures of fast calls stay small.
+        Box::pin(async move {
+            let worker = ReservedWorker::reserve(&ctx.service, ctx.caller()?, (limit, read), ctx.time_left()).await?;
+            Ok(worker.run_on_blocking_thread(hsm_keys.clone(), move |_, access| (work(access), work)).await)
+        })
+        .await
+    }
+
+    /// Access to the keys with this read view; `Sealed` if the node is sealed.
+    pub(in crate::service) fn key_access<'a>(
+        &'a self,
+        read_view: &'a ReadView,
+        hsm_keys: &'a HsmMessageKeys,
+    ) -> Result<KeyAccess<'a>, Error> {
+        Ok(KeyAccess::new(
+            read_view.unsealed_keys()?,
+            &read_view.ledger,
+            read_view.taken_at,
+            &*self.env.entropy,
+            hsm_keys,
+        ))
+    }
+}

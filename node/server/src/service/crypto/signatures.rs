@@ -1,0 +1,151 @@
+//! Signatures, MACs, key agreement and public keys. Each call also returns the revision that its answer reflects.
+
+use super::caller_access::CallerAccess;
+use crate::key_cache::{
+    self, DecryptOutput, PublicKey, PublicKeySet, SignatureEncoding, Signing, SigningState, VersionedSignature,
+};
+use crate::service::{ReadOptions, RequestContext, Service};
+use claviger_core::crypto::jose;
+use claviger_core::crypto::private::SignInput;
+use claviger_core::crypto::scheme::SignatureScheme;
+use claviger_core::error::{Error, InternalError, UnavailableReason};
+use claviger_core::name::KeyName;
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub struct SignRequest {
+    pub name: KeyName,
+    pub input: SignInput,
+    pub scheme: SignatureScheme,
+    pub read: ReadOptions,
+}
+
+pub struct SignVersionRequest {
+    pub sign: SignRequest,
+    /// 0 for the primary one.
+    pub version: u32,
+    pub format: SignatureEncoding,
+}
+
+pub struct KeyVersionRef {
+    pub name: KeyName,
+    /// 0 for the primary one.
+    pub version: u32,
+    pub read: ReadOptions,
+}
+
+pub struct DecapsulateRequest {
+    pub key: KeyVersionRef,
+    pub ciphertext: Vec<u8>,
+}
+
+impl Service {
+    pub async fn sign(&self, ctx: &RequestContext, req: SignRequest) -> Result<(VersionedSignature, u64), Error> {
+        ctx.set_audited_key(&req.name);
+        let signing = self.run_signing(ctx, req.read, SignatureEncoding::Der, move |access| {
+            let permit = access.authorize(req.name.clone())?;
+            key_cache::sign_with_primary_version(access.key_access()?, permit, (&req.input, req.scheme))
+        });
+        signing.await
+    }
+
+    pub async fn sign_version(
+        &self,
+        ctx: &RequestContext,
+        req: SignVersionRequest,
+    ) -> Result<(VersionedSignature, u64), Error> {
+        ctx.set_audited_key(&req.sign.name);
+        let SignVersionRequest { sign, version, format } = req;
+        let signing = self.run_signing(ctx, sign.read, format, move |access| {
+            let permit = access.authorize(sign.name.clone())?;
+            key_cache::sign_with_chosen_version(access.key_access()?, permit, (&sign.input, sign.scheme), version)
+        });
+        signing.await
+    }
+
+    /// After a slow signature in the HSM, `work` runs once more, to check the caller's right and the key's state again.
+    async fn run_signing(
+        &self,
+        ctx: &RequestContext,
+        read: ReadOptions,
+        format: SignatureEncoding,
+        work: impl Fn(&CallerAccess<'_>) -> Result<Signing, Error> + Send + Sync + 'static,
+    ) -> Result<(VersionedSignature, u64), Error> {
+        let work = Arc::new(work);
+        let run_work = || {
+            let work = work.clone();
+            self.run_key_operation(ctx, read, move |access| work(access))
+        };
+
+        let (Signing { algorithm, version, state }, revision) = run_work().await?;
+        let (der, second_check) = match state {
+            SigningState::Signed(der) => (der, None),
+            SigningState::NeedsHsm(name, request) => {
+                Box::pin(self.sign_in_hsm(ctx, &name, *request, run_work())).await?
+            }
+        };
+
+        let revision = match second_check {
+            None => revision,
+            Some((again, revision)) if again.version == version => revision,
+            // The key was rotated meanwhile, and the old version may be disabled.
+            Some(_) => return Err(UnavailableReason::Contended.into()),
+        };
+
+        let signature = match format {
+            SignatureEncoding::Der => der,
+            SignatureEncoding::Jws => {
+                jose::signature_to_jws(algorithm, &der).ok_or(InternalError("a signature is not in DER"))?
+            }
+        };
+        Ok((VersionedSignature { signature, version }, revision))
+    }
+
+    pub async fn verify(
+        &self,
+        ctx: &RequestContext,
+        (req, signed): (SignRequest, VersionedSignature),
+    ) -> Result<(u32, u64), Error> {
+        ctx.set_audited_key(&req.name);
+        self.run_key_operation(ctx, req.read, move |access| {
+            let permit = access.authorize(req.name.clone())?;
+            key_cache::verify(access.key_access()?, permit, (&req.input, req.scheme), &signed)
+        })
+        .await
+    }
+
+    pub async fn decapsulate(
+        &self,
+        ctx: &RequestContext,
+        req: DecapsulateRequest,
+    ) -> Result<(DecryptOutput, u64), Error> {
+        ctx.set_audited_key(&req.key.name);
+        self.run_key_operation(ctx, req.key.read, move |access| {
+            let permit = access.authorize(req.key.name.clone())?;
+            key_cache::decapsulate(access.key_access()?, permit, &req.ciphertext, req.key.version)
+        })
+        .await
+    }
+
+    pub async fn get_public_key(&self, ctx: &RequestContext, req: KeyVersionRef) -> Result<(PublicKey, u64), Error> {
+        ctx.set_audited_key(&req.name);
+        self.run_key_operation(ctx, req.read, move |access| {
+            let permit = access.authorize(req.name.clone())?;
+            key_cache::public_key(access.key_access()?, permit, req.version)
+        })
+        .await
+    }
+
+    pub async fn get_public_key_set(
+        &self,
+        ctx: &RequestContext,
+        (name, read): (KeyName, ReadOptions),
+    ) -> Result<(PublicKeySet, u64), Error> {
+        ctx.set_audited_key(&name);
+        self.run_key_operation(ctx, read, move |access| {
+            let permit = access.authorize(name.clone())?;
+            key_cache::build_jwks_of_usable_versions(access.key_access()?, permit)
+        })
+        .await
+    }
+}

@@ -1,0 +1,339 @@
+//! Creates, lists, reads and changes keys.
+
+use crate::service::change::OptionalIdempotencyKey;
+use crate::service::hsm::versions::PendingChange;
+use crate::service::{ReadOptions, RequestContext, Service};
+use claviger_core::crypto::hsm_key::HsmKey;
+use claviger_core::decide::{
+    self, CreateKeyRequest, Decision, KeyOptions, NEEDS_HSM_KEY, NEEDS_RSA_KEY, TxnContext, TxnMetadata,
+    UpdateKeyRequest, subject,
+};
+use claviger_core::drbg::Drbg;
+use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::keys::annotations::{AnnotationChange, KeyAnnotations};
+use claviger_core::keys::key::{Algorithm, KEY_SIZE_LABEL, KeyRecord, Labels, LastUse, MIN_ENCRYPTION_LABEL};
+use claviger_core::keys::material::Origin;
+use claviger_core::keys::rules::PERIOD_MS_MAX;
+use claviger_core::name::{KeyName, Segment};
+use claviger_core::policy::action::{
+    CreateKey, DisableKey, EnableKey, Encrypt, GetKey, ListKeys, PrepareKeyVersion, UpdateKey,
+};
+use claviger_core::policy::{Action, Caller, Operation, Permit};
+use claviger_core::record::Version;
+use std::collections::BTreeMap;
+
+/// With the value `true`, Transit encrypts with the key only if it gets a context. Stored keys depend on this name.
+pub const DERIVED_LABEL: &str = "transit-derived";
+
+/// A key, and the version at which it was written.
+pub type KeyWithRevision = (KeyRecord, Version);
+
+pub struct CreateKeyParams {
+    pub name: KeyName,
+    pub algorithm: Algorithm,
+    pub labels: Labels,
+    pub options: KeyOptions,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+pub struct UpdateKeyParams {
+    pub name: KeyName,
+    pub change: UpdateKeyRequest,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+/// A change that needs only the key's name.
+pub struct KeyRequest {
+    pub name: KeyName,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+pub struct ListKeysParams {
+    pub tenant: Segment,
+    pub limit: usize,
+    /// The end of the previous page.
+    pub after: Option<[u8; 32]>,
+    pub read: ReadOptions,
+}
+
+/// What is stored about a key outside its own record.
+pub struct KeyDetails {
+    pub last_use: LastUse,
+    pub annotations: KeyAnnotations,
+    /// The reference of each attached version that is not destroyed, by its number.
+    pub attached: BTreeMap<u32, HsmKey>,
+}
+
+pub struct KeyPage {
+    /// Ordered by the keys' tags.
+    pub keys: Vec<KeyWithRevision>,
+    /// Where the next page begins, if there is one.
+    pub next: Option<[u8; 32]>,
+    /// Keys that are left out, because their records cannot be read.
+    pub unreadable: u32,
+    pub waiting_rotations: Vec<KeyName>,
+    /// The revision that it reflects.
+    pub revision: u64,
+}
+
+impl Service {
+    pub async fn create_key(&self, ctx: &RequestContext, req: CreateKeyParams) -> Result<KeyWithRevision, Error> {
+        self.commit_new_key(ctx, req, decide::create_key).await
+    }
+
+    pub async fn create_annotated_key(
+        &self,
+        ctx: &RequestContext,
+        (req, annotations): (CreateKeyParams, AnnotationChange),
+    ) -> Result<KeyWithRevision, Error> {
+        self.commit_new_key(ctx, req, |txn_ctx, permit, req, metadata, drbg| {
+            decide::create_annotated_key(txn_ctx, permit, (req, &annotations), metadata, drbg)
+        })
+        .await
+    }
+
+    async fn commit_new_key<A: Action<On = KeyName>>(
+        &self,
+        ctx: &RequestContext,
+        CreateKeyParams { name, algorithm, labels, options, idempotency_key }: CreateKeyParams,
+        decide: impl Fn(
+            &TxnContext<'_>,
+            Permit<A>,
+            CreateKeyRequest,
+            TxnMetadata,
+            &mut Drbg,
+        ) -> Result<Decision<KeyRecord>, Error>,
+    ) -> Result<KeyWithRevision, Error> {
+        ctx.set_audited_key(&name);
+        self.check_rotation_and_destroy_periods(options.rotation_period_ms, options.destroy_wait_ms)?;
+        self.commit_new_key_version(ctx, name, Some(algorithm), idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide(txn_ctx, permit, CreateKeyRequest { algorithm, labels: labels.clone(), options }, metadata, drbg)
+        })
+        .await
+    }
+
+    pub async fn update_key_annotations(
+        &self,
+        ctx: &RequestContext,
+        (req, change): (KeyRequest, AnnotationChange),
+    ) -> Result<Version, Error> {
+        ctx.set_audited_key(&req.name);
+        let commit = self.commit_change(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::update_annotations(txn_ctx, permit, &change, metadata, drbg)
+        });
+        commit.await.map(|((), version)| version)
+    }
+
+    pub async fn update_key(&self, ctx: &RequestContext, req: UpdateKeyParams) -> Result<KeyWithRevision, Error> {
+        ctx.set_audited_key(&req.name);
+        ctx.set_audit_details(subject::for_key_update(&req.change));
+        self.check_rotation_and_destroy_periods(req.change.rotation_period_ms, None)?;
+        self.commit_change::<UpdateKey, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            if let Some(labels) = &req.change.labels {
+                check_keeps_transit_labels(txn_ctx, permit.key_name(), labels)?;
+            }
+            decide::update_key(txn_ctx, permit, req.change.clone(), metadata, drbg)
+        })
+        .await
+    }
+
+    pub async fn enable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
+        ctx.set_audited_key(&req.name);
+        self.commit_change::<EnableKey, _>(ctx, req.name, req.idempotency_key, decide::enable_key).await
+    }
+
+    /// Disables a key on every node.
+    pub async fn disable_key(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
+        ctx.set_audited_key(&req.name);
+        self.commit_change::<DisableKey, _>(ctx, req.name, req.idempotency_key, decide::disable_key).await
+    }
+
+    /// Adds the next version to a signing key or a key in an HSM, without making it the primary one.
+    pub async fn prepare_key_version(&self, ctx: &RequestContext, req: KeyRequest) -> Result<KeyWithRevision, Error> {
+        ctx.set_audited_key(&req.name);
+        self.commit_new_key_version::<PrepareKeyVersion>(
+            ctx,
+            req.name,
+            None,
+            req.idempotency_key,
+            decide::prepare_next_signing_key_version,
+        )
+        .await
+    }
+
+    /// Commits a change that generates a key version. An RSA key, or a key in the HSM, is generated only once the change has
+    /// passed all other checks. `algorithm` is set for a new key.
+    pub(super) async fn commit_new_key_version<A: Action<On = KeyName>>(
+        &self,
+        ctx: &RequestContext,
+        name: KeyName,
+        algorithm: Option<Algorithm>,
+        idempotency_key: OptionalIdempotencyKey,
+        decide: impl Fn(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<KeyRecord>, Error>,
+    ) -> Result<KeyWithRevision, Error> {
+        let needs_hsm = match self.commit_change(ctx, name.clone(), idempotency_key.clone(), &decide).await {
+            Err(error) if error == NEEDS_RSA_KEY || error == NEEDS_HSM_KEY => error == NEEDS_HSM_KEY,
+            result => return result,
+        };
+        let existing = self.inspect_local_records(|txn_ctx| Ok(decide::read_key(txn_ctx, &name)?))?;
+        let algorithm = algorithm.or(existing.map(|(key, _)| key.algorithm)).ok_or(InvalidRequest::NotFound)?;
+        if needs_hsm {
+            let change = PendingChange { ctx, name, idempotency_key, decide };
+            let commit = async {
+                let result = match A::OPERATION {
+                    Operation::RotateKey | Operation::ForceRotateKey => {
+                        self.test_hsm_version_and_commit(&change, |key| decide::next_hsm_version(key).ok()).await
+                    }
+                    _ => self.generate_hsm_key_and_commit(&change, algorithm).await,
+                };
+                self.prefer_earlier_result(&change, result).await
+            };
+            // Boxed, so that the futures of other changes stay small.
+            return Box::pin(commit).await;
+        }
+        let key = self.workers.generate_rsa(&name.tenant, algorithm, ctx.time_left()).await?;
+        self.commit_change(ctx, name, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide(&TxnContext { rsa_key: Some(&key), ..*txn_ctx }, permit, metadata, drbg)
+        })
+        .await
+    }
+
+    /// Checks that both periods are within their limits. A rotation period may also be 0.
+    pub(in crate::service) fn check_rotation_and_destroy_periods(
+        &self,
+        rotation_ms: Option<u64>,
+        destroy_wait_ms: Option<u64>,
+    ) -> Result<(), InvalidRequest> {
+        self.check_period("rotation_period", rotation_ms.filter(|ms| *ms > 0))?;
+        self.check_period("destroy_scheduled_duration", destroy_wait_ms)
+    }
+
+    pub(super) fn check_period(&self, field: &'static str, ms: Option<u64>) -> Result<(), InvalidRequest> {
+        let allowed = self.config.period_min.as_millis() as u64..=PERIOD_MS_MAX;
+        if ms.is_some_and(|ms| !allowed.contains(&ms)) {
+            return Err(InvalidRequest::BadField(field, "must be between 24 hours and 100 years"));
+        }
+        Ok(())
+    }
+
+    /// Also returns the revision that the answer reflects.
+    pub async fn get_key(
+        &self,
+        ctx: &RequestContext,
+        (name, read): (KeyName, ReadOptions),
+    ) -> Result<(KeyWithRevision, u64, KeyDetails), Error> {
+        ctx.set_audited_key(&name);
+        let read_view = ctx.await_read_view(read).await?;
+        let permit = self.authorize::<GetKey>(ctx.caller()?, name, &read_view)?;
+        ctx.bind_answer_to_read_view(&read_view);
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let key = decide::read_key(&txn_ctx, permit.key_name())?.ok_or(InvalidRequest::NotFound)?;
+        let last_use = decide::read_last_use(&txn_ctx, permit.key_name())?;
+        let mut annotations = decide::read_annotations(&txn_ctx, permit.key_name())?;
+        if key.0.is_destroyed() {
+            annotations.aliases.clear();
+        }
+        let mut attached = BTreeMap::new();
+        for version in
+            key.0.versions.iter().filter(|one| one.origin == Origin::AttachedInHsm && !one.state.is_destroyed())
+        {
+            attached.insert(version.number, decide::read_hsm_key(&txn_ctx, &key.0, version.number)?);
+        }
+        Ok((key, read_view.revision(), KeyDetails { last_use, annotations, attached }))
+    }
+
+    /// None if the key is absent or hidden from the caller: its use is then refused anyway. A key's algorithm never changes.
+    pub async fn key_algorithm(&self, ctx: &RequestContext, name: &KeyName) -> Result<Option<Algorithm>, Error> {
+        self.inspect_key(ctx, name, |key| key.algorithm).await
+    }
+
+    /// True if this node has no such key, and the caller may create it and encrypt with it. Only a hint: it authorizes nothing.
+    pub fn may_create_missing_key(&self, caller: &Caller, name: &KeyName) -> bool {
+        let (Ok(opened), view) = (self.seal.unsealed_keys(), self.ledger.view()) else { return false };
+        let Ok(rights) = self.authorizer.rights_of(caller, &view, Some(&*opened)) else { return false };
+        rights.authorize::<CreateKey>(name.clone()).is_ok()
+            && rights.authorize::<Encrypt>(name.clone()).is_ok()
+            && self.inspect_key_locally(caller, name, |_| ()) == Err(InvalidRequest::NotFound.into())
+    }
+
+    /// True if this node has an imported key of this name, and the caller may see it. Only a hint: it authorizes nothing.
+    pub fn has_imported_key(&self, caller: &Caller, name: &KeyName) -> bool {
+        self.inspect_key_locally(caller, name, KeyRecord::is_imported) == Ok(true)
+    }
+
+    /// None if the key is absent or hidden from the caller. This authorizes nothing, so this node's own records are good enough if
+    /// they have the key.
+    pub async fn inspect_key<T>(
+        &self,
+        ctx: &RequestContext,
+        name: &KeyName,
+        read: impl Fn(&KeyRecord) -> T,
+    ) -> Result<Option<T>, Error> {
+        if let Ok(found) = self.inspect_key_locally(ctx.caller()?, name, &read) {
+            return Ok(Some(found));
+        }
+        ctx.await_freshness(ReadOptions::default()).await.inspect_err(|_| ctx.set_audited_key(name))?;
+        match self.inspect_key_locally(ctx.caller()?, name, &read) {
+            Err(Error::Denied | Error::InvalidRequest(InvalidRequest::NotFound)) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    fn inspect_key_locally<T>(
+        &self,
+        caller: &Caller,
+        name: &KeyName,
+        read: impl FnOnce(&KeyRecord) -> T,
+    ) -> Result<T, Error> {
+        let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
+        let permit = self.authorizer.authorize::<GetKey>(caller, name.clone(), &view, Some(&*opened))?;
+        opened.key_cache.inspect_key(&opened, &view, permit, read)
+    }
+
+    pub async fn list_keys(&self, ctx: &RequestContext, req: ListKeysParams) -> Result<KeyPage, Error> {
+        ctx.set_audit_subject(subject::for_tenant_keys(&req.tenant));
+        // A later page needs a current read view: an older one may lack the key that the page token names.
+        let allow_stale_ms = if req.after.is_some() { 0 } else { req.read.allow_stale_ms };
+        let (_admission, read_view) =
+            self.admit_long_call_with_read_view(ctx, ReadOptions { allow_stale_ms, ..req.read }).await?;
+        let permit = self.authorize::<ListKeys>(ctx.caller()?, req.tenant, &read_view)?;
+        ctx.bind_answer_to_read_view(&read_view);
+        let txn_ctx = read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now());
+        let list = decide::list_keys(&txn_ctx, &permit, req.after, req.limit)?;
+
+        // A signing key with a published next version has no record of a waiting rotation. It just stays due.
+        let is_held_back = |key: &KeyRecord| {
+            key.is_rotation_due(txn_ctx.now)
+                && decide::check_next_version_is_safe(&txn_ctx, key) == Err(decide::WAITS_FOR_BACKUP)
+        };
+        let waiting =
+            list.keys.iter().filter(|(key, _)| decide::has_waiting_rotation(&txn_ctx, key) || is_held_back(key));
+        let waiting_rotations = waiting.map(|(key, _)| key.name.clone()).collect();
+        Ok(KeyPage {
+            keys: list.keys,
+            next: list.next,
+            unreadable: list.unreadable,
+            waiting_rotations,
+            revision: read_view.revision(),
+        })
+    }
+}
+
+/// New labels replace all old ones. Setting an unrelated label must not drop one that changes what the key does.
+fn check_keeps_transit_labels(txn_ctx: &TxnContext<'_>, name: &KeyName, new: &Labels) -> Result<(), Error> {
+    let Some((key, _)) = decide::read_key(txn_ctx, name)? else { return Ok(()) };
+    let dropped_value = |label: &str| {
+        let is_kept = new.keys().any(|name| name.as_str() == label);
+        key.labels.iter().find(|(name, _)| name.as_str() == label && !is_kept).map(|(_, value)| value.as_str())
+    };
+
+    let is_needed = |label| dropped_value(label).is_some_and(|value| value != "0");
+    let reason = if dropped_value(DERIVED_LABEL) == Some("true") {
+        "must include transit-derived=true, or transit-derived=false to let Transit encrypt without a context"
+    } else if key.algorithm.is_transit() && [MIN_ENCRYPTION_LABEL, KEY_SIZE_LABEL].into_iter().any(is_needed) {
+        "must include the key's labels that start with transit-; `claviger key get` shows them"
+    } else {
+        return Ok(());
+    };
+    Err(InvalidRequest::BadField("labels", reason).into())
+}

@@ -1,0 +1,398 @@
+//! Managed objects: raw keys and secrets, as KMIP clients store and fetch them. Each call also returns the revision of its answer.
+
+use crate::service::change::ReplayableResult;
+use crate::service::request::stale_reads::ReadAttempts;
+use crate::service::{OptionalIdempotencyKey, ReadOptions, ReadView, RequestContext, Service};
+use claviger_core::codec::Canonical;
+use claviger_core::crypto::raw::{self, CipherInput, MacInput, RawCiphertext};
+use claviger_core::crypto::sha256;
+use claviger_core::decide::{self, NewObject, ObjectList, ObjectQuery, RestorableObjectList, TxnContext, subject};
+use claviger_core::error::{Error, InvalidRequest};
+use claviger_core::name::{Digest, ObjectId, Segment};
+use claviger_core::object::{ObjectKind, ObjectMetadata, ObjectPath, ObjectRecord, ObjectState};
+use claviger_core::policy::action::{DecryptRaw, EncryptRaw, ExportObject, GetObject, MacRaw};
+use claviger_core::policy::{Action, Permit};
+use claviger_core::secret::SecretBytes;
+use claviger_env::{entropy, runtime};
+
+const SEARCH_PAGE_OBJECTS: usize = 256;
+/// A search that is not by name reads this many pages at most: about 100,000 objects.
+const SEARCH_PAGES_MAX: usize = 400;
+
+pub(in crate::service) type ResultWithRevision<T> = Result<(T, u64), Error>;
+
+pub struct NewObjectRequest {
+    pub tenant: Segment,
+    pub new: NewObject,
+    pub idempotency_key: OptionalIdempotencyKey,
+}
+
+impl ReplayableResult for ObjectRecord {
+    fn from_stored_bytes(stored: &[u8]) -> Option<ObjectRecord> {
+        ObjectRecord::from_bytes(stored).ok()
+    }
+}
+
+impl Service {
+    /// Chooses the tenant for a protocol without tenants: the only tenant in which the caller has rights to objects, or
+    /// the one among several that `named` selects. A name that belongs to no tenant is ignored, because many clients
+    /// must send one. This authorizes nothing, so this node's local records are good enough if they give an answer.
+    pub async fn choose_object_tenant(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
+        self.check_seal_state_permits_operation(ctx.operation())?;
+        match self.choose_object_tenant_locally(ctx, named) {
+            Ok(tenant) if named.is_none_or(|named| named == tenant.as_str()) => Ok(tenant),
+            _ => {
+                ctx.await_freshness(ReadOptions::default()).await?;
+                self.choose_object_tenant_locally(ctx, named)
+            }
+        }
+    }
+
+    /// The object `id` in the tenant that [`Service::choose_object_tenant`] chooses. If the request may read stale records and they
+    /// have the object there, a name that belongs to no tenant costs no read index.
+    pub async fn choose_object_path(
+        &self,
+        ctx: &RequestContext,
+        named: Option<&str>,
+        id: ObjectId,
+    ) -> Result<ObjectPath, Error> {
+        if ctx.allow_stale_ms > 0 {
+            let path = self.choose_object_tenant_locally(ctx, named).map(|tenant| ObjectPath { tenant, id });
+            if let Some(path) = path.ok().filter(|path| self.has_object_locally(path)) {
+                return Ok(path);
+            }
+            // The caller's rights may have moved to another tenant.
+            ctx.await_freshness(ReadOptions::default()).await?;
+            return Ok(ObjectPath { tenant: self.choose_object_tenant_locally(ctx, named)?, id });
+        }
+        Ok(ObjectPath { tenant: self.choose_object_tenant(ctx, named).await?, id })
+    }
+
+    fn choose_object_tenant_locally(&self, ctx: &RequestContext, named: Option<&str>) -> Result<Segment, Error> {
+        let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys()?);
+        let own = self.authorizer.rights_of(ctx.caller()?, &view, Some(&*opened))?.tenants_with_object_rights();
+        let named = named.and_then(|named| named.parse::<Segment>().ok());
+        let exists = |tenant| decide::tenant_exists(&opened.txn_ctx(&view, self.env.clock.now()), tenant);
+        let unmet = |reason| Err(InvalidRequest::FailedPrecondition(reason).into());
+        match (&own[..], &named) {
+            ([], _) => Err(Error::Denied),
+            (_, Some(named)) if own.contains(named) => Ok(named.clone()),
+            (_, Some(named)) if exists(named) => {
+                ctx.set_audit_subject(subject::for_tenant_objects(named));
+                unmet(
+                    "the user name names a tenant in which you have no rights to objects: send your own tenant's name",
+                )
+            }
+            ([only], _) => Ok(only.clone()),
+            _ => unmet("you have rights to objects in several tenants: send one of them as the user name"),
+        }
+    }
+
+    fn has_object_locally(&self, path: &ObjectPath) -> bool {
+        let (Ok(opened), view) = (self.seal.unsealed_keys(), self.ledger.view()) else { return false };
+        matches!(decide::read_live_or_destroyed_object(&opened.txn_ctx(&view, self.env.clock.now()), path), Ok(Some(_)))
+    }
+
+    pub async fn create_object(&self, ctx: &RequestContext, req: NewObjectRequest) -> ResultWithRevision<ObjectRecord> {
+        let id = self.draw_object_id_and_set_audit_subject(ctx, &req.tenant);
+        let created =
+            self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::generate_symmetric_key_object(txn_ctx, permit, id, &req.new, metadata, drbg)
+            });
+        correct_audit_subject_after_creation(ctx, &req.tenant, created.await)
+    }
+
+    pub async fn register_object(
+        &self,
+        ctx: &RequestContext,
+        (req, material): (NewObjectRequest, SecretBytes),
+    ) -> ResultWithRevision<ObjectRecord> {
+        let id = self.draw_object_id_and_set_audit_subject(ctx, &req.tenant);
+        let registered =
+            self.commit_change(ctx, req.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
+                decide::store_object_with_given_material(txn_ctx, permit, id, &req.new, &material, metadata, drbg)
+            });
+        correct_audit_subject_after_creation(ctx, &req.tenant, registered.await)
+    }
+
+    /// Draws the ID before the decision, so that the audit record inside the transaction names the object.
+    pub(super) fn draw_object_id_and_set_audit_subject(&self, ctx: &RequestContext, tenant: &Segment) -> ObjectId {
+        let id = self.draw_object_id();
+        ctx.set_audit_subject(ObjectPath { tenant: tenant.clone(), id }.to_string());
+        id
+    }
+
+    pub fn draw_object_id(&self) -> ObjectId {
+        ObjectId(entropy::new_drbg(&*self.env.entropy).fresh().into_bytes())
+    }
+
+    /// `edit` runs again if another call has changed the object meanwhile.
+    pub async fn update_object(
+        &self,
+        ctx: &RequestContext,
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+        edit: impl Fn(&mut ObjectMetadata) -> Result<(), InvalidRequest>,
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_audit_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::update_object_metadata(txn_ctx, permit, &edit, metadata, drbg)
+        })
+        .await
+    }
+
+    pub async fn activate_object(
+        &self,
+        ctx: &RequestContext,
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_audit_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, decide::activate_object).await
+    }
+
+    pub async fn revoke_object(
+        &self,
+        ctx: &RequestContext,
+        (path, compromised, idempotency_key): (ObjectPath, bool, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_audit_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            decide::revoke_object(txn_ctx, permit, compromised, metadata, drbg)
+        })
+        .await
+    }
+
+    pub async fn destroy_object(
+        &self,
+        ctx: &RequestContext,
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_audit_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, |txn_ctx, permit, metadata, drbg| {
+            // Takes the latest of these times, so that a slow clock cannot shorten the wait. The voters are not asked:
+            // that takes a second if one is silent.
+            let from = txn_ctx.now.max(txn_ctx.clock).max(self.clock_watch.read_and_detect_jump().without_jumps);
+            decide::destroy_object(txn_ctx, permit, from, metadata, drbg)
+        })
+        .await
+    }
+
+    pub async fn restore_object(
+        &self,
+        ctx: &RequestContext,
+        (path, idempotency_key): (ObjectPath, OptionalIdempotencyKey),
+    ) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_audit_subject(path.to_string());
+        self.commit_change(ctx, path, idempotency_key, decide::restore_destroyed_object).await
+    }
+
+    pub async fn list_restorable_objects(
+        &self,
+        ctx: &RequestContext,
+        (tenant, after): (Segment, Option<[u8; 32]>),
+    ) -> ResultWithRevision<RestorableObjectList> {
+        ctx.set_audit_subject(subject::for_tenant_objects(&tenant));
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
+        self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
+            Ok(decide::list_restorable_objects(txn_ctx, permit, after))
+        })
+    }
+
+    pub async fn get_object(&self, ctx: &RequestContext, path: ObjectPath) -> ResultWithRevision<ObjectRecord> {
+        ctx.set_audit_subject(path.to_string());
+        self.read_object(ctx, path, ReadOptions::default()).await
+    }
+
+    /// As [`Service::get_object`], with the SHA-256 of the material. That is None if the object is destroyed, or if it would reveal
+    /// too much to a caller who may not export the object.
+    pub async fn get_object_with_digest(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+    ) -> ResultWithRevision<(ObjectRecord, Option<Digest>)> {
+        ctx.set_audit_subject(path.to_string());
+        let read_view = ctx.await_read_view(ReadOptions::default()).await?;
+        let may_export = self.authorize::<ExportObject>(ctx.caller()?, path.clone(), &read_view).is_ok();
+
+        self.authorize_and_read::<GetObject, _>(ctx, &read_view, path, |txn_ctx, permit| {
+            let object =
+                decide::read_live_or_destroyed_object(txn_ctx, permit.scope())?.ok_or(InvalidRequest::NotFound)?;
+            if object.state() == ObjectState::Destroyed {
+                return Ok((object, None));
+            }
+
+            let (object, material) = decide::read_object_with_material(txn_ctx, permit)?;
+            let is_shown = may_export || object.is_digest_harmless(material.size_bytes());
+            Ok((object, is_shown.then(|| sha256(&[material.expose()]))))
+        })
+    }
+
+    /// As [`Service::get_object`], for attributes that a use of the object needs. Where the node allows stale reads, an older state is
+    /// good enough if `has_attributes` accepts it.
+    pub async fn get_object_before_use(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+        has_attributes: impl FnOnce(&ObjectRecord) -> bool,
+    ) -> ResultWithRevision<ObjectRecord> {
+        if ctx.allow_stale_ms > 0 {
+            ctx.set_audit_subject(path.to_string());
+            let read = ReadOptions { min_revision: 0, allow_stale_ms: ctx.allow_stale_ms };
+            match self.read_object(ctx, path.clone(), read).await {
+                Ok(found) if has_attributes(&found.0) => return Ok(found),
+                Err(error @ Error::Unavailable(_)) => return Err(error),
+                Ok(_) | Err(_) => ctx.exempt_answer_from_staleness_check(),
+            }
+        }
+        self.get_object(ctx, path).await
+    }
+
+    async fn read_object(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+        read: ReadOptions,
+    ) -> ResultWithRevision<ObjectRecord> {
+        let read_view = ctx.await_read_view(read).await?;
+        self.authorize_and_read::<GetObject, _>(ctx, &read_view, path, |txn_ctx, permit| {
+            Ok(decide::read_live_or_destroyed_object(txn_ctx, permit.scope())?.ok_or(InvalidRequest::NotFound)?)
+        })
+    }
+
+    pub async fn list_objects(
+        &self,
+        ctx: &RequestContext,
+        (tenant, query): (Segment, ObjectQuery),
+    ) -> ResultWithRevision<ObjectList> {
+        ctx.set_audit_subject(subject::for_tenant_objects(&tenant));
+        let (_admission, read_view) = self.admit_long_call_with_read_view(ctx, ReadOptions::default()).await?;
+        self.authorize_and_read(ctx, &read_view, tenant, |txn_ctx, permit| {
+            decide::list_objects(txn_ctx, permit, &query)
+        })
+    }
+
+    /// The objects that match, newest first. Without a name, this reads all objects of the tenant.
+    pub async fn find_matching_object_ids(
+        &self,
+        ctx: &RequestContext,
+        tenant: Segment,
+        name: Option<String>,
+        matches: impl Fn(&ObjectRecord) -> bool,
+    ) -> Result<Vec<ObjectId>, Error> {
+        let (mut found, mut query) =
+            (Vec::new(), name.map_or(ObjectQuery::Page(SEARCH_PAGE_OBJECTS, None), ObjectQuery::ByName));
+        for _ in 0..SEARCH_PAGES_MAX {
+            let (page, _) = self.list_objects(ctx, (tenant.clone(), query)).await?;
+            found.extend(
+                page.objects.iter().filter(|object| matches(object)).map(|object| (object.created, object.path.id)),
+            );
+            if page.next.is_none() {
+                found.sort_unstable();
+                return Ok(found.into_iter().rev().map(|(_, id)| id).collect());
+            }
+            query = ObjectQuery::Page(SEARCH_PAGE_OBJECTS, page.next);
+            runtime::yield_now().await;
+        }
+        Err(InvalidRequest::TooMany("objects in this tenant to search them all: search by name").into())
+    }
+
+    /// For a public key, the right to encrypt is enough.
+    pub async fn export_object(
+        &self,
+        ctx: &RequestContext,
+        path: ObjectPath,
+    ) -> ResultWithRevision<(ObjectRecord, SecretBytes)> {
+        let exported = self.use_object_material::<ExportObject, _>(ctx, &path, |object, key| Ok((object, key))).await;
+        if !matches!(exported, Err(Error::Denied)) {
+            return exported.inspect(|_| _ = self.metrics.objects_exported.inc());
+        }
+
+        let only_public_key = |object: ObjectRecord, key| match object.spec.kind {
+            ObjectKind::PublicKey => Ok((object, key)),
+            _ => Err(Error::Denied),
+        };
+        // Boxed, so that the futures of other exports stay small.
+        Box::pin(self.use_object_material::<EncryptRaw, _>(ctx, &path, only_public_key)).await
+    }
+
+    pub async fn encrypt_raw(
+        &self,
+        ctx: &RequestContext,
+        (path, input): (ObjectPath, CipherInput),
+    ) -> ResultWithRevision<RawCiphertext> {
+        self.use_object_material::<EncryptRaw, _>(ctx, &path, |object, key| {
+            Ok(raw::encrypt(&object, &key, &input, entropy::new_drbg(&*self.env.entropy).fresh())?)
+        })
+        .await
+    }
+
+    pub async fn decrypt_raw(
+        &self,
+        ctx: &RequestContext,
+        (path, input): (ObjectPath, CipherInput),
+    ) -> ResultWithRevision<SecretBytes> {
+        self.use_object_material::<DecryptRaw, _>(ctx, &path, |object, key| Ok(raw::decrypt(&object, &key, &input)?))
+            .await
+    }
+
+    pub async fn mac_raw(
+        &self,
+        ctx: &RequestContext,
+        (path, input): (ObjectPath, MacInput),
+    ) -> ResultWithRevision<Vec<u8>> {
+        self.use_object_material::<MacRaw, _>(ctx, &path, |object, key| {
+            Ok(raw::compute_or_verify_mac(&object, &key, &input)?)
+        })
+        .await
+    }
+
+    async fn use_object_material<A: Action<On = ObjectPath>, T>(
+        &self,
+        ctx: &RequestContext,
+        path: &ObjectPath,
+        work: impl Fn(ObjectRecord, SecretBytes) -> Result<T, Error>,
+    ) -> ResultWithRevision<T> {
+        ctx.set_audit_subject(path.to_string());
+        let mut attempts = ReadAttempts::new(ctx, ReadOptions::default());
+        loop {
+            let read_view = ctx.await_read_view(attempts.options()).await?;
+            let answer = self.authorize_and_read::<A, _>(ctx, &read_view, path.clone(), |txn_ctx, permit| {
+                let (object, key) = decide::read_object_with_material::<A>(txn_ctx, permit)?;
+                work(object, key)
+            });
+            if !attempts.must_repeat(answer.as_ref().err()) {
+                return answer;
+            }
+            ctx.exempt_answer_from_staleness_check();
+        }
+    }
+
+    fn authorize_and_read<A: Action, T>(
+        &self,
+        ctx: &RequestContext,
+        read_view: &ReadView,
+        on: A::On,
+        read: impl FnOnce(&TxnContext<'_>, Permit<A>) -> Result<T, Error>,
+    ) -> ResultWithRevision<T> {
+        let permit = self.authorize(ctx.caller()?, on, read_view)?;
+        ctx.bind_answer_to_read_view(read_view);
+        Ok((
+            read(&read_view.unsealed_keys()?.txn_ctx(&read_view.ledger, self.env.clock.now()), permit)?,
+            read_view.revision(),
+        ))
+    }
+}
+
+/// Corrects the subject of the audit record: a refused request created no object, and a repeated request created it
+/// earlier, with another ID.
+pub(super) fn correct_audit_subject_after_creation(
+    ctx: &RequestContext,
+    tenant: &Segment,
+    answer: ResultWithRevision<ObjectRecord>,
+) -> ResultWithRevision<ObjectRecord> {
+    match &answer {
+        Ok((object, _)) => ctx.set_audit_subject(object.path.to_string()),
+        Err(Error::Denied | Error::InvalidRequest(_)) => ctx.set_audit_subject(subject::for_tenant_objects(tenant)),
+        Err(_) => {}
+    }
+    answer
+}

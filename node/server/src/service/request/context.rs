@@ -1,0 +1,587 @@
+//! One request, from its arrival to its audit record. No answer is sent before its record is written.
+
+mod records;
+mod span;
+
+use crate::audit::{AuditLogFailed, ResolvedIntent};
+use crate::call_origin::CallOrigin;
+use crate::connection::ClientConnection;
+use crate::service::auditing::items::{AuditItems, AuditedKeys, KeyNames};
+use crate::service::auditing::versions::UsedVersions;
+use crate::service::{AgeLimit, OptionalIdempotencyKey, ReadOptions, ReadTimeouts, ReadView, Service, may_read_stale};
+use crate::service_error::ServiceError;
+use claviger_core::audit::{AuditRecord, OutcomeCode, ResourceTag};
+use claviger_core::decide::{ChangeRequest, IdempotencyKey};
+use claviger_core::error::{Error, InvalidRequest, UnavailableReason};
+use claviger_core::feature_level::FeatureLevel;
+use claviger_core::name::{Digest, KeyName, RequestId, TxnId};
+use claviger_core::policy::{Caller, Operation};
+use claviger_core::record::TenantTag;
+use claviger_core::security_key::Confirmation;
+use claviger_core::{buggify, mutation};
+use claviger_env::runtime::{self, Instant};
+use parking_lot::Mutex;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// For a planted bug: how long after the answer the audit record is written.
+const LATE_RECORD_DELAY: Duration = Duration::from_millis(100);
+/// How long the simulator delays an answer: longer than any read view stays valid.
+const SIMULATED_ANSWER_DELAY: Duration = Duration::from_secs(5);
+/// A call is answered this long before the caller's deadline, so that the caller receives the reason. The margin is at
+/// most half of the caller's timeout. Our own client stops waiting 100 ms before the deadline that it sends.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
+
+/// A request that has no answer yet. If it is dropped (the caller left, or its deadline passed), it is audited with the
+/// outcome `Deadline`; or, if it has proposed a change, with the outcome of that change.
+pub struct RequestContext {
+    pub(in crate::service) service: Arc<Service>,
+    operation: Operation,
+    origin: Arc<CallOrigin>,
+    /// Boxed: each future that the request is moved into holds a copy of this struct.
+    state: Box<Mutex<RequestState>>,
+    /// When the request arrived, in boottime. None if the caller decides how long it takes.
+    arrived_at: Option<Duration>,
+    /// When it must be answered. None if the caller sent no deadline.
+    deadline: Option<Instant>,
+    confirmation: Option<Box<Confirmation>>,
+    /// The staleness that the node's setting allows for this request, in milliseconds.
+    pub(in crate::service) allow_stale_ms: u32,
+    audited: bool,
+}
+
+/// The facts that are collected while the request is served.
+#[derive(Default)]
+struct RequestState {
+    keys: AuditedKeys,
+    items: AuditItems,
+    /// The subject if it is not a key, and the details that change. Each detail gets an audit record of its own.
+    subject: Option<String>,
+    details: Vec<String>,
+    /// The `request_id` of a change.
+    change_id: Option<RequestId>,
+    /// Boxed, because few calls have one.
+    effect: Option<Box<Digest>>,
+    /// Chunks of a stream that were sent.
+    chunks_sent: u64,
+    proposed: Option<(TxnId, Digest)>,
+    /// The key or subject of the proposed transaction, and its tenant. They are kept because a node that is sealed
+    /// before it writes the audit record can no longer compute the tags.
+    proposed_tags: (Option<ResourceTag>, Option<TenantTag>),
+    /// Hands the request, if it is dropped, to the task that awaits the outcome of its transaction.
+    handover: Option<oneshot::Sender<RequestContext>>,
+    revision: u64,
+    age_limit: Option<AgeLimit>,
+    /// True if the answer was made with the node's keys.
+    used_keys: bool,
+}
+
+impl RequestState {
+    fn bind_to_read_view(&mut self, read_view: &ReadView) {
+        self.revision = read_view.revision();
+        self.age_limit = Some(read_view.age_limit());
+        self.used_keys = read_view.opened.is_some();
+    }
+}
+
+/// An answer whose audit record is written.
+#[must_use]
+pub struct Audited<T> {
+    answer: T,
+    recorded_outcome: OutcomeCode,
+}
+
+impl<T> Audited<T> {
+    pub fn into_inner(self) -> T {
+        self.answer
+    }
+
+    /// The outcome in the audit record. If the answer became too old, or the node was sealed, after the record was written, the record says
+    /// `ok` but the caller receives the error.
+    pub fn recorded_outcome(&self) -> OutcomeCode {
+        self.recorded_outcome
+    }
+
+    pub(crate) fn get_ref(&self) -> &T {
+        &self.answer
+    }
+
+    pub fn map<U>(self, make: impl FnOnce(T) -> U) -> Audited<U> {
+        Audited { answer: make(self.answer), recorded_outcome: self.recorded_outcome }
+    }
+}
+
+/// One of several requests that were computed together.
+pub(crate) struct PendingResponse<T> {
+    /// Its audit record is written by [`RequestContext::audit_batch`].
+    pub ctx: RequestContext,
+    pub answer: Result<T, Error>,
+}
+
+impl<T> PendingResponse<T> {
+    /// Checks whether the answer may still be sent, and returns the time of that check too. Call this last.
+    pub(crate) fn check_staleness_before_sending(&self) -> FinalCheck {
+        let now = self.ctx.service.boottime();
+        FinalCheck { now, stale_reason: self.ctx.stale_reason_at(now) }
+    }
+
+    /// The answer to send, or the error that the final check found.
+    pub(crate) fn into_audited(self, final_check: FinalCheck) -> Audited<Result<T, Error>> {
+        debug_assert!(self.ctx.audited, "no answer without its audit record");
+        let recorded_outcome = OutcomeCode::from_result(&self.answer);
+        let answer = final_check.stale_reason.map_or(self.answer, |error| Err(error.into()));
+        self.ctx.observe_latency(final_check.now);
+        Audited { answer, recorded_outcome }
+    }
+}
+
+/// The last check before an answer is sent. Nothing may be awaited after it.
+pub(crate) struct FinalCheck {
+    now: Duration,
+    /// Why the answer may not be sent, if so.
+    pub stale_reason: Option<UnavailableReason>,
+}
+
+impl Service {
+    /// Begins a request of the caller that presented this certificate.
+    pub fn begin_request_for_certificate(
+        self: &Arc<Self>,
+        leaf_der: Option<&[u8]>,
+        operation: Operation,
+    ) -> RequestContext {
+        self.begin_request(CallOrigin::new(leaf_der, None).into(), operation)
+    }
+
+    /// As [`Service::begin_request_for_certificate`], with the caller's address for the audit log.
+    pub fn begin_request_from_address(
+        self: &Arc<Self>,
+        leaf_der: Option<&[u8]>,
+        address: IpAddr,
+        operation: Operation,
+    ) -> RequestContext {
+        self.begin_request(CallOrigin::new(leaf_der, Some(address)).into(), operation)
+    }
+
+    /// Begins a request of the caller of this connection.
+    pub fn begin_request_on_connection(
+        self: &Arc<Self>,
+        connection: &ClientConnection,
+        operation: Operation,
+    ) -> RequestContext {
+        self.begin_request(connection.origin_of_request(None), operation)
+    }
+
+    /// Begins a request that arrived over a stream, for the caller that opened the stream.
+    pub(crate) fn begin_stream_item_request(
+        self: &Arc<Self>,
+        origin: &Arc<CallOrigin>,
+        operation: Operation,
+        arrived_at: Duration,
+    ) -> RequestContext {
+        RequestContext::new(self.clone(), origin.clone(), operation, Some(arrived_at))
+    }
+
+    /// Begins a request, also of a caller that could not be authenticated.
+    pub(crate) fn begin_request(self: &Arc<Self>, origin: Arc<CallOrigin>, operation: Operation) -> RequestContext {
+        let origin = self.refuse_workload_below_teams_level(origin);
+        RequestContext::new(self.clone(), origin, operation, Some(self.boottime()))
+    }
+
+    /// Monotonic time that also counts while the machine is suspended.
+    pub(crate) fn boottime(&self) -> Duration {
+        self.env.clock.boottime()
+    }
+}
+
+impl RequestContext {
+    fn new(service: Arc<Service>, origin: Arc<CallOrigin>, operation: Operation, arrived_at: Option<Duration>) -> Self {
+        let state = Box::default();
+        RequestContext {
+            service,
+            operation,
+            origin,
+            state,
+            arrived_at,
+            deadline: None,
+            confirmation: None,
+            allow_stale_ms: 0,
+            audited: false,
+        }
+    }
+
+    /// Begins a part of this request that has its own audit record, such as all chunks of a stream. Its duration is not measured.
+    pub(in crate::service) fn begin_part(&self, operation: Operation) -> RequestContext {
+        let ctx = RequestContext::new(self.service.clone(), self.origin.clone(), operation, None);
+        ctx.set_audited_key_use(self.state.lock().keys.clone());
+        ctx
+    }
+
+    /// Sets the caller's deadline, if it sent one.
+    pub(crate) fn with_timeout(mut self, limit: Option<Duration>) -> Self {
+        self.deadline = limit.map(|limit| runtime::now() + limit.saturating_sub(DEADLINE_MARGIN.min(limit / 2)));
+        self
+    }
+
+    /// Marks a request that did not arrive through our own gRPC. If it uses a key, `[protocols] allow_stale_ms` applies to it.
+    pub fn for_other_protocol(mut self) -> Self {
+        if may_read_stale(self.operation) {
+            self.allow_stale_ms = self.service.config.allow_stale_ms;
+        }
+        self
+    }
+
+    /// Sets the signature of a security key, if the caller sent one.
+    pub(crate) fn with_confirmation(mut self, confirmation: Option<Confirmation>) -> Self {
+        self.confirmation = confirmation.map(Box::new);
+        self
+    }
+
+    /// Describes the call for the checks of approvals and security keys.
+    pub(in crate::service) fn to_change_request_for_approval_check<'a>(
+        &'a self,
+        operation: Operation,
+        idempotency_key: Option<&'a IdempotencyKey>,
+    ) -> Result<ChangeRequest<'a>, Error> {
+        Ok(ChangeRequest {
+            requester: self.caller()?.id(),
+            operation,
+            idempotency_key,
+            confirmation: self.confirmation.as_deref(),
+            effect: self.state.lock().effect.as_deref().copied(),
+        })
+    }
+
+    /// See [`ChangeRequest::effect`].
+    pub(in crate::service) fn set_effect_for_approval(&self, effect: Option<Digest>) {
+        self.state.lock().effect = effect.map(Box::new);
+    }
+
+    /// For the node's own work: the request gets an audit record only if it is finished, and none if it is dropped.
+    pub(crate) fn without_audit_on_drop(mut self) -> Self {
+        self.audited = true;
+        self
+    }
+
+    /// How long one step of the request may wait.
+    pub(in crate::service) fn time_left(&self) -> Duration {
+        self.time_left_up_to(self.service.config.request_wait)
+    }
+
+    pub(in crate::service) fn time_left_up_to(&self, wait_max: Duration) -> Duration {
+        self.deadline.map_or(wait_max, |deadline| deadline.remaining().min(wait_max))
+    }
+
+    /// Waits until this node's records are as fresh as `read` asks. Refuses at once if this node cannot serve the operation in its seal
+    /// state.
+    pub(crate) async fn await_read_view(&self, read: ReadOptions) -> Result<ReadView, Error> {
+        self.await_freshness(read).await.map(|limit| self.service.current_read_view(limit))
+    }
+
+    /// As [`RequestContext::await_read_view`], but returns only how old an answer may become.
+    pub(in crate::service) async fn await_freshness(&self, read: ReadOptions) -> Result<AgeLimit, Error> {
+        self.service.check_seal_state_permits_operation(self.operation)?;
+        let timeouts = ReadTimeouts { total: self.time_left(), ..self.service.default_read_timeouts() };
+        let limit = self.service.await_freshness(read, timeouts).await?;
+        // `GenerateFileKey` also works at lower feature levels.
+        if self.operation.feature_level() >= FeatureLevel::KEY_LIFECYCLE && self.operation != Operation::GenerateFileKey
+        {
+            Box::pin(self.service.feature_level.await_level(self.operation.feature_level())).await?;
+        }
+        Ok(limit)
+    }
+
+    /// Refuses callers that are not authenticated, and every request if the audit log cannot be written; sealing is never refused for that.
+    /// Also keeps programs out of the disk's reserve.
+    pub fn authenticated(&self) -> Result<&RequestContext, Error> {
+        let caller = self.caller()?;
+        if self.service.audit_log.is_reserve_in_use() && !self.service.may_use_disk_reserve(caller, self.operation) {
+            return Err(UnavailableReason::AuditLogFull.into());
+        }
+        if self.service.audit_log.is_unwritable() && !self.is_seal_operation() {
+            return Err(UnavailableReason::AuditLogFull.into());
+        }
+        Ok(self)
+    }
+
+    fn is_seal_operation(&self) -> bool {
+        matches!(self.operation, Operation::SealNode | Operation::SealAll)
+    }
+
+    pub fn caller(&self) -> Result<&Caller, Error> {
+        self.origin.caller.as_ref().map_err(|error| Error::Unauthenticated(*error))
+    }
+
+    pub(in crate::service) fn origin(&self) -> &Arc<CallOrigin> {
+        &self.origin
+    }
+
+    /// For a call about keys: a message for `NotFound` or `AlreadyExists` that names the keys.
+    pub(crate) fn error_message_with_key_name(&self, refused: &InvalidRequest) -> Option<String> {
+        let state = self.state.lock();
+        match (refused, &state.keys.names.resource, &state.keys.names.destination) {
+            (InvalidRequest::NotFound, Some(key), None) => Some(format!("refused: there is no key {key}")),
+            (InvalidRequest::NotFound, Some(key), Some(to)) => {
+                Some(format!("refused: there is no key {key}, or no key {to}"))
+            }
+            (InvalidRequest::NotFound, None, _) => match self.operation {
+                Operation::CreateAlias => Some("refused: the alias's key does not exist".into()),
+                Operation::UpdateAlias => Some("refused: the alias or its new key does not exist".into()),
+                Operation::DeleteAlias => Some("refused: the alias does not exist".into()),
+                _ => None,
+            },
+            (InvalidRequest::AlreadyExists, Some(key), _) => {
+                Some(format!("refused: there is a key {key} already, or an alias with that name"))
+            }
+            _ => None,
+        }
+    }
+
+    pub fn operation(&self) -> Operation {
+        self.operation
+    }
+
+    /// Sets the key that the request is about.
+    pub fn set_audited_key(&self, name: &KeyName) {
+        self.set_audited_keys(KeyNames::single(name));
+    }
+
+    /// Sets the subject of a request that is not about a key: a text of [`claviger_core::decide::subject`].
+    pub(crate) fn set_audit_subject(&self, subject: String) {
+        self.state.lock().subject = Some(subject);
+    }
+
+    /// Sets what the request changes in its subject, as texts of [`claviger_core::decide::subject`].
+    pub(crate) fn set_audit_details(&self, details: Vec<String>) {
+        self.state.lock().details = details;
+    }
+
+    /// Sets the keys that the request is about.
+    pub(crate) fn set_audited_keys(&self, keys: KeyNames) {
+        self.state.lock().keys.names = keys;
+    }
+
+    /// Sets the keys that the request uses, with the recorded pairs of its context.
+    pub(in crate::service) fn set_audited_key_use(&self, keys: AuditedKeys) {
+        self.state.lock().keys = keys;
+    }
+
+    /// Sets the id that is recorded if the caller sent no header `x-request-id`.
+    pub(crate) fn set_audited_change_id(&self, idempotency_key: &OptionalIdempotencyKey) {
+        // With the id of this call, a thief of the caller's certificate could repeat it and get the secret.
+        let is_public = self.operation != Operation::CreateCredential;
+        self.state.lock().change_id = idempotency_key.as_ref().map(|key| key.id).filter(|_| is_public);
+    }
+
+    /// Sets the items of a batch. Each is counted in an audit record, whatever the outcome of the call.
+    pub(crate) fn set_audited_batch_items(&self, items: AuditItems) {
+        self.state.lock().items = items;
+    }
+
+    /// Sets the outcome of each item and the key versions that it used, in order.
+    pub(crate) fn set_item_outcomes(&self, outcomes: impl Iterator<Item = (OutcomeCode, UsedVersions)>) {
+        self.state.lock().items.set_outcomes(outcomes);
+    }
+
+    /// Counts a chunk that was sent. The audit record holds the count.
+    pub(crate) fn count_sent_chunk(&self) {
+        self.state.lock().chunks_sent += 1;
+    }
+
+    /// True if an answer made from the newest read view may be sent now.
+    pub(crate) fn is_answer_fresh_and_node_open(&self) -> bool {
+        self.stale_reason().is_none()
+    }
+
+    /// True if such an answer will still be fresh after its audit record is written.
+    pub(in crate::service) fn has_time_to_send(&self) -> bool {
+        self.state.lock().age_limit.is_some_and(|limit| self.service.has_time_to_send(limit))
+    }
+
+    /// Sets the revision that the answer reflects.
+    pub fn set_answer_revision(&self, revision: u64) {
+        self.state.lock().revision = revision;
+    }
+
+    /// Sets the read view that the answer was computed from. If the view becomes too old, the answer is not sent.
+    pub(crate) fn bind_answer_to_read_view(&self, read_view: &ReadView) {
+        self.state.lock().bind_to_read_view(read_view);
+    }
+
+    /// As [`RequestContext::bind_answer_to_read_view`], for an answer that these key versions made.
+    pub(in crate::service) fn bind_output_to_read_view(&self, read_view: &ReadView, versions: UsedVersions) {
+        let mut state = self.state.lock();
+        state.bind_to_read_view(read_view);
+        state.keys.versions = versions;
+    }
+
+    /// Clears the read view, for an answer that discloses nothing: such an answer cannot become too old.
+    pub(crate) fn exempt_answer_from_staleness_check(&self) {
+        let mut state = self.state.lock();
+        (state.age_limit, state.used_keys) = (None, false);
+    }
+
+    /// Why the answer may no longer be sent, if so.
+    fn stale_reason(&self) -> Option<UnavailableReason> {
+        self.stale_reason_at(self.service.boottime())
+    }
+
+    fn stale_reason_at(&self, now: Duration) -> Option<UnavailableReason> {
+        let state = self.state.lock();
+        let stale = state.age_limit.is_some_and(|limit| !limit.is_fresh_at(now));
+        let sealed = state.used_keys && !self.service.seal.is_open() && !mutation!(SealedStillAnswers);
+        if sealed { Some(UnavailableReason::Sealed) } else { stale.then_some(UnavailableReason::Overloaded) }
+    }
+
+    /// Records that an earlier attempt of the same request succeeded. Any transaction that this attempt proposed was
+    /// refused.
+    pub(crate) fn mark_as_replay_of_earlier_result(&self, revision: u64) {
+        self.state.lock().proposed = None;
+        self.set_answer_revision(revision);
+    }
+
+    /// Sets the proposed transaction, and the audit record that is stored with it.
+    pub fn set_proposed_txn(&self, txn: TxnId, intent: &AuditRecord) {
+        let hash = intent.intent_hash();
+        self.service.audit_log.resolved_intents.lock().note_own_intent(hash);
+        let mut state = self.state.lock();
+        state.proposed = Some((txn, hash));
+        state.proposed_tags = (intent.resource, intent.details.tenants[0]);
+    }
+
+    /// Returns a receiver that gets this request if it is dropped without an audit record. The receiver must then audit
+    /// it. Replaces an earlier receiver.
+    pub(in crate::service) fn receive_context_if_dropped_unaudited(&self) -> oneshot::Receiver<RequestContext> {
+        let (handover, abandoned) = oneshot::channel();
+        self.state.lock().handover = Some(handover);
+        abandoned
+    }
+
+    /// Writes the audit records of items of one stream, in one batch. Items with equal records share one. If the audit
+    /// log cannot be written, each answer becomes an error.
+    pub(crate) async fn audit_batch<T>(service: &Service, pending: &mut [PendingResponse<T>]) {
+        pending.iter_mut().for_each(|pending| pending.ctx.audited = true);
+        let mut records = records::build_merged_records(service, pending);
+        let written = match service.audit_log.charge_and_strip_if_over_rate_limit(&mut records, service.boottime()) {
+            true => service.audit_log.buffer_until_next_flood_flush(records).await,
+            false => service.audit_log.append_records(records),
+        };
+        let written = match written {
+            Ok(()) if service.config.strict_audit => service.audit_log.sync().await,
+            other => other,
+        };
+        if buggify!("answers of a stream are held up") {
+            runtime::sleep(SIMULATED_ANSWER_DELAY).await;
+        }
+        if written.is_err() {
+            pending.iter_mut().for_each(|pending| pending.answer = Err(UnavailableReason::AuditLogFull.into()));
+        }
+    }
+
+    /// Writes the audit record and returns the answer to send. If the audit log cannot be written, the answer becomes an error, except for
+    /// sealing.
+    pub async fn audit_answer<T>(mut self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
+        self.audited = true;
+        if mutation!(PageAfterAnswer) {
+            return self.planted_bug_audit_after_answering(answer);
+        }
+        let outcome = OutcomeCode::from_result(&answer);
+        let written = match self.write_audit_records(outcome).await {
+            Ok(()) if self.service.config.strict_audit => self.service.audit_log.sync().await,
+            other => other,
+        };
+        if !self.is_seal_operation() && buggify!("an answer is held up") {
+            runtime::sleep(SIMULATED_ANSWER_DELAY).await;
+        }
+        // Checked last: a sync may take long, and the node may be sealed meanwhile.
+        let now = self.service.boottime();
+        let answer = match (written, self.stale_reason_at(now)) {
+            (Err(_), _) if !self.is_seal_operation() => Err(Error::Unavailable(UnavailableReason::AuditLogFull)),
+            (Ok(()) | Err(_), Some(error)) => Err(Error::Unavailable(error)),
+            (Ok(()) | Err(_), None) => answer,
+        };
+        self.observe_latency(now);
+        Audited { answer, recorded_outcome: outcome }
+    }
+
+    /// As [`RequestContext::audit_answer`], with an error message that names the caller or the key.
+    pub async fn finish<T>(self, answer: Result<T, Error>) -> Result<T, ServiceError> {
+        let answer = answer.map_err(|error| match error {
+            Error::Unavailable(reason) => self.service.name_expired_peer_certificate(reason).into(),
+            other => other,
+        });
+
+        let message = match &answer {
+            Err(Error::Denied) => {
+                let keys = self.state.lock().keys.names.clone();
+                self.caller().ok().map(|caller| self.service.denial_message(caller, self.operation, &keys))
+            }
+            Err(Error::InvalidRequest(refused)) => self.error_message_with_key_name(refused),
+            Ok(_) | Err(_) => None,
+        };
+        self.audit_answer(answer).await.into_inner().map_err(|error| {
+            // If writing the audit record failed, the error is a different one, and `message` does not describe it.
+            ServiceError {
+                detailed_message: message.filter(|_| matches!(error, Error::Denied | Error::InvalidRequest(_))),
+                error,
+            }
+        })
+    }
+
+    /// Measures how long the request took until `now`.
+    fn observe_latency(&self, now: Duration) {
+        if let Some(arrived_at) = self.arrived_at {
+            self.service.metrics.observe_duration(self.operation, now.saturating_sub(arrived_at));
+        }
+    }
+
+    /// For a planted bug: the answer is sent before the record is written.
+    fn planted_bug_audit_after_answering<T>(self, answer: Result<T, Error>) -> Audited<Result<T, Error>> {
+        let answer = self.stale_reason().map_or(answer, |error| Err(Error::Unavailable(error)));
+        let outcome = OutcomeCode::from_result(&answer);
+        runtime::spawn(async move {
+            runtime::sleep(LATE_RECORD_DELAY).await;
+            // The answer is already sent, so an error cannot be returned.
+            let _ = self.write_audit_records(outcome).await;
+        });
+        Audited { answer, recorded_outcome: outcome }
+    }
+
+    /// Shares one write to the file with other requests: a write costs as much as an encryption.
+    async fn write_audit_records(&self, outcome: OutcomeCode) -> Result<(), AuditLogFailed> {
+        self.service.audit_log.write_rate_limited(self.build_audit_records(outcome), self.service.boottime()).await?;
+        // The intent is resolved only if the transaction was certainly accepted. Otherwise it stays in the ledger, and
+        // is checked when the node opens again.
+        let proposed = self.state.lock().proposed;
+        if let (Some((txn, _)), OutcomeCode::Ok) = (proposed, outcome) {
+            self.service.audit_log.resolved_intents.lock().add(ResolvedIntent::ByTxn(txn));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for RequestContext {
+    fn drop(&mut self) {
+        if self.audited {
+            return;
+        }
+        if let Some(handover) = self.state.get_mut().handover.take() {
+            let mut moved =
+                RequestContext::new(self.service.clone(), self.origin.clone(), self.operation, self.arrived_at);
+            std::mem::swap(&mut moved.state, &mut self.state);
+            // If the task is gone, the moved request is dropped here, and recorded as below.
+            drop(handover.send(moved));
+        } else {
+            let late: Result<(), Error> = Err(UnavailableReason::Deadline.into());
+            self.service.audit_log.write_for_abandoned_request(
+                self.build_audit_records(OutcomeCode::from_result(&late)),
+                self.service.boottime(),
+            );
+            self.observe_latency(self.service.boottime());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

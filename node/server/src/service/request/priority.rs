@@ -1,0 +1,48 @@
+//! Which callers come first when a listener is short of connections or requests, or the disk is short of space.
+
+use crate::service::Service;
+use claviger_core::name::IdentityKind;
+use claviger_core::policy::{AccessRule, AllowedCallers, Caller, Operation};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// A workload without grants, or a denied certificate. A sealed node reads no grants, so there this is every workload.
+    NoRights,
+    /// Also Claviger's own identities without rights: an issuer's refresher needs none, and a mesh cannot issue their names.
+    Normal,
+    /// Must be able to seal and open the node during a flood.
+    ClusterRole,
+}
+
+impl Service {
+    /// True if the call is served while the disk has only its reserve left. This authorizes nothing.
+    pub(super) fn may_use_disk_reserve(&self, caller: &Caller, operation: Operation) -> bool {
+        use AllowedCallers::{KeyUsers, ObjectUsers, ReEncrypters, Users};
+
+        let Some(rule) = AccessRule::for_operation(operation) else { return false };
+        let uses_key = matches!(rule.callers, Users(_) | ReEncrypters | KeyUsers | ObjectUsers(_));
+        // These ask for the status, or come with a share. An issuer's refresher is a program that writes.
+        let is_for_anyone = rule.needs_no_right() && operation != Operation::SetIssuerKeys;
+
+        !uses_key && (is_for_anyone || self.priority_of(caller) == Priority::ClusterRole)
+    }
+
+    /// By this node's own records, so that it needs no quorum. This authorizes nothing.
+    pub fn priority_of(&self, caller: &Caller) -> Priority {
+        let (view, opened) = (self.ledger.view(), self.seal.unsealed_keys().ok());
+        let rights = self.authorizer.rights_of(caller, &view, opened.as_deref());
+        let Some(rights) = rights.ok().filter(|rights| rights.barred_reason().is_none()) else {
+            return Priority::NoRights;
+        };
+        let kind = caller.id().as_identity().map(|identity| identity.kind);
+        // Custodians consent to a restore before the node has a record of them.
+        let may_consent = kind == Some(IdentityKind::Custodian) && view.newest_config().is_none();
+        if rights.has_cluster_role() || may_consent {
+            Priority::ClusterRole
+        } else if kind.is_some() || rights.has_any_rights() {
+            Priority::Normal
+        } else {
+            Priority::NoRights
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Lets the other protocols use keys without a round trip to the leader, if `[protocols] allow_stale_ms` is set.
+//!
+//! Their clients can send no minimum revision. So a refusal is never final until a linearizable read confirms it: the key, its version
+//! or the right may be newer than this node's records.
+
+use crate::service::{ReadOptions, RequestContext, Service};
+use claviger_core::error::Error;
+use claviger_core::name::KeyName;
+use claviger_core::policy::Operation;
+
+/// Leaves out `GetKey`, because tools read a key's state and then write it back. Leaves out `ReEncrypt`, because its callers rely on
+/// getting the newest version, and then retire the older ones. `GetObject` counts only in [`Service::get_object_before_use`].
+pub(crate) fn may_read_stale(operation: Operation) -> bool {
+    use Operation::*;
+    let uses_key = matches!(
+        operation,
+        Encrypt | Decrypt | BatchEncrypt | BatchDecrypt | GenerateDataKey | Sign | SignVersion | Verify | Decapsulate
+    );
+    uses_key || matches!(operation, GetPublicKey | EncryptRaw | DecryptRaw | MacRaw | ExportObject | GetObject)
+}
+
+/// The read options for each attempt of one call.
+pub(in crate::service) struct ReadAttempts {
+    requested: ReadOptions,
+    /// What the node's setting allows. 0 after a refusal.
+    allow_stale_ms: u32,
+}
+
+impl ReadAttempts {
+    pub(in crate::service) fn new(ctx: &RequestContext, requested: ReadOptions) -> Self {
+        // The AWS API asks for a stale read after it has resolved an alias with a read index. That view needs no second attempt.
+        ReadAttempts { requested, allow_stale_ms: if requested.allow_stale_ms == 0 { ctx.allow_stale_ms } else { 0 } }
+    }
+
+    pub(in crate::service) fn options(&self) -> ReadOptions {
+        ReadOptions { allow_stale_ms: self.requested.allow_stale_ms.max(self.allow_stale_ms), ..self.requested }
+    }
+
+    /// True if newer records may lift one of these errors. The next attempt is then linearizable.
+    pub(in crate::service) fn must_repeat<'a>(&mut self, errors: impl IntoIterator<Item = &'a Error>) -> bool {
+        let is_refusal = |error: &Error| !matches!(error, Error::Unavailable(_) | Error::Internal(_));
+        let must_repeat = self.allow_stale_ms > 0 && errors.into_iter().any(is_refusal);
+        if must_repeat {
+            self.allow_stale_ms = 0;
+        }
+        must_repeat
+    }
+}
+
+impl Service {
+    /// For a request that names the version which it expects to encrypt. If this node's records have another primary version, waits
+    /// until they are current, so that a stale read does not miss a rotation. Does nothing for version 0.
+    pub async fn await_primary_version(&self, ctx: &RequestContext, name: &KeyName, version: u32) -> Result<(), Error> {
+        if ctx.allow_stale_ms == 0 || version == 0 {
+            return Ok(());
+        }
+        // Boxed, so that the futures of all other requests stay small.
+        Box::pin(async {
+            if self.inspect_key(ctx, name, |key| key.primary != version).await? == Some(true) {
+                ctx.await_freshness(ReadOptions::default()).await.inspect_err(|_| ctx.set_audited_key(name))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+}
