@@ -118,7 +118,9 @@ impl BackgroundTasks {
             return;
         }
         *next_index = own.index + self.timings.checkpoint_entries;
-        let (index, shared, local) = (own.index, own.shared, own.local);
+        let index = own.index;
+        let shared = own.shared;
+        let local = own.local;
         tracing::error!(
             index,
             %shared,

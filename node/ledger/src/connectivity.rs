@@ -103,7 +103,8 @@ impl Connectivity {
 
     /// True if a member has neither answered nor called for some seconds. Callers need not wait long for it.
     pub fn is_silent(&self, node: NodeId) -> bool {
-        let (now, connections) = (runtime::now(), self.connections.lock());
+        let now = runtime::now();
+        let connections = self.connections.lock();
         let last_sign =
             connections.get(&node).map(|both| both.outbound.last.max(both.inbound.last).max(both.refused_at));
         last_sign.is_some_and(|at| now - at > LOST_AFTER)

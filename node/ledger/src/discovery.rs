@@ -293,7 +293,8 @@ impl Discovery {
         base: ConfigChain,
         report: &mut PeerReport,
     ) -> Result<Option<NewerChain>, PeerCallFailed> {
-        let (mut chain, mut fetched) = (base.clone(), Vec::new());
+        let mut chain = base.clone();
+        let mut fetched = Vec::new();
         for _ in 0..PAGES_MAX {
             let (from, reply) =
                 self.fetch_config_page(address, lineage, base.config_count() + fetched.len() as u64).await?;
@@ -446,7 +447,8 @@ impl Discovery {
     /// Proves the cluster's config, as far as this node has verified it.
     pub fn cluster_proof(&self) -> Option<ClusterProof> {
         let chain = self.peers.newest_chain();
-        let (signed_genesis, member_list) = (chain.signed_genesis()?.clone(), chain.member_list()?.clone());
+        let signed_genesis = chain.signed_genesis()?.clone();
+        let member_list = chain.member_list()?.clone();
         let configs = self.configs_in_range(0, chain.config_count());
         let audit_heads = self.audit_heads(&member_list);
         (configs.len() as u64 == chain.config_count()).then_some(ClusterProof {

@@ -132,7 +132,8 @@ impl DivergenceCheck {
         let mut is_retry = false;
         while let Ok(sign) = signs.wait_for(|own| *own).await {
             if !is_retry {
-                let (index, witness) = (sign.index, sign.witness.map(|node| node.0));
+                let index = sign.index;
+                let witness = sign.witness.map(|node| node.0);
                 tracing::warn!(
                     index,
                     witness,

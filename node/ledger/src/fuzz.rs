@@ -33,7 +33,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let stored = StoredMembership::new(Some(sample_log_id(9)), sample_membership());
     let leads = Some(Vote::new_committed(3, 2).to_wire());
     let offer = pb::SnapshotOffer { vote: leads, header: vec![1; 300].into(), anew: true };
-    let (image, part, digest) = (vec![2; 32].into(), vec![3; 40].into(), vec![4; 32].into());
+    let image = vec![2; 32].into();
+    let part = vec![3; 40].into();
+    let digest = vec![4; 32].into();
     let part = pb::SnapshotPart { vote: leads, image, part, digest };
     let frame = |body| pb::RaftRequest { envelope: Some(sample_envelope()), body: Some(body) }.encode_to_vec();
     vec![

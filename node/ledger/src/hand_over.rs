@@ -58,7 +58,9 @@ impl HandOver {
         if !self.has_other_voters() {
             return Err(LedgerUnavailable::NoQuorum);
         }
-        let (deadline, mut changes, mut has_begun) = (runtime::now() + limit, self.raft.server_metrics(), false);
+        let deadline = runtime::now() + limit;
+        let mut changes = self.raft.server_metrics();
+        let mut has_begun = false;
         while !self.does_another_node_lead() {
             if deadline.remaining().is_zero() {
                 return Err(LedgerUnavailable::NoQuorum);
@@ -83,7 +85,8 @@ impl HandOver {
             let mut batch = Batch::default();
             batch.delete(Space::Node, PROBE_KEY);
             // If this write fails, so does the next write to the log, which halts the node.
-            let (began, mut probe) = (runtime::now(), self.disk.write(batch));
+            let began = runtime::now();
+            let mut probe = self.disk.write(batch);
             if runtime::timeout(HANGS_AFTER, &mut probe).await.is_err() {
                 tracing::warn!("the disk of this leader has not completed a write for {HANGS_AFTER:?}");
                 select(probe, pin!(self.leave_lead_to_faster_voter())).await;

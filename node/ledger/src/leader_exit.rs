@@ -60,7 +60,8 @@ impl LeaderExitWatch {
         let mut metrics = self.raft.server_metrics();
         loop {
             let vote = metrics.borrow_and_update().vote;
-            let (replaced, watch) = (pin!(metrics.wait_until(move |now| now.vote != vote)), pin!(self.watch(vote)));
+            let replaced = pin!(metrics.wait_until(move |now| now.vote != vote));
+            let watch = pin!(self.watch(vote));
             if select(replaced, watch).await.factor_first().0.is_err() {
                 return;
             }
@@ -99,7 +100,8 @@ impl LeaderExitWatch {
     }
 
     async fn campaign(&self, vote: Vote) {
-        let (me, leader) = (self.peers.own_node_id().0, vote.leader_id.node_id);
+        let me = self.peers.own_node_id().0;
+        let leader = vote.leader_id.node_id;
         let sets =
             self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
         let voters: BTreeSet<u64> = sets.iter().flatten().copied().filter(|voter| *voter != leader).collect();

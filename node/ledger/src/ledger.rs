@@ -175,7 +175,8 @@ impl Ledger {
         stall: Duration,
         deadline: Duration,
     ) -> Result<AppliedPosition, LedgerUnavailable> {
-        let (leader, deadline) = (runtime::now() + stall.min(deadline), runtime::now() + deadline);
+        let leader = runtime::now() + stall.min(deadline);
+        let deadline = runtime::now() + deadline;
         let mut pause = RETRY_PAUSE_MIN;
         let confirmed = loop {
             let mut changes = match runtime::timeout_at(leader, self.0.read_index.join_and_await_next_round()).await {
@@ -313,8 +314,10 @@ impl Ledger {
     }
 
     pub fn metrics(&self) -> LedgerMetrics {
-        let (raft, view) = (self.raft_metrics_with_newest_leader(), self.view());
-        let (applied, initialized) = (view.applied_position().index, view.newest_config().is_some());
+        let raft = self.raft_metrics_with_newest_leader();
+        let view = self.view();
+        let applied = view.applied_position().index;
+        let initialized = view.newest_config().is_some();
         LedgerMetrics::from_raft_metrics(&raft, &self.0.shared_state.counters, applied, initialized, |index| {
             self.0.log.entry_age(index)
         })

@@ -136,7 +136,8 @@ fn next_membership_step(
     current: &CurrentMembership,
     leader: NodeId,
 ) -> Option<MembershipStep> {
-    let (wanted, present) = (member_list.voters(), member_list.voters_and_learners());
+    let wanted = member_list.voters();
+    let present = member_list.voters_and_learners();
     if let Some(node) = present.difference(&current.nodes).next() {
         return Some(MembershipStep::Add(*node));
     }

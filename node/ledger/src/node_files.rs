@@ -248,7 +248,8 @@ fn encode_announcements(announced: &[AddressAnnouncement]) -> Vec<u8> {
 }
 
 fn encode_chain(newer_chain: &NewerChain) -> Vec<u8> {
-    let (signed_genesis, member_list) = (newer_chain.chain.signed_genesis(), newer_chain.chain.member_list());
+    let signed_genesis = newer_chain.chain.signed_genesis();
+    let member_list = newer_chain.chain.member_list();
     let (signed_genesis, member_list) =
         signed_genesis.zip(member_list).expect("a chain that was proven begins and ends");
     let mut w = Writer::default();

@@ -128,7 +128,8 @@ impl OldKeyRemover {
     }
 
     async fn compact_until_it_succeeds(&self) {
-        let (mut next_warning, mut retry_pause) = (runtime::now(), self.quiet_period);
+        let mut next_warning = runtime::now();
+        let mut retry_pause = self.quiet_period;
         while let Err(failed) = self.disk.compact().await {
             if mutation!(CompactionFailureIgnored) {
                 return;

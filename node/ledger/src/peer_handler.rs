@@ -243,7 +243,8 @@ impl LedgerFrameHandler {
         if !self.is_current_leaders_vote(from, &vote)? {
             return Ok(self.newer_vote_reply());
         }
-        let (last, lineage) = (offered_last_log_id(&offer)?, self.peers.lineage());
+        let last = offered_last_log_id(&offer)?;
+        let lineage = self.peers.lineage();
         self.check_against_committed(from, &vote, Some(last), std::iter::empty())?;
         if self.installer.is_snapshot_already_durable(vote, last).await? {
             return Ok(pb::SnapshotReply { vote: Some(vote.to_wire()), held: true, ..Default::default() });

@@ -306,7 +306,8 @@ impl Peers {
     /// Announcements of the members in the newest member list.
     pub fn active_member_announcements(&self) -> Vec<AddressAnnouncement> {
         let present = self.member_list().map(|member_list| member_list.voters_and_learners()).unwrap_or_default();
-        let (announced, own) = (self.announced.read(), self.own_announcement.read());
+        let announced = self.announced.read();
+        let own = self.own_announcement.read();
         announced
             .values()
             .chain(own.iter())

@@ -294,7 +294,8 @@ impl Proposer {
 
     fn dequeue_txns_for_batch(&self) -> Vec<QueuedTxn> {
         let mut queue = self.queue.lock();
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = queue.first_entry() {
             bytes += next.get().bytes;
             if taken.len() == BATCH_TXNS_MAX || bytes > BATCH_BYTES_MAX - BATCH_MARGIN_BYTES {
@@ -312,7 +313,9 @@ impl Proposer {
         let txn_signer = self.signer.read().clone()?;
         let view = self.shared_state.view.read().clone();
         let head = &view.newest_config()?.config;
-        let (lineage, generation, signer) = (head.lineage, head.generation, head.txn_key.number);
+        let lineage = head.lineage;
+        let generation = head.generation;
+        let signer = head.txn_key.number;
         txn_signer.sign(TxnBatch { lineage, generation, author: self.peers.own_node_id(), signer, txns })
     }
 

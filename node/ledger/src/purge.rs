@@ -60,7 +60,8 @@ impl PurgeBounds {
     /// The first index to keep. The log that a node needs is kept only while it fits `most`, or is no longer than what was already sent to the
     /// node.
     fn first_index_to_keep(&self, log_size: &LogSize, needs: &[LogNeed]) -> u64 {
-        let (usual, most) = (log_size.first_index_that_fits(self.usual), log_size.first_index_that_fits(self.most));
+        let usual = log_size.first_index_that_fits(self.usual);
+        let most = log_size.first_index_that_fits(self.most);
         let worth =
             |need: &LogNeed| log_size.first_index_that_fits(LogExtent { entries: u64::MAX, bytes: need.sent_bytes });
         let near = needs.iter().filter(|need| need.index >= most.min(worth(need)));

@@ -211,7 +211,8 @@ impl ReadIndex {
 
     /// Runs one round, and gives its result to the requests in it.
     async fn run_round_and_notify(self: Arc<Self>, waiting: Vec<RoundWaiter>) {
-        let (leader_changes, started_at) = (self.subscribe_leader_changes(), self.clock.boottime());
+        let leader_changes = self.subscribe_leader_changes();
+        let started_at = self.clock.boottime();
         let index = runtime::timeout(self.round_limit, self.fetch_read_index()).await.ok().flatten();
         self.last_round_failed.store(index.is_none(), Ordering::Relaxed);
         for waiter in waiting {
@@ -246,7 +247,8 @@ impl ReadIndex {
         }
         let vote = self.own_leader_vote()?;
         let read = self.highest_visible_index(&vote)?;
-        let (me, sets) = (self.peers.own_node_id(), self.voter_sets());
+        let me = self.peers.own_node_id();
+        let sets = self.voter_sets();
         let followed = match &sets[..] {
             [voters] if voters.contains(&me) => {
                 let others = voters.iter().copied().filter(|voter| *voter != me).collect();
@@ -259,8 +261,8 @@ impl ReadIndex {
 
     /// True if `needed` of these voters follow this leader. Asks only that many, unless too few have confirmed recently.
     async fn do_enough_voters_follow(&self, mut voters: Vec<NodeId>, needed: usize, vote: Vote) -> bool {
-        let (ask_all_rounds_left, rounds) =
-            (self.ask_all_rounds_left.load(Ordering::Relaxed), self.rounds.fetch_add(1, Ordering::Relaxed));
+        let ask_all_rounds_left = self.ask_all_rounds_left.load(Ordering::Relaxed);
+        let rounds = self.rounds.fetch_add(1, Ordering::Relaxed);
         if ask_all_rounds_left == 0 && !voters.is_empty() {
             let first = (rounds / ROUNDS_PER_FIRST_VOTER) % voters.len();
             voters.rotate_left(first);

@@ -49,7 +49,8 @@ pub(crate) async fn store_mandate(disk: &dyn Disk, signed: SignedMandate) -> Res
     let same = |stored_mandate: StoredMandate| {
         stored_mandate.carried_out && stored_mandate.signed.mandate.generation == signed.mandate.generation
     };
-    let (carried_out, mut batch) = (before.is_some_and(same), Batch::default());
+    let carried_out = before.is_some_and(same);
+    let mut batch = Batch::default();
     put_mandate(&StoredMandate { carried_out, signed }, &mut batch);
     disk.write(batch).await
 }

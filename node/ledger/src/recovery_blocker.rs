@@ -103,7 +103,8 @@ impl Discovery {
         end: Option<SnapshotLogId>,
         stay: &BTreeSet<NodeId>,
     ) -> Option<RecoveryBlocker> {
-        let (lineage, before) = (chain.lineage()?, self.own_cluster_state_report(own));
+        let lineage = chain.lineage()?;
+        let before = self.own_cluster_state_report(own);
         let addresses = self
             .peers
             .nodes_with_known_address()
@@ -119,8 +120,10 @@ impl Discovery {
             .map(|answer| answer.node);
         *self.member_answers.lock() = answers;
         let active_mandate = self.peers.pending_mandate().map(|signed| &signed.mandate);
-        let (generation, length) = (chain.generation(), chain.config_count());
-        let (node, own) = (self.peers.own_node_id(), [before, self.own_cluster_state_report(own)]);
+        let generation = chain.generation();
+        let length = chain.config_count();
+        let node = self.peers.own_node_id();
+        let own = [before, self.own_cluster_state_report(own)];
         let candidate = RecoveryCandidate {
             node,
             own,
@@ -169,10 +172,8 @@ impl Discovery {
     fn own_cluster_state_report(&self, own: VerifyingKey) -> ClusterStateReport {
         let (chain, mandated, log_end) = self.chain_mandate_and_log_end();
         let from = PeerCertificate { key: own, claimed_id: self.peers.own_node_id() };
-        let (held, leader) = (
-            self.log.contains_entry(&log_id_from_header_form(&log_end)),
-            recently_heard_leader(self.last_heard_leader()),
-        );
+        let held = self.log.contains_entry(&log_id_from_header_form(&log_end));
+        let leader = recently_heard_leader(self.last_heard_leader());
         ClusterStateReport {
             from,
             generation: chain.generation(),
@@ -200,10 +201,8 @@ impl Discovery {
         if self.peers.member(from.claimed_id).is_some_and(|member| member.key == from.key) {
             self.leaders.record_committed_index(committed_index);
         }
-        let (held, leader) = (
-            self.log.contains_entry(&log_id_from_header_form(&log_end)),
-            recently_heard_leader((leader, leader_ms_ago)),
-        );
+        let held = self.log.contains_entry(&log_id_from_header_form(&log_end));
+        let leader = recently_heard_leader((leader, leader_ms_ago));
         Ok(ClusterStateReport { from, generation, mandated, length, log_end, held, leader })
     }
 }
@@ -233,8 +232,8 @@ fn find_blocker_in_reports(
     let is_verified_member = |report: &&ClusterStateReport| {
         member_list.member(report.from.claimed_id).is_some_and(|member| member.key == report.from.key)
     };
-    let (voters, reached) =
-        (member_list.voters(), reports.iter().filter(is_verified_member).map(|report| report.from.claimed_id));
+    let voters = member_list.voters();
+    let reached = reports.iter().filter(is_verified_member).map(|report| report.from.claimed_id);
     let reached: BTreeSet<NodeId> = voters.intersection(&reached.collect()).copied().filter(|n| *n != node).collect();
     let is_most = |count: usize| count > voters.len() / 2;
     let with_this_one = reached.len() + usize::from(voters.contains(&node));

@@ -97,7 +97,9 @@ impl LedgerRig {
     }
 
     fn with_timings(timings: LedgerTimings) -> LedgerRig {
-        let (disk, fatals, entropy) = (Arc::default(), Arc::default(), Arc::new(IncrementingEntropy(AtomicU8::new(1))));
+        let disk = Arc::default();
+        let fatals = Arc::default();
+        let entropy = Arc::new(IncrementingEntropy(AtomicU8::new(1)));
         LedgerRig { node: NodeId(1), disk, entropy, fatals, timings, network: Arc::default(), configured: [1].into() }
     }
 
@@ -239,7 +241,8 @@ fn roles_audit_heads_and_checkpoints_are_stored_before_their_answer() {
             let before = stored_summary();
             let outcome = match table.map(|table| RecordKey::from_number(table, 1)) {
                 Some(key) => {
-                    let (preconditions, puts) = (vec![Precondition::Exact(key, 0)], vec![Put { key, value: vec![id] }]);
+                    let preconditions = vec![Precondition::Exact(key, 0)];
+                    let puts = vec![Put { key, value: vec![id] }];
                     ledger.propose(Txn { preconditions, puts, ..empty_txn(&ledger, id) }, LIMIT).await
                 }
                 None => ledger.propose_checkpoint(LIMIT).await,
@@ -255,7 +258,8 @@ fn only_one_of_two_concurrent_geneses_is_pinned_and_stored() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
         let ledger = rig.start_uninitialized_with_signer().await;
-        let (one, two) = (test_genesis(), Genesis { nonce: [8; 32], ..test_genesis() });
+        let one = test_genesis();
+        let two = Genesis { nonce: [8; 32], ..test_genesis() };
         let (first, second) = futures_util::join!(ledger.pin_genesis(&one), ledger.pin_genesis(&two));
         assert_eq!((first.is_ok(), second), (true, Err(PinRefused::OtherGenesis)));
         assert_eq!(ledger.pinned_genesis(), Some(one.clone()));
@@ -445,7 +449,8 @@ fn start_fails_on_a_log_with_a_gap_or_a_misplaced_entry() {
         }
         ledger.shutdown().await;
         let entries = || rig.disk.scan(Space::Log, &[], None, 100).unwrap();
-        let (held, place) = (entries(), |index: usize| (Space::Log, entries()[index].0.clone()));
+        let held = entries();
+        let place = |index: usize| (Space::Log, entries()[index].0.clone());
         assert!(held.len() > 5, "the first membership, a blank entry, and five batches");
         for index in 1..held.len() - 1 {
             let at = place(index);
@@ -477,7 +482,8 @@ fn start_fails_if_tables_are_older_than_their_watermark() {
         }
         runtime::sleep(Duration::from_secs(1)).await;
         ledger.shutdown().await;
-        let (now, marks) = (rig.disk.pairs.lock().0.clone(), rig.disk.files.lock()["mark-1"].clone());
+        let now = rig.disk.pairs.lock().0.clone();
+        let marks = rig.disk.files.lock()["mark-1"].clone();
         rig.disk.pairs.lock().0 = then;
         let before = rig.disk.pairs.lock().0.clone();
         let refused = rig.try_start_without_signer().await.err();
@@ -530,7 +536,8 @@ fn refuses_a_feature_level_of_a_newer_release_and_names_it() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
         let ledger = rig.start_initialized().await;
-        let (newer, key) = (FeatureLevel(FeatureLevel::SUPPORTED.0 + 1), FeatureLevel::record_key());
+        let newer = FeatureLevel(FeatureLevel::SUPPORTED.0 + 1);
+        let key = FeatureLevel::record_key();
         let raise = Txn {
             preconditions: vec![Precondition::Exact(key, 0)],
             puts: vec![Put { key, value: newer.to_bytes() }],

@@ -239,7 +239,8 @@ fn parse_last_watermark(bytes: &[u8]) -> Option<(Option<DurableWatermark>, usize
     if bytes.len() > FILE_BYTES_MAX + WATERMARK_BYTES {
         return None;
     }
-    let (mut last, mut whole) = (None::<DurableWatermark>, 0);
+    let mut last = None::<DurableWatermark>;
+    let mut whole = 0;
     for piece in bytes.chunks(WATERMARK_BYTES) {
         let mark = DurableWatermark::from_bytes(piece).ok();
         let follows = |mark: &DurableWatermark| last.is_none_or(|last| last.number + 1 == mark.number);

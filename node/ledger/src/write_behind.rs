@@ -129,7 +129,8 @@ impl Disk for WriteBehindDisk {
             None => DiskChange::Delete(*space, key.clone()),
         };
         let written = self.disk.write(Batch(held.map(to_change).chain(batch.0).collect()));
-        let (end, shared) = (layers.first + layers.unconfirmed.len(), self.layers.clone());
+        let end = layers.first + layers.unconfirmed.len();
+        let shared = self.layers.clone();
         (layers.first_held, layers.held_since) = (end, None);
         Box::pin(async move {
             written.await?;
@@ -149,7 +150,8 @@ impl Disk for WriteBehindDisk {
     }
 
     fn compact(&self) -> BoxFuture<'static, Result<(), CompactionFailed>> {
-        let (flushed, disk) = (self.flush(), self.disk.clone());
+        let flushed = self.flush();
+        let disk = self.disk.clone();
         Box::pin(async move {
             flushed.await?;
             disk.compact().await
@@ -233,7 +235,8 @@ mod tests {
         let mut batch = Batch::default();
         for step in 0..5 {
             let mixed = (number * 5 + step).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-            let (space, key) = ([Space::Records, Space::Machine][mixed as usize % 2], vec![(mixed / 2 % 12) as u8]);
+            let space = [Space::Records, Space::Machine][mixed as usize % 2];
+            let key = vec![(mixed / 2 % 12) as u8];
             match mixed / 24 % 3 {
                 0 => batch.delete(space, key),
                 _ => batch.put(space, key, mixed.to_be_bytes().to_vec()),
@@ -254,9 +257,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn held_batches_are_readable_at_once_and_reach_the_disk_before_the_next_write() {
         let memory = Arc::new(MemoryDisk::default());
-        let (disk, mut expected, mut views) = (WriteBehindDisk::new(memory.clone()), MemoryPairs::default(), vec![]);
+        let disk = WriteBehindDisk::new(memory.clone());
+        let mut expected = MemoryPairs::default();
+        let mut views = vec![];
         for number in 0..200 {
-            let (batch, stored_before) = (numbered_batch(number), memory.pairs.lock().clone());
+            let batch = numbered_batch(number);
+            let stored_before = memory.pairs.lock().clone();
             expected.apply(batch.clone());
             match if number % 7 == 6 { Err(batch) } else { disk.try_hold(batch) } {
                 Ok(()) => assert_same_content(&*memory, &stored_before),

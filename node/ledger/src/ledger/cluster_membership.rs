@@ -49,7 +49,8 @@ impl Ledger {
 
     /// Pins a genesis durably. Pinning the same one again succeeds. Until then this node refuses all frames of peers.
     pub async fn pin_genesis(&self, genesis: &Genesis) -> Result<Lineage, PinRefused> {
-        let (parts, genesis) = (self.0.clone(), genesis.clone());
+        let parts = self.0.clone();
+        let genesis = genesis.clone();
         run_uncancellable(async move { parts.pin_genesis(genesis).await }).await
     }
 

@@ -61,7 +61,8 @@ impl Ledger {
         let state_copy = StateCopy::read_current_from_disk(&*env.disk).map_err(load_error_to_start_error)?;
         let machine = StateMachine::load_and_verify(&state_copy.reader(env.disk.pin_view()), lineage)
             .map_err(load_error_to_start_error)?;
-        let (disk, chunk_bytes) = (write_behind.clone(), config.timings.snapshot_chunk_bytes);
+        let disk = write_behind.clone();
+        let chunk_bytes = config.timings.snapshot_chunk_bytes;
         let store = StateMachineStore::open(disk, log.clone(), machine, observer, halt.clone(), chunk_bytes)
             .map_err(load_error_to_start_error)?;
         if log.last_purged() > store.last_applied() {
@@ -70,7 +71,9 @@ impl Ledger {
         let shared_state = store.shared_state();
         let snapshot_receiver =
             SnapshotReceiver::open(env.disk.clone(), shared_state.clone()).await.map_err(StartFailed::Disk)?;
-        let (node, disk, addresses) = (config.node, files.disk_id(), config.addresses.clone());
+        let node = config.node;
+        let disk = files.disk_id();
+        let addresses = config.addresses.clone();
         let own = (node, disk, config.feature_level);
         let peers =
             Peers::new(own, env.network.clone(), addresses, files.pinned_genesis(), mandate, shared_state.clone());
@@ -170,7 +173,9 @@ impl LedgerParts {
             unknown_node_lock: tokio::sync::Mutex::default(),
             member_answers: Mutex::default(),
         });
-        let (handler_peers, handler_raft, handler_read_index) = (peers.clone(), raft.clone(), read_index.clone());
+        let handler_peers = peers.clone();
+        let handler_raft = raft.clone();
+        let handler_read_index = read_index.clone();
         let handler = LedgerFrameHandler {
             peers: handler_peers,
             raft: handler_raft,
@@ -190,7 +195,9 @@ impl LedgerParts {
             }),
             frames_while_uninitialized: AtomicU64::new(0),
         };
-        let (handler, genesis_lock, tasks) = (Arc::new(handler), tokio::sync::Mutex::default(), Mutex::default());
+        let handler = Arc::new(handler);
+        let genesis_lock = tokio::sync::Mutex::default();
+        let tasks = Mutex::default();
         let installer = handler.installer.clone();
         let hand_over = Arc::new(HandOver { raft: raft.clone(), disk: disk.clone(), installer });
         LedgerParts {
@@ -217,10 +224,15 @@ impl LedgerParts {
     }
 
     fn spawn_tasks(&self) {
-        let (read_index, proposer, background_tasks) =
-            (self.read_index.clone(), self.proposer.clone(), self.background_tasks.clone());
-        let (metrics, log, halt) = (self.raft.metrics(), self.log.clone(), self.halt.clone());
-        let (raft, shared_state, peers) = (self.raft.clone(), self.shared_state.clone(), self.peers.clone());
+        let read_index = self.read_index.clone();
+        let proposer = self.proposer.clone();
+        let background_tasks = self.background_tasks.clone();
+        let metrics = self.raft.metrics();
+        let log = self.log.clone();
+        let halt = self.halt.clone();
+        let raft = self.raft.clone();
+        let shared_state = self.shared_state.clone();
+        let peers = self.peers.clone();
         let reconciler = Arc::new(MembershipReconciler { raft, shared_state, peers });
         let purger = Purger {
             raft: self.raft.clone(),
@@ -285,8 +297,8 @@ async fn open_data_folder_and_log(
         (contents, log) = (FolderContents::read_and_check_identity(config, &**disk)?, open()?);
     }
     let new = DiskId(draw_fresh(&*env.entropy).into_bytes());
-    let (id, abandoned) =
-        (contents.disk_id_and_start_count().map_or(new, |(id, _)| id), contents.is_genesis_abandoned());
+    let id = contents.disk_id_and_start_count().map_or(new, |(id, _)| id);
+    let abandoned = contents.is_genesis_abandoned();
     watermarks
         .create_or_repair_file(id, abandoned || contents.disk_id_and_start_count().is_none())
         .await
@@ -322,8 +334,10 @@ async fn halt_when_raft_stops(
 /// range. openraft adds the leader's lease, which is as long as the longest timeout. The shortest is close to the longest, because a
 /// pre-vote must arrive within it.
 fn election_timeout_range(timings: &LedgerTimings) -> Range<u64> {
-    let (least, most) = (timings.election_min_ms, timings.election_max_ms);
-    let (middle, spread) = ((least + most) / 2, most.saturating_sub(least) / 6);
+    let least = timings.election_min_ms;
+    let most = timings.election_max_ms;
+    let middle = (least + most) / 2;
+    let spread = most.saturating_sub(least) / 6;
     let longest = (middle + spread) / 2;
     let shortest = (longest - spread).max(timings.heartbeat_ms + 1);
     shortest..longest.max(shortest + 1)

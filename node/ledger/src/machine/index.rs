@@ -127,11 +127,9 @@ mod tests {
 
     #[test]
     fn lookup_at_older_state_never_returns_newer_slots() {
-        let (index, key, other) = (
-            VersionIndex::default(),
-            RecordKey::from_number(Table::AuditHead, 1),
-            RecordKey::from_number(Table::AuditHead, 2),
-        );
+        let index = VersionIndex::default();
+        let key = RecordKey::from_number(Table::AuditHead, 1);
+        let other = RecordKey::from_number(Table::AuditHead, 2);
         let record = IndexSlot { version: 5, content: SlotContent::Record(Digest([0; 32])) };
         index.set(key, record);
         assert!(

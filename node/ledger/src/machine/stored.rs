@@ -108,7 +108,8 @@ impl StateMachine {
         let mut loader =
             StateLoader { feature_level: read_supported_feature_level(disk_reader)?, ..StateLoader::default() };
         loader.load_config_chain(disk_reader)?;
-        let (index, pages) = (loader.index.clone(), Mutex::new(Pages::of_space(disk_reader, Space::Records)));
+        let index = loader.index.clone();
+        let pages = Mutex::new(Pages::of_space(disk_reader, Space::Records));
         // The machine's own entries must be loaded in order, so the first thread takes all of them.
         let untaken = Mutex::new(Some(&mut loader));
         let load = || {
@@ -190,7 +191,8 @@ fn index_and_hash_records(pages: &Mutex<Pages<'_>>, index: &VersionIndex) -> Res
         let Some(page) = pages.lock().next() else { return Ok(hashes) };
         let mut slots = Vec::with_capacity(SCAN_PAIRS);
         for (key, stored) in page? {
-            let (key, (version, value)) = (RecordKey::from_bytes(&key)?, split_version_and_value(&stored)?);
+            let key = RecordKey::from_bytes(&key)?;
+            let (version, value) = split_version_and_value(&stored)?;
             let digest = crypto::sha256(&[value]);
             hashes.add(HashElement::Record { key: &key, version, digest: &digest });
             slots.push((key, IndexSlot { version, content: SlotContent::Record(digest) }));

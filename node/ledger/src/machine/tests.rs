@@ -76,7 +76,8 @@ pub(crate) fn init_txn(countersigner: &SigningKey) -> Txn {
         Put { key: RecordKey::singleton(Table::MemberList), value: member_list },
     ];
     let preconditions = puts.iter().map(|p| Precondition::Exact(p.key, 0)).collect();
-    let (txn_count, decided_at) = (0, UnixMs(0));
+    let txn_count = 0;
+    let decided_at = UnixMs(0);
     Txn { id: TxnId([0xff; 16]), txn_count, decided_at, preconditions, puts, deletes: vec![], effect: Effect::Init }
 }
 
@@ -296,8 +297,8 @@ fn refuses_puts_that_break_the_rules() {
 #[test]
 fn second_of_two_concurrent_configs_gets_a_version_conflict() {
     let mut fixture = MachineFixture::initialized();
-    let (first, second) =
-        (fixture.next_config_txn(|h| h.seal_epoch = 1), fixture.next_config_txn(|h| h.seal_epoch = 1));
+    let first = fixture.next_config_txn(|h| h.seal_epoch = 1);
+    let second = fixture.next_config_txn(|h| h.seal_epoch = 1);
     assert_eq!(fixture.sign_and_apply_txns(vec![first, second]), ["accepted 2", "refused: the record is at 2"]);
 }
 
@@ -352,11 +353,9 @@ fn cancel_succeeds_only_before_the_txn_is_applied() {
 #[test]
 fn reseal_keeps_the_version_and_applies_only_to_sealed_records() {
     let mut fixture = MachineFixture::initialized();
-    let (key, gone, open) = (
-        RecordKey::from_number(Table::Ticket, 1),
-        RecordKey::from_number(Table::Ticket, 2),
-        role_binding_record_key(1),
-    );
+    let key = RecordKey::from_number(Table::Ticket, 1);
+    let gone = RecordKey::from_number(Table::Ticket, 2);
+    let open = role_binding_record_key(1);
     let puts =
         vec![fixture.put_txn(key, 0, b"one"), fixture.put_txn(gone, 0, b"two"), fixture.put_txn(open, 0, b"open")];
     fixture.sign_and_apply_txns(puts);
@@ -379,7 +378,8 @@ fn reseal_keeps_the_version_and_applies_only_to_sealed_records() {
 #[test]
 fn tick_advances_time_only_from_the_current_value() {
     let mut fixture = MachineFixture::initialized();
-    let (before, now) = (UnixMs(1_000_000), UnixMs(1_060_000));
+    let before = UnixMs(1_000_000);
+    let now = UnixMs(1_060_000);
     let tick = fixture.txn_with_effect(Effect::Tick { before, now });
     let rival = fixture.txn_with_effect(Effect::Tick { before, now: UnixMs(1_060_001) });
     let backwards = fixture.txn_with_effect(Effect::Tick { before, now: before });
@@ -498,7 +498,8 @@ fn next_member_list_txn(fixture: &mut MachineFixture, members: Vec<Member>) -> T
 #[test]
 fn refuses_a_member_list_until_raft_membership_has_followed() {
     let first = test_genesis().member_list.members;
-    let (one, nine) = (first[0].node, NodeId(9));
+    let one = first[0].node;
+    let nine = NodeId(9);
     let second =
         Member { node: nine, key: signing_key(9).public_key(), disk: DiskId([9; 16]), role: MemberRole::Voter };
     for (voter_sets, verdict) in [

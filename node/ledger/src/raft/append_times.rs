@@ -53,11 +53,13 @@ mod tests {
     fn an_age_is_exact_to_a_64th_however_long_the_log_grows() {
         let start = runtime::now();
         let at = |index: u64| start + Duration::from_millis(10 * index);
-        let (mut times, last) = (AppendTimes::default(), 100_000);
+        let mut times = AppendTimes::default();
+        let last = 100_000;
         (1..=last).for_each(|index| times.record_append(index, at(index)));
         assert!(times.0.len() < TIMES_MAX);
         for index in [1, 77, 50_000, 99_990, last] {
-            let (true_age, reported) = (at(last) - at(index), times.age(index, at(last)));
+            let true_age = at(last) - at(index);
+            let reported = times.age(index, at(last));
             assert!(
                 reported >= true_age && reported <= true_age + true_age / 60,
                 "{index}: {reported:?}, not {true_age:?}"

@@ -71,8 +71,10 @@ impl RaftLog {
             LogCache { durable_end, durable: last, last, purged, vote, first_batch, log_size, ..LogCache::default() };
         // Append times are not stored, so ages count from this start.
         last.iter().for_each(|last| cache.append_times.record_append(last.index, runtime::now()));
-        let (cache, applied_end) = (Mutex::new(cache), AtomicU64::new(0));
-        let (durable_notify, watermark_notify) = (Notify::new(), Notify::new());
+        let cache = Mutex::new(cache);
+        let applied_end = AtomicU64::new(0);
+        let durable_notify = Notify::new();
+        let watermark_notify = Notify::new();
         Ok(RaftLog(Arc::new(RaftLogState {
             disk,
             halt,
@@ -117,7 +119,8 @@ impl RaftLog {
         batch: &mut Batch,
     ) {
         let term = last.leader_id.term.max(vote.map_or(0, |vote| vote.leader_id.term)) + 1;
-        let (leader_id, index) = (LeaderId { term, node_id: node.0 }, last.index + 1);
+        let leader_id = LeaderId { term, node_id: node.0 };
+        let index = last.index + 1;
         let alone = Membership::new_with_defaults(vec![BTreeSet::from([node.0])], []);
         let entry = Entry { log_id: RaftLogId { leader_id, index }, payload: EntryPayload::Membership(alone) };
         if !log_reaches_last {
@@ -288,9 +291,11 @@ impl RaftLog {
 
     fn read_entries_from_disk(&self, from: u64, to: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = Vec::new();
-        let (mut next, mut bytes) = (from, 0);
+        let mut next = from;
+        let mut bytes = 0;
         while next < to && bytes <= READ_BYTES_MAX / 2 {
-            let (start, end) = (next.to_be_bytes(), to.to_be_bytes());
+            let start = next.to_be_bytes();
+            let end = to.to_be_bytes();
             let pairs = self.0.disk.scan(Space::Log, &start, Some(&end), 16).map_err(|f| self.halt_on_disk_error(f))?;
             if pairs.is_empty() {
                 break;
@@ -504,7 +509,8 @@ impl LogScan {
     fn add_entry(&mut self, at: &[u8], stored: Bytes) -> Result<(), FatalError> {
         let bytes = stored.len();
         let entry: Entry = decode(stored).map_err(damaged_log_error)?;
-        let (id, expected) = (entry.log_id, self.last.map_or(0, |l| l.index + 1));
+        let id = entry.log_id;
+        let expected = self.last.map_or(0, |l| l.index + 1);
         if at != &entry_key(id.index)[..] || id.index != expected || Some(id.leader_id) < self.last.map(|l| l.leader_id)
         {
             return Err(FatalError::Damaged("the order of Raft's log"));

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn cached_entry_does_not_keep_the_receive_buffer_alive() {
-        let (mut cache, read) = (LogCache::default(), Bytes::from(vec![7; 1 << 20]));
+        let mut cache = LogCache::default();
+        let read = Bytes::from(vec![7; 1 << 20]);
         cache.push(Entry { log_id: log_id(1), payload: EntryPayload::Normal(Proposal(read.slice(..8))) }, 8);
         assert!(read.is_unique(), "the receive buffer can be freed");
         let kept = &cache.entries[&1].0.payload;

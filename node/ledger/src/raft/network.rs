@@ -129,7 +129,8 @@ impl RaftClient {
     fn to_rpc_error(&self, action: RPCTypes, timeout: Duration, failed: PeerCallFailed) -> RaftRpcError {
         match failed {
             PeerCallFailed::TimedOut => {
-                let (id, target) = (self.peers.own_node_id().0, self.target.0);
+                let id = self.peers.own_node_id().0;
+                let target = self.target.0;
                 RPCError::Timeout(Timeout { action, id, target, timeout })
             }
             PeerCallFailed::Unreachable | PeerCallFailed::Refused(_) => {
@@ -257,7 +258,8 @@ impl RaftClient {
         snapshot_sender: &SnapshotSender,
         mut chunker: SnapshotChunker,
     ) -> Result<Vote, RaftRpcError> {
-        let (mut theirs, image) = (vote, snapshot_sender.header().snapshot_id());
+        let mut theirs = vote;
+        let image = snapshot_sender.header().snapshot_id();
         while let Some((part, digest)) = chunker.next_part().map_err(|failed| to_unreachable_error(&failed))? {
             let limit = if chunker.is_finished() { SNAPSHOT_CALL_MS } else { CHUNK_CALL_MS };
             let part = pb::SnapshotPart {

@@ -118,7 +118,8 @@ struct ReceivedPart {
 impl SnapshotReceiver {
     /// Continues with the snapshot that was staged before this start, or clears it if it is of no use any more.
     pub async fn open(disk: Arc<dyn Disk>, shared_state: Arc<SharedState>) -> Result<SnapshotReceiver, DiskFailed> {
-        let (stored, staged) = (disk.read(Space::Raft, STAGED_KEY)?, load_staged_snapshot(&*disk)?);
+        let stored = disk.read(Space::Raft, STAGED_KEY)?;
+        let staged = load_staged_snapshot(&*disk)?;
         let applied = shared_state.view.read().0.applied_index;
         let staged = staged.filter(|staged| staged.header.last.index > applied);
         let other = shared_state.state_copies.current().other_copy();
@@ -200,7 +201,8 @@ impl SnapshotReceiver {
             if staged.progress.chunks > 0 {
                 self.0.shared_state.counters.count_snapshot_resumed();
             }
-            let (index, chunks) = (staged.header.last.index, staged.progress.chunks);
+            let index = staged.header.last.index;
+            let chunks = staged.progress.chunks;
             tracing::info!(index, chunks, "receiving a snapshot, from where the transfer broke off");
             return Ok((staged.progress.chunks, staged.progress.digest));
         }

@@ -177,7 +177,8 @@ impl SnapshotChunker {
 
     /// The next pairs, as many as fit one chunk. A pair that is longer than a chunk gets one of its own.
     fn next_chunk_pairs(&self) -> Result<Vec<SnapshotPair>, DiskFailed> {
-        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
         let mut cursor = self.progress.last.clone().unwrap_or((TABLES[0].0, Vec::new()));
         loop {
             let found = self.scan_table_after_key(&cursor)?;

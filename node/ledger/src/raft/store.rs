@@ -393,8 +393,8 @@ impl StateMachineStore {
         }
         let ReceivedSnapshot { mut machine, mut staging } = verified;
         self.mark_disk_feature_level(machine.feature_level()).await?;
-        let (old, new) =
-            (self.shared_state.state_copies.current(), self.shared_state.state_copies.current().other_copy());
+        let old = self.shared_state.state_copies.current();
+        let new = self.shared_state.state_copies.current().other_copy();
         let mut writes = Batch::default();
         let agreed = self.shared_state.machine.lock().state_verification().agreed;
         machine.set_voter_sets(to_voter_sets(&position.membership));
@@ -436,7 +436,8 @@ impl StateMachineStore {
     fn clear_copy_in_background(&self, state_copy: StateCopy) {
         let mut writes = Batch::default();
         state_copy.clear(&mut writes);
-        let (written, halt) = (self.disk.write(writes), self.shared_state.halt.clone());
+        let written = self.disk.write(writes);
+        let halt = self.shared_state.halt.clone();
         runtime::spawn(async move {
             if let Err(failed) = written.await {
                 halt.halt(FatalError::Disk(failed));
@@ -606,7 +607,8 @@ mod tests {
 
     #[test]
     fn position_is_accepted_only_beside_the_state_it_was_stored_with() {
-        let (old, new) = (disk_with_positions(&[7]), disk_with_positions(&[7, 8]));
+        let old = disk_with_positions(&[7]);
+        let new = disk_with_positions(&[7, 8]);
         assert_eq!(StoredLogPosition::read(&new).ok().and_then(|read| read.last).map(|last| last.index), Some(8));
         assert_eq!(
             StoredLogPosition::read(&MemoryPairs::default()).ok().map(|read| read.last_applied_index()),

@@ -8,8 +8,9 @@ use openraft::entry::EntryPayload;
 
 /// The entries after `applied_index`, up to the first one that cannot be read.
 pub(crate) fn read_unapplied_entries(log: &RaftLog, applied_index: u64) -> Vec<UnappliedEntry> {
-    let (mut next, end, mut found) =
-        (applied_index + 1, log.last_log_id().map_or(0, |last| last.index + 1), Vec::new());
+    let mut next = applied_index + 1;
+    let end = log.last_log_id().map_or(0, |last| last.index + 1);
+    let mut found = Vec::new();
     while next < end {
         let entries = log.read_entries_up_to_byte_limit(next, end).unwrap_or_default();
         if entries.first().is_none_or(|first| first.log_id.index != next) {

@@ -101,7 +101,8 @@ fn blocker_for_region_with_member_list(
 
 #[test]
 fn region_may_recover_if_all_its_nodes_answer_and_none_is_ahead() {
-    let (five, six) = (report_from(5, 10), report_from(6, 9));
+    let five = report_from(5, 10);
+    let six = report_from(6, 9);
     assert_eq!(blocker_for_learner_region(false, &[five.clone(), six.clone()]), None);
     assert_eq!(
         blocker_for_learner_region(false, std::slice::from_ref(&five)),
@@ -194,10 +195,14 @@ fn returning_voter_blocks_recovery() {
 fn refuses_recovery_while_another_node_still_hears_a_leader() {
     let mut members: Vec<Member> = (1..=5).map(voter).collect();
     members[3..].iter_mut().for_each(|member| member.role = MemberRole::Learner);
-    let (member_list, end, stay) = (MemberList::initial(members), Some(report_from(4, 10).log_end), BTreeSet::new());
+    let member_list = MemberList::initial(members);
+    let end = Some(report_from(4, 10).log_end);
+    let stay = BTreeSet::new();
     let blocker = |leader| {
         let own = [report_from(4, 10), report_from(4, 10)];
-        let (node, member_list, stay) = (NodeId(4), &member_list, &stay);
+        let node = NodeId(4);
+        let member_list = &member_list;
+        let stay = &stay;
         let candidate =
             RecoveryCandidate { node, own, generation: 1, length: 4, end, member_list, active_mandate: None, stay };
         find_blocker_in_reports(&candidate, vec![ClusterStateReport { leader, ..report_from(5, 10) }])
@@ -245,8 +250,10 @@ fn any_reachable_voter_blocks_recovery_from_a_snapshot() {
 fn reachable_learner_blocks_recovery_from_a_snapshot() {
     let mut members = [1, 2, 3, 4].map(voter);
     members[3].role = MemberRole::Learner;
-    let (member_list, stay) = (MemberList::initial(members.into()), BTreeSet::new());
-    let (node, own) = (NodeId(9), [report_from(9, 0), report_from(9, 0)]);
+    let member_list = MemberList::initial(members.into());
+    let stay = BTreeSet::new();
+    let node = NodeId(9);
+    let own = [report_from(9, 0), report_from(9, 0)];
     let candidate = RecoveryCandidate {
         node,
         own,
@@ -298,9 +305,11 @@ fn exactly_one_of_a_surviving_voter_and_learner_may_recover() {
     members[3].role = MemberRole::Learner;
     let member_list = MemberList::initial(members.into());
     let blocker = |node: u64, own: u64, other: ClusterStateReport| {
-        let (report, end) = (report_from(node, own), Some(SnapshotLogId { term: 1, leader: 1, index: own }));
+        let report = report_from(node, own);
+        let end = Some(SnapshotLogId { term: 1, leader: 1, index: own });
         let own = [report.clone(), report];
-        let (member_list, stay) = (&member_list, &BTreeSet::new());
+        let member_list = &member_list;
+        let stay = &BTreeSet::new();
         let candidate = RecoveryCandidate {
             node: NodeId(node),
             own,
@@ -314,7 +323,8 @@ fn exactly_one_of_a_surviving_voter_and_learner_may_recover() {
         find_blocker_in_reports(&candidate, vec![other])
     };
     for (voter, learner) in [(10, 9), (10, 10), (10, 11)] {
-        let (one, four) = (blocker(1, voter, report_from(4, learner)), blocker(4, learner, report_from(1, voter)));
+        let one = blocker(1, voter, report_from(4, learner));
+        let four = blocker(4, learner, report_from(1, voter));
         let expected = if learner > voter {
             (Some(RecoveryBlocker::LongerLog(NodeId(4))), None)
         } else {

@@ -116,7 +116,8 @@ impl DiskFacts {
 impl DiskState {
     pub fn to_wire(self) -> pb::RecallAsk {
         let (incarnation, nonce) = self.start;
-        let (vote, last) = (self.vote.map(ballot_to_wire), self.last.map(position_to_wire));
+        let vote = self.vote.map(ballot_to_wire);
+        let last = self.last.map(position_to_wire);
         pb::RecallAsk { incarnation, life: Bytes::copy_from_slice(&nonce), vote, last }
     }
 
@@ -269,10 +270,8 @@ mod tests {
             pb::Known { life: Bytes::from_static(b"short"), ..sample_facts().to_wire(NodeId(9)) },
         ];
         assert!(halves.into_iter().all(|half| DiskFacts::from_wire(half).is_err()));
-        let (mut merged, later) = (
-            sample_facts(),
-            DiskFacts { start: Some((3, [1; 16])), held: Some(log_position(5, 28)), ..DiskFacts::default() },
-        );
+        let mut merged = sample_facts();
+        let later = DiskFacts { start: Some((3, [1; 16])), held: Some(log_position(5, 28)), ..DiskFacts::default() };
         merged.merge(&later);
         assert_eq!(merged, DiskFacts { held: Some(log_position(5, 28)), ..sample_facts() });
     }

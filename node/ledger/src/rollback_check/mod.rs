@@ -300,8 +300,8 @@ mod tests {
 
     #[test]
     fn before_raft_has_begun_a_majority_of_the_genesis_is_enough() {
-        let (unknown, three) =
-            (StoredMembership::default(), member_list_with_roles(1, &[1, 2, 3].map(|n| (n, MemberRole::Voter))));
+        let unknown = StoredMembership::default();
+        let three = member_list_with_roles(1, &[1, 2, 3].map(|n| (n, MemberRole::Voter)));
         assert_eq!([is_majority(&unknown, &three, &[1]), is_majority(&unknown, &three, &[1, 3])], [false, true]);
         assert!(
             is_majority(&unknown, &member_list_with_roles(1, &[(1, MemberRole::Voter)]), &[1]),
@@ -333,7 +333,8 @@ mod tests {
             2,
             &[(1, MemberRole::Voter), (2, MemberRole::Voter), (3, MemberRole::Learner), (4, MemberRole::Voter)],
         );
-        let (old, joint) = (membership_at(5, &[&[1, 2, 3]]), membership_at(9, &[&[1, 2, 3], &[1, 2, 4]]));
+        let old = membership_at(5, &[&[1, 2, 3]]);
+        let joint = membership_at(9, &[&[1, 2, 3], &[1, 2, 4]]);
         assert_eq!([is_majority(&joint, &swapped, &[1, 3]), is_majority(&joint, &swapped, &[1, 2])], [false, true]);
         assert_eq!(
             (newer_membership(old.clone(), joint.clone()), newer_membership(joint.clone(), old.clone())),

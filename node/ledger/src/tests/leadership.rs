@@ -132,7 +132,8 @@ fn follower_that_gets_no_entries_is_behind_before_the_deadline() {
         let (cluster, leader, [deaf, other]) = start_stable_cluster().await;
         cluster.network.dropped.lock().extend([(leader, deaf), (other, deaf)]);
         cluster.propose_via_node(leader, empty_txn(&cluster.node(leader), 9)).await;
-        let (began, stall) = (runtime::now(), Duration::from_secs(1));
+        let began = runtime::now();
+        let stall = Duration::from_secs(1);
         assert_eq!(
             cluster.node(deaf).wait_for_read_index_or_stall(stall, stall * 30).await,
             Err(LedgerUnavailable::Behind)

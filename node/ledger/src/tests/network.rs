@@ -62,7 +62,8 @@ impl Network for TestNetworkClient {
     }
 
     fn disconnected(&self, to: &str) -> BoxFuture<'static, ()> {
-        let (link, mut closed) = ((self.1, to.parse().unwrap_or_default()), self.0.closed_ports.subscribe());
+        let link = (self.1, to.parse().unwrap_or_default());
+        let mut closed = self.0.closed_ports.subscribe();
         Box::pin(async move { drop(closed.wait_for(|closed| closed.contains(&link)).await) })
     }
 

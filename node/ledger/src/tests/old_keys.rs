@@ -69,7 +69,8 @@ fn removal_waits_for_a_view_that_was_pinned_during_a_slow_purge() {
             let change_roles = async {
                 for id in 2..=150 {
                     let key = RecordKey::from_number(Table::RoleBinding, id.into());
-                    let (preconditions, puts) = (vec![Precondition::Exact(key, 0)], vec![Put { key, value: vec![id] }]);
+                    let preconditions = vec![Precondition::Exact(key, 0)];
+                    let puts = vec![Put { key, value: vec![id] }];
                     let (ledger, txn) = (ledger.clone(), Txn { preconditions, puts, ..empty_txn(&ledger, id) });
                     runtime::spawn(async move { ledger.propose(txn, LIMIT * 4).await });
                     runtime::sleep(Duration::from_millis(pause_ms)).await;

@@ -66,7 +66,8 @@ impl Disk for QueuedDisk {
             self.0.purge_began.notify_one();
         }
         let mut last_write = self.0.last_write.lock();
-        let (earlier, disk) = (last_write.clone(), self.0.disk.clone());
+        let earlier = last_write.clone();
+        let disk = self.0.disk.clone();
         let write = async move {
             earlier.await?;
             runtime::sleep(if is_purge { PURGE_TIME } else { WRITE_TIME }).await;

@@ -66,8 +66,10 @@ pub(super) fn add_custodians_to_init(mut txn: Txn, genesis: &Genesis) -> Txn {
     let place = RecordKey::from_number(Table::ClusterConfig, 0);
     let put = txn.puts.iter_mut().find(|put| put.key == place).unwrap();
     let signed_config = SignedConfig::from_bytes(&put.value).unwrap();
-    let (set, key_of_set) = (test_custodians().to_bytes(), RecordKey::singleton(Table::Custodians));
-    let (lineage, custodians) = (compute_lineage(genesis), sha256(&[&set]));
+    let set = test_custodians().to_bytes();
+    let key_of_set = RecordKey::singleton(Table::Custodians);
+    let lineage = compute_lineage(genesis);
+    let custodians = sha256(&[&set]);
     put.value =
         sign_config(&signing_key(100), ClusterConfig { lineage, custodians, ..signed_config.config }).to_bytes();
     txn.puts.push(Put { key: key_of_set, value: set });
@@ -180,9 +182,10 @@ fn member_list_after_recovery(chain: &ConfigChain, mandate: &Mandate) -> MemberL
 
 /// The batch that begins the generation. All other nodes are retired.
 pub(super) fn new_generation_batch(ledger: &Ledger, mandate: SignedMandate) -> SignedBatch {
-    let (view, chain) = (ledger.view(), ledger.config_chain());
-    let (head, member_list) =
-        (chain.newest_config().unwrap(), member_list_after_recovery(&chain, &mandate.mandate).to_bytes());
+    let view = ledger.view();
+    let chain = ledger.config_chain();
+    let head = chain.newest_config().unwrap();
+    let member_list = member_list_after_recovery(&chain, &mandate.mandate).to_bytes();
     let config = ClusterConfig {
         number: head.config.number + 1,
         previous: sha256(&[&head.to_bytes()]),
@@ -283,7 +286,8 @@ fn mandate_is_carried_out_at_most_one_hour_after_it_expired() {
     run_with_paused_time(async {
         let rig = LedgerRig::new();
         let ledger = start_initialized_with_some_txns(&rig).await;
-        let (end, mandate) = (ledger.log_end(), unsigned_mandate_for_current_log(&ledger));
+        let end = ledger.log_end();
+        let mandate = unsigned_mandate_for_current_log(&ledger);
         let ours = ledger.lineage();
         ledger.shutdown().await;
         for (expires_ms, now_ms, kept) in [(5, HOUR_MS + 5, true), (5, HOUR_MS + 6, false)] {
@@ -329,7 +333,8 @@ fn recovered_node_can_be_recovered_again() {
         ledger.store_mandate_and_halt(sign_mandate(unsigned_mandate_for_current_log(&ledger))).await.unwrap();
         let ledger = rig.restart(ledger).await;
         assert_eq!(propose_new_generation(&ledger).await, Ok(TxnOutcome::Accepted(SECOND_GENERATION)));
-        let (third, ours) = (unsigned_mandate_for_current_log(&ledger), ledger.lineage());
+        let third = unsigned_mandate_for_current_log(&ledger);
+        let ours = ledger.lineage();
         ledger.shutdown().await;
         let disk: Arc<dyn Disk> = rig.disk.clone();
         crate::recovery::store_mandate(&*disk, sign_mandate(third.clone())).await.unwrap();
@@ -348,7 +353,8 @@ fn recovered_node_can_be_recovered_again() {
 /// The next config of the chain, with this change.
 fn next_signed_config_with_change(chain: &ConfigChain, change: impl FnOnce(&mut ClusterConfig)) -> SignedConfig {
     let head = chain.newest_config().unwrap();
-    let (number, previous) = (head.config.number + 1, sha256(&[&head.to_bytes()]));
+    let number = head.config.number + 1;
+    let previous = sha256(&[&head.to_bytes()]);
     let mut config = ClusterConfig { number, previous, ..head.config.clone() };
     change(&mut config);
     sign_config(&signing_key(100), config)
@@ -356,11 +362,13 @@ fn next_signed_config_with_change(chain: &ConfigChain, change: impl FnOnce(&mut 
 
 /// A config that replaces the shares of [`test_shares`] with new ones.
 fn config_with_new_shares(chain: &ConfigChain) -> SignedConfig {
-    let (lineage, mut drbg) = (chain.lineage().unwrap(), Drbg::from_seed(Fresh::from_entropy([4; 32])));
+    let lineage = chain.lineage().unwrap();
+    let mut drbg = Drbg::from_seed(Fresh::from_entropy([4; 32]));
     let root = RootKey::new(1, Secret32::copy_from(&[1; 32]).unwrap());
     let slot_kek = SlotKek::from_static_key(Secret32::copy_from(&[2; 32]).unwrap());
     let slot = KeySlot::generate(2, SlotKind::Custodians { epoch: 2 }, &slot_kek, &root, &lineage, &mut drbg);
-    let (custodians, expires) = (test_custodians(), UnixMs(NOW_MS));
+    let custodians = test_custodians();
+    let expires = UnixMs(NOW_MS);
     let next = Custodians { epoch: 2, ..custodians.clone() };
     let resharing =
         Resharing { lineage, generation: 1, next: next.clone(), slot, expires, opener: operator_identity() };
@@ -433,7 +441,8 @@ fn mandate_for_a_longer_log_or_another_cluster_is_discarded() {
 #[test]
 fn mandate_for_a_missing_snapshot_is_discarded() {
     run_with_paused_time(async {
-        let (bytes, rig) = (snapshot_file_of_test_cluster().await, restore_target_rig());
+        let bytes = snapshot_file_of_test_cluster().await;
+        let rig = restore_target_rig();
         let ledger = rig.start_uninitialized_with_signer().await;
         let mandate = restore_snapshot_and_draft_mandate(&ledger, &bytes).await.unwrap();
         let other = Mandate { source: RecoverySource::Restored(sha256(&[b"another"])), ..mandate };
@@ -455,7 +464,8 @@ async fn assert_mandate_is_discarded_on_empty_node(rig: &LedgerRig, ledger: Ledg
 
 /// The node is in the genesis, so that a new cluster could be initialized on it.
 async fn restore_snapshot_on_genesis_member() -> (LedgerRig, Ledger, Mandate) {
-    let (bytes, rig) = (snapshot_file_of_test_cluster().await, LedgerRig::new());
+    let bytes = snapshot_file_of_test_cluster().await;
+    let rig = LedgerRig::new();
     let ledger = rig.start_uninitialized_with_signer().await;
     let mandate = restore_snapshot_and_draft_mandate(&ledger, &bytes).await.unwrap();
     (rig, ledger, mandate)
@@ -497,7 +507,7 @@ fn node_in_recovery_mode_answers_only_discovery_frames() {
         let ledger = rig.restart(ledger).await;
         let from = PeerCertificate { key: signing_key(1).public_key(), claimed_id: NodeId(1) };
         let refusal = |kind| {
-            let (ledger, from) = (ledger.clone(), from);
+            let ledger = ledger.clone();
             async move { ledger.handle_frame(from, Frame { kind, body: bytes::Bytes::new() }).await.unwrap_err() }
         };
         for kind in FrameKind::ALL {
@@ -572,8 +582,8 @@ fn survivor_recovery_withstands_a_power_cut_at_any_write() {
             let power_cut_disk = PowerCutDisk::new(rig.disk.clone(), i64::MAX);
             let ledger = rig.start_on_disk(Arc::new(power_cut_disk.clone())).await.unwrap();
             ledger.wait_for_read_index(LIMIT).await.unwrap();
-            let (mandate, before) =
-                (unsigned_mandate_for_current_log(&ledger), rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len());
+            let mandate = unsigned_mandate_for_current_log(&ledger);
+            let before = rig.disk.scan(Space::Log, &[], None, 1_000).unwrap().len();
             power_cut_disk.set_writes_left(left);
             let whole = recover_until_power_cut(&rig, &power_cut_disk, ledger, mandate).await;
             assert_mandate_applied_atomically(&rig, before);
@@ -604,7 +614,8 @@ fn survivor_recovery_withstands_a_power_cut_at_any_write() {
 #[test]
 fn snapshot_recovery_withstands_a_power_cut_at_any_write() {
     run_with_paused_time(async {
-        let (bytes, mut seen) = (snapshot_file_of_test_cluster().await, Vec::new());
+        let bytes = snapshot_file_of_test_cluster().await;
+        let mut seen = Vec::new();
         for left in 0.. {
             let rig = restore_target_rig();
             let power_cut_disk = PowerCutDisk::new(rig.disk.clone(), i64::MAX);

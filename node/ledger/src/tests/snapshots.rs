@@ -326,8 +326,8 @@ fn snapshot_offer_of_another_cluster_is_refused() {
 fn snapshots_of_one_state_chunk_alike_and_resume_only_at_a_matching_digest() {
     run_with_paused_time(async {
         let fixture = TransferFixture::new().await;
-        let ((one, parts), (other, again)) =
-            (fixture.take_snapshot_and_cut_into_parts().await, fixture.take_snapshot_and_cut_into_parts().await);
+        let (one, parts) = fixture.take_snapshot_and_cut_into_parts().await;
+        let (other, again) = fixture.take_snapshot_and_cut_into_parts().await;
         assert_eq!(parts, again);
         let digest = parts[2].1;
         let mut chunker =

@@ -88,7 +88,8 @@ impl LedgerTestCluster {
     }
 
     pub async fn propose_via_node(&self, n: u8, txn: Txn) {
-        let (node, lineage) = (self.node(n), compute_lineage(&genesis_of_three()));
+        let node = self.node(n);
+        let lineage = compute_lineage(&genesis_of_three());
         let generation = node.config_chain().generation().max(1);
         let batch = TxnBatch { lineage, generation, author: node.node_id(), signer: 1, txns: vec![txn] };
         let done = node.propose_signed(sign_batch(&signing_key(100), batch), LIMIT * 10).await;
@@ -99,10 +100,12 @@ impl LedgerTestCluster {
     async fn propose_config_that_seals_all(&self, n: u8) {
         let ledger = self.node(n);
         ledger.wait_for_read_index(LIMIT * 10).await.unwrap();
-        let (view, chain) = (ledger.view(), ledger.config_chain());
+        let view = ledger.view();
+        let chain = ledger.config_chain();
         let head = chain.newest_config().unwrap();
         let previous = sha256(&[&head.to_bytes()]);
-        let (number, seal_epoch) = (head.config.number + 1, head.config.seal_epoch + 1);
+        let number = head.config.number + 1;
+        let seal_epoch = head.config.seal_epoch + 1;
         let config = ClusterConfig { number, previous, seal_epoch, ..head.config.clone() };
         let place = RecordKey::from_number(Table::ClusterConfig, number);
         let puts = vec![Put { key: place, value: sign_config(&signing_key(100), config).to_bytes() }];
@@ -171,8 +174,8 @@ impl LedgerTestCluster {
 }
 
 fn init_txn_for_three_nodes() -> Txn {
-    let (mut txn, genesis) =
-        (add_custodians_to_init(init_txn(&signing_key(1)), &genesis_of_three()), genesis_of_three());
+    let mut txn = add_custodians_to_init(init_txn(&signing_key(1)), &genesis_of_three());
+    let genesis = genesis_of_three();
     let bytes = genesis.signed_bytes();
     let signed = |n| Countersignature { node: NodeId(n), signature: sign(&signing_key(n as u8), &bytes) };
     let member_list = genesis.member_list.to_bytes();
