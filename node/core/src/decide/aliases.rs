@@ -134,7 +134,8 @@ pub fn create_alias(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<AliasRecord>, Error> {
-    let (mut draft, now) = (TxnDraft::from_permit(txn_ctx, &permit), txn_ctx.display_time());
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let now = txn_ctx.display_time();
     let name = AliasName { tenant: permit.scope().clone(), alias };
     if name.to_key_name().is_some_and(|same| draft.require_unchanged(&txn_ctx.keyring.key_record_key(&same)) > 0) {
         return Err(InvalidRequest::AlreadyExists.into());
@@ -232,7 +233,9 @@ pub fn list_aliases(
     permit: &Permit<ListAliases>,
     query: AliasQuery,
 ) -> Result<AliasList, Error> {
-    let (tenant, visible, mut list) = (permit.scope(), permit.visible_keys(), AliasList::default());
+    let tenant = permit.scope();
+    let visible = permit.visible_keys();
+    let mut list = AliasList::default();
     match query {
         AliasQuery::OfKey(key) => {
             for alias in read_annotations(txn_ctx, &KeyName { tenant: tenant.clone(), key })?.aliases {

@@ -37,7 +37,8 @@ pub fn create_annotated_key(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let (mut draft, name) = (TxnDraft::from_permit(txn_ctx, &permit), permit.key_name());
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let name = permit.key_name();
     write_annotations(txn_ctx, &mut draft, (name, &KeyAnnotations::default().with_change(change)?), drbg)?;
     let key = draft_new_key(txn_ctx, &mut draft, &permit, req, drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
@@ -54,7 +55,8 @@ pub fn update_annotations(
 ) -> Result<Decision<()>, Error> {
     // A key's record is never deleted, so this needs no precondition.
     read_existing_key(txn_ctx, &permit)?;
-    let (mut draft, name) = (TxnDraft::from_permit(txn_ctx, &permit), permit.key_name());
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let name = permit.key_name();
     write_annotations(txn_ctx, &mut draft, (name, &read_annotations(txn_ctx, name)?.with_change(change)?), drbg)?;
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }

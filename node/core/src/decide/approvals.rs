@@ -236,7 +236,8 @@ fn required_approvals(
         }
         Some(_) | None => 0,
     };
-    let (threshold, others) = (usize::from(holders.threshold), holders.holders.len().saturating_sub(1));
+    let threshold = usize::from(holders.threshold);
+    let others = holders.holders.len().saturating_sub(1);
     // Whether a change loosens the key policy can differ from one moment to the next, so each one that waits needs the threshold.
     let needs_threshold = operation == Operation::UpdateKeyPolicy || always_requires_approval(txn_ctx, operation)?;
     let always = if needs_threshold { threshold.min(others) } else { 0 };
@@ -411,7 +412,8 @@ pub fn add_custodian_approval(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<(ApprovalRecord, usize)>, Error> {
-    let (holders, bearer) = (read_custodians(txn_ctx.view)?, permit.caller().identity()?.clone());
+    let holders = read_custodians(txn_ctx.view)?;
+    let bearer = permit.caller().identity()?.clone();
     let found = find_pending_by_id(txn_ctx, &holders, &req.id)?.ok_or(InvalidRequest::NotFound)?;
     if !may_approve(txn_ctx, &bearer, &found.pending)? {
         return Err(InvalidRequest::OwnRequest.into());

@@ -195,10 +195,11 @@ pub fn store_credential_uses(
     uses: &CredentialUses,
     drbg: &mut Drbg,
 ) -> Result<Option<Txn>, InternalError> {
-    let (mut preconditions, mut puts) = (Vec::new(), Vec::new());
+    let mut preconditions = Vec::new();
+    let mut puts = Vec::new();
     for (id, day) in uses {
-        let (credential_key, use_key) =
-            (txn_ctx.keyring.credential_record_key(id), txn_ctx.keyring.credential_use_record_key(id));
+        let credential_key = txn_ctx.keyring.credential_record_key(id);
+        let use_key = txn_ctx.keyring.credential_use_record_key(id);
         let Some(credential) = txn_ctx.view.record(&credential_key) else { continue };
         if read_credential_use(txn_ctx, id)? < Some(*day) {
             preconditions.push(Precondition::Exact(credential_key, credential.version));

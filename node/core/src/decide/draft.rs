@@ -25,7 +25,9 @@ pub(crate) fn build_background_txn(
             preconditions.push(precondition);
         }
     }
-    let (id, txn_count, decided_at) = (TxnId(drbg.fresh().into_bytes()), txn_ctx.txn_count, txn_ctx.now);
+    let id = TxnId(drbg.fresh().into_bytes());
+    let txn_count = txn_ctx.txn_count;
+    let decided_at = txn_ctx.now;
     Txn { id, txn_count, decided_at, preconditions, puts, deletes, effect: Effect::Records }
 }
 
@@ -52,7 +54,8 @@ pub(crate) struct TxnDraft<'d, 'a> {
 impl<'d, 'a> TxnDraft<'d, 'a> {
     /// Starts with the preconditions of the permit.
     pub fn from_permit<A: Action>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Self {
-        let (caller, preconditions) = (Some(permit.caller().clone()), permit.preconditions().to_vec());
+        let caller = Some(permit.caller().clone());
+        let preconditions = permit.preconditions().to_vec();
         TxnDraft { caller, preconditions, ..TxnDraft::for_scheduled_change(txn_ctx, A::OPERATION) }
     }
 
@@ -121,7 +124,8 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
     ) -> Decision<T> {
         let txn = TxnId(drbg.fresh().into_bytes());
         if let (Some(IdempotencyKey { id, hash, .. }), Some(caller)) = (&metadata.request, &self.caller) {
-            let (operation, expires) = (self.operation, self.txn_ctx.now.plus_ms(requests::REQUEST_KEPT_MS));
+            let operation = self.operation;
+            let expires = self.txn_ctx.now.plus_ms(requests::REQUEST_KEPT_MS);
             let record = RequestRecord { operation, hash: *hash, expires, outcome: answer.to_vec() };
             self.put_sealed(self.txn_ctx.keyring.request_record_key(caller.id(), id), &record.to_bytes(), drbg);
         }

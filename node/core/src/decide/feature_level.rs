@@ -52,7 +52,8 @@ mod tests {
         assert_eq!(FeatureLevel::from_view(&cluster.records), FeatureLevel::FIRST);
         assert!(raise(&mut cluster, FeatureLevel(2), epoch + 1).is_none(), "those are other members");
         assert!(raise(&mut cluster, FeatureLevel::FIRST, epoch).is_none());
-        let (first, late) = (raise(&mut cluster, FeatureLevel(2), epoch), raise(&mut cluster, FeatureLevel(2), epoch));
+        let first = raise(&mut cluster, FeatureLevel(2), epoch);
+        let late = raise(&mut cluster, FeatureLevel(2), epoch);
         cluster.apply(&first.unwrap()).unwrap();
         assert_eq!(FeatureLevel::from_view(&cluster.records), FeatureLevel(2));
         assert!(raise(&mut cluster, FeatureLevel(2), epoch).is_none());

@@ -90,7 +90,8 @@ pub fn remove_grants(
         let removed = change.grants.iter().find(|removed| removed.resource() == grant.resource());
         grant.with_uses(grant.uses.difference(removed.map_or(UseSet::default(), |removed| removed.uses)))
     };
-    let (after, draft) = (before.iter().filter_map(reduce).collect(), TxnDraft::from_permit(txn_ctx, &permit));
+    let after = before.iter().filter_map(reduce).collect();
+    let draft = TxnDraft::from_permit(txn_ctx, &permit);
     write_and_finish(txn_ctx, draft, &permit, (&change.grantee, &before, after), metadata, drbg)
 }
 
@@ -171,7 +172,9 @@ pub fn list_grants(
     mut after: Option<[u8; 32]>,
     limit: usize,
 ) -> Result<GrantList, InternalError> {
-    let (mut records, mut bytes_read, mut grants) = (Vec::new(), 0, 0);
+    let mut records = Vec::new();
+    let mut bytes_read = 0;
+    let mut grants = 0;
     for _ in 0..RECORDS_READ_MAX / RECORDS_AT_ONCE {
         let found = txn_ctx.view.scan_collection(&GRANT_RECORDS, after, RECORDS_AT_ONCE);
         for (record_key, sealed) in &found {

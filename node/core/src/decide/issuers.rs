@@ -35,7 +35,8 @@ pub fn set_issuer(
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     txn_ctx.require_feature_level(FeatureLevel::CREDENTIALS)?;
-    let (issuers, mut issuer) = (read_issuers(&txn_ctx.encrypted_records(), txn_ctx.view)?, issuer.clone());
+    let issuers = read_issuers(&txn_ctx.encrypted_records(), txn_ctx.view)?;
+    let mut issuer = issuer.clone();
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     if let Some(stored) = issuers.find(&issuer.name) {
         if stored.subject_claim != issuer.subject_claim {

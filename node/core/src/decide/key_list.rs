@@ -71,7 +71,10 @@ fn fill_page(
     records: impl Iterator<Item = (RecordKey, Record)>,
     limit: usize,
 ) -> Result<KeyList, Error> {
-    let (mut keys, mut bytes, mut bytes_read, mut unreadable) = (Vec::new(), 0, 0, 0);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let mut bytes_read = 0;
+    let mut unreadable = 0;
     for (n, (record_key, record)) in records.enumerate() {
         let key: Option<KeyRecord> = txn_ctx.decrypt_or_skip(&record_key, &record)?;
         bytes_read += record.value.len();
@@ -127,7 +130,8 @@ mod tests {
             cluster.put_sealed(cluster.keyring.key_record_key(&key.name), &key.to_bytes());
         }
         let permit = cluster.try_permit_for::<ListKeys>(ADMIN, "acme".parse().unwrap()).unwrap();
-        let (mut seen, mut after) = (Vec::new(), None);
+        let mut seen = Vec::new();
+        let mut after = None;
         loop {
             let page = list_keys(&cluster.txn_ctx(), &permit, after, 256).unwrap();
             assert!(page.keys.len() <= 13, "{} keys of 80 KiB", page.keys.len());
@@ -164,7 +168,9 @@ mod tests {
         let record = GrantRecord { grantee: USER.parse().unwrap(), grants: grants.collect() };
         cluster.put_sealed(cluster.keyring.grant_record_key(&record.grantee), &record.to_bytes());
         let permit = cluster.try_permit_for::<ListKeys>(USER, "acme".parse().unwrap()).unwrap();
-        let (mut sizes, mut names, mut after) = (Vec::new(), Vec::new(), None);
+        let mut sizes = Vec::new();
+        let mut names = Vec::new();
+        let mut after = None;
         while after.is_some() || sizes.is_empty() {
             let page = list_keys(&cluster.txn_ctx(), &permit, after, limit).unwrap();
             sizes.push(page.keys.len());

@@ -58,7 +58,8 @@ pub fn change_version_states<A: Action<On = KeyName>>(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let ((mut key, _), mut draft) = (read_existing_key(txn_ctx, &permit)?, TxnDraft::from_permit(txn_ctx, &permit));
+    let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let mut wait_ms = key.policy.destroy_wait_ms;
     if let VersionChange::Destroy(_)
     | VersionChange::DestroyIncludingLast(_)

@@ -139,7 +139,8 @@ pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
     origin: Origin,
     drbg: &mut Drbg,
 ) -> Result<KeyRecord, Error> {
-    let (CreateKeyRequest { algorithm, labels, options }, name) = (req, permit.key_name());
+    let CreateKeyRequest { algorithm, labels, options } = req;
+    let name = permit.key_name();
     check_label_count(&labels)?;
     if options.in_hsm {
         check_new_hsm_key(algorithm, &options)?;
@@ -255,7 +256,8 @@ pub fn prepare_next_signing_key_version(
     }
     key.require_enabled()?;
     txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
-    let (mut draft, primary) = (TxnDraft::from_permit(txn_ctx, &permit), key.primary);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let primary = key.primary;
     // A version that waits for a backup becomes the next version, and no longer becomes primary by itself.
     if PendingRotation::find(txn_ctx, &key.name)?.is_some() {
         draft.delete(PendingRotation::record_key(txn_ctx, &key.name));

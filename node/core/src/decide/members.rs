@@ -97,7 +97,8 @@ pub fn create_join_ticket(
 /// deletes all of them.
 fn find_expired_tickets_and_check_room(txn_ctx: &TxnContext<'_>) -> Result<Vec<RecordKey>, Error> {
     let all = Collection { table: Table::Ticket, tenant: TenantTag::default() };
-    let (mut expired, open) = (Vec::new(), txn_ctx.view.scan_collection(&all, None, TICKETS_MAX));
+    let mut expired = Vec::new();
+    let open = txn_ctx.view.scan_collection(&all, None, TICKETS_MAX);
     let full = open.len() >= TICKETS_MAX;
     for (key, record) in open {
         // A ticket that cannot be read must not block new ones.
@@ -376,11 +377,9 @@ impl MemberListUpdate {
         let mut config =
             ClusterConfig { member_list: sha256(&[&member_list.to_bytes()]), ..unchanged_successor_config(&newest) };
         change(&mut config);
-        let (old, new, record) = (
-            config_record_key(newest.config.number),
-            config_record_key(config.number),
-            RecordKey::singleton(Table::MemberList),
-        );
+        let old = config_record_key(newest.config.number);
+        let new = config_record_key(config.number);
+        let record = RecordKey::singleton(Table::MemberList);
         let puts = vec![
             Put { key: new, value: sign(txn_ctx.keyring.sign_config(config)).to_bytes() },
             Put { key: record, value: member_list.to_bytes() },

@@ -161,7 +161,8 @@ pub fn update_object_metadata(
     txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> ObjectDecision {
-    let (mut draft, mut object) = (TxnDraft::from_permit(txn_ctx, &permit), read_live_object(txn_ctx, permit.scope())?);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let mut object = read_live_object(txn_ctx, permit.scope())?;
     let mut metadata = object.metadata.clone();
     edit(&mut metadata)?;
     set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, metadata, drbg)?;
@@ -215,7 +216,8 @@ pub fn destroy_object(
     txn_metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> ObjectDecision {
-    let (mut draft, mut object) = (TxnDraft::from_permit(txn_ctx, &permit), read_live_object(txn_ctx, permit.scope())?);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let mut object = read_live_object(txn_ctx, permit.scope())?;
     if object.state() == ObjectState::Active {
         return Err(InvalidRequest::FailedPrecondition("the object is active: revoke it first").into());
     }
@@ -315,8 +317,8 @@ pub fn read_object_with_material<A: Action<On = ObjectPath>>(
     permit: Permit<A>,
 ) -> Result<(ObjectRecord, SecretBytes), Error> {
     const LOST: InternalError = InternalError("the material of an object is missing or does not open");
-    let (object, record_key) =
-        (read_live_object(txn_ctx, permit.scope())?, txn_ctx.keyring.object_material_record_key(permit.scope()));
+    let object = read_live_object(txn_ctx, permit.scope())?;
+    let record_key = txn_ctx.keyring.object_material_record_key(permit.scope());
     let sealed = txn_ctx.encrypted_records().decrypt(&record_key, &txn_ctx.view.record(&record_key).ok_or(LOST)?)?;
     let material = txn_ctx.wrapping_keys.open_object_material(&object, sealed.expose()).ok_or(LOST)?;
     Ok((object, material))
@@ -343,7 +345,9 @@ pub fn list_objects(
     permit: Permit<ListObjects>,
     query: &ObjectQuery,
 ) -> Result<ObjectList, Error> {
-    let (tenant, sealed, mut objects) = (permit.into_scope(), txn_ctx.encrypted_records(), Vec::new());
+    let tenant = permit.into_scope();
+    let sealed = txn_ctx.encrypted_records();
+    let mut objects = Vec::new();
     let mut unreadable = 0;
     match query {
         ObjectQuery::ByName(name) if name.len() > NAME_BYTES_MAX => {}
@@ -355,8 +359,8 @@ pub fn list_objects(
             }
         }
         ObjectQuery::Page(limit, after) => {
-            let (all, mut bytes) =
-                (Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(&tenant) }, 0);
+            let all = Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(&tenant) };
+            let mut bytes = 0;
             for (count, (record_key, record)) in (1..).zip(txn_ctx.view.scan_collection(&all, *after, *limit)) {
                 match txn_ctx.decrypt_or_skip(&record_key, &record)? {
                     Some(object) => objects.push(object),

@@ -22,7 +22,8 @@ pub fn restore_destroyed_object(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<ObjectRecord>, Error> {
-    let (mut draft, path) = (TxnDraft::from_permit(txn_ctx, &permit), permit.scope());
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let path = permit.scope();
     let gone = InvalidRequest::FailedPrecondition("this object is not destroyed, or its material is deleted already");
     let mut object = read_restorable_object(txn_ctx, path)?.ok_or(gone)?.object;
     draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
@@ -48,7 +49,8 @@ pub fn list_restorable_objects(
     after: Option<[u8; 32]>,
 ) -> RestorableObjectList {
     let all = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
-    let (mut objects, mut bytes) = (Vec::new(), 0);
+    let mut objects = Vec::new();
+    let mut bytes = 0;
     for (count, (record_key, record)) in (1..).zip(txn_ctx.view.scan_collection(&all, after, PAGE_OBJECTS_MAX)) {
         objects.extend(txn_ctx.decrypt_or_skip(&record_key, &record).ok().flatten());
         bytes += record.value.len();

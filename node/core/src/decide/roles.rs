@@ -202,7 +202,8 @@ pub(super) fn write_roles_and_grants<A: Action>(
         keep_former_name(txn_ctx, draft, after.grantee.to_string(), drbg);
     }
     let Some(identity) = after.grantee.as_identity() else { return Ok(()) };
-    let (roles_before, roles) = (read_cluster_roles(txn_ctx.view, &after.grantee)?.0, after.roles_except_key_user());
+    let roles_before = read_cluster_roles(txn_ctx.view, &after.grantee)?.0;
+    let roles = after.roles_except_key_user();
     check_and_clean_up_lost_roles(txn_ctx, draft, permit, identity, (roles_before, roles))?;
     let administers =
         |roles: RoleSet, grants| roles.contains(RoleKind::Administrator) || grants::has_administer(grants);
@@ -508,11 +509,13 @@ mod tests {
                 _ => RoleSet::from_kinds(&[RoleKind::KeyUser, RoleKind::Auditor]),
             };
             let role = CallerRoles { grantee: identity.into(), kinds, grants: (0..GRANTS_MAX).map(key).collect() };
-            let (permit, mut drbg) = (cluster.admin_permit(Cluster), cluster.fork_drbg());
+            let permit = cluster.admin_permit(Cluster);
+            let mut drbg = cluster.fork_drbg();
             let decision = set_role(&cluster.txn_ctx(), permit, role, TxnMetadata::default(), &mut drbg).unwrap();
             cluster.apply(&decision.txn).unwrap();
         }
-        let (mut long, mut after) = (0, None);
+        let mut long = 0;
+        let mut after = None;
         loop {
             let page = list_roles(&cluster.txn_ctx(), after, 256).unwrap();
             let grants: usize = page.roles.iter().map(|(role, _)| role.grants.len()).sum();

@@ -75,7 +75,8 @@ fn append_security_key_and_finish<A: Action>(
     if record.keys.len() >= SECURITY_KEYS_BEFORE_TEAMS_MAX {
         txn_ctx.require_feature_level(FeatureLevel::TEAMS)?;
     }
-    let (added_by, added) = (permit.caller().identity()?.clone(), txn_ctx.display_time());
+    let added_by = permit.caller().identity()?.clone();
+    let added = txn_ctx.display_time();
     record.keys.push(SecurityKey { holder: holder.clone(), public: public.clone(), added_by, added });
     let mut draft = TxnDraft::from_permit(txn_ctx, permit);
     draft.require_unchanged(&RoleBinding::record_key(holder));
@@ -175,8 +176,8 @@ pub(super) fn check_security_key_confirmation(
     txn_ctx: &TxnContext<'_>,
     request: &ChangeRequest<'_>,
 ) -> Result<(), Error> {
-    let (record, ChangeRequest { requester, operation, idempotency_key, confirmation, .. }) =
-        (read_security_keys(txn_ctx.view)?, *request);
+    let record = read_security_keys(txn_ctx.view)?;
+    let ChangeRequest { requester, operation, idempotency_key, confirmation, .. } = *request;
     // The call that begins to require keys proves that its caller has one that works.
     let required = record.required.is_some() || operation == Operation::SetSecurityKeyPolicy;
     // Custodians agree to new shares with their old ones. A lost security key must not delay that.

@@ -147,7 +147,8 @@ pub fn for_grant_scope(grant: &KeyGrant) -> String {
 
 /// The texts whose tags a record about this key may hold: its name, every right that covers it, and changes of its aliases.
 pub fn all_texts_about_key(key: &KeyName) -> Vec<String> {
-    let (name, tenant) = (key.key.as_str(), &key.tenant);
+    let name = key.key.as_str();
+    let tenant = &key.tenant;
     let prefixes = (0..=name.len()).map(|bytes| format!("tenants/{tenant}/keys/{}*", &name[..bytes]));
     let scopes: Vec<String> = prefixes.chain([key.to_string()]).collect();
     scopes

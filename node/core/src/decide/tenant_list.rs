@@ -75,8 +75,8 @@ mod tests {
     fn each_tenant_with_keys_is_listed_once() {
         let mut cluster = TestCluster::new();
         for name in ["a/keys/x", "a/keys/y", "b/keys/x", "c/keys/x", "c/keys/y"] {
-            let (permit, mut drbg) =
-                (cluster.admin_permit(format!("tenants/{name}").parse().unwrap()), cluster.fork_drbg());
+            let permit = cluster.admin_permit(format!("tenants/{name}").parse().unwrap());
+            let mut drbg = cluster.fork_drbg();
             let req = CreateKeyRequest {
                 algorithm: Algorithm::Aes256Gcm,
                 labels: Default::default(),

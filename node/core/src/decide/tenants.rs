@@ -52,8 +52,8 @@ pub fn set_object_quota(
     if most > KEYS_MAX {
         return Err(InvalidRequest::BadField("objects_max", "must be 100,000 at most, or 0 for no quota").into());
     }
-    let (mut draft, mut policy) =
-        (TxnDraft::from_permit(txn_ctx, &permit), read_tenant_policy(txn_ctx, permit.scope())?);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let mut policy = read_tenant_policy(txn_ctx, permit.scope())?;
     if most == 0 {
         (policy.objects, policy.restorable_objects) = (0, None);
     } else if policy.objects_max == 0 {
@@ -80,8 +80,8 @@ pub(super) fn charge_object_quota(
     count: u32,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
-    let (record_key, mut policy) =
-        (txn_ctx.keyring.tenant_policy_record_key(tenant), read_tenant_policy(txn_ctx, tenant)?);
+    let record_key = txn_ctx.keyring.tenant_policy_record_key(tenant);
+    let mut policy = read_tenant_policy(txn_ctx, tenant)?;
     draft.require_unchanged(&record_key);
     if policy.objects_max == 0 {
         return Ok(());
@@ -113,7 +113,8 @@ pub(super) fn adjust_object_counts(
     (live, restorable): (i32, i32),
     drbg: &mut Drbg,
 ) -> Result<TenantPolicy, InternalError> {
-    let (record_key, before) = (txn_ctx.keyring.tenant_policy_record_key(tenant), read_tenant_policy(txn_ctx, tenant)?);
+    let record_key = txn_ctx.keyring.tenant_policy_record_key(tenant);
+    let before = read_tenant_policy(txn_ctx, tenant)?;
     draft.require_unchanged(&record_key);
     let after = TenantPolicy {
         objects: before.objects.saturating_add_signed(live),
@@ -136,8 +137,8 @@ pub fn update_tenant_policy(
     if req == UpdateTenantRequest::default() {
         return Err(InvalidRequest::BadRequest("rotation_period, destroy_scheduled_duration or keys_max").into());
     }
-    let (mut draft, mut policy) =
-        (TxnDraft::from_permit(txn_ctx, &permit), read_tenant_policy(txn_ctx, permit.scope())?);
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    let mut policy = read_tenant_policy(txn_ctx, permit.scope())?;
     let before = policy;
     policy.rotation_period_ms = req.rotation_period_ms.unwrap_or(policy.rotation_period_ms);
     policy.destroy_wait_ms = req.destroy_wait_ms.unwrap_or(policy.destroy_wait_ms);
@@ -176,7 +177,8 @@ pub fn update_tenant_policy(
 
 /// Stops counting soon after `most` is exceeded.
 fn count_records_until_over_limit(txn_ctx: &TxnContext<'_>, keys: &Collection, most: u32) -> u32 {
-    let (mut count, mut after) = (0, None);
+    let mut count = 0;
+    let mut after = None;
     while count <= most {
         let page = txn_ctx.view.scan_collection(keys, after, 256);
         let Some((last, _)) = page.last() else { break };
@@ -192,7 +194,8 @@ pub(super) fn charge_key_quota(
     tenant: &Segment,
     drbg: &mut Drbg,
 ) -> Result<TenantPolicy, Error> {
-    let (record_key, policy) = (txn_ctx.keyring.tenant_policy_record_key(tenant), read_tenant_policy(txn_ctx, tenant)?);
+    let record_key = txn_ctx.keyring.tenant_policy_record_key(tenant);
+    let policy = read_tenant_policy(txn_ctx, tenant)?;
     draft.require_unchanged(&record_key);
     if policy.keys_max > 0 {
         if policy.keys >= policy.keys_max {

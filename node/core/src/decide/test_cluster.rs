@@ -210,7 +210,8 @@ impl TestCluster {
     }
 
     pub fn txn_ctx(&self) -> TxnContext<'_> {
-        let (txn_count, now) = (self.records.txn_count, self.now);
+        let txn_count = self.records.txn_count;
+        let now = self.now;
         TxnContext {
             view: &self.records,
             keyring: &self.keyring,
@@ -295,11 +296,13 @@ impl TestCluster {
 
     /// Adds a node as a learner.
     pub fn add_learner(&mut self, node: u8) {
-        let (mut drbg, permit) = (self.fork_drbg(), self.admin_permit(Cluster));
+        let mut drbg = self.fork_drbg();
+        let permit = self.admin_permit(Cluster);
         let req = JoinTicketRequest { node: NodeId(node.into()), good_for_ms: 1_000 };
         let given = create_join_ticket(&self.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg).unwrap();
         self.apply(&given.txn).unwrap();
-        let (key, disk) = (signing_key_from_seed(node).public_key(), DiskId([node; 16]));
+        let key = signing_key_from_seed(node).public_key();
+        let disk = DiskId([node; 16]);
         let member = Member { node: req.node, key, disk, role: MemberRole::Learner };
         let secret = given.outcome.secret().unwrap();
         let JoinDecision::Propose(txn, _) = redeem_join_ticket(&self.txn_ctx(), &secret, &member, &mut drbg).unwrap()

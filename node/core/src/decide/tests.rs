@@ -45,8 +45,10 @@ fn decide_key_call(
     key: &str,
     metadata: TxnMetadata,
 ) -> Result<Decision<KeyRecord>, Error> {
-    let (mut drbg, name) = (cluster.fork_drbg(), acme_key_name(key));
-    let (txn_ctx, drbg) = (&cluster.txn_ctx(), &mut drbg);
+    let mut drbg = cluster.fork_drbg();
+    let name = acme_key_name(key);
+    let txn_ctx = &cluster.txn_ctx();
+    let drbg = &mut drbg;
     match call {
         KeyCall::Create => create_key(txn_ctx, cluster.admin_permit(name), aes_key_request(), metadata, drbg),
         KeyCall::Rotate => rotate_key(txn_ctx, cluster.admin_permit(name), metadata, drbg),
@@ -146,7 +148,8 @@ fn old_versions_decrypt_after_a_rotation() {
     let context = EncryptionContext::empty();
     for number in [1, 2] {
         let material = read_key_version_material(&txn_ctx, &key, number).unwrap();
-        let (salt, nonce) = (crate::drbg::Fresh::from_entropy([5; 32]), crate::drbg::Fresh::from_entropy([6; 12]));
+        let salt = crate::drbg::Fresh::from_entropy([5; 32]);
+        let nonce = crate::drbg::Fresh::from_entropy([6; 12]);
         let sealed = ciphertext::encrypt(&material, b"a file", &context, salt, nonce).unwrap();
         let sealed = ciphertext::Ciphertext::parse(&sealed).unwrap();
         assert_eq!(ciphertext::decrypt(&material, &sealed, &context).unwrap().expose(), b"a file");
@@ -168,7 +171,8 @@ fn refuses_too_many_versions_or_labels() {
     let refused = apply_key_call(&mut cluster, KeyCall::Rotate, "invoices", TxnMetadata::default()).unwrap_err();
     assert_eq!(refused, InvalidRequest::TooMany(keys::VERSION_LIMIT_MESSAGE).into());
     let label = |n: usize| (format!("l{n}").parse::<Segment>().unwrap(), "x".parse().unwrap());
-    let (mut drbg, labels) = (cluster.fork_drbg(), (0..33).map(label).collect());
+    let mut drbg = cluster.fork_drbg();
+    let labels = (0..33).map(label).collect();
     let many = CreateKeyRequest { labels, ..aes_key_request() };
     let refused = create_key(
         &cluster.txn_ctx(),
@@ -188,17 +192,15 @@ fn refuses_key_update_with_stale_expected_version() {
     let (_, version) = apply_key_call(&mut cluster, KeyCall::Create, "invoices", TxnMetadata::default()).unwrap();
     let update = |cluster: &mut TestCluster, expected| {
         let labels = Some(Labels::from([("env".parse().unwrap(), "prod".parse().unwrap())]));
-        let (mut drbg, req) = (
-            cluster.fork_drbg(),
-            UpdateKeyRequest {
-                labels,
-                min_decrypt: None,
-                expected: Some(expected),
-                protected: None,
-                rotation_period_ms: None,
-                next_rotation: None,
-            },
-        );
+        let mut drbg = cluster.fork_drbg();
+        let req = UpdateKeyRequest {
+            labels,
+            min_decrypt: None,
+            expected: Some(expected),
+            protected: None,
+            rotation_period_ms: None,
+            next_rotation: None,
+        };
         let decision = update_key(
             &cluster.txn_ctx(),
             cluster.admin_permit(acme_key_name("invoices")),
@@ -214,7 +216,8 @@ fn refuses_key_update_with_stale_expected_version() {
     let newer = update(&mut cluster, version).unwrap();
     assert_eq!(update(&mut cluster, version), Err(InvalidRequest::Stale.into()));
     assert_eq!(update(&mut cluster, newer), Ok(newer + 1));
-    let (mut drbg, nothing) = (cluster.fork_drbg(), UpdateKeyRequest::default());
+    let mut drbg = cluster.fork_drbg();
+    let nothing = UpdateKeyRequest::default();
     let refused = update_key(
         &cluster.txn_ctx(),
         cluster.admin_permit(acme_key_name("invoices")),
@@ -299,7 +302,8 @@ fn requests_are_forgotten_after_a_day() {
     }
     assert_eq!(find_expired_requests(&cluster.txn_ctx(), None, 100), (Vec::new(), None));
     cluster.now = cluster.now.plus_ms(REQUEST_KEPT_MS);
-    let ((expired, next), mut drbg) = (find_expired_requests(&cluster.txn_ctx(), None, 2), cluster.fork_drbg());
+    let (expired, next) = find_expired_requests(&cluster.txn_ctx(), None, 2);
+    let mut drbg = cluster.fork_drbg();
     cluster.apply(&delete_expired_request_records(&cluster.txn_ctx(), &expired, &mut drbg).unwrap()).unwrap();
     assert_eq!(cluster.count_live_records(Table::Request), 1);
     assert!(delete_expired_request_records(&cluster.txn_ctx(), &expired, &mut drbg).is_none());
@@ -335,7 +339,8 @@ fn lists_show_a_key_user_only_what_is_granted() {
         .unwrap();
     let names = |uri: &str| {
         let permit = cluster.try_permit_for::<ListKeys>(uri, "acme".parse().unwrap()).unwrap();
-        let (mut names, mut after) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut after = None;
         loop {
             let page = list_keys(&cluster.txn_ctx(), &permit, after, 2).unwrap();
             names.extend(page.keys.into_iter().map(|(key, _)| key.name.key.to_string()));
@@ -358,8 +363,8 @@ fn refuses_records_that_were_moved_or_changed() {
     let mut cluster = TestCluster::new();
     let key = create_test_key(&mut cluster, "invoices");
     create_test_key(&mut cluster, "receipts");
-    let (from, to) =
-        (cluster.keyring.key_record_key(&acme_key_name("receipts")), cluster.keyring.key_record_key(&key.name));
+    let from = cluster.keyring.key_record_key(&acme_key_name("receipts"));
+    let to = cluster.keyring.key_record_key(&key.name);
     cluster.copy_record(&from, to);
     assert!(read_key(&cluster.txn_ctx(), &key.name).is_err());
     assert!(matches!(
@@ -441,7 +446,9 @@ fn roles_are_set_read_listed_and_deleted() {
             .kinds
             .contains(RoleKind::KeyUser)
     );
-    let (mut seen, mut after, mut pages) = (Vec::new(), None, 0);
+    let mut seen = Vec::new();
+    let mut after = None;
+    let mut pages = 0;
     loop {
         let page = list_roles(&cluster.txn_ctx(), after, 3).unwrap();
         seen.extend(page.roles.into_iter().map(|(role, _)| role.grantee.to_string()));
@@ -714,7 +721,8 @@ proptest! {
 
     #[test]
     fn request_record_round_trips(hash: [u8; 32], expires: u64, outcome in proptest::collection::vec(any::<u8>(), 0..99)) {
-        let (hash, expires) = (crate::name::Digest(hash), crate::time::UnixMs(expires));
+        let hash = crate::name::Digest(hash);
+let expires = crate::time::UnixMs(expires);
         let record = RequestRecord { operation: Operation::SetRole, hash, expires, outcome };
         let bytes = record.to_bytes();
         prop_assert!(RequestRecord::from_bytes(&bytes[..bytes.len() - 1]).is_err());

@@ -218,7 +218,8 @@ impl Unsealer {
 
     async fn rearm_hsm_slots_after_seal_all(&self) -> Result<(), Error> {
         let txn = {
-            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
+            let opened = self.service.seal.unsealed_keys()?;
+            let view = self.service.ledger.view();
             // A seal-all may be applied that has not sealed this node yet. This node's opening says nothing about the new seal epoch.
             let is_same_epoch =
                 view.newest_config().is_some_and(|signed_config| signed_config.config.seal_epoch == opened.seal_epoch);
@@ -266,7 +267,8 @@ impl Unsealer {
         }
         self.check_ready_to_open().await?;
         let config = view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config.clone();
-        let (lineage, commitment) = (&config.lineage, &config.root_commitment);
+        let lineage = &config.lineage;
+        let commitment = &config.root_commitment;
         let root = read_first_slot_the_hsm_unlocks(self, module, &slots, lineage, |slot, seed| {
             slot.unlock_root_key_with_seed(seed, lineage, commitment)
         })
@@ -340,7 +342,8 @@ impl Unsealer {
         let (Some(module), Some(lineage)) = (&self.service.config.hsm, self.service.ledger.lineage()) else {
             return Ok(Vec::new());
         };
-        let (mut unlocked, all) = (Vec::new(), decide::read_slots(&self.service.ledger.view())?);
+        let mut unlocked = Vec::new();
+        let all = decide::read_slots(&self.service.ledger.view())?;
         for slot in all.iter().filter(|slot| matches!(slot.kind, SlotKind::Hsm { .. })) {
             let seed = self.unlock_slot(module, slot, &lineage).await.map_err(|_| UnavailableReason::HsmUnavailable)?;
             unlocked.extend(seed.map(|_| slot.number));
@@ -357,12 +360,14 @@ impl Unsealer {
         }
 
         let (new, lineage) = {
-            let (opened, view) = (self.service.seal.unsealed_keys()?, self.service.ledger.view());
+            let opened = self.service.seal.unsealed_keys()?;
+            let view = self.service.ledger.view();
             let kind = SlotKind::Hsm { node: self.service.config.node, seal_epoch: opened.seal_epoch };
             let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
             (UnfinishedSlot::generate(decide::next_slot_number(&view)?, kind, &mut drbg), opened.lineage)
         };
-        let (seed, context) = (SecretBytes::from_vec(new.seed().expose().to_vec()), new.lock_context_bytes(&lineage));
+        let seed = SecretBytes::from_vec(new.seed().expose().to_vec());
+        let context = new.lock_context_bytes(&lineage);
         let locked = module.lock(seed, context.clone()).await.map_err(log_and_hide_hsm_error)?;
         if locked.len() > HSM_LOCKED_BYTES_MAX {
             return Err(InternalError("the HSM's ciphertext is too long for a slot").into());
@@ -384,7 +389,8 @@ impl Unsealer {
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let mut by_hand = self.auto_unseal.requires_custodians.lock();
         // Repeated calls must not end a running ceremony, or they could keep custodians from opening the node.
-        let (wiped, noted) = (self.seal_this_node_only(*by_hand), self.write_or_delete_manual_seal_marker(true));
+        let wiped = self.seal_this_node_only(*by_hand);
+        let noted = self.write_or_delete_manual_seal_marker(true);
         *by_hand = true;
         async move {
             wiped.await;

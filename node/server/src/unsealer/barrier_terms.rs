@@ -94,7 +94,8 @@ impl Unsealer {
     }
 
     fn plan_reencryption_step(&self, pass: Option<ReencryptionPass>) -> Result<Option<ReencryptionStep>, Error> {
-        let (view, opened) = (self.service.ledger.view(), self.service.seal.unsealed_keys()?);
+        let view = self.service.ledger.view();
+        let opened = self.service.seal.unsealed_keys()?;
         let config_number = view.newest_config().ok_or(UnavailableReason::NotInitialized)?.config.number;
         let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
         let drbg = &mut entropy::new_drbg(&*self.service.env.entropy);

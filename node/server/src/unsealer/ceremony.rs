@@ -136,7 +136,8 @@ impl HostedCeremony {
     }
 
     fn decrypt_and_add_share(&mut self, now: UnixMs, offer: &ShareOffer) -> Result<CeremonyProgress, Error> {
-        let (index, bearer) = (offer.index, &offer.bearer);
+        let index = offer.index;
+        let bearer = &offer.bearer;
         self.ceremony.precheck_offer(now, &offer.ceremony, bearer, index)?;
         let unreadable = || self.ceremony.build_refusal(index, bearer, ShareRefusalReason::Unreadable);
         let share = key_transport::open_share(&self.signed_key.key, &self.secret, bearer, index, &offer.sealed_share);

@@ -47,7 +47,8 @@ fn merge_priority(progress: &CeremonyProgress) -> (bool, UnixMs, CeremonyId) {
 impl Unsealer {
     /// Wipes the shares of a ceremony that has expired or was ended by a newer cluster config.
     fn drop_ended_ceremony(&self) {
-        let (now, view) = (self.service.env.clock.now(), self.service.ledger.view());
+        let now = self.service.env.clock.now();
+        let view = self.service.ledger.view();
         let Some(head) = view.newest_config().map(|link| &link.config) else { return };
         self.ceremony.lock().take_if(|open| open.is_expired(now) || !open.is_valid_for_config(head));
     }
@@ -55,7 +56,8 @@ impl Unsealer {
     /// Wipes the shares that wait here once custodians have opened the cluster elsewhere, with shares offered later (`share_age`).
     /// Otherwise shares that were used once would count again after the next seal.
     pub(super) fn drop_superseded_ceremony(&self, share_age: ShareAge) {
-        let (now, date) = (self.service.env.clock.boottime(), self.service.env.clock.now());
+        let now = self.service.env.clock.boottime();
+        let date = self.service.env.clock.now();
         self.ceremony
             .lock()
             .take_if(|open| !open.is_expired_or_complete(date) && open.last_share_is_older_than(share_age, now));
@@ -89,7 +91,8 @@ impl Unsealer {
         }
         let started = self.service.env.clock.boottime();
         let offers = self.reencrypt_shares_for_other_ceremony(&own.id, &signed_key.key);
-        let (mut spare, mut passed) = (offers.len(), 0);
+        let mut spare = offers.len();
+        let mut passed = 0;
         let known = |offer: &ShareOffer| first.accepted.iter().any(|there| there.index == offer.index);
         for offer in offers.into_iter().filter(|offer| !known(offer)) {
             let waited = self.service.env.clock.boottime().saturating_sub(started);
@@ -119,10 +122,12 @@ impl Unsealer {
         let mut drbg = entropy::new_drbg(&*self.service.env.entropy);
         let hosted = self.ceremony.lock();
         let Some(open) = hosted.as_ref().filter(|open| open.has_id(id)) else { return Vec::new() };
-        let (own, age) = (&open.signed_key().key, open.first_share_age(self.service.env.clock.boottime()));
+        let own = &open.signed_key().key;
+        let age = open.first_share_age(self.service.env.clock.boottime());
         let kept = open.shares().filter(|(.., presence)| presence.can_forward(own, key));
         let offers = kept.map(|(accepted, share, presence)| {
-            let (index, bearer) = (accepted.index, accepted.bearer.clone());
+            let index = accepted.index;
+            let bearer = accepted.bearer.clone();
             let proofs = PossessionProof {
                 proof: share.sign_challenge(&key.possession_challenge(index, &bearer)),
                 presence: presence.forwarded_from(own),

@@ -195,7 +195,8 @@ impl Unsealer {
     ) -> Vec<NodeId> {
         let until = self.service.env.clock.boottime() + retry_window;
         let given = self.other_active_members().into_iter().map(|member| async move {
-            let (node, unsealer) = (member.node, self.clone());
+            let node = member.node;
+            let unsealer = self.clone();
             let mut giving = runtime::spawn(async move {
                 unsealer.send_root_with_retries(&member, share_age, reason).await.unwrap_or_else(|why| {
                     tracing::warn!(node = node.0, why, "another node is not open yet; trying again");
@@ -395,7 +396,8 @@ impl Unsealer {
         let now = self.service.env.clock.boottime();
         // The ages are those when the sender asked. The message may have travelled for up to its deadline.
         let age = |ms| Duration::from_millis(ms).saturating_add(HELLO_WAIT);
-        let (first, last) = (age(hello.first_age_ms.max(hello.age_ms)), age(hello.age_ms));
+        let first = age(hello.first_age_ms.max(hello.age_ms));
+        let last = age(hello.age_ms);
         let share_age = ShareAge { first, last, moment: now };
         let asked = hello.asked_for.then(|| self.reopening.seal_count_before_request_to(from)).flatten();
         let late =
@@ -413,9 +415,11 @@ impl Unsealer {
             .seal
             .prove_root_possession(&key)
             .map_or((0, Vec::new()), |(root, shown)| (root, shown.to_vec()));
-        let (public, signature) = (key.public.0.to_vec().into(), signature.0.to_vec().into());
+        let public = key.public.0.to_vec().into();
+        let signature = signature.0.to_vec().into();
         let response = peer::OneTimeKey { public, signature, root, holding: holding.into() };
-        let (seal_count, requested) = (asked.unwrap_or(seal_history), asked.is_some());
+        let seal_count = asked.unwrap_or(seal_history);
+        let requested = asked.is_some();
         self.pending_transfer.lock().insert(from, PendingTransfer { key, secret, share_age, seal_count, requested });
         Ok(response)
     }
@@ -454,7 +458,8 @@ async fn retry_send_root_until(
     (reason, share_age): (TransferReason<'static>, ShareAge),
     until: Duration,
 ) {
-    let (node, mut wait) = (member.node.0, RETRY_DELAY);
+    let node = member.node.0;
+    let mut wait = RETRY_DELAY;
     loop {
         runtime::sleep(wait).await;
         wait = (wait * 5 / 4).min(RETRY_DELAY_MAX);

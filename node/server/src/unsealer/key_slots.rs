@@ -89,7 +89,8 @@ impl Unsealer {
 
     /// The slot with which this node's HSM can open it already, and the slot's version.
     async fn existing_slot_of_own_hsm(&self) -> Result<Option<(u64, Version)>, Error> {
-        let (unlocked, view) = (self.slots_unlockable_by_hsm().await?, self.service.ledger.view());
+        let unlocked = self.slots_unlockable_by_hsm().await?;
+        let view = self.service.ledger.view();
         let own = |slot: &KeySlot| {
             matches!(slot.kind, SlotKind::Hsm { node, .. } if node == self.service.config.node)
                 && unlocked.contains(&slot.number)
@@ -202,7 +203,8 @@ impl Unsealer {
         }
         // Checked before custodians are asked to approve.
         let view = self.service.await_view_and_authorize_cluster_call::<RemoveSlot>(ctx).await?.ledger.clone();
-        let (gone, mut left) = (decide::find_hsm_slot(&view, slot.0, slot.1)?, decide::read_slots(&view)?);
+        let gone = decide::find_hsm_slot(&view, slot.0, slot.1)?;
+        let mut left = decide::read_slots(&view)?;
         left.retain(|slot| slot.number != gone.number);
         let belongs = self
             .service

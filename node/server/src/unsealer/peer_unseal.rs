@@ -161,7 +161,8 @@ impl Unsealer {
     /// opened by its peers for ten minutes at a time, but not by custodians. Asking the opened node instead would let an attacker in its
     /// place hide the opening.
     pub(super) fn record_reported_peer_unseal_if_agreed(&self, from: NodeId, node: NodeId, open: bool) -> bool {
-        let (agreed, now) = (self.reopening.agreed.lock().remove(&(from, node)), self.service.env.clock.boottime());
+        let agreed = self.reopening.agreed.lock().remove(&(from, node));
+        let now = self.service.env.clock.boottime();
         let lately = agreed.is_some_and(|at| now.saturating_sub(at) < AGREEMENT_VALID_FOR);
         if lately {
             self.reopening.record_root_sent(node, now);

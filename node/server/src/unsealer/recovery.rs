@@ -91,7 +91,9 @@ pub(crate) struct PendingRecovery {
 
 impl PendingRecovery {
     fn to_status(&self, ledger: &Ledger) -> RecoveryStatus {
-        let (gathering, proof, snapshot) = (self.gathering.clone(), self.proof.clone(), self.snapshot.clone());
+        let gathering = self.gathering.clone();
+        let proof = self.proof.clone();
+        let snapshot = self.snapshot.clone();
         RecoveryStatus {
             gathering,
             is_complete: false,
@@ -144,8 +146,9 @@ impl Unsealer {
 
     /// Authorizes the caller to request a mandate. Refused if the node has a valid one already.
     fn authorize_mandate_request<'a>(&self, ctx: &'a RequestContext) -> Result<&'a Identity, Error> {
-        let (caller, view, opened) =
-            (ctx.caller()?, self.service.ledger.view(), self.service.seal.unsealed_keys().ok());
+        let caller = ctx.caller()?;
+        let view = self.service.ledger.view();
+        let opened = self.service.seal.unsealed_keys().ok();
         let _permit = self.service.authorizer.authorize::<BeginRecovery>(caller, Cluster, &view, opened.as_deref())?;
         if self
             .service
@@ -253,8 +256,9 @@ impl Unsealer {
 
     /// The mandate that this node has requested.
     pub async fn get_pending_recovery_status(&self, ctx: &RequestContext, (): ()) -> Result<RecoveryStatus, Error> {
-        let (caller, view, opened) =
-            (ctx.caller()?, self.service.ledger.view(), self.service.seal.unsealed_keys().ok());
+        let caller = ctx.caller()?;
+        let view = self.service.ledger.view();
+        let opened = self.service.seal.unsealed_keys().ok();
         let _permit = self.service.authorizer.authorize::<GetRecovery>(caller, Cluster, &view, opened.as_deref())?;
         let status = self.recovery.lock().as_ref().map(|pending| pending.to_status(&self.service.ledger));
         let mut status = status.ok_or(InvalidRequest::NoCeremony)?;
@@ -272,8 +276,9 @@ impl Unsealer {
         ctx: &RequestContext,
         req: RecoveryConsentRequest,
     ) -> Result<RecoveryStatus, Error> {
-        let (caller, view, opened) =
-            (ctx.caller()?, self.service.ledger.view(), self.service.seal.unsealed_keys().ok());
+        let caller = ctx.caller()?;
+        let view = self.service.ledger.view();
+        let opened = self.service.seal.unsealed_keys().ok();
         let _permit =
             self.service.authorizer.authorize::<ConsentToRecovery>(caller, Cluster, &view, opened.as_deref())?;
         drop((view, opened));
@@ -341,7 +346,9 @@ impl Unsealer {
 /// True if the pending mandate has not expired, and equals the one that would be requested now.
 fn is_pending_mandate_current(pending: &PendingRecovery, now: &Mandate, clock: UnixMs) -> bool {
     let before = pending.gathering.mandate();
-    let (nonce, expires, opener) = (before.nonce, before.expires, before.opener.clone());
+    let nonce = before.nonce;
+    let expires = before.expires;
+    let opener = before.opener.clone();
     before.expires > clock && Mandate { nonce, expires, opener, ..now.clone() } == *before
 }
 

@@ -168,7 +168,8 @@ impl Unsealer {
 
     /// True if all needed consents are there and this node could put the new shares into use.
     pub(crate) fn has_agreed_shares_to_activate(&self) -> bool {
-        let (opened, view) = (self.service.seal.unsealed_keys().ok(), self.service.ledger.view());
+        let opened = self.service.seal.unsealed_keys().ok();
+        let view = self.service.ledger.view();
         let underway = opened
             .and_then(|opened| decide::pending_resharing(&opened.txn_ctx(&view, self.service.env.clock.now())).ok()?);
         underway.is_some_and(|underway| underway.has_all_proofs_and_enough_consents())

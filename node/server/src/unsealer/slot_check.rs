@@ -31,7 +31,8 @@ pub(crate) async fn check_slots_loop(unsealer: Weak<Unsealer>) {
 impl Unsealer {
     async fn try_slots_that_are_due(&self, module: &NodeHsm) {
         let Some(lineage) = self.service.ledger.lineage() else { return };
-        let (slots, attempts) = (self.service.hsm_slots_with_locked_seeds(), &self.service.hsm_findings.attempts);
+        let slots = self.service.hsm_slots_with_locked_seeds();
+        let attempts = &self.service.hsm_findings.attempts;
         attempts.lock().retain(|tried, _| slots.iter().any(|(_, locked)| locked == tried));
         for (slot, locked) in &slots {
             let (last, has_fitting_slot) = {

@@ -93,12 +93,13 @@ impl Unsealer {
 
     /// Returns the running ceremony, or hosts a new one.
     pub async fn find_or_host_unseal_ceremony(&self, ctx: &RequestContext, (): ()) -> Result<RunningCeremony, Error> {
-        let (read_view, caller) =
-            (self.service.await_view_and_authorize_cluster_call::<BeginUnseal>(ctx).await?, ctx.caller()?);
+        let read_view = self.service.await_view_and_authorize_cluster_call::<BeginUnseal>(ctx).await?;
+        let caller = ctx.caller()?;
         if !self.service.config.unseal.is_by_custodians() {
             return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
         }
-        let (view, opener) = (read_view.ledger.clone(), caller.identity()?.clone());
+        let view = read_view.ledger.clone();
+        let opener = caller.identity()?.clone();
         drop(read_view);
         if let Some(running_ceremony) = self.find_waiting_ceremony().await? {
             return Ok(running_ceremony);
@@ -128,8 +129,8 @@ impl Unsealer {
         ctx: &RequestContext,
         req: OfferShareRequest,
     ) -> Result<OfferShareOutcome, Error> {
-        let (read_view, caller) =
-            (self.service.await_view_and_authorize_cluster_call::<OfferShare>(ctx).await?, ctx.caller()?);
+        let read_view = self.service.await_view_and_authorize_cluster_call::<OfferShare>(ctx).await?;
+        let caller = ctx.caller()?;
         let bearer = caller.identity()?.clone();
         let view = read_view.ledger.clone();
         drop(read_view);
@@ -226,7 +227,8 @@ impl Unsealer {
             self.with_hosted_ceremony(|open| (!open.stuck).then(|| (open.progress(), open.signed_key().clone())));
         let Some((progress, signed_key)) = hosted.flatten() else { return Ok(None) };
         let proof = self.service.ledger.cluster_proof().ok_or(UnavailableReason::NotInitialized)?;
-        let (host_key, mandate) = (self.service.config.identity.public_key(), self.service.ledger.pending_mandate());
+        let host_key = self.service.config.identity.public_key();
+        let mandate = self.service.ledger.pending_mandate();
         Ok(Some(RunningCeremony { progress, signed_key, host_key, proof, mandate }))
     }
 
@@ -236,7 +238,8 @@ impl Unsealer {
     }
 
     fn with_hosted_ceremony<T>(&self, read: impl FnOnce(&HostedCeremony) -> T) -> Option<T> {
-        let (now, view) = (self.service.env.clock.now(), self.service.ledger.view());
+        let now = self.service.env.clock.now();
+        let view = self.service.ledger.view();
         let config = &view.newest_config()?.config;
         let hosted = self.ceremony.lock();
         hosted.as_ref().filter(|c| !c.is_expired(now) && c.is_valid_for_config(config)).map(read)
@@ -410,7 +413,8 @@ fn not_opened_response(why: &str) -> ceremony_response::Step {
 }
 
 fn ceremony_to_proto(open: &HostedCeremony) -> peer::Found {
-    let (signed, presented) = (open.signed_key(), open.presented_shares());
+    let signed = open.signed_key();
+    let presented = open.presented_shares();
     let signed_key = [&signed.key.to_bytes()[..], &signed.signature.0].concat().into();
     let presented = presented.iter().map(|one| one.to_bytes().into()).collect();
     peer::Found { presented, signed_key, host_key: Bytes::new() }

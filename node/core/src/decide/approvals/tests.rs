@@ -30,7 +30,8 @@ fn enforce_approvals_and_apply<T>(
     metadata: &TxnMetadata,
     decided: Decision<T>,
 ) -> Result<(), Error> {
-    let (by, mut drbg) = (parse_identity(by).into(), cluster.fork_drbg());
+    let by = parse_identity(by).into();
+    let mut drbg = cluster.fork_drbg();
     let change = ChangeRequest {
         requester: &by,
         operation,
@@ -50,7 +51,8 @@ fn enforce_approvals_and_apply<T>(
 }
 
 fn try_set_approval_policy(cluster: &mut TestCluster, policy: &ApprovalPolicy) -> Result<(), Error> {
-    let (mut drbg, metadata) = (cluster.fork_drbg(), metadata_with_idempotency_key(1, &format!("{policy:?}")));
+    let mut drbg = cluster.fork_drbg();
+    let metadata = metadata_with_idempotency_key(1, &format!("{policy:?}"));
     let decided =
         set_approval_policy(&cluster.txn_ctx(), cluster.admin_permit(Cluster), policy, metadata.clone(), &mut drbg)?;
     enforce_approvals_and_apply(cluster, (ADMIN, Operation::SetApprovalPolicy), &metadata, decided)
@@ -61,7 +63,8 @@ fn removing_last_non_custodian_slot_needs_approval() {
     let mut cluster = TestCluster::new();
     // `kept`: number of slots beside the custodians' slot.
     let removes = |cluster: &mut TestCluster, kept: usize| {
-        let (mut drbg, metadata) = (cluster.fork_drbg(), metadata_with_idempotency_key(1, "remove"));
+        let mut drbg = cluster.fork_drbg();
+        let metadata = metadata_with_idempotency_key(1, "remove");
         (1..=kept).for_each(|n| cluster.copy_slot(1, 1 + n as u32));
         let decided =
             empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<crate::policy::RemoveSlot>(Cluster), &mut drbg);
@@ -107,8 +110,10 @@ fn reshare_consent_needs_approval_from_admin_but_not_from_custodian() {
 /// `by` asks to make `name` an operator.
 fn try_grant_operator_role(cluster: &mut TestCluster, by: &str, name: &str) -> Result<(), Error> {
     // Each call has its own request id.
-    let (mut drbg, id) = (cluster.fork_drbg(), cluster.fork_drbg().fresh::<1>().into_bytes()[0]);
-    let (metadata, permit) = (metadata_with_idempotency_key(id, name), cluster.try_permit_for(by, Cluster).unwrap());
+    let mut drbg = cluster.fork_drbg();
+    let id = cluster.fork_drbg().fresh::<1>().into_bytes()[0];
+    let metadata = metadata_with_idempotency_key(id, name);
+    let permit = cluster.try_permit_for(by, Cluster).unwrap();
     let role = make_role(&format!("spiffe://example.org/claviger/operator/{name}"), &[RoleKind::Operator]);
     let decided = set_role(&cluster.txn_ctx(), permit, role, metadata.clone(), &mut drbg)?;
     enforce_approvals_and_apply(cluster, (by, Operation::SetRole), &metadata, decided)
@@ -136,8 +141,8 @@ fn sign_and_approve(cluster: &mut TestCluster, name: &str, pending: &PendingAppr
 }
 
 fn submit_approval(cluster: &mut TestCluster, name: &str, req: ApproveRequestRequest) -> Result<ApprovalRecord, Error> {
-    let (mut drbg, permit) =
-        (cluster.fork_drbg(), cluster.try_permit_for(&custodian_identity(name).to_string(), Cluster).unwrap());
+    let mut drbg = cluster.fork_drbg();
+    let permit = cluster.try_permit_for(&custodian_identity(name).to_string(), Cluster).unwrap();
     let decision =
         add_custodian_approval(&cluster.txn_ctx(), permit, &req, metadata_with_idempotency_key(99, name), &mut drbg)?;
     cluster.apply(&decision.txn).unwrap();
@@ -231,7 +236,8 @@ fn approval_rejects_own_request_bad_signature_and_other_requester() {
 fn approval_is_void_once_its_certificate_is_denied() {
     let mut cluster = cluster_with_role_approvals();
     assert_eq!(missing_approval_count_in_answer(try_grant_operator_role(&mut cluster, ADMIN, "new")), 2);
-    let (new, mut drbg) = (newest_pending_call_with_body(&cluster, "new"), cluster.fork_drbg());
+    let new = newest_pending_call_with_body(&cluster, "new");
+    let mut drbg = cluster.fork_drbg();
     sign_and_approve(&mut cluster, "alice", &new).unwrap();
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
     let stolen = *test_caller(&custodian_identity("alice").to_string()).key_hash();
@@ -245,7 +251,8 @@ fn approval_is_void_once_its_certificate_is_denied() {
     // The custodian approves again with another certificate.
     let mut again = ApprovalRecord { approvals: listed.approvals, ..listed };
     for key in [stolen, KeyHash([9; 32])] {
-        let (custodian, time) = (custodian_identity("alice"), UnixMs(1));
+        let custodian = custodian_identity("alice");
+        let time = UnixMs(1);
         again = again.with_approval(Approval { custodian, signature: Signature([1; 64]), time, key });
     }
     assert_eq!(again.approvals[0].key, KeyHash([9; 32]));
@@ -313,7 +320,8 @@ fn loosening_policy_needs_approvals_but_tightening_does_not() {
 #[test]
 fn call_that_needs_approval_is_rejected_without_request_id() {
     let mut cluster = cluster_with_role_approvals();
-    let (mut drbg, operator) = (cluster.fork_drbg(), make_role(SECOND, &[RoleKind::Operator]));
+    let mut drbg = cluster.fork_drbg();
+    let operator = make_role(SECOND, &[RoleKind::Operator]);
     let decided =
         set_role(&cluster.txn_ctx(), cluster.admin_permit(Cluster), operator, TxnMetadata::default(), &mut drbg)
             .unwrap();
@@ -367,8 +375,8 @@ fn withdrawing_pending_call_discards_its_approvals() {
     sign_and_approve(&mut cluster, "alice", &new).unwrap();
     sign_and_approve(&mut cluster, "bob", &new).unwrap();
     let withdraws = |cluster: &mut TestCluster| {
-        let (mut drbg, permit) =
-            (cluster.fork_drbg(), cluster.try_permit_for(&custodian_identity("dave").to_string(), Cluster).unwrap());
+        let mut drbg = cluster.fork_drbg();
+        let permit = cluster.try_permit_for(&custodian_identity("dave").to_string(), Cluster).unwrap();
         let decided = withdraw_pending_approval(
             &cluster.txn_ctx(),
             permit,

@@ -35,7 +35,10 @@ pub struct ResealStep {
 /// stay the same.
 pub fn reseal_next_records(txn_ctx: &TxnContext<'_>, after: Option<&RecordKey>, drbg: &mut Drbg) -> ResealStep {
     let found = txn_ctx.view.scan_all(after, SCANNED_RECORDS_MAX);
-    let (mut puts, mut unreadable, mut bytes, mut next) = (Vec::new(), Vec::new(), 0, None);
+    let mut puts = Vec::new();
+    let mut unreadable = Vec::new();
+    let mut bytes = 0;
+    let mut next = None;
     for (key, record) in found.iter().filter(|(key, _)| key.table.is_sealed()) {
         let Ok(resealed) = txn_ctx.keyring.reseal_record(&txn_ctx.lineage, key, &record.value, drbg) else {
             unreadable.push((*key, record.clone()));
@@ -171,7 +174,8 @@ mod tests {
     #[test]
     fn resealed_records_keep_their_plaintext_and_version() {
         let mut cluster = cluster_with_rotated_root();
-        let (before, mut drbg) = (decrypt_sealed_records(&cluster), cluster.fork_drbg());
+        let before = decrypt_sealed_records(&cluster);
+        let mut drbg = cluster.fork_drbg();
         assert!(!before.is_empty() && cluster.keyring.barrier_term_count() == 2);
         let step = reseal_next_records(&cluster.txn_ctx(), None, &mut drbg);
         assert!(step.next.is_none(), "they are few");
@@ -196,7 +200,8 @@ mod tests {
     #[test]
     fn txn_sealed_with_an_older_keyring_is_rejected() {
         let mut cluster = TestCluster::new();
-        let (mut drbg, permit) = (cluster.fork_drbg(), cluster.admin_permit(Cluster));
+        let mut drbg = cluster.fork_drbg();
+        let permit = cluster.admin_permit(Cluster);
         let req = JoinTicketRequest { node: NodeId(2), good_for_ms: 1_000 };
         let queued = create_join_ticket(&cluster.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg).unwrap();
         apply_root_rotation(&mut cluster);
@@ -206,7 +211,8 @@ mod tests {
     #[test]
     fn barrier_rotates_on_request_and_every_90_days() {
         let mut cluster = TestCluster::new();
-        let (root, mut drbg) = (test_root(1), cluster.fork_drbg());
+        let root = test_root(1);
+        let mut drbg = cluster.fork_drbg();
         assert!(
             rotate_barrier_if_due(&cluster.txn_ctx(), &root, &mut drbg).unwrap().is_none(),
             "the term has just begun"
@@ -233,7 +239,9 @@ mod tests {
         let mut cluster = cluster_with_rotated_root();
         (0..SCANNED_RECORDS_MAX as u64 + 9)
             .for_each(|n| cluster.put_sealed(RecordKey::from_number(Table::Ticket, n), b"one of many"));
-        let (mut drbg, mut after, mut looked) = (cluster.fork_drbg(), None, 0);
+        let mut drbg = cluster.fork_drbg();
+        let mut after = None;
+        let mut looked = 0;
         loop {
             let ResealStep { next, .. } = reseal_next_records(&cluster.txn_ctx(), after.as_ref(), &mut drbg);
             looked += 1;

@@ -261,8 +261,8 @@ impl SharingPlan<'_> {
         let holders = self.custodians.iter().zip(&shares).map(|(keys, share)| new_holder(keys, share)).collect();
         let custodians =
             Custodians { region: self.region.clone(), epoch: self.epoch, threshold: self.threshold, holders };
-        let (enough, unusable_shares) =
-            (&shares[shares.len() - usize::from(self.threshold)..], InternalError("shares that open nothing"));
+        let enough = &shares[shares.len() - usize::from(self.threshold)..];
+        let unusable_shares = InternalError("shares that open nothing");
         let recombined = share::combine(enough, &context, &custodians.holders).map_err(|_| unusable_shares)?;
         let slot_kek = SlotKek::from_unsealing_secret(&recombined, &context, self.slot);
         slot.unlock_root_key(&slot_kek, &lineage, &root.commitment(&lineage)).ok_or(unusable_shares)?;

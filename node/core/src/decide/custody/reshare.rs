@@ -88,9 +88,10 @@ pub fn begin_resharing(
     let (slot, next, shares) = sharing.create_slot_and_deal_shares(&placeholder_root, txn_ctx.lineage, drbg)?;
     // Counted from the displayed date, not from cluster time, which advances only once a minute: transcripts show it as
     // the time of dealing.
-    let (expires, opener) =
-        (txn_ctx.display_time().max(txn_ctx.now).plus_ms(RESHARING_MS), permit.caller().identity()?.clone());
-    let (lineage, generation) = (txn_ctx.lineage, newest.config.generation);
+    let expires = txn_ctx.display_time().max(txn_ctx.now).plus_ms(RESHARING_MS);
+    let opener = permit.caller().identity()?.clone();
+    let lineage = txn_ctx.lineage;
+    let generation = newest.config.generation;
     let resharing = Resharing { lineage, generation, next, slot, expires, opener };
     let signed = SignedResharing { resharing, custodians: before, consents: Vec::new() };
     let pending = PendingResharing { signed, proven: Vec::new(), proven_at: Vec::new(), agreed_at: Vec::new() };
@@ -251,7 +252,8 @@ impl ShareSwap {
         drbg: &mut Drbg,
     ) -> Result<ShareSwap, Error> {
         let PendingResharing { signed, proven_at, .. } = found;
-        let (before, after) = (signed.custodians.clone(), signed.resharing.next.clone());
+        let before = signed.custodians.clone();
+        let after = signed.resharing.next.clone();
         let SlotsAfterSwap { keyring, slots, removed } = SlotsAfterSwap::new(txn_ctx, &signed.resharing.slot)?;
         let update_config = |config: &mut ClusterConfig| {
             config.custodians = sha256(&[&after.to_bytes()]);
@@ -318,9 +320,11 @@ fn changed_role_bindings(
     after: &Custodians,
 ) -> Result<BTreeMap<RecordKey, Option<RoleBinding>>, InternalError> {
     let is_in = |custodians: &Custodians, who: &Identity| custodians.holders.iter().any(|h| h.keys.identity == *who);
-    let (mut changed, all) = (BTreeMap::new(), before.holders.iter().chain(&after.holders));
+    let mut changed = BTreeMap::new();
+    let all = before.holders.iter().chain(&after.holders);
     for ShareHolder { keys: CustodianKeys { identity, .. }, .. } in all {
-        let (key, holds) = (RoleBinding::record_key(identity), is_in(after, identity));
+        let key = RoleBinding::record_key(identity);
+        let holds = is_in(after, identity);
         let found = read_clear::<RoleBinding>(txn_ctx.view, &key)?.map(|(role_binding, _)| role_binding.roles);
         let had = found.unwrap_or_default();
         let roles: RoleSet = if holds { had.with(RoleKind::Custodian) } else { had.without(RoleKind::Custodian) };

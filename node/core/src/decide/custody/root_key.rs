@@ -146,7 +146,8 @@ pub(crate) fn reseal_slots_for_new_root(
     slots: &[KeySlot],
     drbg: &mut Drbg,
 ) -> Result<Vec<KeySlot>, InternalError> {
-    let (known, lineage) = (keyring.slot_public_keys(), &txn_ctx.lineage);
+    let known = keyring.slot_public_keys();
+    let lineage = &txn_ctx.lineage;
     let same = slots.iter().map(|slot| slot.number).eq(known.iter().map(|slot| slot.number));
     let halves = slots.iter().any(|slot| slot.holds_half).then(|| RootKeyHalves::split(next, drbg));
     let resealed = slots.iter().zip(known).map(|(slot, known)| match &halves {
@@ -190,7 +191,8 @@ mod tests {
     #[test]
     fn after_root_rotation_old_shares_unlock_and_old_records_open() {
         let mut cluster = TestCluster::new();
-        let (old, slot_kek) = (read_slots(&cluster.records).unwrap(), cluster.slot_kek_from_three_shares(1));
+        let old = read_slots(&cluster.records).unwrap();
+        let slot_kek = cluster.slot_kek_from_three_shares(1);
         assert_eq!(apply_root_rotation(&mut cluster, &test_root(2)), Ok(2));
         let head = cluster.config_chain().newest_config().unwrap().config.clone();
         let [slot] = &read_slots(&cluster.records).unwrap()[..] else { panic!("there is one slot") };
@@ -247,7 +249,8 @@ mod tests {
     #[test]
     fn rotation_fails_if_a_slot_was_swapped_or_inserted() {
         let mut cluster = TestCluster::new();
-        let (mut drbg, file) = (cluster.fork_drbg(), Secret32::copy_from(&[5; 32]).unwrap());
+        let mut drbg = cluster.fork_drbg();
+        let file = Secret32::copy_from(&[5; 32]).unwrap();
         let slot_kek = crate::custody::key_slot::SlotKek::from_static_key(file);
         let swapped = KeySlot::generate(1, SlotKind::Static, &slot_kek, &test_root(1), &cluster.lineage, &mut drbg);
         cluster.put_clear(swapped.record_key(), swapped.to_bytes());

@@ -60,7 +60,8 @@ pub(crate) fn check_enough_hsms_remain(
     remaining: &[KeySlot],
     member_list: &MemberList,
 ) -> Result<(), InvalidRequest> {
-    let (before, after) = (count_hsm_nodes(all, member_list), count_hsm_nodes(remaining, member_list));
+    let before = count_hsm_nodes(all, member_list);
+    let after = count_hsm_nodes(remaining, member_list);
     let too_few = requires_custodians_and_hsm(remaining) && after < HSM_NODES_MIN && after < before;
     if too_few { Err(InvalidRequest::LastHsm) } else { Ok(()) }
 }
@@ -97,7 +98,8 @@ pub fn add_hsm_slot(
     if slot.root != root.number() || slot.number != next_slot_number(txn_ctx.view)? {
         return Err(UnavailableReason::Contended.into());
     }
-    let (mut all, mut known) = (read_slots(txn_ctx.view)?, txn_ctx.keyring.slot_public_keys().to_vec());
+    let mut all = read_slots(txn_ctx.view)?;
+    let mut known = txn_ctx.keyring.slot_public_keys().to_vec();
     if all.len() >= SLOTS_MAX - 1 {
         // Resharing needs one free slot beside the old ones.
         return Err(InvalidRequest::TooMany("slots").into());
@@ -152,7 +154,8 @@ pub fn remove_hsm_slot_and_rotate_root(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
-    let (all, removed) = (read_slots(txn_ctx.view)?, find_hsm_slot(txn_ctx.view, number, node)?);
+    let all = read_slots(txn_ctx.view)?;
+    let removed = find_hsm_slot(txn_ctx.view, number, node)?;
     let remaining: Vec<KeySlot> = all.iter().filter(|slot| slot.number != number).cloned().collect();
     check_enough_hsms_remain(&all, &remaining, &read_member_list(txn_ctx.view)?)?;
     let known = txn_ctx.keyring.slot_public_keys().iter().filter(|slot| slot.number != number).cloned().collect();

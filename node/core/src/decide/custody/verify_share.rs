@@ -49,7 +49,8 @@ pub fn verify_and_record_share_proof(
     drbg: &mut Drbg,
 ) -> Result<Decision<ShareStatus>, Error> {
     let ShareStatus { custodians, proven, barred } = read_share_status(txn_ctx.view)?;
-    let (bearer, index) = (permit.caller().identity()?, req.proof.index);
+    let bearer = permit.caller().identity()?;
+    let index = req.proof.index;
     if crate::decide::clamp_display_time(txn_ctx.now, txn_ctx.clock).0.abs_diff(req.time.0) > PROOF_TIME_SKEW_MS_MAX {
         return Err(
             consent::build_share_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired).into()

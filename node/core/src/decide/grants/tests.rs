@@ -48,7 +48,8 @@ impl TestCluster {
     }
 
     fn decide_grant(&mut self, by: &str, grantee: &str, grant: &str) -> Result<Decision<GrantRecord>, Error> {
-        let (change, mut drbg) = (change_of(grantee, grant), self.fork_drbg());
+        let change = change_of(grantee, grant);
+        let mut drbg = self.fork_drbg();
         let permit = self.try_permit_for(by, change.grants[0].tenant.clone())?;
         add_grants(&self.txn_ctx(), permit, &change, TxnMetadata::default(), &mut drbg)
     }
@@ -60,7 +61,8 @@ impl TestCluster {
     }
 
     fn revoke(&mut self, by: &str, grantee: &str, grant: &str) -> Result<(), Error> {
-        let (change, mut drbg) = (change_of(grantee, grant), self.fork_drbg());
+        let change = change_of(grantee, grant);
+        let mut drbg = self.fork_drbg();
         let permit = self.try_permit_for(by, change.grants[0].tenant.clone())?;
         let decision = remove_grants(&self.txn_ctx(), permit, &change, TxnMetadata::default(), &mut drbg)?;
         self.apply(&decision.txn).unwrap();
@@ -68,15 +70,19 @@ impl TestCluster {
     }
 
     fn replace_role(&mut self, grantee: &str, kind: RoleKind, grants: &[&str]) -> Result<(), Error> {
-        let (kinds, grants) = (RoleSet::from_kinds(&[kind]), grants.iter().map(|grant| parse_grant(grant)).collect());
-        let (role, mut drbg) = (CallerRoles { grantee: grantee.parse().unwrap(), kinds, grants }, self.fork_drbg());
+        let kinds = RoleSet::from_kinds(&[kind]);
+        let grants = grants.iter().map(|grant| parse_grant(grant)).collect();
+        let role = CallerRoles { grantee: grantee.parse().unwrap(), kinds, grants };
+        let mut drbg = self.fork_drbg();
         let decision = set_role(&self.txn_ctx(), self.admin_permit(Cluster), role, TxnMetadata::default(), &mut drbg)?;
         self.apply(&decision.txn).unwrap();
         Ok(())
     }
 
     fn remove_role(&mut self, grantee: &str, deletion: RoleDeletion) -> Result<(), Error> {
-        let (mut drbg, permit, grantee) = (self.fork_drbg(), self.admin_permit(Cluster), grantee.parse().unwrap());
+        let mut drbg = self.fork_drbg();
+        let permit = self.admin_permit(Cluster);
+        let grantee = grantee.parse().unwrap();
         let decision = delete_role(&self.txn_ctx(), permit, (&grantee, deletion), TxnMetadata::default(), &mut drbg)?;
         self.apply(&decision.txn).unwrap();
         Ok(())
@@ -92,7 +98,8 @@ impl TestCluster {
 
     /// Runs the checks of approvals and security keys on a transaction, or on an empty one.
     fn check_call(&mut self, by: &str, operation: Operation, txn: Option<Txn>) -> Result<ApprovalVerdict<()>, Error> {
-        let (mut drbg, idempotency_key) = (self.fork_drbg(), metadata_with_idempotency_key(1, "call").request);
+        let mut drbg = self.fork_drbg();
+        let idempotency_key = metadata_with_idempotency_key(1, "call").request;
         let empty = empty_decision(&self.txn_ctx(), &self.admin_permit::<GetCaller>(Cluster), &mut drbg);
         let request = ChangeRequest {
             requester: &by.parse().unwrap(),
@@ -141,7 +148,8 @@ fn rights_of_patterns_add_up_and_end_with_their_grant() {
 fn tenant_administrator_manages_own_tenant_only_and_uses_no_key() {
     let mut cluster = TestCluster::with_teams();
     for (tenant, own) in [("shop", true), ("bank", false)] {
-        let (name, tenant) = (key(&format!("{tenant}/keys/a")), tenant.parse::<Segment>().unwrap());
+        let name = key(&format!("{tenant}/keys/a"));
+        let tenant = tenant.parse::<Segment>().unwrap();
         let allowed = [
             cluster.may::<CreateKey>(TINA, name.clone()),
             cluster.may::<GetKey>(TINA, name.clone()),
@@ -189,8 +197,9 @@ fn only_cluster_administrators_give_and_take_administer() {
 #[test]
 fn grants_of_another_tenant_than_the_permit_are_denied() {
     let mut cluster = TestCluster::with_teams();
-    let (change, mut drbg, shop) =
-        (change_of(POD, "bank/keys/*=decrypt"), cluster.fork_drbg(), || "shop".parse().unwrap());
+    let change = change_of(POD, "bank/keys/*=decrypt");
+    let mut drbg = cluster.fork_drbg();
+    let shop = || "shop".parse().unwrap();
     let added = add_grants(
         &cluster.txn_ctx(),
         cluster.try_permit_for(TINA, shop()).unwrap(),
@@ -218,7 +227,8 @@ fn two_teams_that_edit_one_grantee_conflict_and_see_only_their_own_grants() {
     cluster.apply(&again.txn).unwrap();
     assert_eq!((again.outcome.grants, cluster.grants_of(POD).len()), (vec![parse_grant("bank/keys/a=encrypt")], 2));
     let permit = cluster.try_permit_for(TINA, Some("shop".parse().unwrap())).unwrap();
-    let (mut seen, mut after) = (Vec::new(), None);
+    let mut seen = Vec::new();
+    let mut after = None;
     for _ in 0..3 {
         let page = list_grants(&cluster.txn_ctx(), &permit, after, 1).unwrap();
         seen.extend(page.records.into_iter().flat_map(|record| record.grants));
@@ -259,7 +269,8 @@ fn revision_of_a_role_rises_when_its_last_grant_is_removed() {
     let mut cluster = TestCluster::with_teams();
     let kinds = RoleSet::from_kinds(&[RoleKind::Auditor, RoleKind::KeyUser]);
     let role = CallerRoles { grantee: USER.parse().unwrap(), kinds, grants: vec![parse_grant("shop/keys/a=decrypt")] };
-    let (mut drbg, permit) = (cluster.fork_drbg(), cluster.admin_permit(Cluster));
+    let mut drbg = cluster.fork_drbg();
+    let permit = cluster.admin_permit(Cluster);
     let decision = set_role(&cluster.txn_ctx(), permit, role.clone(), TxnMetadata::default(), &mut drbg).unwrap();
     let before = cluster.apply(&decision.txn).unwrap();
     cluster.revoke(TINA, USER, "shop/keys/a=decrypt").unwrap();
@@ -348,13 +359,15 @@ fn tenant_administrator_needs_a_security_key_and_loses_it_with_the_right() {
     let required = SecurityKeys { required: Some(cluster.now), keys: Vec::new() };
     cluster.put_clear(SecurityKeys::record_key(), required.to_bytes());
     assert_eq!(cluster.grant_waits(TINA), Err(ConfirmationRefused::NoKey.into()));
-    let (mut drbg, (public, _)) = (cluster.fork_drbg(), samples::keys_and_signatures().into_iter().next().unwrap());
+    let mut drbg = cluster.fork_drbg();
+    let (public, _) = samples::keys_and_signatures().into_iter().next().unwrap();
     let new = (&TINA.parse().unwrap(), &public);
     let added =
         add_security_key(&cluster.txn_ctx(), cluster.admin_permit(Cluster), new, TxnMetadata::default(), &mut drbg);
     cluster.apply(&added.unwrap().txn).unwrap();
     assert_eq!(cluster.grant_waits(TINA), Err(InvalidRequest::Unconfirmed.into()));
-    let (change, permit) = (change_of(TINA, "shop/keys/*=administer"), cluster.admin_permit("shop".parse().unwrap()));
+    let change = change_of(TINA, "shop/keys/*=administer");
+    let permit = cluster.admin_permit("shop".parse().unwrap());
     let removal = remove_grants(&cluster.txn_ctx(), permit, &change, TxnMetadata::default(), &mut drbg).unwrap();
     let unconfirmed = cluster.check_call(ADMIN, Operation::RemoveGrants, Some(removal.txn)).err();
     assert_eq!(unconfirmed, Some(ConfirmationRefused::NoKey.into()));
@@ -370,7 +383,8 @@ fn tenant_administrator_needs_a_security_key_and_loses_it_with_the_right() {
 fn refuses_new_names_of_a_team_above_the_limit_but_never_a_removal() {
     let mut cluster = TestCluster::with_teams();
     cluster.put_clear(FeatureLevel::record_key(), FeatureLevel::TENANT_COUNTS.to_bytes());
-    let (shop, mut drbg) = ("shop".parse().unwrap(), cluster.fork_drbg());
+    let shop = "shop".parse().unwrap();
+    let mut drbg = cluster.fork_drbg();
     let nearly_full = TenantPolicy { granted_names: GRANTED_NAMES_MAX - 3, ..Default::default() };
     let txn = {
         let txn_ctx = cluster.txn_ctx();

@@ -34,8 +34,9 @@ fn change<A: Action<On = KeyName>>(
     tested: Option<u8>,
     decide: impl FnOnce(&TxnContext<'_>, Permit<A>, TxnMetadata, &mut Drbg) -> Result<Decision<KeyRecord>, Error>,
 ) -> Result<KeyRecord, Error> {
-    let (mut drbg, tested, permit) =
-        (cluster.fork_drbg(), tested.map(object), cluster.admin_permit(acme_key_name("k")));
+    let mut drbg = cluster.fork_drbg();
+    let tested = tested.map(object);
+    let permit = cluster.admin_permit(acme_key_name("k"));
     let txn_ctx = TxnContext { hsm_key: tested.as_ref(), ..cluster.txn_ctx() };
     let decision = decide(&txn_ctx, permit, TxnMetadata::default(), &mut drbg)?;
     cluster.apply(&decision.txn).unwrap();

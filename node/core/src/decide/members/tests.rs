@@ -69,8 +69,8 @@ fn new_node_replaces_voter_and_retirement_rotates_keys() {
     assert_eq!(set_node_role(&mut cluster, 2, MemberRole::Voter, Some(1)).unwrap(), 3);
     let now = read_member_list(&cluster.records).unwrap();
     assert_eq!((now.voters(), now.previous_voters.clone()), ([NodeId(2)].into(), [NodeId(1)].into()));
-    let (before, old) =
-        (cluster.keyring.public_txn_key(), cluster.config_chain().newest_config().unwrap().config.clone());
+    let before = cluster.keyring.public_txn_key();
+    let old = cluster.config_chain().newest_config().unwrap().config.clone();
     let kept = read_slots(&cluster.records).unwrap()[0].unlock_root_key(
         &cluster.slot_kek_from_three_shares(1),
         &cluster.lineage,
@@ -171,7 +171,8 @@ fn open_tickets_are_limited_to_tickets_max() {
         issue_ticket(&mut cluster, 2);
     }
     let one_more = |cluster: &mut TestCluster| {
-        let (mut drbg, req) = (cluster.fork_drbg(), JoinTicketRequest { node: NodeId(2), good_for_ms: 1_000 });
+        let mut drbg = cluster.fork_drbg();
+        let req = JoinTicketRequest { node: NodeId(2), good_for_ms: 1_000 };
         create_join_ticket(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .map(drop)
     };
@@ -247,7 +248,8 @@ fn role_change_replaces_voters_atomically_and_rejects_duplicates() {
 #[test]
 fn ticket_is_invalid_once_its_issuer_loses_rights() {
     let mut cluster = TestCluster::new();
-    let (ticket, giver) = (issue_ticket(&mut cluster, 2), RoleBinding::record_key(&parse_identity(ADMIN)));
+    let ticket = issue_ticket(&mut cluster, 2);
+    let giver = RoleBinding::record_key(&parse_identity(ADMIN));
     let mut drbg = cluster.fork_drbg();
     let JoinDecision::Propose(late, _) =
         redeem_join_ticket(&cluster.txn_ctx(), &ticket, &test_learner(2), &mut drbg).unwrap()
@@ -278,7 +280,8 @@ fn role_change_fails_if_member_list_changed_since_quorum_check() {
     }
     let seen = read_member_list(&cluster.records).unwrap().epoch;
     set_node_role(&mut cluster, 1, MemberRole::Learner, None).unwrap();
-    let (mut drbg, req) = (cluster.fork_drbg(), MemberRoleRequest::for_one_node(NodeId(2), MemberRole::Learner, None));
+    let mut drbg = cluster.fork_drbg();
+    let req = MemberRoleRequest::for_one_node(NodeId(2), MemberRole::Learner, None);
     let late = set_member_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
@@ -293,7 +296,8 @@ fn role_change_fails_if_member_list_changed_since_quorum_check() {
 #[test]
 fn only_one_of_two_concurrent_joins_is_accepted() {
     let mut cluster = TestCluster::new();
-    let (first, second) = (issue_ticket(&mut cluster, 2), issue_ticket(&mut cluster, 3));
+    let first = issue_ticket(&mut cluster, 2);
+    let second = issue_ticket(&mut cluster, 3);
     let mut drbg = cluster.fork_drbg();
     let JoinDecision::Propose(one, _) =
         redeem_join_ticket(&cluster.txn_ctx(), &first, &test_learner(2), &mut drbg).unwrap()

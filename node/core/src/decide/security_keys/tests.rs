@@ -20,7 +20,8 @@ const NOW: UnixMs = UnixMs(1_000_000_000);
 /// Applies a decision without any confirmation.
 macro_rules! apply {
     ($cluster:expr, $decide:ident, $request:expr) => {{
-        let (mut luck, permit) = ($cluster.fork_drbg(), $cluster.admin_permit(Cluster));
+        let mut luck = $cluster.fork_drbg();
+        let permit = $cluster.admin_permit(Cluster);
         let decided = $decide(&$cluster.txn_ctx(), permit, $request, TxnMetadata::default(), &mut luck);
         decided.map(|decided| _ = $cluster.apply(&decided.txn).unwrap())
     }};
@@ -54,7 +55,8 @@ fn preconditions_if_call_may_proceed(
     (by, operation): (&str, Operation),
     confirmation: Option<&Confirmation>,
 ) -> Result<Vec<Precondition>, Error> {
-    let (mut drbg, metadata) = (cluster.fork_drbg(), metadata_with_idempotency_key(1, "body"));
+    let mut drbg = cluster.fork_drbg();
+    let metadata = metadata_with_idempotency_key(1, "body");
     let decided = empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<GetSealStatus>(Cluster), &mut drbg);
     let change = ChangeRequest {
         requester: &parse_identity(by).into(),
@@ -102,8 +104,9 @@ fn custodian_approval_replaces_lost_security_key() {
 fn refuses_a_signature_for_another_call_cluster_time_or_person() {
     use ConfirmationRefused::*;
     let mut cluster = cluster_requiring_security_keys();
-    let (lineage, generation, enable) =
-        (cluster.lineage, current_generation(&cluster.txn_ctx()).unwrap(), Operation::EnableKey);
+    let lineage = cluster.lineage;
+    let generation = current_generation(&cluster.txn_ctx()).unwrap();
+    let enable = Operation::EnableKey;
     let sent = Confirmation { request: Digest([1; 32]), time: NOW, signature: Vec::new() };
     let statement = |of: &Confirmation| of.statement_to_sign(&lineage, generation, &parse_identity(ADMIN), enable);
     let signed =

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// A custodian offers a share to a node, which begins a ceremony if it hosts none.
 async fn host_ceremony_and_offer_share(cluster: &TestCluster, n: u64, custodian: usize) {
-    let (node, unsealer) = (cluster.node(n), cluster.node(n).unsealer().clone());
+    let node = cluster.node(n);
+    let unsealer = cluster.node(n).unsealer().clone();
     let view = node.ledger().view();
     unsealer.host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();
     unsealer.accept_share_and_try_open(&cluster.build_share_offer(&node, custodian), &view).await.unwrap();
@@ -122,7 +123,8 @@ fn sealing_a_sealed_node_again_keeps_its_ceremony() {
 /// an operator.
 async fn cluster_with_stuck_ceremony(seals: &[u64]) -> TestCluster {
     let cluster = TestCluster::start_initialized_with_options(&[1], true, false).await;
-    let (first, view) = (cluster.node(1), cluster.node(1).ledger().view());
+    let first = cluster.node(1);
+    let view = cluster.node(1).ledger().view();
     host_ceremony_and_offer_share(&cluster, 1, 0).await;
     for n in seals {
         cluster.seal_node_manually(*n).await;
@@ -198,7 +200,8 @@ fn reported_progress_needs_a_signature_of_each_custodian() {
 fn shares_are_not_forwarded_to_an_empty_ceremony() {
     run_with_paused_clock(async {
         let cluster = TestCluster::start_initialized_and_sealed().await;
-        let (second, view) = (cluster.node(2), cluster.node(2).ledger().view());
+        let second = cluster.node(2);
+        let view = cluster.node(2).ledger().view();
         second.unsealer().host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();
         runtime::sleep(Duration::from_secs(1)).await;
         host_ceremony_and_offer_share(&cluster, 3, 1).await;
@@ -224,7 +227,8 @@ fn shares_are_not_forwarded_to_an_empty_ceremony() {
 fn share_offered_after_the_last_one_is_reported_as_not_needed() {
     run_with_paused_clock(async {
         let cluster = TestCluster::start_initialized_and_sealed().await;
-        let (node, view) = (cluster.node(2), cluster.node(2).ledger().view());
+        let node = cluster.node(2);
+        let view = cluster.node(2).ledger().view();
         host_ceremony_and_offer_share(&cluster, 2, 0).await;
         // Sent before another share is accepted.
         let late = cluster.build_share_offer(&node, 2);

@@ -45,7 +45,8 @@ fn retired_member_gets_no_root_key_from_ongoing_retries() {
         let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
         let node = cluster.node(1);
-        let (unsealer, lineage) = (node.unsealer(), node.ledger().lineage().unwrap());
+        let unsealer = node.unsealer();
+        let lineage = node.ledger().lineage().unwrap();
         let third = unsealer.other_active_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
         let public = KemSecret::from_seed(Secret32::copy_from(&[7; 32]).unwrap()).public_key();
         let key = OneTimeKey { lineage, to: NodeId(3), seal_epoch: 0, nonce: [1; 32], public };

@@ -22,7 +22,8 @@ fn repeated_init_returns_same_shares_until_one_is_offered() {
             "another founding"
         );
         assert!(cached_outcome(2, &cluster.init_request()).is_none(), "it has never had them");
-        let (node, custodian) = (cluster.node(1), &cluster.custodians[0].identity);
+        let node = cluster.node(1);
+        let custodian = &cluster.custodians[0].identity;
         assert!(node.unsealer().cached_init_outcome(custodian, &cluster.init_request()).is_none(), "somebody else");
         let view = node.ledger().view();
         node.unsealer().host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();

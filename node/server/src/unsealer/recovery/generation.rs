@@ -41,7 +41,8 @@ impl Unsealer {
         self.check_openable_after_recovery().await?;
         self.check_lost_nodes_not_back_if_recovering().await?;
         let signed = {
-            let (view, chain) = (self.service.ledger.view(), self.service.ledger.config_chain());
+            let view = self.service.ledger.view();
+            let chain = self.service.ledger.config_chain();
             let opened = UnsealedKeys::decrypt_for_temporary_use(root.copy(), &view)?;
             let txn_ctx = opened.txn_ctx(&view, self.service.env.clock.now());
             let mut drbg = entropy::new_drbg(&*self.service.env.entropy);

@@ -70,7 +70,9 @@ impl TestCluster {
 
     /// A custodian signs the mandate that the node has requested.
     async fn sign_mandate(&self, n: u64, custodian: usize, recovery: &RecoveryStatus) -> Result<RecoveryStatus, Error> {
-        let (node, who, share) = (self.node(n), &self.custodians[custodian], &self.shares[custodian]);
+        let node = self.node(n);
+        let who = &self.custodians[custodian];
+        let share = &self.shares[custodian];
         let mandate = recovery.gathering.mandate();
         let req =
             RecoveryConsentRequest { mandate: mandate.digest(), consent: who.sign_consent(&mandate.digest(), share) };
@@ -160,10 +162,12 @@ fn mandate_signed_with_replaced_shares_can_be_superseded() {
         let node = cluster.node(last);
         unseal_with_shares(&cluster, &node).await.unwrap();
         let dealt = reshare_and_consent_without_activating(&cluster, &node).await;
-        let (service, unsealer) = (node.service(), node.unsealer());
+        let service = node.service();
+        let unsealer = node.unsealer();
         let next = unsealer.generate_and_distribute_next_root(None).await.unwrap();
         let swap = {
-            let (opened, view) = (service.seal.unsealed_keys().unwrap(), node.ledger().view());
+            let opened = service.seal.unsealed_keys().unwrap();
+            let view = node.ledger().view();
             let txn_ctx = opened.txn_ctx(&view, service.env.clock.now());
             decide::finish_resharing_if_complete(&txn_ctx, &next, &mut entropy::new_drbg(&*service.env.entropy))
                 .unwrap()
@@ -238,7 +242,8 @@ fn opening_continues_after_caller_of_last_share_disconnects() {
     run_with_paused_clock(async {
         let cluster = TestCluster::start_initialized_and_sealed().await;
         let node = cluster.isolate_node_1_and_restart_with_mandate().await;
-        let (service, unsealer) = (node.service(), node.unsealer());
+        let service = node.service();
+        let unsealer = node.unsealer();
         node.ledger().wait_for_read_index(TEST_TIMEOUT).await.unwrap();
         let view = node.ledger().view();
         unsealer.host_ceremony_unless_running(&cluster.admin.identity, &view).unwrap();
@@ -265,7 +270,8 @@ fn opening_continues_after_caller_of_last_share_disconnects() {
 /// Node 3 has a new disk, and a snapshot of the present cluster.
 async fn cluster_with_snapshot_on_wiped_node_3() -> (TestCluster, Arc<Node>, RestoredSnapshot) {
     let cluster = TestCluster::start_initialized_and_sealed().await;
-    let (ledger, proof) = (cluster.node(1).ledger().clone(), cluster.node(1).ledger().cluster_proof().unwrap());
+    let ledger = cluster.node(1).ledger().clone();
+    let proof = cluster.node(1).ledger().cluster_proof().unwrap();
     let restored = RestoredSnapshot {
         header: ledger.export_snapshot().unwrap().unwrap().header().clone(),
         chain: (*ledger.config_chain()).clone(),
@@ -288,7 +294,8 @@ async fn cluster_with_snapshot_on_wiped_node_3() -> (TestCluster, Arc<Node>, Res
 async fn cluster_with_snapshot_on_new_host() -> TestCluster {
     let mut cluster = TestCluster::start_initialized_and_sealed().await;
     cluster.add_empty_host_without_node(9);
-    let (saving, restoring) = (cluster.node(1).service().clone(), cluster.start_node(9).await.service().clone());
+    let saving = cluster.node(1).service().clone();
+    let restoring = cluster.start_node(9).await.service().clone();
     let ctx = saving.begin_request_for_certificate(Some(&cluster.admin.der), Operation::SaveSnapshot);
     let mut file = saving.begin_snapshot_export(&ctx, ()).await.unwrap();
     let pieces = std::iter::from_fn(|| file.next_piece().unwrap()).map(|piece| Ok(piece.into()));
@@ -549,7 +556,8 @@ fn a_revision_that_was_never_reached_is_refused_at_once() {
 #[test]
 fn quorum_needs_majority_of_each_voter_set() {
     let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
-    let (old, new) = (set(&[1, 2, 3]), set(&[3, 4, 5]));
+    let old = set(&[1, 2, 3]);
+    let new = set(&[3, 4, 5]);
     assert!(
         is_majority_of_every_voter_set(std::slice::from_ref(&old), &set(&[1, 2]))
             && !is_majority_of_every_voter_set(std::slice::from_ref(&old), &set(&[1]))

@@ -94,7 +94,8 @@ pub(in crate::unsealer) async fn reshare_and_consent_without_activating(
         let req = consent_request(cluster, &dealt, who, true);
         assert_eq!(send_consent(cluster, &cluster.node(1), who, req).await, Ok(false));
     }
-    let (service, req) = (node.service(), consent_request(cluster, &dealt, 2, false));
+    let service = node.service();
+    let req = consent_request(cluster, &dealt, 2, false);
     let ctx = service.begin_request_for_certificate(Some(&cluster.custodians[2].der), Operation::ConsentToResharing);
     let decide = |txn_ctx: &TxnContext<'_>, permit, stamp, drbg: &mut _| {
         decide::add_resharing_proof_or_consent(txn_ctx, permit, &req, stamp, drbg)
@@ -130,7 +131,8 @@ fn ceremony_ends_when_shares_are_replaced() {
             .accept_share_and_try_open(&cluster.build_share_offer(&third, 0), &third.ledger().view())
             .await
             .unwrap();
-        let (last, dealt) = (cluster.build_share_offer(&third, 1), begin_resharing_and_decrypt_shares(&cluster).await);
+        let last = cluster.build_share_offer(&third, 1);
+        let dealt = begin_resharing_and_decrypt_shares(&cluster).await;
         for who in [0, 1, 2] {
             send_consent(&cluster, &cluster.node(1), who, consent_request(&cluster, &dealt, who, who < 2))
                 .await

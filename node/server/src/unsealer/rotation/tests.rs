@@ -192,13 +192,12 @@ fn peer_without_proof_of_previous_root_gets_no_new_root() {
     run_with_paused_clock(async {
         let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
-        let (first, third) = (cluster.node(1), cluster.node(3));
+        let first = cluster.node(1);
+        let third = cluster.node(3);
         let member =
             first.unsealer().other_active_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
-        let (next, share_age) = (
-            RootKey::new(2, Secret32::copy_from(&[7; 32]).unwrap()),
-            first.unsealer().seal_history.lock().opening_share_age(),
-        );
+        let next = RootKey::new(2, Secret32::copy_from(&[7; 32]).unwrap());
+        let share_age = first.unsealer().seal_history.lock().opening_share_age();
         for reason in [TransferReason::NextRoot(&next), TransferReason::MissedRoot] {
             assert_eq!(
                 first.unsealer().try_send_root_key_once(&member, share_age, reason).await,
@@ -221,7 +220,8 @@ fn proof_of_previous_root_expires_with_the_retry_window() {
     run_with_paused_clock(async {
         let cluster = TestCluster::start_initialized_and_sealed().await;
         unseal_with_shares(&cluster, &cluster.node(1)).await.unwrap();
-        let (first, third) = (cluster.node(1), cluster.node(3));
+        let first = cluster.node(1);
+        let third = cluster.node(3);
         let member =
             first.unsealer().other_active_members().into_iter().find(|member| member.node == NodeId(3)).unwrap();
         let share_age = first.unsealer().seal_history.lock().opening_share_age();

@@ -27,10 +27,8 @@ pub(crate) fn apply_begin_resharing(
             &custodian_signing_key(&custodian_identity(name)),
         )
     };
-    let (mut drbg, req) = (
-        cluster.fork_drbg(),
-        ReshareRequest { threshold, custodians: names.iter().map(keys).collect(), allow_few_spares: true },
-    );
+    let mut drbg = cluster.fork_drbg();
+    let req = ReshareRequest { threshold, custodians: names.iter().map(keys).collect(), allow_few_spares: true };
     let decision =
         begin_resharing(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)?;
     cluster.apply(&decision.txn).unwrap();
@@ -50,7 +48,8 @@ fn submit_signatures(
     digest: &Digest,
     [proven, consent]: [Option<Consent>; 2],
 ) -> Result<PendingResharing, Error> {
-    let (mut drbg, req) = (cluster.fork_drbg(), AgreeRequest { resharing: *digest, proven, consent });
+    let mut drbg = cluster.fork_drbg();
+    let req = AgreeRequest { resharing: *digest, proven, consent };
     let permit = cluster.try_permit_for(&who.to_string(), Cluster).unwrap();
     let decision = add_resharing_proof_or_consent(
         &cluster.txn_ctx(),
@@ -72,8 +71,8 @@ pub(super) fn agree_with_old_share(
     digest: &Digest,
     old: usize,
 ) -> Result<PendingResharing, Error> {
-    let (who, consent) =
-        (cluster.dealt_shares[old].holder.identity.clone(), sign_consent(digest, &cluster.dealt_shares[old]));
+    let who = cluster.dealt_shares[old].holder.identity.clone();
+    let consent = sign_consent(digest, &cluster.dealt_shares[old]);
     submit_signatures(cluster, &who, digest, [None, Some(consent)])
 }
 
@@ -107,8 +106,8 @@ pub(crate) fn apply_share_swap(cluster: &mut TestCluster, reshared: BegunReshari
 #[test]
 fn new_shares_replace_old_ones_once_all_are_verified_and_enough_agree() {
     let mut cluster = TestCluster::new();
-    let (old, before) =
-        (cluster.slot_kek_from_three_shares(1), cluster.config_chain().newest_config().unwrap().config.clone());
+    let old = cluster.slot_kek_from_three_shares(1);
+    let before = cluster.config_chain().newest_config().unwrap().config.clone();
     let reshared = apply_begin_resharing(&mut cluster, 0, &[]).unwrap();
     let digest = reshared.pending.resharing().digest();
     for dealt in &reshared.shares[1..] {
@@ -152,8 +151,8 @@ fn new_shares_replace_old_ones_once_all_are_verified_and_enough_agree() {
 #[test]
 fn new_shares_cannot_unlock_the_root_key_before_the_swap() {
     let mut cluster = TestCluster::new();
-    let (reshared, head) =
-        (apply_begin_resharing(&mut cluster, 2, &["mallory", "oscar"]).unwrap(), cluster.config_chain());
+    let reshared = apply_begin_resharing(&mut cluster, 2, &["mallory", "oscar"]).unwrap();
+    let head = cluster.config_chain();
     let slot = reshared.pending.resharing().slot.clone();
     let next = &reshared.pending.resharing().next;
     let context = crate::custody::share::ShareContext::from_custodians(cluster.lineage, next).unwrap();
@@ -194,12 +193,14 @@ fn consent_counts_only_from_the_holder_and_for_the_current_resharing() {
         Err(InvalidRequest::NoCeremony.into()),
         "others were dealt since"
     );
-    let (alice, bob) = (custodian_identity("alice"), custodian_identity("bob"));
+    let alice = custodian_identity("alice");
+    let bob = custodian_identity("bob");
     let refusal_reason = |answer: Result<PendingResharing, Error>| match answer {
         Err(Error::InvalidRequest(InvalidRequest::Share(ShareRefused { reason, .. }))) => Some(reason),
         _ => None,
     };
-    let (new, old) = (sign_consent(&digest, &reshared.shares[0]), sign_consent(&digest, &cluster.dealt_shares[0]));
+    let new = sign_consent(&digest, &reshared.shares[0]);
+    let old = sign_consent(&digest, &cluster.dealt_shares[0]);
     let mut submit = |who: &Identity, what| refusal_reason(submit_signatures(&mut cluster, who, &digest, what));
     assert_eq!(
         submit(&alice, [None, Some(new.clone())]),
@@ -330,7 +331,8 @@ fn administrator_cannot_replace_the_resharing_of_another() {
         cluster.put_clear(RoleBinding::record_key(&other), role_binding.to_bytes());
     };
     let begin_as = |cluster: &mut TestCluster, who: &str| {
-        let (mut drbg, permit) = (cluster.fork_drbg(), cluster.try_permit_for(who, Cluster).unwrap());
+        let mut drbg = cluster.fork_drbg();
+        let permit = cluster.try_permit_for(who, Cluster).unwrap();
         let req = ReshareRequest { threshold: 0, custodians: Vec::new(), allow_few_spares: false };
         let dealt = begin_resharing(&cluster.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg)?;
         cluster.apply(&dealt.txn).unwrap();
@@ -354,7 +356,8 @@ fn administrator_cannot_replace_the_resharing_of_another() {
 fn resharing_needs_two_spare_shares_unless_fewer_are_allowed() {
     let mut cluster = TestCluster::new();
     let mut begin = |threshold, allow_few_spares| {
-        let (mut drbg, permit) = (cluster.fork_drbg(), cluster.admin_permit(Cluster));
+        let mut drbg = cluster.fork_drbg();
+        let permit = cluster.admin_permit(Cluster);
         let req = ReshareRequest { threshold, custodians: Vec::new(), allow_few_spares };
         begin_resharing(&cluster.txn_ctx(), permit, &req, TxnMetadata::default(), &mut drbg).map(drop)
     };

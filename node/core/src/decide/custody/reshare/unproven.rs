@@ -118,7 +118,8 @@ mod tests {
         let (mut cluster, reshared, req) = setup_partial_resharing(3, 3);
         cluster.now = cluster.now.plus_ms(RESHARING_MS);
         assert!(pending_resharing(&cluster.txn_ctx()).unwrap().is_none(), "the resharing has expired");
-        let (mut drbg, next) = (cluster.fork_drbg(), test_root(2));
+        let mut drbg = cluster.fork_drbg();
+        let next = test_root(2);
         let decision = finish_resharing_with_unproven_shares(
             &cluster.txn_ctx(),
             cluster.admin_permit(Cluster),

@@ -53,7 +53,8 @@ fn new_hsm_slot_for_root(cluster: &mut TestCluster, node: NodeId, key: u8, root:
 }
 
 fn apply_add_slot(cluster: &mut TestCluster, slot: &KeySlot) -> Result<u64, Error> {
-    let (mut drbg, root) = (cluster.fork_drbg(), unlock_root_with_shares(cluster));
+    let mut drbg = cluster.fork_drbg();
+    let root = unlock_root_with_shares(cluster);
     let decision = add_hsm_slot(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
@@ -104,7 +105,8 @@ fn hsm_slot_unlocks_the_root_key_before_and_after_rotation() {
         (Ok(2), Some(1), None)
     );
     assert_eq!(KeySlot::from_bytes(&slot.to_bytes()), Ok(slot));
-    let (mut drbg, next) = (cluster.fork_drbg(), RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+    let mut drbg = cluster.fork_drbg();
+    let next = RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap());
     let next = next_root_on_node_1(&next);
     let rotated =
         rotate_root(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &next, TxnMetadata::default(), &mut drbg)
@@ -116,7 +118,8 @@ fn hsm_slot_unlocks_the_root_key_before_and_after_rotation() {
 #[test]
 fn add_slot_is_contended_if_the_slots_changed_meanwhile() {
     let mut cluster = TestCluster::new();
-    let (one, other) = (new_local_hsm_slot(&mut cluster, 7), new_local_hsm_slot(&mut cluster, 8));
+    let one = new_local_hsm_slot(&mut cluster, 7);
+    let other = new_local_hsm_slot(&mut cluster, 8);
     assert_eq!(apply_add_slot(&mut cluster, &one), Ok(2));
     assert_eq!(apply_add_slot(&mut cluster, &other), Err(UnavailableReason::Contended.into()));
     let other = new_local_hsm_slot(&mut cluster, 8);
@@ -152,7 +155,8 @@ fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
     let mut cluster = TestCluster::new();
     let slot = new_local_hsm_slot(&mut cluster, 7);
     apply_add_slot(&mut cluster, &slot).unwrap();
-    let (mut drbg, next) = (cluster.fork_drbg(), RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+    let mut drbg = cluster.fork_drbg();
+    let next = RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap());
     let mut remove = |cluster: &mut TestCluster, number| {
         let permit = cluster.admin_permit(Cluster);
         let next = next_root_on_node_1(&next);
@@ -202,7 +206,9 @@ fn root_number_unlocked_by_shares_and_hsm(cluster: &TestCluster, key: u8) -> Opt
 }
 
 fn apply_slot_requirement(cluster: &mut TestCluster, both: bool, root: &RootKey) -> Result<u64, Error> {
-    let (mut drbg, permit, next) = (cluster.fork_drbg(), cluster.admin_permit(Cluster), next_root_on_node_1(root));
+    let mut drbg = cluster.fork_drbg();
+    let permit = cluster.admin_permit(Cluster);
+    let next = next_root_on_node_1(root);
     let decision =
         set_custodians_and_hsm_required(&cluster.txn_ctx(), permit, (both, &next), TxnMetadata::default(), &mut drbg)?;
     assert_chain_accepts_and_apply(cluster, &decision.txn);
@@ -283,8 +289,8 @@ fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
 #[test]
 fn when_both_are_required_the_last_two_hsms_cannot_be_removed() {
     let (mut cluster, _) = cluster_requiring_custodians_and_hsm();
-    let (mut drbg, next) =
-        (cluster.fork_drbg(), next_root_on_node_1(&RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap())));
+    let mut drbg = cluster.fork_drbg();
+    let next = next_root_on_node_1(&RootKey::new(3, Secret32::copy_from(&[3; 32]).unwrap()));
     let is_last_hsm_error = |refused: Result<(), Error>| refused == Err(InvalidRequest::LastHsm.into());
     let removed = remove_hsm_slot_and_rotate_root(
         &cluster.txn_ctx(),
@@ -314,7 +320,8 @@ fn retiring_a_member_removes_its_hsm_slots() {
         let slot = new_hsm_slot(&mut cluster, node, key);
         apply_add_slot(&mut cluster, &slot).unwrap();
     }
-    let (mut drbg, root) = (cluster.fork_drbg(), RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap()));
+    let mut drbg = cluster.fork_drbg();
+    let root = RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap());
     let left = retire_learner_and_rotate_root(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
@@ -338,14 +345,12 @@ fn retiring_a_member_removes_its_hsm_slots() {
 #[test]
 fn resharing_keeps_half_slots_when_both_are_required() {
     let (mut cluster, _) = cluster_requiring_custodians_and_hsm();
-    let (mut drbg, req) = (
-        cluster.fork_drbg(),
-        ReshareRequest {
-            threshold: 2,
-            custodians: vec![custodian_keys("alice"), custodian_keys("bob")],
-            allow_few_spares: true,
-        },
-    );
+    let mut drbg = cluster.fork_drbg();
+    let req = ReshareRequest {
+        threshold: 2,
+        custodians: vec![custodian_keys("alice"), custodian_keys("bob")],
+        allow_few_spares: true,
+    };
     let begun =
         begin_resharing(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .unwrap();
@@ -362,14 +367,12 @@ fn resharing_keeps_half_slots_when_both_are_required() {
 #[test]
 fn hsm_slot_can_be_added_during_a_resharing() {
     let mut cluster = TestCluster::new();
-    let (mut drbg, req) = (
-        cluster.fork_drbg(),
-        ReshareRequest {
-            threshold: 2,
-            custodians: vec![custodian_keys("alice"), custodian_keys("bob")],
-            allow_few_spares: true,
-        },
-    );
+    let mut drbg = cluster.fork_drbg();
+    let req = ReshareRequest {
+        threshold: 2,
+        custodians: vec![custodian_keys("alice"), custodian_keys("bob")],
+        allow_few_spares: true,
+    };
     let begun =
         begin_resharing(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, TxnMetadata::default(), &mut drbg)
             .unwrap();

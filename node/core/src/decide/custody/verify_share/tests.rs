@@ -20,7 +20,8 @@ use crate::secret::Secret32;
 /// The request of the holder with that index, signed for `time`.
 fn signed_proof_request(cluster: &TestCluster, holder: usize, time: UnixMs) -> ProveShareRequest {
     let ShareStatus { custodians, .. } = read_share_status(&cluster.records).unwrap();
-    let (share, who) = (&cluster.dealt_shares[holder].share, custodian_identity(CUSTODIANS[holder]));
+    let share = &cluster.dealt_shares[holder].share;
+    let who = custodian_identity(CUSTODIANS[holder]);
     let subject = share_verification::digest_to_sign(&cluster.lineage, &custodians, time);
     ProveShareRequest {
         time,
@@ -33,8 +34,8 @@ fn apply_share_proof(
     who: &str,
     req: &ProveShareRequest,
 ) -> Result<ShareStatus, Option<ShareRefusalReason>> {
-    let (mut drbg, permit) =
-        (cluster.fork_drbg(), cluster.try_permit_for(&custodian_identity(who).to_string(), Cluster).unwrap());
+    let mut drbg = cluster.fork_drbg();
+    let permit = cluster.try_permit_for(&custodian_identity(who).to_string(), Cluster).unwrap();
     let decided = verify_and_record_share_proof(
         &cluster.txn_ctx(),
         permit,
@@ -105,7 +106,8 @@ fn key_creation_is_refused_until_every_share_is_proven() {
 #[test]
 fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
     let mut cluster = TestCluster::new();
-    let (now, req) = (cluster.now, signed_proof_request(&cluster, 0, cluster.now));
+    let now = cluster.now;
+    let req = signed_proof_request(&cluster, 0, cluster.now);
     let before = cluster.digest_of_all_records();
     assert_eq!(apply_share_proof(&mut cluster, "bob", &req), Err(Some(ShareRefusalReason::NotTheHolder)));
     let request_with_index = |index| ProveShareRequest { time: now, proof: Consent { index, ..req.proof.clone() } };
@@ -117,7 +119,8 @@ fn share_proof_is_refused_if_forged_stale_or_from_another_holder() {
         apply_share_proof(&mut cluster, "bob", &request_with_index(9)),
         Err(Some(ShareRefusalReason::WrongIndex))
     );
-    let (by_share, by_hand) = (req.proof.clone(), req.proof.clone());
+    let by_share = req.proof.clone();
+    let by_hand = req.proof.clone();
     for proof in [
         Consent { signature: Signature([7; 64]), ..by_share },
         Consent { own_key_signature: Signature([7; 64]), ..by_hand },
@@ -180,7 +183,8 @@ fn share_is_barred_when_its_holder_loses_the_role() {
 #[test]
 fn only_the_newest_transcripts_are_kept() {
     let mut cluster = TestCluster::new();
-    let (mut drbg, mut one) = (cluster.fork_drbg(), run_ceremony_for_transcript(&cluster, &[0, 1, 2]));
+    let mut drbg = cluster.fork_drbg();
+    let mut one = run_ceremony_for_transcript(&cluster, &[0, 1, 2]);
     for nth in 0..=TRANSCRIPTS_MAX as u64 {
         one.ceremony.key.opened = UnixMs(nth);
         let txn = store_transcript_and_mark_shares(&cluster.txn_ctx(), &one, &mut drbg).unwrap().unwrap();
