@@ -175,9 +175,9 @@ impl Service {
             let txn = {
                 let (opened, view) = (self.seal.unsealed_keys()?, self.ledger.view());
                 let txn_ctx = opened.txn_ctx(&view, self.env.clock.now());
-                let found;
-                (found, after) = decide::find_expired_requests(&txn_ctx, after, step_size);
-                expired.extend(found);
+                let found = decide::find_expired_requests(&txn_ctx, after, step_size);
+                after = found.next;
+                expired.extend(found.records);
                 let is_full = expired.len() >= step_size || after.is_none();
                 let batch = if is_full { std::mem::take(&mut expired) } else { Vec::new() };
                 decide::delete_expired_request_records(&txn_ctx, &batch, &mut entropy::new_drbg(&*self.env.entropy))

@@ -338,7 +338,7 @@ async fn decide_scheduled_change(
             decide::schedule_rotation_by_rule(&txn_ctx, &key.name, metadata, drbg)?
         }
         ScheduledChange::Destruction(key, number) => {
-            decide::destroy_version_if_due(&txn_ctx, (&key.name, number), clocks, metadata, drbg)?
+            decide::destroy_version_if_due(&txn_ctx, &key.name, number, clocks, metadata, drbg)?
         }
     };
     Ok(decision.map(|decision| decision.txn))

@@ -20,10 +20,8 @@ use std::collections::BTreeMap;
 
 /// The alias's record, even if its key is destroyed.
 pub fn read_alias(txn_ctx: &TxnContext<'_>, name: &AliasName) -> Result<Option<AliasRecord>, InternalError> {
-    match txn_ctx
-        .encrypted_records()
-        .read_and_decrypt::<AliasRecord>(txn_ctx.view, &txn_ctx.keyring.alias_record_key(name))?
-    {
+    let record_key = txn_ctx.keyring.alias_record_key(name);
+    match txn_ctx.encrypted_records().read_and_decrypt::<AliasRecord>(txn_ctx.view, &record_key)? {
         Some((alias, _)) if alias.name != *name => Err(InternalError("an alias record stands in another's place")),
         found => Ok(found.map(|(alias, _)| alias)),
     }
@@ -44,15 +42,18 @@ fn has_had_aliases(txn_ctx: &TxnContext<'_>, tenant: TenantTag) -> bool {
 pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
-    (permit, tenant): (&Permit<A>, TenantTag),
+    permit: &Permit<A>,
+    tenant: TenantTag,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
-    let Some(name) = has_had_aliases(txn_ctx, tenant).then(|| AliasName::of_key_name(permit.key_name())).flatten()
-    else {
+    if !has_had_aliases(txn_ctx, tenant) {
         return Ok(());
-    };
+    }
+    let Some(name) = AliasName::of_key_name(permit.key_name()) else { return Ok(()) };
+
     let record_key = txn_ctx.keyring.alias_record_key(&name);
     let is_released = release_name(txn_ctx, draft, &name, drbg)?;
+
     // The new key gets the callers of a former alias with its name.
     let was_alias =
         is_released || draft.require_unchanged(&txn_ctx.keyring.former_name_record_key(&name.to_string())) > 0;
@@ -63,6 +64,7 @@ pub(super) fn reserve_name_for_key<A: Action<On = KeyName>>(
         )
         .into());
     }
+
     if is_released {
         draft.delete(record_key);
         keep_former_name(txn_ctx, draft, name.to_string(), drbg);
@@ -83,8 +85,10 @@ fn release_name(
     if read_undestroyed_key(txn_ctx, &old.target())?.is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
+
     draft.require_unchanged(&txn_ctx.keyring.key_record_key(&old.target()));
-    remove_from_target(txn_ctx, draft, &old, drbg).map(|()| true)
+    remove_from_target(txn_ctx, draft, &old, drbg)?;
+    Ok(true)
 }
 
 fn remove_from_target(
@@ -95,32 +99,36 @@ fn remove_from_target(
 ) -> Result<(), Error> {
     let mut annotations = read_annotations(txn_ctx, &alias.target())?;
     annotations.aliases.remove(&alias.name.alias);
-    write_annotations(txn_ctx, draft, (&alias.target(), &annotations), drbg)
+    write_annotations(txn_ctx, draft, &alias.target(), &annotations, drbg)
 }
 
 /// Writes the alias, and lists it in the annotations of its key. Returns that key.
 fn write_alias<A: Action<On = Segment>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
-    (permit, alias): (&Permit<A>, &AliasRecord),
+    permit: &Permit<A>,
+    alias: &AliasRecord,
     drbg: &mut Drbg,
 ) -> Result<KeyRecord, Error> {
     let target = alias.target();
     if permit.gains_by_redirecting_to(&target) {
         return Err(Error::Denied);
     }
+
     let key = read_undestroyed_key(txn_ctx, &target)?.ok_or(InvalidRequest::NotFound)?;
     if let Some(VersionState::DestroyScheduled(time)) = key.find_version(key.primary).map(|primary| primary.state) {
         return Err(InvalidRequest::DestroyScheduled(time).into());
     }
     draft.require_unchanged(&txn_ctx.keyring.key_record_key(&target));
+
     let mut annotations = read_annotations(txn_ctx, &target)?;
     if annotations.aliases.insert(alias.name.alias.clone()) {
         if annotations.aliases.len() > ALIASES_PER_KEY_MAX {
             return Err(InvalidRequest::TooMany("aliases of this key: it can have up to 50").into());
         }
-        write_annotations(txn_ctx, draft, (&target, &annotations), drbg)?;
+        write_annotations(txn_ctx, draft, &target, &annotations, drbg)?;
     }
+
     draft.put_sealed(txn_ctx.keyring.alias_record_key(&alias.name), &alias.to_bytes(), drbg);
     Ok(key)
 }
@@ -130,17 +138,20 @@ fn write_alias<A: Action<On = Segment>>(
 pub fn create_alias(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateAlias>,
-    (alias, key): (ShortAliasName, ShortKeyName),
+    alias: ShortAliasName,
+    key: ShortKeyName,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<AliasRecord>, Error> {
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let now = txn_ctx.display_time();
     let name = AliasName { tenant: permit.scope().clone(), alias };
+
     if name.to_key_name().is_some_and(|same| draft.require_unchanged(&txn_ctx.keyring.key_record_key(&same)) > 0) {
         return Err(InvalidRequest::AlreadyExists.into());
     }
     release_name(txn_ctx, &mut draft, &name, drbg)?;
+
     let policy = read_tenant_policy(txn_ctx, &name.tenant)?;
     if !has_had_aliases(txn_ctx, txn_ctx.keyring.tenant_tag(&name.tenant)) {
         // See `reserve_name_for_key`.
@@ -155,20 +166,27 @@ pub fn create_alias(
         }
         charge_granted_names(txn_ctx, &mut draft, &name.tenant, vec![name.to_string()], drbg)?;
     }
+
     let alias = AliasRecord { name, key, created: now, updated: now };
-    write_alias(txn_ctx, &mut draft, (&permit, &alias), drbg)?;
+    write_alias(txn_ctx, &mut draft, &permit, &alias, drbg)?;
     Ok(draft.finish_into_decision(metadata, &alias.to_bytes(), alias, drbg))
 }
 
-fn read_existing_alias(txn_ctx: &TxnContext<'_>, name: &AliasName) -> Result<(AliasRecord, KeyRecord), Error> {
+struct ResolvedAlias {
+    alias: AliasRecord,
+    key: KeyRecord,
+}
+
+fn read_existing_alias(txn_ctx: &TxnContext<'_>, name: &AliasName) -> Result<ResolvedAlias, Error> {
     if name.to_key_name().is_some_and(|same| txn_ctx.view.version(&txn_ctx.keyring.key_record_key(&same)) > 0) {
         return Err(
             InvalidRequest::BadField("the alias", "is the name of a key, so it cannot be moved or deleted").into()
         );
     }
+
     let alias = read_alias(txn_ctx, name)?.ok_or(InvalidRequest::NotFound)?;
     let key = read_undestroyed_key(txn_ctx, &alias.target())?.ok_or(InvalidRequest::NotFound)?;
-    Ok((alias, key))
+    Ok(ResolvedAlias { alias, key })
 }
 
 /// # Errors
@@ -176,24 +194,30 @@ fn read_existing_alias(txn_ctx: &TxnContext<'_>, name: &AliasName) -> Result<(Al
 pub fn update_alias(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<UpdateAlias>,
-    (alias, key): (ShortAliasName, ShortKeyName),
+    alias: ShortAliasName,
+    key: ShortKeyName,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<AliasRecord>, Error> {
-    let (old, old_key) = read_existing_alias(txn_ctx, &AliasName { tenant: permit.scope().clone(), alias })?;
+    let name = AliasName { tenant: permit.scope().clone(), alias };
+    let ResolvedAlias { alias: old, key: old_key } = read_existing_alias(txn_ctx, &name)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.changes_nothing = old.key == key;
     if old.key != key {
         remove_from_target(txn_ctx, &mut draft, &old, drbg)?;
     }
+
     let alias = AliasRecord { key, updated: txn_ctx.display_time().max(old.updated.plus_ms(1)), ..old };
-    if write_alias(txn_ctx, &mut draft, (&permit, &alias), drbg)?.algorithm.purposes() != old_key.algorithm.purposes() {
+    let new_key = write_alias(txn_ctx, &mut draft, &permit, &alias, drbg)?;
+    if new_key.algorithm.purposes() != old_key.algorithm.purposes() {
         return Err(InvalidRequest::BadField(
             "the new key",
             "must have the same type and usage as the alias's current key",
         )
         .into());
     }
+
     Ok(draft.finish_into_decision(metadata, &alias.to_bytes(), alias, drbg))
 }
 
@@ -205,11 +229,13 @@ pub fn delete_alias(
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<AliasRecord>, Error> {
-    let (old, _) = read_existing_alias(txn_ctx, &AliasName { tenant: permit.scope().clone(), alias })?;
+    let old = read_existing_alias(txn_ctx, &AliasName { tenant: permit.scope().clone(), alias })?.alias;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     remove_from_target(txn_ctx, &mut draft, &old, drbg)?;
     draft.delete(txn_ctx.keyring.alias_record_key(&old.name));
     keep_former_name(txn_ctx, &mut draft, old.name.to_string(), drbg);
+
     Ok(draft.finish_into_decision(metadata, &old.to_bytes(), old, drbg))
 }
 
@@ -236,6 +262,7 @@ pub fn list_aliases(
     let tenant = permit.scope();
     let visible = permit.visible_keys();
     let mut list = AliasList::default();
+
     match query {
         AliasQuery::OfKey(key) => {
             for alias in read_annotations(txn_ctx, &KeyName { tenant: tenant.clone(), key })?.aliases {
@@ -251,6 +278,7 @@ pub fn list_aliases(
             }
         }
     }
+
     let mut is_listed = BTreeMap::new();
     list.aliases.retain(|alias| {
         // The alias of a key whose record cannot be read stays in the list.

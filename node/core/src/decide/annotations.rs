@@ -21,7 +21,8 @@ pub fn read_annotations(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<KeyA
 pub(super) fn write_annotations(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
-    (name, annotations): (&KeyName, &KeyAnnotations),
+    name: &KeyName,
+    annotations: &KeyAnnotations,
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     txn_ctx.require_feature_level(annotations.feature_level())?;
@@ -33,13 +34,15 @@ pub(super) fn write_annotations(
 pub fn create_annotated_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateKeyWithOptions>,
-    (req, change): (CreateKeyRequest, &AnnotationChange),
+    req: CreateKeyRequest,
+    change: &AnnotationChange,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    let name = permit.key_name();
-    write_annotations(txn_ctx, &mut draft, (name, &KeyAnnotations::default().with_change(change)?), drbg)?;
+    let annotations = KeyAnnotations::default().with_change(change)?;
+    write_annotations(txn_ctx, &mut draft, permit.key_name(), &annotations, drbg)?;
+
     let key = draft_new_key(txn_ctx, &mut draft, &permit, req, drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
@@ -55,8 +58,10 @@ pub fn update_annotations(
 ) -> Result<Decision<()>, Error> {
     // A key's record is never deleted, so this needs no precondition.
     read_existing_key(txn_ctx, &permit)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let name = permit.key_name();
-    write_annotations(txn_ctx, &mut draft, (name, &read_annotations(txn_ctx, name)?.with_change(change)?), drbg)?;
+    let annotations = read_annotations(txn_ctx, name)?.with_change(change)?;
+    write_annotations(txn_ctx, &mut draft, name, &annotations, drbg)?;
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }

@@ -102,54 +102,55 @@ pub fn enforce_approvals_and_confirmation<T>(
         }
         return Ok(ApprovalVerdict::Proceed(decision));
     }
+
     // Members below that level cannot read a precondition on this table.
     if FeatureLevel::from_view(txn_ctx.view) >= FeatureLevel::SECURITY_KEYS {
         add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, SecurityKeys::record_key()));
     }
+
     let policy = read_approval_policy(txn_ctx)?;
     add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, POLICY_KEY()));
-    let call = (request.requester, request.operation);
-    let wants = match &policy {
-        Some(policy) => policy_covers_call(txn_ctx, policy, call)? || loosens_policy(policy, &decision.txn),
+    let ChangeRequest { requester, operation, .. } = *request;
+    let is_covered_by_policy = match &policy {
+        Some(policy) => {
+            policy_covers_call(txn_ctx, policy, requester, operation)? || loosens_policy(policy, &decision.txn)
+        }
         None => false,
     };
-    let is_covered = wants
+    let is_covered = is_covered_by_policy
         || (decision.loosens_key_policy && has_custodians(txn_ctx))
-        || is_appointment(txn_ctx, request.requester, request.operation)?
-        || always_requires_approval(txn_ctx, request.operation)?;
+        || is_appointment(txn_ctx, requester, operation)?
+        || always_requires_approval(txn_ctx, operation)?;
     if !is_covered || decision.changes_nothing || mutation!(ApprovalsNotCounted) {
         check_security_key_confirmation(txn_ctx, request)?;
         return Ok(ApprovalVerdict::Proceed(decision));
     }
+
     let idempotency_key = request.idempotency_key.ok_or(APPROVAL_NEEDS_REQUEST_ID)?;
     let holders = read_custodians(txn_ctx.view)?;
     let Some((record_key, found)) = find_pending_by_call(txn_ctx, &holders, request, idempotency_key)? else {
         check_security_key_confirmation(txn_ctx, request)?;
-        let (txn, number) = create_pending_approval(txn_ctx, request, idempotency_key, &holders, drbg)?;
-        return Ok(ApprovalVerdict::NeedsApproval(
-            txn,
-            InvalidRequest::Unapproved(required_approvals(txn_ctx, call, &holders)?, number),
-        ));
+        let NewApproval { txn, number } = create_pending_approval(txn_ctx, request, idempotency_key, &holders, drbg)?;
+        let wanted = required_approvals(txn_ctx, requester, operation, &holders)?;
+        return Ok(ApprovalVerdict::NeedsApproval(txn, InvalidRequest::Unapproved(wanted, number)));
     };
-    let wanted = required_approvals(txn_ctx, call, &holders)?;
-    let missing =
-        wanted.saturating_sub(count_approvals_and_add_preconditions(txn_ctx, &holders, &found, &mut decision.txn)?);
+
+    let wanted = required_approvals(txn_ctx, requester, operation, &holders)?;
+    let given = count_approvals_and_add_preconditions(txn_ctx, &holders, &found, &mut decision.txn)?;
+    let missing = wanted.saturating_sub(given);
     if missing > 0 {
         return Err(InvalidRequest::Unapproved(missing, found.pending.approval_id()).into());
     }
     check_security_key_confirmation(txn_ctx, request)?;
+
     let done = ApprovalRecord { executed_at: Some(txn_ctx.display_time()), ..found };
     add_precondition(&mut decision.txn, record_unchanged_precondition(txn_ctx, record_key));
     add_precondition(
         &mut decision.txn,
         Precondition::Exact(RecordKey::singleton(Table::Keyring), txn_ctx.keyring_version),
     );
-    decision.txn.puts.push(txn_ctx.encrypted_records().seal_into_put(
-        record_key,
-        txn_ctx.view.version(&record_key),
-        &done.to_bytes(),
-        drbg,
-    ));
+    let replaces = txn_ctx.view.version(&record_key);
+    decision.txn.puts.push(txn_ctx.encrypted_records().seal_into_put(record_key, replaces, &done.to_bytes(), drbg));
     Ok(ApprovalVerdict::Proceed(decision))
 }
 
@@ -158,11 +159,13 @@ pub fn enforce_approvals_and_confirmation<T>(
 fn policy_covers_call(
     txn_ctx: &TxnContext<'_>,
     policy: &ApprovalPolicy,
-    (requester, operation): (&SpiffeId, Operation),
+    requester: &SpiffeId,
+    operation: Operation,
 ) -> Result<bool, InternalError> {
     if policy.requires_approval(operation) {
         return Ok(true);
     }
+
     let is_implied = operation == Operation::AddGrants
         && policy.requires_approval(Operation::SetRole)
         && !mutation!(AddGrantsNotImplied);
@@ -189,9 +192,8 @@ fn may_approve(
 
 /// True if the transaction loosens the policy, whichever call makes it.
 fn loosens_policy(policy: &ApprovalPolicy, txn: &Txn) -> bool {
-    let loosens =
-        |put: &Put| ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next));
-    txn.puts.iter().find(|put| put.key == POLICY_KEY()).is_some_and(loosens)
+    let Some(put) = txn.puts.iter().find(|put| put.key == POLICY_KEY()) else { return false };
+    ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next))
 }
 
 /// True if a call needs approvals whatever the policy says, because the custodians' shares could become useless. If too
@@ -223,7 +225,8 @@ const SLOTS_FREELY_REMOVED: usize = 2;
 /// custodians if there are fewer.
 fn required_approvals(
     txn_ctx: &TxnContext<'_>,
-    call @ (requester, operation): (&SpiffeId, Operation),
+    requester: &SpiffeId,
+    operation: Operation,
     holders: &Custodians,
 ) -> Result<usize, InternalError> {
     if is_appointment(txn_ctx, requester, operation)? {
@@ -231,11 +234,15 @@ fn required_approvals(
     }
 
     let by_policy = match read_approval_policy(txn_ctx)? {
-        Some(policy) if operation == Operation::SetApprovalPolicy || policy_covers_call(txn_ctx, &policy, call)? => {
+        Some(policy)
+            if operation == Operation::SetApprovalPolicy
+                || policy_covers_call(txn_ctx, &policy, requester, operation)? =>
+        {
             usize::from(policy.required_approvals())
         }
         Some(_) | None => 0,
     };
+
     let threshold = usize::from(holders.threshold);
     let others = holders.holders.len().saturating_sub(1);
     // Whether a change loosens the key policy can differ from one moment to the next, so each one that waits needs the threshold.
@@ -251,12 +258,12 @@ fn find_pending_by_call(
     request: &ChangeRequest<'_>,
     idempotency_key: &IdempotencyKey,
 ) -> Result<Option<(RecordKey, ApprovalRecord)>, InternalError> {
-    let wanted = (request.requester, request.operation, &idempotency_key.body[..]);
     for (record_key, entry) in read_all_approvals(txn_ctx)? {
         let PendingApproval { requester, operation, body, .. } = &entry.pending;
-        let has_same_effect =
-            request.effect.is_some() && (requester, entry.effect) == (request.requester, request.effect);
-        let is_same_call = has_same_effect || (requester, *operation, &body[..]) == wanted;
+        let has_same_effect = request.effect.is_some() && entry.effect == request.effect;
+        let has_same_body = *operation == request.operation && body[..] == idempotency_key.body[..];
+        let is_same_call = requester == request.requester && (has_same_effect || has_same_body);
+
         if is_same_call && is_still_pending(txn_ctx, holders, &entry)? {
             return Ok(Some((record_key, entry)));
         }
@@ -270,12 +277,11 @@ fn find_pending_by_id(
     holders: &Custodians,
     number: &RequestId,
 ) -> Result<Option<ApprovalRecord>, InternalError> {
-    let found = txn_ctx
-        .encrypted_records()
-        .read_and_decrypt::<ApprovalRecord>(txn_ctx.view, &txn_ctx.keyring.approval_record_key(number))?;
-    let Some((found, _)) = found else { return Ok(None) };
-    let stands = is_still_pending(txn_ctx, holders, &found)?;
-    Ok(Some(found).filter(|_| stands))
+    let record_key = txn_ctx.keyring.approval_record_key(number);
+    match txn_ctx.encrypted_records().read_and_decrypt::<ApprovalRecord>(txn_ctx.view, &record_key)? {
+        Some((found, _)) if is_still_pending(txn_ctx, holders, &found)? => Ok(Some(found)),
+        Some(_) | None => Ok(None),
+    }
 }
 
 /// True if it can still be approved: it was not carried out and has not expired, and generation and custodians are the
@@ -286,7 +292,7 @@ fn is_still_pending(
     entry: &ApprovalRecord,
 ) -> Result<bool, InternalError> {
     let PendingApproval { generation, custodians, expires, .. } = &entry.pending;
-    let same = (*generation, *custodians) == (self::current_generation(txn_ctx)?, custodians_digest(holders));
+    let same = *generation == current_generation(txn_ctx)? && *custodians == custodians_digest(holders);
     Ok(same && entry.executed_at.is_none() && txn_ctx.now < *expires)
 }
 
@@ -298,6 +304,7 @@ fn count_approvals_and_add_preconditions(
     txn: &mut Txn,
 ) -> Result<usize, InternalError> {
     add_precondition(txn, record_unchanged_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)));
+
     let mut count = 0;
     for approval in &found.approvals {
         if is_valid_approval(txn_ctx, holders, &found.pending, approval)? {
@@ -323,18 +330,24 @@ fn is_valid_approval(
     Ok(may && holders.holders.iter().any(|holder| approval.is_signed_by(pending, &holder.keys)))
 }
 
-/// Stores the call as a pending approval, and returns its number.
+struct NewApproval {
+    /// Stores the call as a pending approval.
+    txn: Txn,
+    number: RequestId,
+}
+
 fn create_pending_approval(
     txn_ctx: &TxnContext<'_>,
     request: &ChangeRequest<'_>,
     idempotency_key: &IdempotencyKey,
     holders: &Custodians,
     drbg: &mut Drbg,
-) -> Result<(Txn, RequestId), Error> {
+) -> Result<NewApproval, Error> {
     if idempotency_key.body.len() > APPROVAL_BYTES_MAX {
         return Err(InvalidRequest::TooLong("a call that waits for approvals").into());
     }
     check_room_for_request(txn_ctx, holders, request.requester)?;
+
     let pending = PendingApproval {
         lineage: txn_ctx.lineage,
         generation: current_generation(txn_ctx)?,
@@ -348,6 +361,7 @@ fn create_pending_approval(
     let number = pending.approval_id();
     let effect = request.effect.filter(|_| txn_ctx.require_feature_level(FeatureLevel::APPROVED_EFFECTS).is_ok());
     let filed = ApprovalRecord { pending, approvals: Vec::new(), executed_at: None, effect };
+
     let record_key = txn_ctx.keyring.approval_record_key(&number);
     let put = txn_ctx.encrypted_records().seal_into_put(
         record_key,
@@ -355,12 +369,14 @@ fn create_pending_approval(
         &filed.to_bytes(),
         drbg,
     );
+
     let preconditions = vec![
         record_unchanged_precondition(txn_ctx, RecordKey::singleton(Table::Custodians)),
         record_unchanged_precondition(txn_ctx, POLICY_KEY()),
         approvals_unchanged_precondition(txn_ctx),
     ];
-    Ok((build_background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg), number))
+    let txn = build_background_txn(txn_ctx, preconditions, vec![put], Vec::new(), drbg);
+    Ok(NewApproval { txn, number })
 }
 
 /// No request is dropped to make room, because its requester has already passed its number to the custodians.
@@ -415,21 +431,25 @@ pub fn add_custodian_approval(
     let holders = read_custodians(txn_ctx.view)?;
     let bearer = permit.caller().identity()?.clone();
     let found = find_pending_by_id(txn_ctx, &holders, &req.id)?.ok_or(InvalidRequest::NotFound)?;
+
     if !may_approve(txn_ctx, &bearer, &found.pending)? {
         return Err(InvalidRequest::OwnRequest.into());
     }
+
     let key = *permit.caller().key_hash();
     let approval = Approval { custodian: bearer, signature: req.signature, time: txn_ctx.display_time(), key };
     if !holders.holders.iter().any(|holder| approval.is_signed_by(&found.pending, &holder.keys)) {
         return Err(InvalidRequest::BadRequest("a signature of this call by a custodian who holds a share").into());
     }
+
     let after = found.clone().with_approval(approval);
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
     if after != found {
         draft.put_sealed(txn_ctx.keyring.approval_record_key(&req.id), &after.to_bytes(), drbg);
     }
-    let wanted = required_approvals(txn_ctx, (&found.pending.requester, found.pending.operation), &holders)?;
+
+    let wanted = required_approvals(txn_ctx, &found.pending.requester, found.pending.operation, &holders)?;
     Ok(draft.finish_into_decision(metadata, &[], (after, wanted), drbg))
 }
 
@@ -451,6 +471,7 @@ pub fn withdraw_pending_approval(
         .filter(|(entry, _)| entry.executed_at.is_none())
         .filter(|(entry, _)| !permit.is_limited_to_own_requests() || entry.pending.requester == *permit.caller().id());
     found.ok_or(InvalidRequest::NotFound)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.delete(record_key);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
@@ -476,20 +497,23 @@ pub fn set_approval_policy(
 ) -> Result<Decision<()>, Error> {
     let holders = read_custodians(txn_ctx.view)?;
     policy.check_satisfiable(holders.threshold, holders.holders.len())?;
-    policy.operations().iter().try_for_each(|operation| txn_ctx.require_feature_level(operation.feature_level()))?;
+    for operation in policy.operations() {
+        txn_ctx.require_feature_level(operation.feature_level())?;
+    }
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
     draft.put_clear(POLICY_KEY(), policy);
+
     let lists = |policy: &ApprovalPolicy| policy.operations().contains(&Operation::CreateJoinTicket);
-    if lists(policy) && !self::read_approval_policy(txn_ctx)?.as_ref().is_some_and(lists) {
+    if lists(policy) && !read_approval_policy(txn_ctx)?.as_ref().is_some_and(lists) {
         // Join tickets that one administrator created alone are no longer valid.
         draft.add_precondition(Precondition::Members(TICKETS, txn_ctx.view.collection_version(&TICKETS)));
-        txn_ctx
-            .view
-            .scan_collection(&TICKETS, None, usize::MAX)
-            .into_iter()
-            .for_each(|(ticket, _)| draft.delete(ticket));
+        for (ticket, _) in txn_ctx.view.scan_collection(&TICKETS, None, usize::MAX) {
+            draft.delete(ticket);
+        }
     }
+
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
 }
 
@@ -516,22 +540,34 @@ pub fn list_approvals(
     let policy = read_approval_policy(txn_ctx)?;
     // Without custodians there are no pending approvals.
     let holders = read_custodians(txn_ctx.view).ok();
-    let read = |(_, entry): (RecordKey, ApprovalRecord)| match &holders {
-        Some(holders) if is_still_pending(txn_ctx, holders, &entry)? => {
-            let needs = required_approvals(txn_ctx, (&entry.pending.requester, entry.pending.operation), holders)?;
-            let ApprovalRecord { pending, approvals, executed_at, effect } = entry;
-            let counted = approvals
-                .into_iter()
-                .map(|approval| Ok((is_valid_approval(txn_ctx, holders, &pending, &approval)?, approval)));
-            let counted = counted.collect::<Result<Vec<_>, InternalError>>()?;
-            let approvals = counted.into_iter().filter(|(counts, _)| *counts).map(|(_, approval)| approval).collect();
-            Ok((ApprovalRecord { pending, approvals, executed_at, effect }, Some(needs)))
-        }
-        Some(_) | None => Ok((entry, None)),
-    };
-    let entries =
-        decrypt_readable_approvals(txn_ctx, &found)?.into_iter().map(read).collect::<Result<_, InternalError>>()?;
+
+    let mut entries = Vec::with_capacity(found.len());
+    for (_, mut entry) in decrypt_readable_approvals(txn_ctx, &found)? {
+        let needs = match &holders {
+            Some(holders) if is_still_pending(txn_ctx, holders, &entry)? => {
+                let needs = required_approvals(txn_ctx, &entry.pending.requester, entry.pending.operation, holders)?;
+                drop_invalid_approvals(txn_ctx, holders, &mut entry)?;
+                Some(needs)
+            }
+            Some(_) | None => None,
+        };
+        entries.push((entry, needs));
+    }
+
     Ok(ApprovalListPage { policy, entries, next })
+}
+
+fn drop_invalid_approvals(
+    txn_ctx: &TxnContext<'_>,
+    holders: &Custodians,
+    entry: &mut ApprovalRecord,
+) -> Result<(), InternalError> {
+    for approval in std::mem::take(&mut entry.approvals) {
+        if is_valid_approval(txn_ctx, holders, &entry.pending, &approval)? {
+            entry.approvals.push(approval);
+        }
+    }
+    Ok(())
 }
 
 /// Deletes pending approvals that have expired, and calls that were carried out `DONE_MS` ago or are not among the
@@ -543,15 +579,25 @@ pub fn delete_expired_and_old_approvals(
     let (mut done, waited): (Vec<_>, Vec<_>) =
         read_all_approvals(txn_ctx)?.into_iter().partition(|(_, entry)| entry.executed_at.is_some());
     done.sort_unstable_by_key(|(_, entry)| std::cmp::Reverse(entry.executed_at));
-    let old = |(at, (record_key, entry)): (usize, (RecordKey, ApprovalRecord))| {
-        let since = entry.executed_at.map_or(0, |done| txn_ctx.now.ms_since(done));
-        (at >= DONE_MAX || since >= DONE_MS).then_some(record_key)
-    };
-    let expired =
-        waited.into_iter().filter(|(_, entry)| entry.pending.expires <= txn_ctx.now).map(|(record_key, _)| record_key);
-    let gone: Vec<RecordKey> = expired.chain(done.into_iter().enumerate().filter_map(old)).take(WRITES_MAX).collect();
-    Ok((!gone.is_empty())
-        .then(|| build_background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), gone, drbg)))
+
+    let mut deletes = Vec::new();
+    for (record_key, entry) in waited {
+        if entry.pending.expires <= txn_ctx.now {
+            deletes.push(record_key);
+        }
+    }
+    for (rank, (record_key, entry)) in done.into_iter().enumerate() {
+        let age_ms = entry.executed_at.map_or(0, |done| txn_ctx.now.ms_since(done));
+        if rank >= DONE_MAX || age_ms >= DONE_MS {
+            deletes.push(record_key);
+        }
+    }
+    deletes.truncate(WRITES_MAX);
+
+    if deletes.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(build_background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg)))
 }
 
 fn read_all_approvals(txn_ctx: &TxnContext<'_>) -> Result<Vec<(RecordKey, ApprovalRecord)>, InternalError> {

@@ -26,6 +26,7 @@ pub fn store_head_and_delete_closed_records(
     drbg: &mut Drbg,
 ) -> Txn {
     assert!(closed.len() <= CLOSED_MAX, "the caller counts the closed records");
+
     let put = |head: &SignedHead| Put {
         key: RecordKey::from_number(Table::AuditHead, head.head.node.0),
         value: head.to_bytes(),

@@ -42,7 +42,7 @@ impl BackupPoint {
             );
         }
 
-        let (epoch, since) = read_share_epoch(view)?;
+        let ShareEpoch { epoch, since } = read_share_epoch(view)?;
         let is_possible = if self.revision >= since { self.share_epoch == epoch } else { self.share_epoch < epoch };
         if !is_possible {
             return Err(
@@ -65,10 +65,17 @@ impl Canonical for BackupPoint {
     }
 }
 
-/// The current epoch, and the revision at which it began.
-fn read_share_epoch(view: &dyn RecordView) -> Result<(u32, Version), InternalError> {
+/// The epoch of the current shares. All zero in a cluster without custodians.
+#[derive(Default)]
+struct ShareEpoch {
+    epoch: u32,
+    /// The revision at which it began.
+    since: Version,
+}
+
+fn read_share_epoch(view: &dyn RecordView) -> Result<ShareEpoch, InternalError> {
     let custodians = read_clear::<Custodians>(view, &RecordKey::singleton(Table::Custodians))?;
-    Ok(custodians.map_or((0, 0), |(custodians, version)| (custodians.epoch, version)))
+    Ok(custodians.map(|(custodians, since)| ShareEpoch { epoch: custodians.epoch, since }).unwrap_or_default())
 }
 
 /// Needs no key, so a sealed node can read it too.
@@ -90,10 +97,11 @@ impl BackupCoverage {
             }
             revision => revision,
         };
+
         Ok(BackupCoverage {
             confirmed: read_clear(view, &BackupPoint::record_key())?.map(|(point, _)| point),
             material_revision,
-            share_epoch: read_share_epoch(view)?.0,
+            share_epoch: read_share_epoch(view)?.epoch,
         })
     }
 

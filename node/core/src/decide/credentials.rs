@@ -65,6 +65,7 @@ pub fn create_credential(
         return Err(InvalidRequest::BadField("lifetime", "must be more than 0, and 100 years at most").into());
     }
     check_may_hold_credential(txn_ctx, &new.identity)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let has_nested_claims =
         new.subject.is_some() && FeatureLevel::from_view(txn_ctx.view) >= FeatureLevel::NESTED_CLAIMS;
@@ -85,10 +86,12 @@ pub fn create_credential(
             }
         }
     };
+
     let record_key = txn_ctx.keyring.credential_record_key(&id);
     if txn_ctx.view.record(&record_key).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
+
     draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
     if txn_ctx.view.scan_collection(&CREDENTIALS, None, CREDENTIALS_MAX).len() >= CREDENTIALS_MAX {
         return Err(InvalidRequest::TooMany(
@@ -96,6 +99,7 @@ pub fn create_credential(
         )
         .into());
     }
+
     let created = txn_ctx.display_time();
     // Nodes check the expiry by their clocks, and cluster time follows a leap of all clocks only after a day.
     let lifetime_start = if txn_ctx.clock_confirmed { txn_ctx.clock } else { created };
@@ -109,6 +113,7 @@ pub fn create_credential(
         created_by: permit.caller().identity()?.clone(),
         created,
     };
+
     let record = CredentialRecord { credential, secret: CredentialSecret::from_fresh(drbg.fresh()) };
     draft.put_sealed(record_key, record.to_plaintext().expose(), drbg);
     Ok(draft.finish_into_decision(metadata, &id.0, id, drbg))
@@ -140,6 +145,7 @@ fn check_may_hold_credential(txn_ctx: &TxnContext<'_>, id: &SpiffeId) -> Result<
         )
         .into());
     }
+
     let has_cluster_role = txn_ctx.view.record(&RoleBinding::record_key(identity)).is_some();
     if has_cluster_role || has_administer(&read_grants_of(txn_ctx, &Grantee::One(id.clone()))?) {
         let reason = "this identity has a cluster role or administers a tenant, so it needs a certificate: take another identity";
@@ -159,6 +165,7 @@ pub fn delete_credential(
 ) -> Result<Decision<()>, Error> {
     let (record, _) =
         read_credential(&txn_ctx.encrypted_records(), txn_ctx.view, id)?.ok_or(InvalidRequest::NotFound)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.delete(txn_ctx.keyring.credential_record_key(id));
     draft.delete(txn_ctx.keyring.credential_use_record_key(id));
@@ -175,6 +182,7 @@ pub fn list_credentials(
 ) -> Result<CredentialList, InternalError> {
     let found = txn_ctx.view.scan_collection(&CREDENTIALS, after, limit);
     let next = found.last().filter(|_| found.len() == limit).map(|(record_key, _)| record_key.tag);
+
     let mut credentials = Vec::with_capacity(found.len());
     for (record_key, record) in &found {
         let Some(CredentialRecord { credential, .. }) = txn_ctx.decrypt_or_skip(record_key, record)? else { continue };
@@ -197,10 +205,12 @@ pub fn store_credential_uses(
 ) -> Result<Option<Txn>, InternalError> {
     let mut preconditions = Vec::new();
     let mut puts = Vec::new();
+
     for (id, day) in uses {
         let credential_key = txn_ctx.keyring.credential_record_key(id);
         let use_key = txn_ctx.keyring.credential_use_record_key(id);
         let Some(credential) = txn_ctx.view.record(&credential_key) else { continue };
+
         if read_credential_use(txn_ctx, id)? < Some(*day) {
             preconditions.push(Precondition::Exact(credential_key, credential.version));
             puts.push(txn_ctx.encrypted_records().seal_into_put(
@@ -211,5 +221,9 @@ pub fn store_credential_uses(
             ));
         }
     }
-    Ok((!puts.is_empty()).then(|| build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
+
+    if puts.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }

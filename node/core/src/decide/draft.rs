@@ -25,10 +25,16 @@ pub(crate) fn build_background_txn(
             preconditions.push(precondition);
         }
     }
-    let id = TxnId(drbg.fresh().into_bytes());
-    let txn_count = txn_ctx.txn_count;
-    let decided_at = txn_ctx.now;
-    Txn { id, txn_count, decided_at, preconditions, puts, deletes, effect: Effect::Records }
+
+    Txn {
+        id: TxnId(drbg.fresh().into_bytes()),
+        txn_count: txn_ctx.txn_count,
+        decided_at: txn_ctx.now,
+        preconditions,
+        puts,
+        deletes,
+        effect: Effect::Records,
+    }
 }
 
 /// A transaction with sealed records, or with a new keyring, is accepted only while the keyring that it was made with
@@ -123,15 +129,18 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
         drbg: &mut Drbg,
     ) -> Decision<T> {
         let txn = TxnId(drbg.fresh().into_bytes());
+
         if let (Some(IdempotencyKey { id, hash, .. }), Some(caller)) = (&metadata.request, &self.caller) {
             let operation = self.operation;
             let expires = self.txn_ctx.now.plus_ms(requests::REQUEST_KEPT_MS);
             let record = RequestRecord { operation, hash: *hash, expires, outcome: answer.to_vec() };
             self.put_sealed(self.txn_ctx.keyring.request_record_key(caller.id(), id), &record.to_bytes(), drbg);
         }
+
         if let Some(audit_record) = &metadata.audit_record {
             self.put_sealed(self.txn_ctx.keyring.record_key_of_audit_record(&txn.0), audit_record, drbg);
         }
+
         Decision { changes_nothing: self.changes_nothing, loosens_key_policy: false, txn: self.into_txn(txn), outcome }
     }
 
@@ -144,6 +153,7 @@ impl<'d, 'a> TxnDraft<'d, 'a> {
         if let Some(precondition) = keyring_precondition(self.txn_ctx, &self.puts) {
             self.add_precondition(precondition);
         }
+
         let txn = Txn {
             id,
             txn_count: self.txn_ctx.txn_count,

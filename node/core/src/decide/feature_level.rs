@@ -24,14 +24,17 @@ pub fn raise_feature_level(
     if FeatureLevel::from_view(txn_ctx.view) >= to || read_member_list(txn_ctx.view)?.epoch != member_list_epoch {
         return Ok(None);
     }
+
     let members = RecordKey::singleton(Table::MemberList);
     let mut preconditions = vec![Precondition::Exact(members, txn_ctx.view.version(&members))];
     let mut puts = vec![Put { key: FeatureLevel::record_key(), value: to.to_bytes() }];
+
     if FeatureLevel::from_view(txn_ctx.view) < FeatureLevel::CREDENTIALS && to >= FeatureLevel::CREDENTIALS {
         preconditions.push(Precondition::Exact(POLICY_KEY(), txn_ctx.view.version(&POLICY_KEY())));
         let policy = read_approval_policy(txn_ctx)?.map(|policy| policy.with_credential_operations());
         puts.extend(policy.map(|policy| Put { key: POLICY_KEY(), value: policy.to_bytes() }));
     }
+
     Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 

@@ -3,7 +3,7 @@
 
 use super::draft::TxnDraft;
 use super::names::{charge_granted_names, keep_former_name};
-use super::roles::{read_roles_and_attach_grants, write_roles_and_grants};
+use super::roles::{CallerRoles, read_roles_and_attach_grants, write_roles_and_grants};
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::decide::subject;
@@ -56,21 +56,28 @@ pub fn add_grants(
     let before = read_grants_of(txn_ctx, &change.grantee)?;
     let after = add_up(&before, &change.grants);
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+
     if !permit.has_role(RoleKind::Administrator) {
         let of_tenant = after.iter().filter(|grant| grant.tenant == *permit.scope()).count();
         if after.len() > before.len() && of_tenant > GRANTS_OF_TENANT_MAX {
             let limit = "grants of one tenant to one grantee, 64: use a prefix, as orders-*";
             return Err(InvalidRequest::TooMany(limit).into());
         }
+
         let count_for_objects = |grants: &[KeyGrant]| grants.iter().filter(|grant| grant.is_for_objects()).count();
         if count_for_objects(&after) > count_for_objects(&before) {
             check_team_may_give_objects(txn_ctx, &mut draft, &change.grantee, permit.scope())?;
         }
+
         let mut names = resources_to_name(txn_ctx, &after, &before);
-        names.extend(before.is_empty().then(|| change.grantee.to_string()));
+        if before.is_empty() {
+            names.push(change.grantee.to_string());
+        }
         charge_granted_names(txn_ctx, &mut draft, permit.scope(), names, drbg)?;
     }
-    write_and_finish(txn_ctx, draft, &permit, (&change.grantee, &before, after), metadata, drbg)
+
+    let after = read_roles_and_attach_grants(txn_ctx.view, &change.grantee, after)?;
+    write_and_finish(txn_ctx, draft, &permit, &before, after, metadata, drbg)
 }
 
 /// Skips rights that the grantee does not have. The outcome is as for [`add_grants`].
@@ -86,13 +93,16 @@ pub fn remove_grants(
 ) -> Result<Decision<GrantRecord>, Error> {
     check_change(&permit, change)?;
     let before = read_grants_of(txn_ctx, &change.grantee)?;
+
     let reduce = |grant: &KeyGrant| {
         let removed = change.grants.iter().find(|removed| removed.resource() == grant.resource());
         grant.with_uses(grant.uses.difference(removed.map_or(UseSet::default(), |removed| removed.uses)))
     };
     let after = before.iter().filter_map(reduce).collect();
+
     let draft = TxnDraft::from_permit(txn_ctx, &permit);
-    write_and_finish(txn_ctx, draft, &permit, (&change.grantee, &before, after), metadata, drbg)
+    let after = read_roles_and_attach_grants(txn_ctx.view, &change.grantee, after)?;
+    write_and_finish(txn_ctx, draft, &permit, &before, after, metadata, drbg)
 }
 
 fn check_change<A: Action<On = Segment>>(permit: &Permit<A>, change: &GrantChange) -> Result<(), Error> {
@@ -104,6 +114,7 @@ fn check_change<A: Action<On = Segment>>(permit: &Permit<A>, change: &GrantChang
     if has_administer(&change.grants) && !is_cluster_administrator {
         return Err(Error::Denied);
     }
+
     if change.grants.is_empty() {
         return Err(InvalidRequest::BadRequest("at least one grant").into());
     }
@@ -114,20 +125,22 @@ fn write_and_finish<A: Action<On = Segment>>(
     txn_ctx: &TxnContext<'_>,
     mut draft: TxnDraft<'_, '_>,
     permit: &Permit<A>,
-    (grantee, before, after): (&Grantee, &[KeyGrant], Vec<KeyGrant>),
+    before: &[KeyGrant],
+    after: CallerRoles,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<GrantRecord>, Error> {
-    let after = read_roles_and_attach_grants(txn_ctx.view, grantee, after)?;
     if after.kinds.contains(RoleKind::Administrator) && !after.grants.is_empty() {
         return Err(InvalidRequest::RolesExclude.into());
     }
+
     if after.grants == before {
         draft.changes_nothing = true;
-        draft.require_unchanged(&txn_ctx.keyring.grant_record_key(grantee));
+        draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&after.grantee));
     } else {
         write_roles_and_grants(txn_ctx, &mut draft, permit, before, &after, drbg)?;
     }
+
     let outcome = keep_tenant(GrantRecord { grantee: after.grantee, grants: after.grants }, Some(permit.scope()));
     Ok(draft.finish_into_decision(metadata, &outcome.to_bytes(), outcome, drbg))
 }
@@ -146,6 +159,7 @@ fn check_team_may_give_objects(
             "only an administrator of the cluster gives a pattern its first right to objects: name each KMIP client";
         return Err(InvalidRequest::FailedPrecondition(reason).into());
     }
+
     for record in read_grants_with_patterns_above(txn_ctx, grantee)? {
         draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&record.grantee));
         if record.grants.iter().any(|grant| grant.is_for_objects() && grant.tenant != *tenant) {
@@ -175,21 +189,25 @@ pub fn list_grants(
     let mut records = Vec::new();
     let mut bytes_read = 0;
     let mut grants = 0;
+
     for _ in 0..RECORDS_READ_MAX / RECORDS_AT_ONCE {
         let found = txn_ctx.view.scan_collection(&GRANT_RECORDS, after, RECORDS_AT_ONCE);
         for (record_key, sealed) in &found {
-            let Some(record) = txn_ctx.decrypt_or_skip(record_key, sealed)? else {
-                after = Some(record_key.tag);
-                continue;
-            };
+            after = Some(record_key.tag);
+            let Some(record) = txn_ctx.decrypt_or_skip(record_key, sealed)? else { continue };
+
             let record = keep_tenant(record, permit.scope().as_ref());
-            (after, bytes_read, grants) =
-                (Some(record_key.tag), bytes_read + sealed.value.len(), grants + record.grants.len());
-            records.extend(Some(record).filter(|record| !record.grants.is_empty()));
+            bytes_read += sealed.value.len();
+            grants += record.grants.len();
+            if !record.grants.is_empty() {
+                records.push(record);
+            }
+
             if records.len() == limit || bytes_read.max(grants * GRANT_BYTES_MAX) >= LIST_PAGE_BYTES_MAX {
                 return Ok(GrantList { records, next: after });
             }
         }
+
         if found.len() < RECORDS_AT_ONCE {
             return Ok(GrantList { records, next: None });
         }
@@ -247,6 +265,7 @@ pub(super) fn check_each_resource_once(grants: &[KeyGrant]) -> Result<(), Invali
     if grants.len() > GRANTS_MAX {
         return Err(InvalidRequest::TooManyInRequest("keys of one key user"));
     }
+
     let mut resources: Vec<_> = grants.iter().map(KeyGrant::resource).collect();
     resources.sort_unstable();
     let is_valid = grants.iter().all(|grant| !grant.uses.is_empty()) && resources.is_sorted_by(|a, b| a < b);
@@ -268,13 +287,16 @@ pub(super) fn write_grant_record(
         );
     }
     check_tenant_administrator(record)?;
+
     for lost in resources_to_name(txn_ctx, before, &record.grants) {
         keep_former_name(txn_ctx, draft, lost, drbg);
     }
+
     let record_key = txn_ctx.keyring.grant_record_key(&record.grantee);
-    match record.grants.is_empty() {
-        true => draft.delete(record_key),
-        false => draft.put_sealed(record_key, &record.to_bytes(), drbg),
+    if record.grants.is_empty() {
+        draft.delete(record_key);
+    } else {
+        draft.put_sealed(record_key, &record.to_bytes(), drbg);
     }
     Ok(())
 }
@@ -289,6 +311,7 @@ fn resources_to_name(txn_ctx: &TxnContext<'_>, grants: &[KeyGrant], others: &[Ke
         }
         KeySelector::All | KeySelector::Prefix(_) => false,
     };
+
     let only_here = grants.iter().filter(|grant| others.iter().all(|other| other.resource() != grant.resource()));
     only_here.filter(|grant| !is_existing_key(grant)).map(subject::for_grant_scope).collect()
 }
@@ -300,6 +323,7 @@ fn check_tenant_administrator(record: &GrantRecord) -> Result<(), InvalidRequest
         if record.grantee.as_identity().is_none() {
             return Err(ROLE_FOR_WORKLOAD);
         }
+
         let mut of_tenant = record.grants.iter().filter(|grant| grant.tenant == administered.tenant);
         if of_tenant.any(|grant| !grant.uses.difference(allowed).is_empty()) {
             return Err(InvalidRequest::FailedPrecondition(

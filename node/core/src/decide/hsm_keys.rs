@@ -57,6 +57,7 @@ pub(super) fn check_new_hsm_key(algorithm: Algorithm, options: &KeyOptions) -> R
     if options.exportable {
         return Err(InvalidRequest::BadField("exportable", "cannot be set for a key in an HSM"));
     }
+
     let has_schedule = options.rotation_period_ms.is_some_and(|ms| ms > 0) || options.next_rotation.is_some();
     if has_schedule { Err(NO_SCHEDULE) } else { Ok(()) }
 }
@@ -66,7 +67,8 @@ pub(super) fn check_new_hsm_key(algorithm: Algorithm, options: &KeyOptions) -> R
 pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
-    (permit, key): (&Permit<A>, &mut KeyRecord),
+    permit: &Permit<A>,
+    key: &mut KeyRecord,
     origin: Origin,
     number: Option<u32>,
     drbg: &mut Drbg,
@@ -78,14 +80,19 @@ pub(super) fn add_hsm_version<A: Action<On = KeyName>>(
         )
         .into());
     }
+
     let encrypts = key.algorithm == Algorithm::Aes256Gcm;
     txn_ctx.require_feature_level(if encrypts { FeatureLevel::HSM_ENCRYPTION_KEYS } else { FeatureLevel::HSM_KEYS })?;
 
-    let number = number.map_or_else(|| next_version_number(txn_ctx, key), Ok)?;
+    let number = match number {
+        Some(number) => number,
+        None => next_version_number(txn_ctx, key)?,
+    };
     if encrypts && key.versions.is_empty() && number != 1 {
         let why = "must be 1 for a new AES key, because its ID follows from that object; attach version 1 first";
         return Err(InvalidRequest::BadField("version", why).into());
     }
+
     drop_unconfirmed_attachment(txn_ctx, draft, key, number);
     if key.find_version(number).is_some() {
         return Err(InvalidRequest::BadField("version", "is a number that this key has already; choose another").into());
@@ -235,7 +242,8 @@ pub fn attach_key(
             new_empty_key_and_charge_quota(txn_ctx, &mut draft, &permit, new, Origin::AttachedInHsm, drbg)?
         }
     };
-    add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::AttachedInHsm, req.version, drbg)?;
+
+    add_hsm_version(txn_ctx, &mut draft, &permit, &mut key, Origin::AttachedInHsm, req.version, drbg)?;
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
@@ -254,6 +262,7 @@ fn check_can_attach_version(key: &KeyRecord, req: &AttachKeyRequest) -> Result<(
     if !req.labels.is_empty() && req.labels != key.labels {
         return Err(InvalidRequest::BadField("labels", "differ from the labels of the existing key"));
     }
+
     let would_replace = |next: &KeyVersion| req.version.is_none_or(|number| number > next.number);
     if next_hsm_version(key.require_enabled()?).is_ok_and(would_replace) {
         return Err(InvalidRequest::FailedPrecondition(

@@ -17,10 +17,8 @@ use crate::record::RecordView;
 use crate::txn::Precondition;
 
 pub fn read_issuers(encrypted_records: &EncryptedRecords<'_>, view: &dyn RecordView) -> Result<Issuers, InternalError> {
-    Ok(encrypted_records
-        .read_and_decrypt(view, &Issuers::record_key())?
-        .map(|(issuers, _)| issuers)
-        .unwrap_or_default())
+    let found = encrypted_records.read_and_decrypt(view, &Issuers::record_key())?;
+    Ok(found.map(|(issuers, _)| issuers).unwrap_or_default())
 }
 
 /// An `issuer` without keys keeps those that are stored: its refresher may replace them while the call waits for approvals.
@@ -35,14 +33,17 @@ pub fn set_issuer(
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     txn_ctx.require_feature_level(FeatureLevel::CREDENTIALS)?;
+
     let issuers = read_issuers(&txn_ctx.encrypted_records(), txn_ctx.view)?;
     let mut issuer = issuer.clone();
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+
     if let Some(stored) = issuers.find(&issuer.name) {
         if stored.subject_claim != issuer.subject_claim {
             let reason = "the subject claim cannot change while the issuer has subjects: give the present one, or delete their credentials first";
             require_no_subjects(txn_ctx, &mut draft, &issuer.name, reason)?;
         }
+
         if issuer.keys.is_empty() {
             if stored.iss != issuer.iss || (stored.refresher.is_some() && stored.refresher != issuer.refresher) {
                 let reason = "give the issuer's keys too: the stored ones do not stay when `iss` changes, or the refresher that brought them goes";
@@ -50,9 +51,11 @@ pub fn set_issuer(
             }
             issuer.keys.clone_from(&stored.keys);
         }
+
         draft.changes_nothing = sort_lists(stored.clone()) == sort_lists(issuer.clone());
     }
-    store_issuer(txn_ctx, draft, (issuers, issuer), metadata, drbg)
+
+    store_issuer(txn_ctx, draft, issuers, issuer, metadata, drbg)
 }
 
 /// The order of audiences and keys has no meaning, and some issuers shuffle their key sets.
@@ -69,6 +72,7 @@ fn require_no_subjects(
     reason: &'static str,
 ) -> Result<(), Error> {
     draft.add_precondition(Precondition::Members(CREDENTIALS, txn_ctx.view.collection_version(&CREDENTIALS)));
+
     let all = list_credentials(txn_ctx, None, CREDENTIALS_MAX)?.credentials;
     let has_subjects =
         all.iter().filter_map(|(credential, _)| credential.subject.as_ref()).any(|subject| subject.issuer == *issuer);
@@ -90,25 +94,28 @@ pub fn issuer_of_refresher<'a>(
 pub fn set_issuer_keys(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetIssuerKeys>,
-    (name, keys): (&Segment, &[IssuerKey]),
+    name: &Segment,
+    keys: &[IssuerKey],
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     let issuers = read_issuers(&txn_ctx.encrypted_records(), txn_ctx.view)?;
     let issuer = Issuer { keys: keys.to_vec(), ..issuer_of_refresher(&issuers, &permit, name)?.clone() };
-    store_issuer(txn_ctx, TxnDraft::from_permit(txn_ctx, &permit), (issuers, issuer), metadata, drbg)
+    store_issuer(txn_ctx, TxnDraft::from_permit(txn_ctx, &permit), issuers, issuer, metadata, drbg)
 }
 
 fn store_issuer(
     txn_ctx: &TxnContext<'_>,
     mut draft: TxnDraft<'_, '_>,
-    (mut issuers, issuer): (Issuers, Issuer),
+    mut issuers: Issuers,
+    issuer: Issuer,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     if issuer.keys.len() > Issuer::keys_max(FeatureLevel::from_view(txn_ctx.view)) {
         txn_ctx.require_feature_level(FeatureLevel::NESTED_CLAIMS)?;
     }
+
     issuers.upsert(issuer)?;
     draft.put_sealed(Issuers::record_key(), &issuers.to_bytes(), drbg);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
@@ -124,11 +131,14 @@ pub fn delete_issuer(
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     let mut issuers = read_issuers(&txn_ctx.encrypted_records(), txn_ctx.view)?;
-    issuers.0.remove(issuers.0.iter().position(|issuer| issuer.name == *name).ok_or(InvalidRequest::NotFound)?);
+    let index = issuers.0.iter().position(|issuer| issuer.name == *name).ok_or(InvalidRequest::NotFound)?;
+    issuers.0.remove(index);
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let reason =
         "this issuer still has subjects: delete their credentials first, as `claviger credential list` shows them";
     require_no_subjects(txn_ctx, &mut draft, name, reason)?;
+
     draft.put_sealed(Issuers::record_key(), &issuers.to_bytes(), drbg);
     keep_former_name(txn_ctx, &mut draft, subject::for_issuer(name), drbg);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))

@@ -43,6 +43,7 @@ pub fn list_keys(
     {
         return Err(InvalidRequest::BadRequest("the page token of a page before, of the same tenant").into());
     }
+
     let visible = permit.visible_keys();
     let record_key_if_one_key = |selector: &KeySelector| match selector {
         KeySelector::Key(key) => {
@@ -55,6 +56,7 @@ pub fn list_keys(
         let records = rest.filter_map(|record_key| Some((record_key, txn_ctx.view.record(&record_key)?)));
         return fill_page(txn_ctx, &visible, records, limit);
     }
+
     let at_once = if visible.contains(&KeySelector::All) { limit } else { RECORDS_AT_ONCE };
     let mut position = after;
     let batches = std::iter::from_fn(|| {
@@ -75,10 +77,12 @@ fn fill_page(
     let mut bytes = 0;
     let mut bytes_read = 0;
     let mut unreadable = 0;
+
     for (n, (record_key, record)) in records.enumerate() {
         let key: Option<KeyRecord> = txn_ctx.decrypt_or_skip(&record_key, &record)?;
         bytes_read += record.value.len();
         unreadable += u32::from(key.is_none());
+
         if let Some(key) = key.filter(|key| visible.iter().any(|selector| selector.matches(&key.name.key))) {
             if txn_ctx.keyring.key_record_key(&key.name) != record_key {
                 return Err(MISPLACED.into());
@@ -86,6 +90,7 @@ fn fill_page(
             keys.push((key, record.version));
             bytes += record.value.len();
         }
+
         let is_full = keys.len() == limit || bytes >= LIST_PAGE_BYTES_MAX;
         if is_full || n + 1 == RECORDS_READ_MAX || bytes_read >= BYTES_READ_MAX {
             return Ok(KeyList { keys, next: Some(record_key.tag), unreadable });
@@ -185,7 +190,8 @@ mod tests {
     fn program_with_few_keys_gets_no_run_of_empty_pages() {
         let mut cluster = TestCluster::new();
         let mut key = key_with_most_versions("k");
-        (key.primary, key.versions) = (1, key.versions[..1].to_vec());
+        key.primary = 1;
+        key.versions.truncate(1);
         for n in 0..RECORDS_READ_MAX + 100 {
             key.name.key = format!("k{n}").parse().unwrap();
             cluster.put_sealed(cluster.keyring.key_record_key(&key.name), &key.to_bytes());

@@ -62,6 +62,7 @@ pub fn rotate_key_if_due(
     let Some((key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| key.is_rotation_due(clocks.earliest)) else {
         return Ok(None);
     };
+
     let now = txn_ctx.display_time().clamp(clocks.earliest, clocks.latest);
     rotate_by_schedule(txn_ctx, key, now, metadata, drbg)
 }
@@ -78,10 +79,11 @@ pub fn reschedule_rotation_if_too_far_ahead(
     else {
         return Ok(None);
     };
+
     key.policy.rotation =
         key.policy.rotation.and_then(|old| RotationSchedule::starting_at(clocks.latest, old.period_ms));
-    write_key_and_finish(TxnDraft::for_scheduled_change(txn_ctx, Operation::UpdateKey), txn_ctx, key, metadata, drbg)
-        .map(Some)
+    let draft = TxnDraft::for_scheduled_change(txn_ctx, Operation::UpdateKey);
+    write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 
 /// None if the key's schedule keeps the rule `max_rotation_period`, or if only a person may rotate the key.
@@ -123,7 +125,8 @@ pub fn schedule_rotation_by_rule(
 /// Deletes the material of a version. None if it is not due.
 pub fn destroy_version_if_due(
     txn_ctx: &TxnContext<'_>,
-    (name, number): (&KeyName, u32),
+    name: &KeyName,
+    number: u32,
     clocks: VoterClocks,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
@@ -131,6 +134,7 @@ pub fn destroy_version_if_due(
     let is_due =
         |key: &KeyRecord| key.versions_due_for_destruction(clocks.earliest).any(|version| version.number == number);
     let Some((mut key, _)) = read_key(txn_ctx, name)?.filter(|(key, _)| is_due(key)) else { return Ok(None) };
+
     let mut draft = TxnDraft::for_scheduled_change(txn_ctx, Operation::DestroyKeyVersion);
     for version in key.versions.iter_mut().filter(|version| version.number == number) {
         version.state = VersionState::Destroyed(clocks.earliest);
@@ -139,6 +143,7 @@ pub fn destroy_version_if_due(
         }
     }
     draft.put_sealed(RecordKey::last_destruction_marker(), &[], drbg);
+
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg).map(Some)
 }
 

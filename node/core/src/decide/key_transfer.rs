@@ -85,7 +85,8 @@ pub struct ExistingVersion {
 pub fn import_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ImportKey>,
-    (req, secret): (&ImportKeyRequest, &SecretBytes),
+    req: &ImportKeyRequest,
+    secret: &SecretBytes,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<ImportOutcome>, Error> {
@@ -97,6 +98,7 @@ pub fn import_key(
             "belongs to another export: give the version id and the algorithm that were printed for this file";
         return Err(InvalidRequest::BadField("version_id", message).into());
     }
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let mut key = match read_key(txn_ctx, permit.key_name())? {
         Some((key, key_revision)) => {
@@ -109,6 +111,7 @@ pub fn import_key(
                 let outcome = ImportOutcome { key, existing: Some(ExistingVersion { number, key_revision }) };
                 return Ok(draft.finish_into_decision(metadata, &[], outcome, drbg));
             }
+
             key.require_enabled()?;
             if rely_on_key_rules(txn_ctx, &mut draft, &key.name.tenant)?.forbid_import {
                 return Err(BrokenRule::Import.into());
@@ -128,12 +131,14 @@ pub fn import_key(
         None => (next_version_number(txn_ctx, &key)?, MaterialId(drbg.fresh().into_bytes())),
     };
     if let Some(taken) = key.find_version(number) {
-        let problem = match taken.state.is_destroyed() {
-            true => "names a version that was destroyed, and its number cannot be used again; import into a new key",
-            false => "names a version that already holds other key material; check the file and the version number",
+        let problem = if taken.state.is_destroyed() {
+            "names a version that was destroyed, and its number cannot be used again; import into a new key"
+        } else {
+            "names a version that already holds other key material; check the file and the version number"
         };
         return Err(InvalidRequest::BadField("version_id", problem).into());
     }
+
     // The id alone says where material is stored, so this import would overwrite that of another key.
     let is_taken = txn_ctx.view.record(&txn_ctx.keyring.material_record_key(&key.id, number, &material)).is_some();
     if is_taken {
@@ -212,6 +217,7 @@ pub fn check_and_record_key_export(
         return Err(InvalidRequest::FailedPrecondition(message).into());
     }
     key.version_for_decryption(number)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&txn_ctx.keyring.key_record_key(&key.name));
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
@@ -234,8 +240,7 @@ mod tests {
             let mut drbg = cluster.fork_drbg();
             let permit = cluster.admin_permit(acme_key_name("k"));
 
-            let decision =
-                import_key(&cluster.txn_ctx(), permit, (&request, &secret), TxnMetadata::default(), &mut drbg);
+            let decision = import_key(&cluster.txn_ctx(), permit, &request, &secret, TxnMetadata::default(), &mut drbg);
             assert_eq!(decision.err(), refusal);
         }
     }

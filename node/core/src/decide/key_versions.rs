@@ -54,12 +54,14 @@ impl VersionChange {
 pub fn change_version_states<A: Action<On = KeyName>>(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<A>,
-    (change, number): (VersionChange, Option<u32>),
+    change: VersionChange,
+    number: Option<u32>,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+
     let mut wait_ms = key.policy.destroy_wait_ms;
     if let VersionChange::Destroy(_)
     | VersionChange::DestroyIncludingLast(_)
@@ -68,12 +70,14 @@ pub fn change_version_states<A: Action<On = KeyName>>(
         if key.policy.protected {
             return Err(InvalidRequest::Protected.into());
         }
+
         let mut others = key.versions.iter().filter(|version| version.number != key.primary);
         let ends_key = matches!(change, VersionChange::DestroyIncludingLast(_))
             && others.all(|version| version.state.is_scheduled_for_destruction() || version.state.is_destroyed());
         if number == Some(key.primary) && !ends_key {
             return Err(InvalidRequest::FailedPrecondition(PRIMARY_VERSION_MESSAGE).into());
         }
+
         let rules = rely_on_key_rules(txn_ctx, &mut draft, &key.name.tenant)?;
         wait_ms =
             wait_ms.max(rules.destroy_wait_min_ms).max(read_tenant_policy(txn_ctx, &key.name.tenant)?.destroy_wait_ms);

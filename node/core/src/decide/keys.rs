@@ -104,7 +104,8 @@ pub(super) fn draft_new_key<A: Action<On = KeyName>>(
     let origin = if in_hsm { Origin::GeneratedInHsm } else { Origin::Generated };
     let mut key = new_empty_key_and_charge_quota(txn_ctx, draft, permit, req, origin, drbg)?;
     if in_hsm {
-        return add_hsm_version(txn_ctx, draft, (permit, &mut key), origin, None, drbg).map(|()| key);
+        add_hsm_version(txn_ctx, draft, permit, &mut key, origin, None, drbg)?;
+        return Ok(key);
     }
 
     let now = txn_ctx.display_time();
@@ -141,10 +142,12 @@ pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
 ) -> Result<KeyRecord, Error> {
     let CreateKeyRequest { algorithm, labels, options } = req;
     let name = permit.key_name();
+
     check_label_count(&labels)?;
     if options.in_hsm {
         check_new_hsm_key(algorithm, &options)?;
     }
+
     if algorithm as u8 >= Algorithm::RsaSign2048 as u8 {
         txn_ctx.require_feature_level(FeatureLevel::MORE_ALGORITHMS)?;
     }
@@ -154,11 +157,12 @@ pub(super) fn new_empty_key_and_charge_quota<A: Action<On = KeyName>>(
     if name.key.is_wide() {
         txn_ctx.require_feature_level(FeatureLevel::WIDE_KEY_NAMES)?;
     }
+
     let record_key = txn_ctx.keyring.key_record_key(name);
     if txn_ctx.view.record(&record_key).is_some() {
         return Err(InvalidRequest::AlreadyExists.into());
     }
-    reserve_name_for_key(txn_ctx, draft, (permit, record_key.tenant), drbg)?;
+    reserve_name_for_key(txn_ctx, draft, permit, record_key.tenant, drbg)?;
     txn_ctx.check_shares_verified_for_new_keys()?;
 
     let rules = rely_on_key_rules(txn_ctx, draft, &name.tenant)?;
@@ -252,10 +256,12 @@ pub fn prepare_next_signing_key_version(
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, _) = read_existing_key(txn_ctx, &permit)?;
     if !key.is_in_hsm() {
-        key.algorithm.check_purpose(Purpose::Sign).and(key.algorithm.check_purpose(Purpose::PublicKey))?;
+        key.algorithm.check_purpose(Purpose::Sign)?;
+        key.algorithm.check_purpose(Purpose::PublicKey)?;
     }
     key.require_enabled()?;
     txn_ctx.require_feature_level(FeatureLevel::NEXT_VERSIONS)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let primary = key.primary;
     // A version that waits for a backup becomes the next version, and no longer becomes primary by itself.
@@ -265,11 +271,12 @@ pub fn prepare_next_signing_key_version(
 
     let needs_version = key.prepared_next_version().is_none_or(|next| next.state != VersionState::Enabled);
     if needs_version && key.is_in_hsm() {
-        add_hsm_version(txn_ctx, &mut draft, (&permit, &mut key), Origin::GeneratedInHsm, None, drbg)?;
+        add_hsm_version(txn_ctx, &mut draft, &permit, &mut key, Origin::GeneratedInHsm, None, drbg)?;
     } else if needs_version {
         generate_new_primary_version(txn_ctx, &mut draft, &mut key, txn_ctx.display_time(), drbg)?;
         key.primary = primary;
     }
+
     write_key_and_finish(draft, txn_ctx, key, metadata, drbg)
 }
 
@@ -306,17 +313,20 @@ pub fn update_key(
 ) -> Result<Decision<KeyRecord>, Error> {
     let (mut key, version) = read_existing_key(txn_ctx, &permit)?;
     let before = key.clone();
+
     if req.expected.is_some_and(|expected| expected != version) {
         return Err(InvalidRequest::Stale.into());
     }
     if req == (UpdateKeyRequest { expected: req.expected, ..Default::default() }) {
         return Err(InvalidRequest::BadRequest("labels, a lowest version, a rotation period or a protection").into());
     }
+
     // The period counts from the last rotation, so that a script that sets it every day does not put rotations off for ever.
     if let Some(period_ms) = req.rotation_period_ms {
         if period_ms > 0 && key.is_in_hsm() {
             return Err(NO_SCHEDULE.into());
         }
+
         let since = key.newest_version_time().min(txn_ctx.display_time());
         let is_pending = PendingRotation::find(txn_ctx, &key.name)?.is_some_and(|pending| pending.is_unfinished(&key));
         let is_harmless =
@@ -324,6 +334,7 @@ pub fn update_key(
         key.policy.rotation = build_rotation_schedule(is_harmless, since, period_ms)?;
     }
     set_next_rotation(&mut key, req.next_rotation, txn_ctx.display_time())?;
+
     if let Some(protected) = req.protected {
         if protected && key.versions.iter().any(|version| version.state.is_scheduled_for_destruction()) {
             return Err(InvalidRequest::FailedPrecondition(
@@ -333,10 +344,12 @@ pub fn update_key(
         }
         key.policy.protected = protected;
     }
+
     if let Some(labels) = req.labels {
         check_label_count(&labels)?;
         key.labels = labels;
     }
+
     if let Some(lowest) = req.min_decrypt {
         if !(1..=key.primary).contains(&lowest) {
             return Err(InvalidRequest::BadVersion.into());
@@ -368,10 +381,8 @@ pub fn update_key(
 
 /// The key with the version of its record.
 pub fn read_key(txn_ctx: &TxnContext<'_>, name: &KeyName) -> Result<Option<(KeyRecord, Version)>, InternalError> {
-    match txn_ctx
-        .encrypted_records()
-        .read_and_decrypt::<KeyRecord>(txn_ctx.view, &txn_ctx.keyring.key_record_key(name))?
-    {
+    let record_key = txn_ctx.keyring.key_record_key(name);
+    match txn_ctx.encrypted_records().read_and_decrypt::<KeyRecord>(txn_ctx.view, &record_key)? {
         Some((key, _)) if key.name != *name => Err(MISPLACED),
         found => Ok(found),
     }
@@ -401,6 +412,7 @@ pub(crate) fn fetch_and_decrypt_material(
         key.find_version(number).ok_or(InternalError("material was asked of a version that the key has not"))?;
     let record_key = encrypted_records.keyring.material_record_key(&key.id, version.number, &version.material);
     let record = record(&record_key).ok_or(InternalError("the material of a key's version is missing"))?;
+
     let sealed = encrypted_records.decrypt(&record_key, &record)?;
     let context = material_context(encrypted_records.keyring, key, version);
     wrapping_keys
@@ -453,6 +465,7 @@ pub(super) fn generate_new_primary_version(
         MaterialId(drbg.fresh().into_bytes()),
         now,
     );
+
     let generated = private::generate_non_rsa_secret(key.algorithm, drbg);
     let secret = generated.as_ref().or(txn_ctx.rsa_key).ok_or(NEEDS_RSA_KEY)?;
     add_version_with_material(txn_ctx, draft, key, version, secret, drbg)
@@ -475,6 +488,7 @@ pub(super) fn add_version_with_material(
             .position(|old| old.state.is_destroyed() && old.number < version.number.min(key.primary));
         key.versions.remove(destroyed.ok_or(InvalidRequest::TooMany(VERSION_LIMIT_MESSAGE))?);
     }
+
     let material = Material::new(
         material_context(txn_ctx.keyring, key, &version),
         SecretBytes::from_vec(secret.expose().to_vec()),
@@ -482,6 +496,7 @@ pub(super) fn add_version_with_material(
     let sealed = txn_ctx.wrapping_keys.seal_material(&material, drbg.fresh());
     draft.require_unchanged(&txn_ctx.keyring.wrapping_keys_record_key());
     draft.put_sealed(txn_ctx.keyring.material_record_key(&key.id, version.number, &version.material), &sealed, drbg);
+
     if key.versions.last().is_none_or(|newest| version.number >= newest.number) {
         key.primary = version.number;
         key.policy.rotation =
@@ -518,6 +533,7 @@ pub(super) fn write_key_and_finish(
     if !key.has_one_protection_level() {
         return Err(InternalError("a key would mix versions in an HSM with versions in software").into());
     }
+
     key.updated = txn_ctx.display_time();
     let bytes = key.to_bytes();
     draft.put_sealed(txn_ctx.keyring.key_record_key(&key.name), &bytes, drbg);

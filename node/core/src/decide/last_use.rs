@@ -27,20 +27,23 @@ pub fn store_last_use_days(
 ) -> Result<Option<Txn>, InternalError> {
     let mut changed = BTreeMap::new();
     for ((name, version), day) in uses {
-        let mut last_use = changed.get(name).cloned().map_or_else(|| read_last_use(txn_ctx, name), Ok)?;
+        let mut last_use = match changed.get(name) {
+            Some(last_use) => LastUse::clone(last_use),
+            None => read_last_use(txn_ctx, name)?,
+        };
         if last_use.record_use(*version, *day) {
             changed.insert(name, last_use);
         }
     }
-    let put = |(name, last_use): (&KeyName, LastUse)| {
+    if changed.is_empty() {
+        return Ok(None);
+    }
+
+    let mut puts = Vec::with_capacity(changed.len());
+    for (name, last_use) in changed {
         let record_key = txn_ctx.keyring.storage_key_of_last_use(name);
-        txn_ctx.encrypted_records().seal_into_put(
-            record_key,
-            txn_ctx.view.version(&record_key),
-            &last_use.to_bytes(),
-            drbg,
-        )
-    };
-    let puts: Vec<_> = changed.into_iter().map(put).collect();
-    Ok((!puts.is_empty()).then(|| build_background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg)))
+        let replaces = txn_ctx.view.version(&record_key);
+        puts.push(txn_ctx.encrypted_records().seal_into_put(record_key, replaces, &last_use.to_bytes(), drbg));
+    }
+    Ok(Some(build_background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg)))
 }

@@ -21,7 +21,7 @@ use crate::error::{Error, InternalError, InvalidRequest, UnavailableReason};
 use crate::keyring::SlotPublic;
 use crate::name::NodeId;
 use crate::policy::action::{CreateJoinTicket, RetireMember, SetMemberRole};
-use crate::policy::{Action, DeniedRecord, Permit, RoleBinding, RoleKind};
+use crate::policy::{DeniedRecord, Permit, RoleBinding, RoleKind};
 use crate::record::{Collection, RecordKey, RecordView, Table, TenantTag};
 use crate::secret::Secret32;
 use crate::time::UnixMs;
@@ -80,15 +80,20 @@ pub fn create_join_ticket(
         return Err(InvalidRequest::BadRequest("a time of a week at most").into());
     }
     check_room_for_member(&member_list)?;
+
     let issued = IssuedTicket { secret: drbg.fresh().into_bytes(), expires: txn_ctx.now.plus_ms(req.good_for_ms) };
     let issued_by = permit.caller().identity()?.clone();
     let key_hash = *permit.caller().key_hash();
     let record = TicketRecord { node: req.node, expires: issued.expires, issued_by, key_hash };
     let expired = find_expired_tickets_and_check_room(txn_ctx)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let ticket = digest_of_ticket_secret(&issued.secret()?);
     draft.put_sealed(txn_ctx.keyring.ticket_record_key(&ticket), &record.to_bytes(), drbg);
-    expired.into_iter().for_each(|key| draft.delete(key));
+    for key in expired {
+        draft.delete(key);
+    }
+
     let answer = issued.to_bytes();
     Ok(draft.finish_into_decision(metadata, &answer, issued, drbg))
 }
@@ -100,6 +105,7 @@ fn find_expired_tickets_and_check_room(txn_ctx: &TxnContext<'_>) -> Result<Vec<R
     let mut expired = Vec::new();
     let open = txn_ctx.view.scan_collection(&all, None, TICKETS_MAX);
     let full = open.len() >= TICKETS_MAX;
+
     for (key, record) in open {
         // A ticket that cannot be read must not block new ones.
         let ticket = txn_ctx.encrypted_records().decrypt_and_parse::<TicketRecord>(&key, &record);
@@ -107,6 +113,7 @@ fn find_expired_tickets_and_check_room(txn_ctx: &TxnContext<'_>) -> Result<Vec<R
             expired.push(key);
         }
     }
+
     if full && expired.is_empty() { Err(InvalidRequest::TooMany("open tickets").into()) } else { Ok(expired) }
 }
 
@@ -157,16 +164,20 @@ pub fn redeem_join_ticket(
     if known.is_some_and(|m| m.key == member.key && m.disk == member.disk && m.role != MemberRole::Retired) {
         return Ok(JoinDecision::AlreadyJoined);
     }
+
     let ticket = txn_ctx.keyring.ticket_record_key(&digest_of_ticket_secret(secret));
     let found = txn_ctx.encrypted_records().read_and_decrypt::<TicketRecord>(txn_ctx.view, &ticket)?;
     let good = |(record, _): &(TicketRecord, _)| record.node == member.node && txn_ctx.now < record.expires;
     let Some((record, _)) = found.filter(good) else { return Err(InvalidRequest::NotFound.into()) };
-    let issuer_keys = [RoleBinding::record_key(&record.issued_by), DeniedRecord::record_key(&record.key_hash)];
+
+    let issuer_role = RoleBinding::record_key(&record.issued_by);
+    let issuer_denial = DeniedRecord::record_key(&record.key_hash);
     if !has_role(txn_ctx.view, &record.issued_by, RoleKind::Administrator)?
-        || txn_ctx.view.record(&issuer_keys[1]).is_some()
+        || txn_ctx.view.record(&issuer_denial).is_some()
     {
         return Err(InvalidRequest::NotFound.into());
     }
+
     let mut after = copy_member_list_for_next_epoch(&before);
     after.members.push(member);
     after.members.sort_unstable_by_key(|m| m.node);
@@ -177,8 +188,11 @@ pub fn redeem_join_ticket(
         )
         .into());
     }
-    let mut update = MemberListUpdate::new(txn_ctx, |_| {}, &after)?;
-    update.preconditions.extend(issuer_keys.map(|key| Precondition::Exact(key, txn_ctx.view.version(&key))));
+
+    let mut update = MemberListUpdate::new(txn_ctx, &after)?;
+    for key in [issuer_role, issuer_denial] {
+        update.preconditions.push(Precondition::Exact(key, txn_ctx.view.version(&key)));
+    }
     let txn = build_background_txn(txn_ctx, update.preconditions, update.puts, vec![ticket], drbg);
     Ok(JoinDecision::Propose(Box::new(txn), record))
 }
@@ -193,7 +207,8 @@ pub fn redeem_join_ticket(
 pub fn set_member_role(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<SetMemberRole>,
-    (req, checked_epoch): (&MemberRoleRequest, u64),
+    req: &MemberRoleRequest,
+    checked_epoch: u64,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
@@ -201,10 +216,12 @@ pub fn set_member_role(
     if before.epoch != checked_epoch {
         return Err(UnavailableReason::MembersChanging.into());
     }
+
     let named: BTreeSet<NodeId> = req.nodes.iter().chain(&req.in_place_of).copied().collect();
     if req.nodes.is_empty() || named.len() < req.nodes.len() + req.in_place_of.len() {
         return Err(InvalidRequest::BadRequest("nodes that are named once each").into());
     }
+
     let mut after = copy_member_list_for_next_epoch(&before);
     for node in &req.nodes {
         change_member_role(&mut after, *node, req.role)?;
@@ -215,12 +232,22 @@ pub fn set_member_role(
         }
         change_member_role(&mut after, *old, MemberRole::Learner)?;
     }
+
     if after.voters().is_empty() {
         return Err(
             InvalidRequest::FailedPrecondition("no other node votes: let another one join and vote first").into()
         );
     }
-    decide_member_list_change(txn_ctx, &permit, |_| {}, &after, metadata, drbg)
+
+    let update = MemberListUpdate::new(txn_ctx, &after)?;
+    let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+    for precondition in update.preconditions {
+        draft.add_precondition(precondition);
+    }
+    for put in update.puts {
+        draft.put_encoded_clear(put);
+    }
+    Ok(draft.finish_with_number_outcome(metadata, after.epoch, drbg))
 }
 
 /// Retires a learner for ever: its key, disk and number are never accepted again, and the slots of its HSM are deleted.
@@ -242,25 +269,32 @@ pub fn retire_learner_and_rotate_root(
     if before.member(node).is_some_and(|m| m.role == MemberRole::Voter) {
         return Err(InvalidRequest::FailedPrecondition("the node still votes: make it a learner first").into());
     }
+
     let mut after = copy_member_list_for_next_epoch(&before);
     change_member_role(&mut after, node, MemberRole::Retired)?;
     if next.holders.contains(&node) {
         return Err(UnavailableReason::Contended.into());
     }
+
     let after = after.carry_over_previous_voters(&before);
-    let name = |config: &mut ClusterConfig| config.member_list = sha256(&[&after.to_bytes()]);
+    let update_config = |config: &mut ClusterConfig| config.member_list = sha256(&[&after.to_bytes()]);
+
     // Otherwise its HSM could unlock the new root key.
     let all = read_slots(txn_ctx.view)?;
     let theirs = |slot: &KeySlot| matches!(slot.kind, SlotKind::Hsm { node: of, .. } if of == node);
     let (gone, left): (Vec<KeySlot>, Vec<KeySlot>) = all.iter().cloned().partition(theirs);
     check_enough_hsms_remain(&all, &left, &before)?;
+
     let stays = |known: &&SlotPublic| left.iter().any(|slot| slot.number == known.number);
     let keyring =
         txn_ctx.keyring.with_slots(txn_ctx.keyring.slot_public_keys().iter().filter(stays).cloned().collect());
-    let turned = KeyringUpdate::with_new_root(txn_ctx, next, &keyring, &left, name, drbg)?;
+    let update = KeyringUpdate::with_new_root(txn_ctx, next, &keyring, &left, update_config, drbg)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
-    turned.write_to_draft(&mut draft);
-    gone.iter().for_each(|slot| draft.delete(slot.record_key()));
+    update.write_to_draft(&mut draft);
+    for slot in &gone {
+        draft.delete(slot.record_key());
+    }
     draft.put_clear(RecordKey::singleton(Table::MemberList), &after);
     Ok(draft.finish_with_number_outcome(metadata, after.epoch, drbg))
 }
@@ -283,23 +317,28 @@ pub fn begin_generation_from_mandate(
     if !mandate.is_valid_for_chain(chain) {
         return Err(InvalidRequest::BadRequest("a mandate that follows from the newest cluster config").into());
     }
+
     let after = member_list_after_recovery(chain, &mandate.mandate.survivor, &mandate.mandate.stay)?;
     let renewed = txn_ctx.keyring.with_new_txn_and_audit_keys(drbg);
     let sealed = renewed.seal(root, &txn_ctx.lineage, drbg.fresh());
+
     let begin = |config: &mut ClusterConfig| {
         config.generation = mandate.mandate.generation;
-        (config.txn_key, config.keyring) = (renewed.public_txn_key(), sha256(&[&sealed]));
+        config.txn_key = renewed.public_txn_key();
+        config.keyring = sha256(&[&sealed]);
         config.mandate = Some(Box::new(mandate));
     };
     let mut update = MemberListUpdate::with_extra_signature(txn_ctx, begin, &after, |update| {
         sign_config_as_survivor(survivor, update)
     })?;
     update.puts.push(Put { key: RecordKey::singleton(Table::Keyring), value: sealed });
+
     // Join tickets of the old generation are not valid in the new one.
     let all = Collection { table: Table::Ticket, tenant: TenantTag::default() };
     let open = txn_ctx.view.scan_collection(&all, None, TICKETS_MAX);
     update.preconditions.push(Precondition::Members(all, txn_ctx.view.collection_version(&all)));
     let deletes = open.into_iter().map(|(ticket, _)| ticket).collect();
+
     Ok(build_background_txn(txn_ctx, update.preconditions, update.puts, deletes, drbg))
 }
 
@@ -338,6 +377,7 @@ fn copy_member_list_for_next_epoch(before: &MemberList) -> MemberList {
 fn change_member_role(member_list: &mut MemberList, node: NodeId, role: MemberRole) -> Result<(), InvalidRequest> {
     let found = member_list.members.iter_mut().find(|m| m.node == node && m.role != MemberRole::Retired);
     let member = found.ok_or(InvalidRequest::NotFound)?;
+
     if member.role == role {
         return Err(InvalidRequest::FailedPrecondition("the node has that role already"));
     }
@@ -358,15 +398,11 @@ struct MemberListUpdate {
 }
 
 impl MemberListUpdate {
-    fn new(
-        txn_ctx: &TxnContext<'_>,
-        change: impl FnOnce(&mut ClusterConfig),
-        member_list: &MemberList,
-    ) -> Result<MemberListUpdate, Error> {
-        MemberListUpdate::with_extra_signature(txn_ctx, change, member_list, |signed_config| signed_config)
+    fn new(txn_ctx: &TxnContext<'_>, member_list: &MemberList) -> Result<MemberListUpdate, Error> {
+        MemberListUpdate::with_extra_signature(txn_ctx, |_| {}, member_list, |signed_config| signed_config)
     }
 
-    /// Like `new`; `sign` adds another signature besides that of the transaction key.
+    /// Like `new`; `change` sets further fields of the cluster config, and `sign` adds a signature to the transaction key's.
     fn with_extra_signature(
         txn_ctx: &TxnContext<'_>,
         change: impl FnOnce(&mut ClusterConfig),
@@ -377,6 +413,7 @@ impl MemberListUpdate {
         let mut config =
             ClusterConfig { member_list: sha256(&[&member_list.to_bytes()]), ..unchanged_successor_config(&newest) };
         change(&mut config);
+
         let old = config_record_key(newest.config.number);
         let new = config_record_key(config.number);
         let record = RecordKey::singleton(Table::MemberList);
@@ -387,21 +424,6 @@ impl MemberListUpdate {
         let preconditions = [old, new, record].map(|key| Precondition::Exact(key, txn_ctx.view.version(&key)));
         Ok(MemberListUpdate { puts, preconditions: preconditions.to_vec() })
     }
-}
-
-fn decide_member_list_change<A: Action>(
-    txn_ctx: &TxnContext<'_>,
-    permit: &Permit<A>,
-    change: impl FnOnce(&mut ClusterConfig),
-    member_list: &MemberList,
-    metadata: TxnMetadata,
-    drbg: &mut Drbg,
-) -> Result<Decision<u64>, Error> {
-    let update = MemberListUpdate::new(txn_ctx, change, member_list)?;
-    let mut draft = TxnDraft::from_permit(txn_ctx, permit);
-    update.preconditions.into_iter().for_each(|precondition| draft.add_precondition(precondition));
-    update.puts.into_iter().for_each(|put| draft.put_encoded_clear(put));
-    Ok(draft.finish_with_number_outcome(metadata, member_list.epoch, drbg))
 }
 
 #[cfg(test)]

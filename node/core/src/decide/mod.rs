@@ -108,7 +108,7 @@ pub use members::{
     create_join_ticket, member_list_after_recovery, read_member_list, redeem_join_ticket,
     retire_learner_and_rotate_root, set_member_role,
 };
-pub use names::{AuditableName, FormerName, list_auditable_names};
+pub use names::{AuditableName, AuditableNameList, FormerName, list_auditable_names};
 pub use objects::{
     NewObject, ObjectList, ObjectQuery, activate_object, destroy_object, generate_symmetric_key_object, list_objects,
     read_live_or_destroyed_object, read_object_with_material, revoke_object, store_object_with_given_material,
@@ -116,8 +116,8 @@ pub use objects::{
 };
 pub use pending_rotations::{PendingRotation, has_waiting_rotation, scan_pending_rotations};
 pub use requests::{
-    REQUEST_KEPT_MS, RequestRecord, StoredOutcome, delete_expired_request_records, find_expired_requests,
-    find_stored_outcome,
+    ExpiredRequests, REQUEST_KEPT_MS, RequestRecord, StoredOutcome, delete_expired_request_records,
+    find_expired_requests, find_stored_outcome,
 };
 pub use restorable_objects::{
     RestorableObjectList, delete_object_material_if_due, list_restorable_objects, restore_destroyed_object,

@@ -64,6 +64,7 @@ impl FormerName {
         let resource = grant(GrantUse::Encrypt).or_else(|| grant(GrantUse::UseObjects)).map(AuditableName::Grant);
         let credential = || self.0.strip_prefix("credential ")?.parse().ok().map(AuditableName::Credential);
         let issuer = || self.0.strip_prefix("issuer ")?.parse().ok().map(AuditableName::Issuer);
+
         resource
             .or_else(certificate)
             .or_else(credential)
@@ -106,6 +107,7 @@ pub(super) fn charge_granted_names(
     if names.is_empty() || txn_ctx.require_feature_level(FeatureLevel::TENANT_COUNTS).is_err() {
         return Ok(());
     }
+
     let mut policy = read_tenant_policy(txn_ctx, tenant)?;
     policy.granted_names += names.len() as u32;
     if policy.granted_names > GRANTED_NAMES_MAX {
@@ -113,28 +115,39 @@ pub(super) fn charge_granted_names(
                      use earlier ones, or ask an administrator of the cluster to grant a pattern or a prefix";
         return Err(InvalidRequest::TooMany(limit).into());
     }
+
     draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(tenant), &policy.to_bytes(), drbg);
-    names.into_iter().for_each(|text| keep_former_name(txn_ctx, draft, text, drbg));
+    for text in names {
+        keep_former_name(txn_ctx, draft, text, drbg);
+    }
     Ok(())
 }
 
-/// The names in the next `RECORDS_PER_PAGE` records after `after`, or from the start; and where to continue, if there
-/// may be more.
+pub struct AuditableNameList {
+    pub names: Vec<AuditableName>,
+    /// Where to continue, if there may be more.
+    pub next: Option<RecordKey>,
+}
+
+/// The names in the next `RECORDS_PER_PAGE` records after `after`, or from the start.
 pub fn list_auditable_names(
     txn_ctx: &TxnContext<'_>,
     after: Option<RecordKey>,
-) -> Result<(Vec<AuditableName>, Option<RecordKey>), InternalError> {
+) -> Result<AuditableNameList, InternalError> {
     let after = after.unwrap_or_else(|| table_start_key(TABLES[0]));
     let found = txn_ctx.view.scan_all(Some(&after), RECORDS_PER_PAGE);
+
     let mut names = Vec::with_capacity(found.len());
     for (record_key, record) in found.iter().take_while(|(record_key, _)| record_key.table == after.table) {
         let collected = collect_names_in_record(&mut names, txn_ctx, record_key, record);
         txn_ctx.skip_if_unreadable(record_key, record, collected)?;
     }
+
     let last =
         found.last().filter(|(record_key, _)| found.len() == RECORDS_PER_PAGE && record_key.table == after.table);
     let next_table = || TABLES.into_iter().find(|table| *table > after.table).map(table_start_key);
-    Ok((names, last.map(|(record_key, _)| *record_key).or_else(next_table)))
+    let next = last.map(|(record_key, _)| *record_key).or_else(next_table);
+    Ok(AuditableNameList { names, next })
 }
 
 /// Sorts before all records of a table: no tag is all zeroes. Of the material table, skips all but the records of objects.
@@ -149,21 +162,25 @@ fn collect_names_in_record(
     record: &Record,
 ) -> Result<(), InternalError> {
     const UNREADABLE: InternalError = InternalError("a record of a role cannot be read");
+    let records = txn_ctx.encrypted_records();
+
     match record_key.table {
         Table::Key => {
-            let key: KeyRecord = txn_ctx.encrypted_records().decrypt_and_parse(record_key, record)?;
+            let key: KeyRecord = records.decrypt_and_parse(record_key, record)?;
             let high = key.versions.iter().filter(|version| version.number as usize > VERSIONS_MAX);
             names.extend(high.map(|version| AuditableName::Version(version.number)));
             names.push(AuditableName::Key(key.name));
         }
-        Table::Material => names.push(AuditableName::Object(
-            txn_ctx.encrypted_records().decrypt_and_parse::<ObjectRecord>(record_key, record)?.path,
-        )),
-        Table::Alias => names.push(AuditableName::Alias(
-            txn_ctx.encrypted_records().decrypt_and_parse::<AliasRecord>(record_key, record)?.name,
-        )),
+        Table::Material => {
+            let object: ObjectRecord = records.decrypt_and_parse(record_key, record)?;
+            names.push(AuditableName::Object(object.path));
+        }
+        Table::Alias => {
+            let alias: AliasRecord = records.decrypt_and_parse(record_key, record)?;
+            names.push(AuditableName::Alias(alias.name));
+        }
         Table::Grant => {
-            let GrantRecord { grantee, grants } = txn_ctx.encrypted_records().decrypt_and_parse(record_key, record)?;
+            let GrantRecord { grantee, grants } = records.decrypt_and_parse(record_key, record)?;
             names.push(AuditableName::Holder(grantee));
             names.extend(grants.into_iter().map(AuditableName::Grant));
         }
@@ -177,17 +194,16 @@ fn collect_names_in_record(
             names.push(AuditableName::Holder(denied.denied_by.into()));
         }
         Table::FormerName => {
-            let former: FormerName = txn_ctx.encrypted_records().decrypt_and_parse(record_key, record)?;
+            let former: FormerName = records.decrypt_and_parse(record_key, record)?;
             names.push(former.parse().ok_or(InternalError("a former name cannot be read"))?);
         }
         Table::Credential => {
-            let CredentialRecord { credential, .. } =
-                txn_ctx.encrypted_records().decrypt_and_parse(record_key, record)?;
+            let CredentialRecord { credential, .. } = records.decrypt_and_parse(record_key, record)?;
             names.push(AuditableName::Credential(credential.id));
             names.push(AuditableName::Holder(Grantee::One(credential.identity)));
         }
         Table::Issuers => {
-            let Issuers(issuers) = txn_ctx.encrypted_records().decrypt_and_parse(record_key, record)?;
+            let Issuers(issuers) = records.decrypt_and_parse(record_key, record)?;
             names.extend(issuers.into_iter().map(|issuer| AuditableName::Issuer(issuer.name)));
         }
         _ => {}

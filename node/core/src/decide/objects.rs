@@ -3,7 +3,7 @@
 
 use super::draft::TxnDraft;
 use super::key_policy::rely_on_key_rules;
-use super::tenants::{adjust_object_counts, charge_object_quota};
+use super::tenants::{ObjectCountChange, adjust_object_counts, charge_object_quota};
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata};
 use crate::codec::Canonical;
 use crate::drbg::Drbg;
@@ -35,7 +35,6 @@ pub struct NewObject {
 
 type ObjectDecision = Result<Decision<ObjectRecord>, Error>;
 
-/// Generates a symmetric key.
 pub fn generate_symmetric_key_object(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<CreateObject>,
@@ -136,7 +135,7 @@ pub(super) fn begin_new_object<A: Action<On = Segment>>(
         metadata: ObjectMetadata::default(),
         created: now,
         updated: now,
-        history: new.active.then_some((ObjectState::Active, now)).into_iter().collect(),
+        history: if new.active { vec![(ObjectState::Active, now)] } else { Vec::new() },
     })
 }
 
@@ -165,6 +164,7 @@ pub fn update_object_metadata(
     let mut object = read_live_object(txn_ctx, permit.scope())?;
     let mut metadata = object.metadata.clone();
     edit(&mut metadata)?;
+
     set_metadata_and_name_records(txn_ctx, &mut draft, &mut object, metadata, drbg)?;
     write_object_and_finish(txn_ctx, draft, object, txn_metadata, drbg)
 }
@@ -201,6 +201,7 @@ fn advance_object_state<A: Action<On = ObjectPath>>(
     if object.state() > state {
         return Err(InvalidRequest::FailedPrecondition("the object is revoked, and that cannot be undone").into());
     }
+
     if object.state() < state {
         object.history.push((state, txn_ctx.display_time()));
     }
@@ -221,11 +222,14 @@ pub fn destroy_object(
     if object.state() == ObjectState::Active {
         return Err(InvalidRequest::FailedPrecondition("the object is active: revoke it first").into());
     }
+
     for name in &object.metadata.names {
         draft.delete(txn_ctx.keyring.object_name_record_key(&object.path.tenant, name));
     }
     draft.delete(txn_ctx.keyring.object_record_key(&object.path));
-    let tenant = adjust_object_counts(txn_ctx, &mut draft, &object.path.tenant, (-1, 1), drbg)?;
+    let change = ObjectCountChange { live: -1, restorable: 1 };
+    let tenant = adjust_object_counts(txn_ctx, &mut draft, &object.path.tenant, change, drbg)?;
+
     if txn_ctx.require_feature_level(FeatureLevel::RESTORABLE_OBJECTS).is_ok() {
         let wait_ms = if tenant.destroy_wait_ms > 0 { tenant.destroy_wait_ms } else { DESTROY_WAIT_MS };
         let wait_ms = wait_ms.max(rely_on_key_rules(txn_ctx, &mut draft, &object.path.tenant)?.destroy_wait_min_ms);
@@ -234,6 +238,7 @@ pub fn destroy_object(
     } else {
         delete_object_material(txn_ctx, &mut draft, &object.path, drbg);
     }
+
     object.metadata.attributes.clear();
     object.spec.frame.clear();
     object.history.push((ObjectState::Destroyed, txn_ctx.display_time()));
@@ -258,6 +263,7 @@ pub(super) fn set_metadata_and_name_records(
     drbg: &mut Drbg,
 ) -> Result<(), Error> {
     new.validate()?;
+
     let name_record_key = |name: &String| txn_ctx.keyring.object_name_record_key(&object.path.tenant, name);
     for added in new.names.iter().filter(|name| !object.metadata.names.contains(name)).map(name_record_key) {
         if txn_ctx.view.record(&added).is_some() {
@@ -265,12 +271,10 @@ pub(super) fn set_metadata_and_name_records(
         }
         draft.put_sealed(added, &object.path.id.0, drbg);
     }
-    object
-        .metadata
-        .names
-        .iter()
-        .filter(|name| !new.names.contains(name))
-        .for_each(|name| draft.delete(name_record_key(name)));
+    for removed in object.metadata.names.iter().filter(|name| !new.names.contains(name)) {
+        draft.delete(name_record_key(removed));
+    }
+
     object.metadata = new;
     Ok(())
 }
@@ -287,6 +291,7 @@ pub(super) fn write_object_and_finish(
         ObjectState::Destroyed => txn_ctx.keyring.destroyed_object_record_key(&object.path),
         _ => txn_ctx.keyring.object_record_key(&object.path),
     };
+
     let bytes = object.to_bytes();
     draft.put_sealed(record_key, &bytes, drbg);
     Ok(draft.finish_into_decision(txn_metadata, &bytes, object, drbg))
@@ -318,6 +323,7 @@ pub fn read_object_with_material<A: Action<On = ObjectPath>>(
 ) -> Result<(ObjectRecord, SecretBytes), Error> {
     const LOST: InternalError = InternalError("the material of an object is missing or does not open");
     let object = read_live_object(txn_ctx, permit.scope())?;
+
     let record_key = txn_ctx.keyring.object_material_record_key(permit.scope());
     let sealed = txn_ctx.encrypted_records().decrypt(&record_key, &txn_ctx.view.record(&record_key).ok_or(LOST)?)?;
     let material = txn_ctx.wrapping_keys.open_object_material(&object, sealed.expose()).ok_or(LOST)?;
@@ -349,6 +355,7 @@ pub fn list_objects(
     let sealed = txn_ctx.encrypted_records();
     let mut objects = Vec::new();
     let mut unreadable = 0;
+
     match query {
         ObjectQuery::ByName(name) if name.len() > NAME_BYTES_MAX => {}
         ObjectQuery::ByName(name) => {
@@ -366,6 +373,7 @@ pub fn list_objects(
                     Some(object) => objects.push(object),
                     None => unreadable += 1,
                 }
+
                 bytes += record.value.len();
                 if count == *limit || bytes >= LIST_PAGE_BYTES_MAX {
                     return Ok(ObjectList { objects, next: Some(record_key.tag), unreadable });
@@ -373,5 +381,6 @@ pub fn list_objects(
             }
         }
     }
+
     Ok(ObjectList { objects, next: None, unreadable })
 }

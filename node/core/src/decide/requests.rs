@@ -71,6 +71,7 @@ pub fn find_stored_outcome<A: Action>(
     else {
         return Ok(None);
     };
+
     if record.expires <= txn_ctx.now {
         return Ok(None);
     }
@@ -80,23 +81,28 @@ pub fn find_stored_outcome<A: Action>(
     Ok(Some(StoredOutcome { outcome: record.outcome, version }))
 }
 
-/// The expired requests among the next `scan` after `after`; and where to continue, if there may be more. A record that cannot be read
-/// stays.
-pub fn find_expired_requests(
-    txn_ctx: &TxnContext<'_>,
-    after: Option<[u8; 32]>,
-    scan: usize,
-) -> (Vec<(RecordKey, Version)>, Option<[u8; 32]>) {
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ExpiredRequests {
+    /// Each with the version of its record.
+    pub records: Vec<(RecordKey, Version)>,
+    /// Where to continue, if there may be more.
+    pub next: Option<[u8; 32]>,
+}
+
+/// The expired requests among the next `scan` after `after`. A record that cannot be read stays.
+pub fn find_expired_requests(txn_ctx: &TxnContext<'_>, after: Option<[u8; 32]>, scan: usize) -> ExpiredRequests {
     let all = Collection { table: Table::Request, tenant: TenantTag::default() };
     let found = txn_ctx.view.scan_collection(&all, after, scan);
     let next = found.last().filter(|_| found.len() == scan).map(|(key, _)| key.tag);
+
     let is_expired = |(key, record): &&(RecordKey, Record)| {
         txn_ctx
             .encrypted_records()
             .decrypt_and_parse::<RequestRecord>(key, record)
             .is_ok_and(|request| request.expires <= txn_ctx.now)
     };
-    (found.iter().filter(is_expired).map(|(key, record)| (*key, record.version)).collect(), next)
+    let records = found.iter().filter(is_expired).map(|(key, record)| (*key, record.version)).collect();
+    ExpiredRequests { records, next }
 }
 
 /// Deletes those of the `expired` requests that are still there: at most [`crate::txn::WRITES_MAX`]. Background work of a node, without a
@@ -108,6 +114,9 @@ pub fn delete_expired_request_records(
 ) -> Option<Txn> {
     let unchanged = expired.iter().filter(|(key, version)| txn_ctx.view.version(key) == *version);
     let deletes: Vec<RecordKey> = unchanged.map(|(key, _)| *key).collect();
-    (!deletes.is_empty())
-        .then(|| build_background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg))
+    if deletes.is_empty() {
+        return None;
+    }
+
+    Some(build_background_txn(txn_ctx, vec![Precondition::AtLeast(txn_ctx.now)], Vec::new(), deletes, drbg))
 }

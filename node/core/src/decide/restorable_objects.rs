@@ -2,7 +2,7 @@
 
 use super::draft::TxnDraft;
 use super::objects::{delete_object_material, set_metadata_and_name_records, write_object_and_finish};
-use super::tenants::adjust_object_counts;
+use super::tenants::{ObjectCountChange, adjust_object_counts};
 use super::{Decision, LIST_PAGE_BYTES_MAX, TxnContext, TxnMetadata, VoterClocks};
 use crate::drbg::Drbg;
 use crate::error::{Error, InternalError, InvalidRequest};
@@ -26,9 +26,11 @@ pub fn restore_destroyed_object(
     let path = permit.scope();
     let gone = InvalidRequest::FailedPrecondition("this object is not destroyed, or its material is deleted already");
     let mut object = read_restorable_object(txn_ctx, path)?.ok_or(gone)?.object;
+
     draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
     draft.delete(txn_ctx.keyring.destroyed_object_record_key(path));
-    adjust_object_counts(txn_ctx, &mut draft, &path.tenant, (1, -1), drbg)?;
+    adjust_object_counts(txn_ctx, &mut draft, &path.tenant, ObjectCountChange { live: 1, restorable: -1 }, drbg)?;
+
     let mut kept = std::mem::take(&mut object.metadata);
     kept.names
         .retain(|name| txn_ctx.view.record(&txn_ctx.keyring.object_name_record_key(&path.tenant, name)).is_none());
@@ -49,6 +51,7 @@ pub fn list_restorable_objects(
     after: Option<[u8; 32]>,
 ) -> RestorableObjectList {
     let all = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
+
     let mut objects = Vec::new();
     let mut bytes = 0;
     for (count, (record_key, record)) in (1..).zip(txn_ctx.view.scan_collection(&all, after, PAGE_OBJECTS_MAX)) {
@@ -87,11 +90,14 @@ pub fn delete_object_material_if_due(
     if read_restorable_object(txn_ctx, path)?.is_none_or(|restorable| restorable.until > clocks.earliest) {
         return Ok(None);
     }
+
     let mut draft = TxnDraft::for_scheduled_change(txn_ctx, Operation::DestroyObject);
     draft.delete(txn_ctx.keyring.restorable_object_record_key(path));
     delete_object_material(txn_ctx, &mut draft, path, drbg);
+
     // A damaged record of the tenant must not keep the material alive.
-    let _ = adjust_object_counts(txn_ctx, &mut draft, &path.tenant, (0, -1), drbg);
+    let _ =
+        adjust_object_counts(txn_ctx, &mut draft, &path.tenant, ObjectCountChange { live: 0, restorable: -1 }, drbg);
     Ok(Some(draft.finish_into_decision(metadata, &[], (), drbg).txn))
 }
 

@@ -68,8 +68,8 @@ impl CallerRoles {
     pub fn without_rights_unknown_to_roles(&self) -> Option<CallerRoles> {
         let known = |grant: &KeyGrant| grant.with_uses(grant.uses.difference(UseSet::UNKNOWN_TO_ROLES));
         let grants = self.grants.iter().filter_map(known).collect();
-        Some(CallerRoles::new(self.grantee.clone(), self.roles_except_key_user(), grants))
-            .filter(|role| !role.kinds.is_empty())
+        let role = CallerRoles::new(self.grantee.clone(), self.roles_except_key_user(), grants);
+        (!role.kinds.is_empty()).then_some(role)
     }
 
     fn roles_except_key_user(&self) -> RoleSet {
@@ -83,6 +83,7 @@ pub fn digest_rights_change(before: Option<&CallerRoles>, after: &CallerRoles) -
     let mut texts = subject::changed_right_texts(before, Some(after));
     texts.extend(after.roles_except_key_user().iter().map(|kind| kind.as_str().to_owned()));
     texts.sort_unstable();
+
     let mut w = Writer::default();
     w.len_prefixed(after.grantee.to_string().as_bytes());
     for text in texts {
@@ -115,6 +116,7 @@ pub fn set_role(
     let kept = if role.kinds.contains(RoleKind::Administrator) { Vec::new() } else { rights_unknown_to_roles(&before) };
     let after =
         CallerRoles::new(role.grantee.clone(), role.roles_except_key_user(), grants::add_up(&role.grants, &kept));
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let has_same_grants = before.len() == after.grants.len() && after.grants.iter().all(|grant| before.contains(grant));
     let (roles_before, _) = read_cluster_roles(txn_ctx.view, &role.grantee)?;
@@ -169,12 +171,14 @@ pub enum RoleDeletion {
 pub fn delete_role(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<DeleteRole>,
-    (grantee, deletion): (&Grantee, RoleDeletion),
+    grantee: &Grantee,
+    deletion: RoleDeletion,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<CallerRoles>, Error> {
     let (before, _) = read_roles_and_grants(txn_ctx, grantee)?.ok_or(InvalidRequest::NotFound)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
+
     let kept = match deletion {
         RoleDeletion::Everything => Vec::new(),
         RoleDeletion::RightsKnownToRoles => rights_unknown_to_roles(&before.grants),
@@ -183,6 +187,7 @@ pub fn delete_role(
     if after == before {
         return Err(InvalidRequest::NotFound.into());
     }
+
     write_roles_and_grants(txn_ctx, &mut draft, &permit, &before.grants, &after, drbg)?;
     Ok(draft.finish_into_decision(metadata, &[], after, drbg))
 }
@@ -201,20 +206,24 @@ pub(super) fn write_roles_and_grants<A: Action>(
     if after.kinds.is_empty() {
         keep_former_name(txn_ctx, draft, after.grantee.to_string(), drbg);
     }
+
     let Some(identity) = after.grantee.as_identity() else { return Ok(()) };
     let roles_before = read_cluster_roles(txn_ctx.view, &after.grantee)?.0;
     let roles = after.roles_except_key_user();
-    check_and_clean_up_lost_roles(txn_ctx, draft, permit, identity, (roles_before, roles))?;
+    check_and_clean_up_lost_roles(txn_ctx, draft, permit, identity, roles_before, roles)?;
+
     let administers =
         |roles: RoleSet, grants| roles.contains(RoleKind::Administrator) || grants::has_administer(grants);
     if administers(roles_before, grants_before) && !administers(roles, &after.grants) {
         remove_security_keys_of_former_admin(txn_ctx.view, draft, identity)?;
     }
+
     let record_key = RoleBinding::record_key(identity);
     // Written even if it is unchanged: the revision of a role must rise when its last grant is deleted.
-    match roles.is_empty() {
-        true => draft.delete(record_key),
-        false => draft.put_clear(record_key, &RoleBinding { identity: identity.clone(), roles }),
+    if roles.is_empty() {
+        draft.delete(record_key);
+    } else {
+        draft.put_clear(record_key, &RoleBinding { identity: identity.clone(), roles });
     }
     Ok(())
 }
@@ -249,6 +258,7 @@ pub fn deny_certificate(
     if key_hash == *permit.caller().key_hash() {
         return Err(InvalidRequest::OwnCertificate.into());
     }
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let denied = list_denied_certificates(txn_ctx.view)?;
     let denied_by = permit.caller().identity()?.clone();
@@ -257,6 +267,7 @@ pub fn deny_certificate(
     if denied.len() >= DENIED_MAX || theirs >= DENIED_BY_ONE_MAX {
         return Err(InvalidRequest::TooMany("denied certificates").into());
     }
+
     draft.add_precondition(Precondition::Members(DENIED, txn_ctx.view.collection_version(&DENIED)));
     let record = DeniedRecord { key_hash, denied_by, since: txn_ctx.display_time() };
     draft.put_clear(DeniedRecord::record_key(&key_hash), &record);
@@ -274,6 +285,7 @@ pub fn lift_certificate_denial(
 ) -> Result<Decision<()>, Error> {
     let record_key = DeniedRecord::record_key(&key_hash);
     txn_ctx.view.record(&record_key).ok_or(InvalidRequest::NotFound)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.delete(record_key);
     keep_former_name(txn_ctx, &mut draft, subject::for_certificate(&key_hash), drbg);
@@ -285,13 +297,14 @@ pub fn read_roles_and_grants(
     txn_ctx: &TxnContext<'_>,
     grantee: &Grantee,
 ) -> Result<Option<(CallerRoles, Version)>, InternalError> {
-    let (roles, first) = read_cluster_roles(txn_ctx.view, grantee)?;
+    let (roles, roles_version) = read_cluster_roles(txn_ctx.view, grantee)?;
     let grant = txn_ctx
         .encrypted_records()
         .read_and_decrypt::<GrantRecord>(txn_ctx.view, &txn_ctx.keyring.grant_record_key(grantee))?;
-    let (grants, second) = grant.map_or((Vec::new(), 0), |(record, version)| (record.grants, version));
+    let (grants, grants_version) = grant.map_or((Vec::new(), 0), |(record, version)| (record.grants, version));
+
     let role = CallerRoles::new(grantee.clone(), roles, grants);
-    Ok((!role.kinds.is_empty()).then_some((role, first.max(second))))
+    Ok((!role.kinds.is_empty()).then_some((role, roles_version.max(grants_version))))
 }
 
 /// Position in the list of roles: first identities with cluster roles, then those that are only key users.
@@ -406,9 +419,10 @@ fn check_and_clean_up_lost_roles<A: Action>(
     draft: &mut TxnDraft<'_, '_>,
     permit: &Permit<A>,
     identity: &Identity,
-    (before, roles): (RoleSet, RoleSet),
+    before: RoleSet,
+    after: RoleSet,
 ) -> Result<(), Error> {
-    let loses = |kind| before.contains(kind) && !roles.contains(kind);
+    let loses = |kind| before.contains(kind) && !after.contains(kind);
     // An administrator who removes another's role remains one, because the permit has that precondition. So another
     // administrator must exist only if the caller removes their own role.
     if loses(RoleKind::Administrator) && permit.caller().id() == identity {
@@ -433,6 +447,7 @@ fn void_resharing_naming_holder(
     let Some((mut underway, _)) = encrypted_records::read_clear::<PendingResharing>(txn_ctx.view, &record_key)? else {
         return Ok(());
     };
+
     let resharing = &mut underway.signed.resharing;
     if resharing.next.holders.iter().any(|holder| holder.keys.identity == *identity) {
         // The record stays, so that no later resharing uses the same slot number.
@@ -471,10 +486,12 @@ fn check_enough_custodians_remain(
     let Some((custodians, _)) = encrypted_records::read_clear::<Custodians>(txn_ctx.view, &record_key)? else {
         return Ok(());
     };
+
     let holders = || custodians.holders.iter().map(|h| &h.keys.identity);
     if !holders().any(|holder| holder == identity) {
         return Ok(());
     }
+
     let mut able = 0;
     for holder in holders().filter(|holder| *holder != identity) {
         let record_key = RoleBinding::record_key(holder);
@@ -484,6 +501,7 @@ fn check_enough_custodians_remain(
             able += 1;
         }
     }
+
     if able <= usize::from(custodians.threshold) { Err(InvalidRequest::TooFewCustodians.into()) } else { Ok(()) }
 }
 

@@ -47,12 +47,14 @@ pub fn rotate_key(
 ) -> Result<Decision<KeyRecord>, Error> {
     let rotation = Rotation::for_caller(txn_ctx, &permit)?;
     let own = rotation.pending.as_ref().filter(|pending| pending.requester.as_ref() == Some(permit.caller().id()));
+
     if own.is_some_and(|pending| pending.has_just_finished(&rotation.key, txn_ctx.now)) {
         return rotation.finish(metadata, drbg);
     }
     if own.is_none() && rotation.is_pending() && rotation.must_wait {
         return Err(NEEDS_PREPARED_VERSION);
     }
+
     rotation.advance_primary(txn_ctx.display_time(), metadata, drbg)
 }
 
@@ -149,6 +151,7 @@ pub fn delete_obsolete_rotation(
     if PendingRotation::find(txn_ctx, &key.name)?.is_none_or(is_needed) {
         return Ok(None);
     }
+
     let deletes = vec![PendingRotation::record_key(txn_ctx, &key.name)];
     Ok(Some(build_background_txn(txn_ctx, Vec::new(), Vec::new(), deletes, drbg)))
 }
@@ -195,6 +198,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
     fn for_caller<A: Action<On = KeyName>>(txn_ctx: &'d TxnContext<'a>, permit: &Permit<A>) -> Result<Self, Error> {
         let (key, _) = read_existing_key(txn_ctx, permit)?;
         key.require_enabled()?;
+
         if let Err(reason) = key.version_for_encryption()
             && !permit.is_held_by_administrator_of_scope()
         {
@@ -204,6 +208,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
             let message = "the primary version of this key is disabled or destroyed, or waits for that: ask an administrator to rotate or restore it";
             return Err(InvalidRequest::FailedPrecondition(message).into());
         }
+
         Rotation::begin(txn_ctx, TxnDraft::from_permit(txn_ctx, permit), key)
     }
 
@@ -272,6 +277,7 @@ impl<'d, 'a> Rotation<'d, 'a> {
             Some(next) => next.number,
             None => self.add_next_version(now, drbg)?,
         };
+
         let pending =
             PendingRotation { key: self.key.name.clone(), version, requester: requester.cloned(), finished_at: None };
         self.store_pending(&pending, metadata, drbg)

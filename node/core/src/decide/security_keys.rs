@@ -33,31 +33,35 @@ pub fn read_security_keys(view: &dyn RecordView) -> Result<SecurityKeys, Interna
 pub fn add_security_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AddSecurityKey>,
-    new: (&Identity, &SshPublicKey),
+    holder: &Identity,
+    public: &SshPublicKey,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
-    append_security_key_and_finish(txn_ctx, &permit, read_security_keys(txn_ctx.view)?, new, metadata, drbg)
+    let record = read_security_keys(txn_ctx.view)?;
+    append_security_key_and_finish(txn_ctx, &permit, record, holder, public, metadata, drbg)
 }
 
 /// As [`add_security_key`], in place of all keys that `holder` has. Custodians must approve this.
 pub fn replace_security_keys(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ReplaceSecurityKeys>,
-    (holder, public): (&Identity, &SshPublicKey),
+    holder: &Identity,
+    public: &SshPublicKey,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
     let mut record = read_security_keys(txn_ctx.view)?;
     record.keys.retain(|key| key.holder != *holder);
-    append_security_key_and_finish(txn_ctx, &permit, record, (holder, public), metadata, drbg)
+    append_security_key_and_finish(txn_ctx, &permit, record, holder, public, metadata, drbg)
 }
 
 fn append_security_key_and_finish<A: Action>(
     txn_ctx: &TxnContext<'_>,
     permit: &Permit<A>,
     mut record: SecurityKeys,
-    (holder, public): (&Identity, &SshPublicKey),
+    holder: &Identity,
+    public: &SshPublicKey,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
@@ -66,6 +70,7 @@ fn append_security_key_and_finish<A: Action>(
         let reason = "only administrators have security keys: give that role first, or `administer` in a tenant";
         return Err(InvalidRequest::FailedPrecondition(reason).into());
     }
+
     if record.keys.iter().any(|key| key.public == *public) {
         return Err(InvalidRequest::FailedPrecondition("this security key is registered already").into());
     }
@@ -75,9 +80,11 @@ fn append_security_key_and_finish<A: Action>(
     if record.keys.len() >= SECURITY_KEYS_BEFORE_TEAMS_MAX {
         txn_ctx.require_feature_level(FeatureLevel::TEAMS)?;
     }
+
     let added_by = permit.caller().identity()?.clone();
     let added = txn_ctx.display_time();
     record.keys.push(SecurityKey { holder: holder.clone(), public: public.clone(), added_by, added });
+
     let mut draft = TxnDraft::from_permit(txn_ctx, permit);
     draft.require_unchanged(&RoleBinding::record_key(holder));
     draft.require_unchanged(&txn_ctx.keyring.grant_record_key(&holder.clone().into()));
@@ -90,7 +97,8 @@ fn append_security_key_and_finish<A: Action>(
 pub fn remove_security_key(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RemoveSecurityKey>,
-    (holder, fingerprint): (&Identity, &str),
+    holder: &Identity,
+    fingerprint: &str,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<()>, Error> {
@@ -98,9 +106,11 @@ pub fn remove_security_key(
     let is_named = |key: &SecurityKey| key.holder == *holder && key.public.fingerprint() == fingerprint;
     let index = record.keys.iter().position(is_named).ok_or(InvalidRequest::NotFound)?;
     record.keys.remove(index);
+
     if record.required.is_some() && permit.caller().id() == holder && record.keys_of_holder(holder).next().is_none() {
         return Err(InvalidRequest::FailedPrecondition("this is your last security key: add another one first").into());
     }
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.put_clear(SecurityKeys::record_key(), &record);
     Ok(draft.finish_into_decision(metadata, &[], (), drbg))
@@ -125,6 +135,7 @@ pub fn set_security_key_policy(
         let sentence = "this cluster has no custodians, who could replace a lost security key: it cannot require one";
         return Err(InvalidRequest::FailedPrecondition(sentence).into());
     }
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.put_clear(
         SecurityKeys::record_key(),
@@ -144,6 +155,7 @@ pub(super) fn remove_security_keys_of_former_admin(
     if FeatureLevel::from_view(view) >= FeatureLevel::SECURITY_KEYS {
         draft.require_unchanged(&SecurityKeys::record_key());
     }
+
     let mut record = read_security_keys(view)?;
     if record.keys_of_holder(holder).next().is_some() {
         record.keys.retain(|key| key.holder != *holder);
@@ -178,6 +190,7 @@ pub(super) fn check_security_key_confirmation(
 ) -> Result<(), Error> {
     let record = read_security_keys(txn_ctx.view)?;
     let ChangeRequest { requester, operation, idempotency_key, confirmation, .. } = *request;
+
     // The call that begins to require keys proves that its caller has one that works.
     let required = record.required.is_some() || operation == Operation::SetSecurityKeyPolicy;
     // Custodians agree to new shares with their old ones. A lost security key must not delay that.
@@ -187,6 +200,7 @@ pub(super) fn check_security_key_confirmation(
     if !is_cluster_or_tenant_administrator(txn_ctx, requester)? {
         return Ok(());
     }
+
     if record.keys_of_holder(requester).next().is_none() {
         return Err(ConfirmationRefused::NoKey.into());
     }
@@ -194,11 +208,13 @@ pub(super) fn check_security_key_confirmation(
     if idempotency_key.is_none() && operation != Operation::BeginResharing {
         return Err(SECURITY_KEY_NEEDS_REQUEST_ID.into());
     }
+
     let confirmation = confirmation.ok_or(InvalidRequest::Unconfirmed)?;
     // Cluster time may have run ahead, so the node's clock decides.
     if confirmation.time.0.abs_diff(txn_ctx.clock.0) > CONFIRMATION_MS_MAX {
         return Err(ConfirmationRefused::OtherTime.into());
     }
+
     let statement =
         confirmation.statement_to_sign(&txn_ctx.lineage, current_generation(txn_ctx)?, requester, operation);
     Ok(SshPublicKey::verify_signed_by_any_with_touch_and_pin(

@@ -52,21 +52,25 @@ pub fn set_object_quota(
     if most > KEYS_MAX {
         return Err(InvalidRequest::BadField("objects_max", "must be 100,000 at most, or 0 for no quota").into());
     }
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let mut policy = read_tenant_policy(txn_ctx, permit.scope())?;
     if most == 0 {
-        (policy.objects, policy.restorable_objects) = (0, None);
+        policy.objects = 0;
+        policy.restorable_objects = None;
     } else if policy.objects_max == 0 {
         let objects = Collection { table: Table::Material, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
         draft.add_precondition(Precondition::Members(objects, txn_ctx.view.collection_version(&objects)));
         policy.objects = count_records_until_over_limit(txn_ctx, &objects, most);
     }
+
     policy.objects_max = most;
     if policy.objects > most {
         return Err(
             InvalidRequest::BadField("objects_max", "is below the number of objects that the tenant has").into()
         );
     }
+
     let bytes = policy.to_bytes();
     draft.put_sealed(txn_ctx.keyring.tenant_policy_record_key(permit.scope()), &bytes, drbg);
     Ok(draft.finish_into_decision(metadata, &bytes, policy, drbg))
@@ -89,6 +93,7 @@ pub(super) fn charge_object_quota(
     if policy.objects + count > policy.objects_max {
         return Err(InvalidRequest::TooMany("objects in this tenant: destroy some, or have its quota raised").into());
     }
+
     let stored_max = policy.objects_max * STORED_OBJECTS_PER_QUOTA;
     if policy.restorable_objects.is_none() && txn_ctx.require_feature_level(FeatureLevel::TENANT_COUNTS).is_ok() {
         let restorable = Collection { table: Table::RestorableObject, tenant: txn_ctx.keyring.tenant_tag(tenant) };
@@ -96,13 +101,20 @@ pub(super) fn charge_object_quota(
         // A count that stopped early is not stored: it is above the limit.
         policy.restorable_objects = Some(count_records_until_over_limit(txn_ctx, &restorable, stored_max));
     }
+
     if policy.objects + policy.restorable_objects.unwrap_or(0) + count > stored_max {
         let limit = "objects in this tenant: with the destroyed ones that can still be restored, it may have ten times its quota; \
                      wait until their material is deleted, or have its quota raised";
         return Err(InvalidRequest::TooMany(limit).into());
     }
+
     draft.put_sealed(record_key, &TenantPolicy { objects: policy.objects + count, ..policy }.to_bytes(), drbg);
     Ok(())
+}
+
+pub(super) struct ObjectCountChange {
+    pub live: i32,
+    pub restorable: i32,
 }
 
 /// Adds to the tenant's numbers of live and of restorable objects, as far as they are counted. Returns the policy from before.
@@ -110,15 +122,16 @@ pub(super) fn adjust_object_counts(
     txn_ctx: &TxnContext<'_>,
     draft: &mut TxnDraft<'_, '_>,
     tenant: &Segment,
-    (live, restorable): (i32, i32),
+    change: ObjectCountChange,
     drbg: &mut Drbg,
 ) -> Result<TenantPolicy, InternalError> {
     let record_key = txn_ctx.keyring.tenant_policy_record_key(tenant);
     let before = read_tenant_policy(txn_ctx, tenant)?;
     draft.require_unchanged(&record_key);
+
     let after = TenantPolicy {
-        objects: before.objects.saturating_add_signed(live),
-        restorable_objects: before.restorable_objects.map(|count| count.saturating_add_signed(restorable)),
+        objects: before.objects.saturating_add_signed(change.live),
+        restorable_objects: before.restorable_objects.map(|count| count.saturating_add_signed(change.restorable)),
         ..before
     };
     if before.objects_max > 0 && after != before {
@@ -137,6 +150,7 @@ pub fn update_tenant_policy(
     if req == UpdateTenantRequest::default() {
         return Err(InvalidRequest::BadRequest("rotation_period, destroy_scheduled_duration or keys_max").into());
     }
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     let mut policy = read_tenant_policy(txn_ctx, permit.scope())?;
     let before = policy;
@@ -154,12 +168,16 @@ pub fn update_tenant_policy(
 
     match req.keys_max {
         None => {}
-        Some(0) => (policy.keys_max, policy.keys) = (0, 0),
+        Some(0) => {
+            policy.keys_max = 0;
+            policy.keys = 0;
+        }
         Some(most @ 1..=KEYS_MAX) if policy.keys_max > 0 => policy.keys_max = most,
         Some(most @ 1..=KEYS_MAX) => {
             let keys = Collection { table: Table::Key, tenant: txn_ctx.keyring.tenant_tag(permit.scope()) };
             draft.add_precondition(Precondition::Members(keys, txn_ctx.view.collection_version(&keys)));
-            (policy.keys_max, policy.keys) = (most, count_records_until_over_limit(txn_ctx, &keys, most));
+            policy.keys_max = most;
+            policy.keys = count_records_until_over_limit(txn_ctx, &keys, most);
         }
         Some(_) => {
             return Err(InvalidRequest::BadField("keys_max", "must be 100,000 at most, or 0 for no quota").into());
@@ -182,7 +200,8 @@ fn count_records_until_over_limit(txn_ctx: &TxnContext<'_>, keys: &Collection, m
     while count <= most {
         let page = txn_ctx.view.scan_collection(keys, after, 256);
         let Some((last, _)) = page.last() else { break };
-        (count, after) = (count + page.len() as u32, Some(last.tag));
+        count += page.len() as u32;
+        after = Some(last.tag);
     }
     count
 }
@@ -197,6 +216,7 @@ pub(super) fn charge_key_quota(
     let record_key = txn_ctx.keyring.tenant_policy_record_key(tenant);
     let policy = read_tenant_policy(txn_ctx, tenant)?;
     draft.require_unchanged(&record_key);
+
     if policy.keys_max > 0 {
         if policy.keys >= policy.keys_max {
             return Err(InvalidRequest::TooMany("keys in this tenant: raise its quota, keys_max").into());

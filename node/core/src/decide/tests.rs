@@ -300,15 +300,16 @@ fn requests_are_forgotten_after_a_day() {
         apply_key_call(&mut cluster, KeyCall::Create, &format!("k{n}"), metadata_with_idempotency_key(n, "create"))
             .unwrap();
     }
-    assert_eq!(find_expired_requests(&cluster.txn_ctx(), None, 100), (Vec::new(), None));
+    assert_eq!(find_expired_requests(&cluster.txn_ctx(), None, 100), ExpiredRequests::default());
     cluster.now = cluster.now.plus_ms(REQUEST_KEPT_MS);
-    let (expired, next) = find_expired_requests(&cluster.txn_ctx(), None, 2);
+    let ExpiredRequests { records: expired, next } = find_expired_requests(&cluster.txn_ctx(), None, 2);
     let mut drbg = cluster.fork_drbg();
     cluster.apply(&delete_expired_request_records(&cluster.txn_ctx(), &expired, &mut drbg).unwrap()).unwrap();
     assert_eq!(cluster.count_live_records(Table::Request), 1);
     assert!(delete_expired_request_records(&cluster.txn_ctx(), &expired, &mut drbg).is_none());
-    let (last, end) = find_expired_requests(&cluster.txn_ctx(), next, 2);
-    assert_eq!((last.len(), end), (1, None));
+    let last = find_expired_requests(&cluster.txn_ctx(), next, 2);
+    assert_eq!(last.records.len(), 1);
+    assert_eq!(last.next, None);
 }
 
 #[test]
@@ -401,7 +402,8 @@ fn apply_delete_role(cluster: &mut TestCluster, uri: &str) -> Result<Version, Er
     let decision = delete_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        (&parse_identity(uri).into(), RoleDeletion::Everything),
+        &parse_identity(uri).into(),
+        RoleDeletion::Everything,
         TxnMetadata::default(),
         &mut drbg,
     )?;
@@ -532,7 +534,8 @@ fn refuses_to_lose_the_last_administrator() {
     let one = delete_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        (&parse_identity(ADMIN).into(), RoleDeletion::Everything),
+        &parse_identity(ADMIN).into(),
+        RoleDeletion::Everything,
         TxnMetadata::default(),
         &mut drbg,
     )
@@ -541,7 +544,8 @@ fn refuses_to_lose_the_last_administrator() {
     let two = delete_role(
         &cluster.txn_ctx(),
         permit,
-        (&parse_identity(SECOND).into(), RoleDeletion::Everything),
+        &parse_identity(SECOND).into(),
+        RoleDeletion::Everything,
         TxnMetadata::default(),
         &mut drbg,
     )

@@ -103,7 +103,7 @@ impl KnownNames {
                             unresolved.resolve_tags_matching_text(&opened.keyring, text, &mut self.names)
                         });
                     }
-                    let (page, next) =
+                    let decide::AuditableNameList { names: page, next } =
                         decide::list_auditable_names(&opened.txn_ctx(&view, service.env.clock.now()), after)?;
                     page.iter().for_each(|entity| {
                         unresolved.resolve_tags_of_auditable_name(&opened.keyring, entity, &mut self.names)

@@ -80,7 +80,7 @@ impl Membership {
         let checked_epoch = self.check_majority_reachable_after_change(&req).await?;
         self.service
             .commit_change::<SetMemberRole, _>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::set_member_role(txn_ctx, permit, (&req, checked_epoch), stamp, drbg)
+                decide::set_member_role(txn_ctx, permit, &req, checked_epoch, stamp, drbg)
             })
             .await
     }

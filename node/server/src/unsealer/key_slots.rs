@@ -78,7 +78,7 @@ impl Unsealer {
         let added = self
             .service
             .commit_change::<AddSlot, u64>(ctx, Cluster, request, |txn_ctx, permit, stamp, drbg| {
-                decide::add_hsm_slot(txn_ctx, permit, (&slot, &self.service.seal.unsealed_keys()?.root), stamp, drbg)
+                decide::add_hsm_slot(txn_ctx, permit, &slot, &self.service.seal.unsealed_keys()?.root, stamp, drbg)
             })
             .await?;
         if let Some(lineage) = self.service.ledger.lineage() {
@@ -136,7 +136,7 @@ impl Unsealer {
             self.check_two_hsms_can_unlock(&slots).await?;
         }
         self.commit_with_new_root::<RequireSlots>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::set_custodians_and_hsm_required(txn_ctx, permit, (both, next), stamp, drbg)
+            decide::set_custodians_and_hsm_required(txn_ctx, permit, both, next, stamp, drbg)
         })
         .await
     }
@@ -215,7 +215,7 @@ impl Unsealer {
             self.check_two_hsms_can_unlock(&left).await?;
         }
         self.commit_with_new_root::<RemoveSlot>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::remove_hsm_slot_and_rotate_root(txn_ctx, permit, (slot, next), stamp, drbg)
+            decide::remove_hsm_slot_and_rotate_root(txn_ctx, permit, slot.0, slot.1, next, stamp, drbg)
         })
         .await
     }

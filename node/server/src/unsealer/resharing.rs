@@ -161,7 +161,7 @@ impl Unsealer {
             decide::check_can_finish_with_unproven_shares(&txn_ctx, ctx.caller()?.identity()?, req)?;
         }
         self.commit_with_new_root::<ConsentToResharing>(ctx, request, None, |txn_ctx, permit, next, stamp, drbg| {
-            decide::finish_resharing_with_unproven_shares(txn_ctx, permit, (req, next), stamp, drbg)
+            decide::finish_resharing_with_unproven_shares(txn_ctx, permit, req, next, stamp, drbg)
         })
         .await
     }

@@ -26,7 +26,8 @@ fn make_role(uri: &str, kinds: &[RoleKind]) -> CallerRoles {
 /// Handles a decision as the server does.
 fn enforce_approvals_and_apply<T>(
     cluster: &mut TestCluster,
-    (by, operation): (&str, Operation),
+    by: &str,
+    operation: Operation,
     metadata: &TxnMetadata,
     decided: Decision<T>,
 ) -> Result<(), Error> {
@@ -55,7 +56,7 @@ fn try_set_approval_policy(cluster: &mut TestCluster, policy: &ApprovalPolicy) -
     let metadata = metadata_with_idempotency_key(1, &format!("{policy:?}"));
     let decided =
         set_approval_policy(&cluster.txn_ctx(), cluster.admin_permit(Cluster), policy, metadata.clone(), &mut drbg)?;
-    enforce_approvals_and_apply(cluster, (ADMIN, Operation::SetApprovalPolicy), &metadata, decided)
+    enforce_approvals_and_apply(cluster, ADMIN, Operation::SetApprovalPolicy, &metadata, decided)
 }
 
 #[test]
@@ -94,7 +95,8 @@ fn reshare_consent_needs_approval_from_admin_but_not_from_custodian() {
         let decided = empty_decision(&cluster.txn_ctx(), &permit, &mut drbg);
         missing_approval_count_in_answer(enforce_approvals_and_apply(
             &mut cluster,
-            (ADMIN, Operation::ConsentToResharing),
+            ADMIN,
+            Operation::ConsentToResharing,
             &metadata,
             decided,
         ))
@@ -116,7 +118,7 @@ fn try_grant_operator_role(cluster: &mut TestCluster, by: &str, name: &str) -> R
     let permit = cluster.try_permit_for(by, Cluster).unwrap();
     let role = make_role(&format!("spiffe://example.org/claviger/operator/{name}"), &[RoleKind::Operator]);
     let decided = set_role(&cluster.txn_ctx(), permit, role, metadata.clone(), &mut drbg)?;
-    enforce_approvals_and_apply(cluster, (by, Operation::SetRole), &metadata, decided)
+    enforce_approvals_and_apply(cluster, by, Operation::SetRole, &metadata, decided)
 }
 
 /// Number of approvals that are missing.
@@ -271,7 +273,8 @@ fn only_approvals_of_current_custodians_count() {
     let decided = delete_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        (&custodian_identity("bob").into(), RoleDeletion::Everything),
+        &custodian_identity("bob").into(),
+        RoleDeletion::Everything,
         TxnMetadata::default(),
         &mut drbg,
     )
@@ -326,7 +329,7 @@ fn call_that_needs_approval_is_rejected_without_request_id() {
         set_role(&cluster.txn_ctx(), cluster.admin_permit(Cluster), operator, TxnMetadata::default(), &mut drbg)
             .unwrap();
     let refused =
-        enforce_approvals_and_apply(&mut cluster, (ADMIN, Operation::SetRole), &TxnMetadata::default(), decided);
+        enforce_approvals_and_apply(&mut cluster, ADMIN, Operation::SetRole, &TxnMetadata::default(), decided);
     assert_eq!(refused.err(), Some(crate::decide::APPROVAL_NEEDS_REQUEST_ID.into()));
 }
 
@@ -425,7 +428,7 @@ fn try_set_role_as(cluster: &mut TestCluster, by: &str, role: CallerRoles) -> Re
     let metadata = metadata_with_idempotency_key(drbg.fresh::<1>().into_bytes()[0], "appoint");
     let permit = cluster.try_permit_for(by, Cluster)?;
     let decided = set_role(&cluster.txn_ctx(), permit, role, metadata.clone(), &mut drbg)?;
-    enforce_approvals_and_apply(cluster, (by, Operation::SetRole), &metadata, decided)
+    enforce_approvals_and_apply(cluster, by, Operation::SetRole, &metadata, decided)
 }
 
 #[test]
@@ -477,8 +480,13 @@ fn loosening_the_key_policy_needs_the_threshold_under_any_approval_policy() {
 
         let decided =
             update_key_policy(&cluster.txn_ctx(), cluster.admin_permit(Cluster), &req, metadata.clone(), &mut drbg);
-        let call = (ADMIN, Operation::UpdateKeyPolicy);
-        missing_approval_count_in_answer(enforce_approvals_and_apply(cluster, call, &metadata, decided.unwrap()))
+        missing_approval_count_in_answer(enforce_approvals_and_apply(
+            cluster,
+            ADMIN,
+            Operation::UpdateKeyPolicy,
+            &metadata,
+            decided.unwrap(),
+        ))
     };
 
     assert_eq!(set_rule(&mut cluster, true), 0);
@@ -499,7 +507,7 @@ fn teams_and_administrators_cannot_take_each_others_places() {
         let decided =
             empty_decision(&cluster.txn_ctx(), &cluster.admin_permit::<crate::policy::DeleteRole>(Cluster), &mut drbg);
         let metadata = metadata_with_idempotency_key(1, &number.to_string());
-        let answer = enforce_approvals_and_apply(cluster, (by, Operation::DeleteRole), &metadata, decided);
+        let answer = enforce_approvals_and_apply(cluster, by, Operation::DeleteRole, &metadata, decided);
         matches!(answer, Err(Error::InvalidRequest(InvalidRequest::Unapproved(..))))
     };
     let count_stored =

@@ -39,11 +39,13 @@ pub fn reseal_next_records(txn_ctx: &TxnContext<'_>, after: Option<&RecordKey>, 
     let mut unreadable = Vec::new();
     let mut bytes = 0;
     let mut next = None;
+
     for (key, record) in found.iter().filter(|(key, _)| key.table.is_sealed()) {
         let Ok(resealed) = txn_ctx.keyring.reseal_record(&txn_ctx.lineage, key, &record.value, drbg) else {
             unreadable.push((*key, record.clone()));
             continue;
         };
+
         let Some(value) = resealed else { continue };
         bytes += value.len();
         puts.push(Put { key: *key, value });
@@ -52,6 +54,7 @@ pub fn reseal_next_records(txn_ctx: &TxnContext<'_>, after: Option<&RecordKey>, 
             break;
         }
     }
+
     let next = next.or_else(|| found.last().filter(|_| found.len() == SCANNED_RECORDS_MAX).map(|(key, _)| *key));
     let txn = (!puts.is_empty())
         .then(|| Txn { effect: Effect::Reseal, ..build_background_txn(txn_ctx, Vec::new(), puts, Vec::new(), drbg) });
@@ -77,8 +80,10 @@ pub fn rotate_barrier(
     if txn_ctx.keyring.barrier_term_count() > 1 {
         return Err(InvalidRequest::BadRequest(RESEAL_IN_PROGRESS).into());
     }
+
     let next = keyring_with_new_term(txn_ctx, drbg)?;
     let update = KeyringUpdate::with_same_root(txn_ctx, root, &next, |_| {}, drbg)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
     Ok(draft.finish_with_number_outcome(metadata, next.current_barrier_term_and_key().0.into(), drbg))
@@ -92,15 +97,17 @@ pub fn rotate_barrier_if_due(txn_ctx: &TxnContext<'_>, root: &RootKey, drbg: &mu
     if txn_ctx.now.ms_since(txn_ctx.keyring.term_started_at()) < TERM_MS {
         return Ok(None);
     }
+
     let next = keyring_with_new_term(txn_ctx, drbg)?;
     let KeyringUpdate { puts, preconditions } = KeyringUpdate::with_same_root(txn_ctx, root, &next, |_| {}, drbg)?;
     Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 
 fn keyring_with_new_term(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Keyring, InvalidRequest> {
-    let room = txn_ctx.keyring.has_room_for_a_term();
-    room.then(|| txn_ctx.keyring.with_new_barrier_term(txn_ctx.now, drbg))
-        .ok_or(InvalidRequest::TooMany("barrier terms"))
+    if !txn_ctx.keyring.has_room_for_a_term() {
+        return Err(InvalidRequest::TooMany("barrier terms"));
+    }
+    Ok(txn_ctx.keyring.with_new_barrier_term(txn_ctx.now, drbg))
 }
 
 /// Deletes every barrier term but the newest from the keyring, which `root` locks. Before this, the caller must have
@@ -119,6 +126,7 @@ pub fn delete_older_terms(
     if newest.config.number != since {
         return Ok(None);
     }
+
     let left = txn_ctx.keyring.with_only_newest_barrier_term();
     let KeyringUpdate { puts, preconditions } = KeyringUpdate::with_same_root(txn_ctx, root, &left, |_| {}, drbg)?;
     Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))

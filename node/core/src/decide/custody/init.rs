@@ -80,6 +80,7 @@ pub fn build_init_txn_and_deal_shares(
     drbg: &mut Drbg,
 ) -> Result<ClusterInitTxn, Error> {
     validate_cluster_init(&req, keyring)?;
+
     let genesis = &req.signed_genesis.genesis;
     let lineage = Lineage(sha256(&[&genesis.signed_bytes()]).0);
     let root = RootKey::new(1, Secret32::from_fresh(drbg.fresh()));
@@ -89,10 +90,12 @@ pub fn build_init_txn_and_deal_shares(
     };
     keyring.upsert_slot_public_key(SlotPublic { number: FIRST_SLOT, public: locked.slot.public.clone() });
     keyring.set_first_term_start(genesis.initialized_at);
+
     let mut puts = Puts::default();
     puts.push_clear_record(RecordKey::singleton(Table::Genesis), &req.signed_genesis);
     puts.push_clear_record(RecordKey::singleton(Table::MemberList), &genesis.member_list);
     puts.push_clear_record(locked.slot.record_key(), &locked.slot);
+
     if let Some(custodians) = &locked.custodians {
         puts.push_clear_record(RecordKey::singleton(Table::Custodians), custodians);
         let proven = ShareVerification {
@@ -105,20 +108,24 @@ pub fn build_init_txn_and_deal_shares(
             puts.push_clear_record(POLICY_KEY(), policy);
         }
     }
+
     let sealed = keyring.seal(&root, &lineage, drbg.fresh());
     puts.push_clear_record(
         RecordKey::from_number(Table::ClusterConfig, 0),
         &sign_first_config(&req, &locked, &root, lineage, &sealed, keyring),
     );
     puts.push_raw(RecordKey::singleton(Table::Keyring), sealed);
+
     let wrapping_keys = WrappingKeys::generate(drbg).seal(keyring, &lineage, drbg);
     puts.push_sealed(keyring, &lineage, keyring.wrapping_keys_record_key(), &wrapping_keys, drbg);
-    initial_role_bindings(&req).into_values().for_each(|role_binding| {
-        puts.push_clear_record(RoleBinding::record_key(&role_binding.identity), &role_binding)
-    });
+
+    for role_binding in initial_role_bindings(&req).into_values() {
+        puts.push_clear_record(RoleBinding::record_key(&role_binding.identity), &role_binding);
+    }
     for grant in &req.grants {
         puts.push_sealed(keyring, &lineage, keyring.grant_record_key(&grant.grantee), &grant.to_bytes(), drbg);
     }
+
     Ok(ClusterInitTxn { txn: puts.into_txn(&req, drbg), shares: locked.shares })
 }
 
@@ -168,6 +175,7 @@ fn validate_cluster_init(req: &ClusterInit, keyring: &Keyring) -> Result<(), Err
     if key.public != genesis.txn_public {
         return Err(InternalError("the genesis names another transaction key").into());
     }
+
     if req.static_key.is_some() != genesis.custodians.is_empty() {
         return Err(InvalidRequest::BadRequest("either custodians or a static slot").into());
     }
@@ -188,11 +196,13 @@ pub fn validate_administrators_and_grants(
     if administrators.is_empty() {
         return Err(InvalidRequest::BadRequest("at least one administrator"));
     }
+
     let mut users: Vec<_> = grants.iter().map(|grant| &grant.grantee).collect();
     users.sort_unstable();
     if !users.is_sorted_by(|a, b| a < b) || grants.iter().any(|grant| grant.grants.is_empty()) {
         return Err(InvalidRequest::BadRequest("each key user once, with at least one key"));
     }
+
     if users.iter().filter_map(|user| user.as_identity()).any(|user| administrators.contains(user)) {
         Err(InvalidRequest::RolesExclude)
     } else {
@@ -225,7 +235,7 @@ fn create_first_slot_and_deal_shares(
         custodians: &genesis.custodians,
         slot: FIRST_SLOT,
     };
-    let (slot, custodians, shares) = sharing.create_slot_and_deal_shares(root, lineage, drbg)?;
+    let DealtSharing { slot, custodians, shares } = sharing.create_slot_and_deal_shares(root, lineage, drbg)?;
     Ok(InitialSlot { slot, custodians: Some(custodians), shares })
 }
 
@@ -239,6 +249,13 @@ pub(crate) struct SharingPlan<'a> {
     pub slot: u32,
 }
 
+pub(crate) struct DealtSharing {
+    pub slot: KeySlot,
+    pub custodians: Custodians,
+    /// In order of index.
+    pub shares: Vec<DealtShare>,
+}
+
 impl SharingPlan<'_> {
     /// Generates an unsealing key, locks a slot with it, and splits it into shares. Then combines shares once to check
     /// that they unlock the slot: otherwise the fault would show only when the cluster must be unsealed.
@@ -247,32 +264,37 @@ impl SharingPlan<'_> {
         root: &RootKey,
         lineage: Lineage,
         drbg: &mut Drbg,
-    ) -> Result<(KeySlot, Custodians, Vec<DealtShare>), Error> {
+    ) -> Result<DealtSharing, Error> {
         let count = u8::try_from(self.custodians.len()).map_err(|_| InvalidRequest::TooManyInRequest("custodians"))?;
         let context =
             ShareContext::new(lineage, self.region.clone(), self.epoch, self.threshold, count).map_err(|_| {
                 InvalidRequest::BadRequest("a threshold from 2 to the number of custodians, and those at most 64")
             })?;
+
         let unsealing = Secret32::from_fresh(drbg.fresh());
         let slot_kek = SlotKek::from_unsealing_secret(&unsealing, &context, self.slot);
         let kind = SlotKind::Custodians { epoch: self.epoch };
         let slot = KeySlot::generate(self.slot, kind, &slot_kek, root, &lineage, drbg);
+
         let shares = share::deal(&unsealing, &context, drbg);
         let holders = self.custodians.iter().zip(&shares).map(|(keys, share)| new_holder(keys, share)).collect();
         let custodians =
             Custodians { region: self.region.clone(), epoch: self.epoch, threshold: self.threshold, holders };
+
         let enough = &shares[shares.len() - usize::from(self.threshold)..];
         let unusable_shares = InternalError("shares that open nothing");
         let recombined = share::combine(enough, &context, &custodians.holders).map_err(|_| unusable_shares)?;
         let slot_kek = SlotKek::from_unsealing_secret(&recombined, &context, self.slot);
         slot.unlock_root_key(&slot_kek, &lineage, &root.commitment(&lineage)).ok_or(unusable_shares)?;
+
         let deal = |(keys, share): (&CustodianKeys, Share)| DealtShare {
             holder: keys.clone(),
             share,
             cluster: self.cluster.clone(),
             slot: self.slot,
         };
-        Ok((slot, custodians, self.custodians.iter().zip(shares).map(deal).collect()))
+        let shares = self.custodians.iter().zip(shares).map(deal).collect();
+        Ok(DealtSharing { slot, custodians, shares })
     }
 }
 
@@ -317,6 +339,7 @@ fn sign_first_config(
 fn initial_role_bindings(req: &ClusterInit) -> BTreeMap<Identity, RoleBinding> {
     let administrators = req.administrators.iter().map(|identity| (identity, RoleKind::Administrator));
     let custodians = req.signed_genesis.genesis.custodians.iter().map(|keys| (&keys.identity, RoleKind::Custodian));
+
     let mut all = BTreeMap::new();
     for (identity, kind) in administrators.chain(custodians) {
         let none = || RoleBinding { identity: identity.clone(), roles: RoleSet::default() };

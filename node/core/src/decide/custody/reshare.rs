@@ -7,7 +7,7 @@ pub use unproven::{
     UnprovenSharesRequest, check_can_finish_with_unproven_shares, finish_resharing_with_unproven_shares,
 };
 
-use super::init::{SharingPlan, check_spare_shares};
+use super::init::{DealtSharing, SharingPlan, check_spare_shares};
 use super::root_key::{KeyringUpdate, NextRootKey, read_slots, slots_collection};
 use super::slots::next_slot_number;
 use super::verify_share::read_share_status;
@@ -66,14 +66,16 @@ pub fn begin_resharing(
     let (signed_genesis, _): (SignedGenesis, _) = read_clear(txn_ctx.view, &RecordKey::singleton(Table::Genesis))?
         .ok_or(InternalError("an open node has no genesis"))?;
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
+
     let holders = if req.custodians.is_empty() {
         &holder_keys_if_all_still_custodians(txn_ctx.view, &before)?
     } else {
         &req.custodians
     };
     let threshold = if req.threshold == 0 { before.threshold } else { req.threshold };
-    let same = (threshold, holders.len()) == (before.threshold, before.holders.len());
+    let same = threshold == before.threshold && holders.len() == before.holders.len();
     check_spare_shares(threshold, holders.len(), req.allow_few_spares || same)?;
+
     let sharing = SharingPlan {
         cluster: &signed_genesis.genesis.cluster,
         region: &before.region,
@@ -82,10 +84,13 @@ pub fn begin_resharing(
         custodians: holders,
         slot: next_slot_number(txn_ctx.view)?,
     };
+
     // Lock a random placeholder instead of the real root key: the record is readable on every disk, and the custodians
     // have not agreed to these shares yet.
     let placeholder_root = RootKey::new(newest.config.root, Secret32::from_fresh(drbg.fresh()));
-    let (slot, next, shares) = sharing.create_slot_and_deal_shares(&placeholder_root, txn_ctx.lineage, drbg)?;
+    let DealtSharing { slot, custodians: next, shares } =
+        sharing.create_slot_and_deal_shares(&placeholder_root, txn_ctx.lineage, drbg)?;
+
     // Counted from the displayed date, not from cluster time, which advances only once a minute: transcripts show it as
     // the time of dealing.
     let expires = txn_ctx.display_time().max(txn_ctx.now).plus_ms(RESHARING_MS);
@@ -95,14 +100,18 @@ pub fn begin_resharing(
     let resharing = Resharing { lineage, generation, next, slot, expires, opener };
     let signed = SignedResharing { resharing, custodians: before, consents: Vec::new() };
     let pending = PendingResharing { signed, proven: Vec::new(), proven_at: Vec::new(), agreed_at: Vec::new() };
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
-    holders.iter().for_each(|keys| _ = draft.require_unchanged(&RoleBinding::record_key(&keys.identity)));
+    for keys in holders {
+        draft.require_unchanged(&RoleBinding::record_key(&keys.identity));
+    }
     draft.add_precondition(Precondition::Members(
         slots_collection(),
         txn_ctx.view.collection_version(&slots_collection()),
     ));
     draft.put_clear(RecordKey::singleton(Table::Resharing), &pending);
+
     Ok(draft.finish_into_decision(metadata, &[], BegunResharing { pending, shares }, drbg))
 }
 
@@ -112,6 +121,7 @@ fn check_no_resharing_by_another_admin(txn_ctx: &TxnContext<'_>, caller: &Identi
     let Some(found) = pending_resharing(txn_ctx)? else { return Ok(()) };
     let opener = &found.resharing().opener;
     let is_administrator = has_role(txn_ctx.view, opener, RoleKind::Administrator)?;
+
     if is_administrator && opener != caller {
         Err(InvalidRequest::FailedPrecondition(RESHARING_BY_ANOTHER_ADMIN).into())
     } else {
@@ -163,6 +173,7 @@ pub fn add_resharing_proof_or_consent(
 ) -> Result<Decision<PendingResharing>, Error> {
     let found = pending_resharing(txn_ctx)?.filter(|one| one.resharing().digest() == req.resharing);
     let found = found.ok_or(InvalidRequest::NoCeremony)?;
+
     let PendingResharing { mut signed, mut proven, mut proven_at, mut agreed_at } = found.clone();
     let bearer = permit.caller().identity()?;
     let arrival = |given: &Consent| ConsentArrival { index: given.index, time: txn_ctx.display_time() };
@@ -171,6 +182,7 @@ pub fn add_resharing_proof_or_consent(
     {
         proven_at.push(arrival(given));
     }
+
     if let Some(given) = &req.consent {
         if !permit.is_held_by_custodian() {
             return Err(consent::build_share_refusal(
@@ -191,6 +203,7 @@ pub fn add_resharing_proof_or_consent(
             agreed_at.push(arrival(given));
         }
     }
+
     let pending = PendingResharing { signed, proven, proven_at, agreed_at };
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     if pending != found {
@@ -211,12 +224,13 @@ pub fn pending_or_agreed_resharing(txn_ctx: &TxnContext<'_>) -> Result<Option<Pe
     else {
         return Ok(None);
     };
+
     let generation = newest_config(txn_ctx.view)?.map(|(newest, _)| newest.config.generation);
     let Resharing { expires, generation: resharing_generation, .. } = found.resharing();
     // `expires` is 0 if one of the new holders has lost the role since the shares were dealt.
     let counts = *expires > UnixMs(0) && (txn_ctx.now < *expires || found.signed.has_enough_consents());
     let counts = counts && generation == Some(*resharing_generation);
-    Ok(Some(found).filter(|_| counts))
+    Ok(counts.then_some(found))
 }
 
 /// Replaces the old shares by the new ones, and rotates the root key. None until all new shares are verified and enough
@@ -232,6 +246,7 @@ pub fn finish_resharing_if_complete(
     let Some(found) = pending_resharing(txn_ctx)?.filter(PendingResharing::has_all_proofs_and_enough_consents) else {
         return Ok(None);
     };
+
     let ShareSwap { update: KeyringUpdate { puts, preconditions }, deletes } =
         ShareSwap::new(txn_ctx, found, next, drbg)?;
     Ok(Some(build_background_txn(txn_ctx, preconditions, puts, deletes, drbg)))
@@ -254,6 +269,7 @@ impl ShareSwap {
         let PendingResharing { signed, proven_at, .. } = found;
         let before = signed.custodians.clone();
         let after = signed.resharing.next.clone();
+
         let SlotsAfterSwap { keyring, slots, removed } = SlotsAfterSwap::new(txn_ctx, &signed.resharing.slot)?;
         let update_config = |config: &mut ClusterConfig| {
             config.custodians = sha256(&[&after.to_bytes()]);
@@ -261,13 +277,14 @@ impl ShareSwap {
         };
         let mut update = KeyringUpdate::with_new_root(txn_ctx, next, &keyring, &slots, update_config, drbg)?;
         update.puts.push(Put { key: RecordKey::singleton(Table::Custodians), value: after.to_bytes() });
+
         let waived = read_share_status(txn_ctx.view)?.proven.allow_unverified_shares;
-        let none_verified =
-            ShareVerification { epoch: after.epoch, allow_unverified_shares: waived, shares: Vec::new() };
-        let proven = proven_at
-            .iter()
-            .fold(none_verified, |proven, arrival| proven.with_shares_proven_at([arrival.index], arrival.time));
+        let mut proven = ShareVerification { epoch: after.epoch, allow_unverified_shares: waived, shares: Vec::new() };
+        for arrival in &proven_at {
+            proven = proven.with_shares_proven_at([arrival.index], arrival.time);
+        }
         update.puts.push(Put { key: RecordKey::singleton(Table::Proven), value: proven.to_bytes() });
+
         let mut deletes = removed;
         deletes.push(RecordKey::singleton(Table::Resharing));
         for (key, role_binding) in changed_role_bindings(txn_ctx, &before, &after)? {
@@ -276,6 +293,7 @@ impl ShareSwap {
                 None => deletes.push(key),
             }
         }
+
         Ok(ShareSwap { update, deletes })
     }
 }
@@ -294,14 +312,17 @@ impl SlotsAfterSwap {
             read_slots(txn_ctx.view)?.into_iter().partition(|slot| matches!(slot.kind, SlotKind::Custodians { .. }));
         let stays = |known: &&SlotPublic| slots.iter().any(|slot| slot.number == known.number);
         let mut publics: Vec<SlotPublic> = txn_ctx.keyring.slot_public_keys().iter().filter(stays).cloned().collect();
+
         if slots.iter().any(|slot| slot.number == new.number) {
             return Err(InternalError("the number of the new shares' slot was given away").into());
         }
         publics.push(SlotPublic { number: new.number, public: new.public.clone() });
         slots.push(new.clone());
+
         // An HSM slot may have been added since the shares were dealt.
         publics.sort_by_key(|slot| slot.number);
         slots.sort_by_key(|slot| slot.number);
+
         let removed = removed.iter().map(KeySlot::record_key).collect();
         Ok(SlotsAfterSwap { keyring: txn_ctx.keyring.with_slots(publics), slots, removed })
     }
@@ -320,6 +341,7 @@ fn changed_role_bindings(
     after: &Custodians,
 ) -> Result<BTreeMap<RecordKey, Option<RoleBinding>>, InternalError> {
     let is_in = |custodians: &Custodians, who: &Identity| custodians.holders.iter().any(|h| h.keys.identity == *who);
+
     let mut changed = BTreeMap::new();
     let all = before.holders.iter().chain(&after.holders);
     for ShareHolder { keys: CustodianKeys { identity, .. }, .. } in all {
@@ -328,6 +350,7 @@ fn changed_role_bindings(
         let found = read_clear::<RoleBinding>(txn_ctx.view, &key)?.map(|(role_binding, _)| role_binding.roles);
         let had = found.unwrap_or_default();
         let roles: RoleSet = if holds { had.with(RoleKind::Custodian) } else { had.without(RoleKind::Custodian) };
+
         if roles != had {
             let role_binding = RoleBinding { identity: identity.clone(), roles };
             changed.insert(key, (!roles.is_empty()).then_some(role_binding));

@@ -50,6 +50,7 @@ pub fn rotate_root(
     check_room_for_optional_rotation(txn_ctx)?;
     let update =
         KeyringUpdate::with_new_root(txn_ctx, next, txn_ctx.keyring, &read_slots(txn_ctx.view)?, |_| {}, drbg)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
     Ok(draft.finish_with_number_outcome(metadata, next.root.number().into(), drbg))
@@ -86,9 +87,11 @@ impl KeyringUpdate {
         if !keyring.has_room_for_a_term() {
             return Err(InvalidRequest::TooMany(TOO_MANY_TERMS).into());
         }
+
         let slots = reseal_slots_for_new_root(txn_ctx, next, keyring, slots, drbg)?;
         let renewed = keyring.with_new_txn_and_audit_keys(drbg).with_new_barrier_term(txn_ctx.now, drbg);
         let sealed = renewed.seal(next, &txn_ctx.lineage, drbg.fresh());
+
         let mut config = ClusterConfig {
             root: next.number(),
             txn_key: renewed.public_txn_key(),
@@ -98,9 +101,11 @@ impl KeyringUpdate {
             ..unchanged_successor_config(&newest)
         };
         change(&mut config);
+
         let mut puts = vec![Put { key: RecordKey::singleton(Table::Keyring), value: sealed }];
         puts.push(Put { key: config_record_key(config.number), value: txn_ctx.keyring.sign_config(config).to_bytes() });
         puts.extend(slots.iter().map(|slot| Put { key: slot.record_key(), value: slot.to_bytes() }));
+
         let read = [config_record_key(newest.config.number), RecordKey::singleton(Table::MemberList)];
         let mut preconditions = read.map(|key| Precondition::Exact(key, txn_ctx.view.version(&key))).to_vec();
         preconditions
@@ -120,9 +125,11 @@ impl KeyringUpdate {
         if newest.config.root != root.number() {
             return Err(UnavailableReason::Contended.into());
         }
+
         let sealed = keyring.seal(root, &txn_ctx.lineage, drbg.fresh());
         let mut config = ClusterConfig { keyring: sha256(&[&sealed]), ..unchanged_successor_config(&newest) };
         change(&mut config);
+
         let read = config_record_key(newest.config.number);
         let puts = vec![
             Put { key: RecordKey::singleton(Table::Keyring), value: sealed },
@@ -132,8 +139,12 @@ impl KeyringUpdate {
     }
 
     pub fn write_to_draft(self, draft: &mut TxnDraft<'_, '_>) {
-        self.preconditions.into_iter().for_each(|precondition| draft.add_precondition(precondition));
-        self.puts.into_iter().for_each(|put| draft.put_encoded_clear(put));
+        for precondition in self.preconditions {
+            draft.add_precondition(precondition);
+        }
+        for put in self.puts {
+            draft.put_encoded_clear(put);
+        }
     }
 }
 
@@ -149,6 +160,7 @@ pub(crate) fn reseal_slots_for_new_root(
     let known = keyring.slot_public_keys();
     let lineage = &txn_ctx.lineage;
     let same = slots.iter().map(|slot| slot.number).eq(known.iter().map(|slot| slot.number));
+
     let halves = slots.iter().any(|slot| slot.holds_half).then(|| RootKeyHalves::split(next, drbg));
     let resealed = slots.iter().zip(known).map(|(slot, known)| match &halves {
         None => slot.resealed_with_new_root(&known.public, next, lineage, drbg),

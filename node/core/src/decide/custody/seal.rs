@@ -21,6 +21,7 @@ pub fn seal_all_nodes(
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
     let config = ClusterConfig { seal_epoch: newest.config.seal_epoch + 1, ..unchanged_successor_config(&newest) };
     let epoch = config.seal_epoch;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&config_record_key(newest.config.number));
     draft.put_clear(config_record_key(config.number), &txn_ctx.keyring.sign_config(config));
@@ -55,6 +56,7 @@ fn newest_config_number(view: &dyn RecordView) -> u64 {
     while exists(beyond) {
         beyond *= 2;
     }
+
     let mut last = beyond / 2;
     while last + 1 < beyond {
         let middle = last + (beyond - last) / 2;

@@ -35,6 +35,7 @@ pub fn next_slot_number(view: &dyn RecordView) -> Result<u32, Error> {
     if slots.len() >= SLOTS_MAX {
         return Err(InvalidRequest::TooMany("slots").into());
     }
+
     let dealt = read_clear::<PendingResharing>(view, &RecordKey::singleton(Table::Resharing))?;
     let last = slots.last().map_or(0, |slot| slot.number).max(dealt.map_or(0, |(one, _)| one.resharing().slot.number));
     last.checked_add(1).ok_or(InvalidRequest::TooMany("slots").into())
@@ -69,13 +70,14 @@ pub(crate) fn check_enough_hsms_remain(
 /// True if two nodes have separate HSMs: each unlocks a slot of its own node, and none of the other's. One HSM that two
 /// nodes share counts as one. `unlocked`: for each node, the numbers of the slots that its HSM unlocks.
 pub fn has_two_separate_hsms(slots: &[KeySlot], unlocked: &[(NodeId, Vec<u32>)]) -> bool {
-    let unlocks = |(_, numbers): &(NodeId, Vec<u32>), owner: NodeId| {
+    let unlocks_slot_of = |numbers: &[u32], owner: NodeId| {
         let theirs = |slot: &&KeySlot| matches!(slot.kind, SlotKind::Hsm { node, .. } if node == owner);
         slots.iter().filter(theirs).any(|slot| numbers.contains(&slot.number))
     };
-    let own = |one: &(NodeId, Vec<u32>)| unlocks(one, one.0);
-    unlocked.iter().filter(|one| own(one)).any(|one| {
-        unlocked.iter().filter(|other| own(other)).any(|other| !unlocks(one, other.0) && !unlocks(other, one.0))
+    let working: Vec<_> = unlocked.iter().filter(|(node, numbers)| unlocks_slot_of(numbers, *node)).collect();
+
+    working.iter().any(|(one, of_one)| {
+        working.iter().any(|(other, of_other)| !unlocks_slot_of(of_one, *other) && !unlocks_slot_of(of_other, *one))
     })
 }
 
@@ -91,30 +93,36 @@ pub fn requires_custodians_and_hsm(slots: &[KeySlot]) -> bool {
 pub fn add_hsm_slot(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<AddSlot>,
-    (slot, root): (&KeySlot, &RootKey),
+    slot: &KeySlot,
+    root: &RootKey,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
     if slot.root != root.number() || slot.number != next_slot_number(txn_ctx.view)? {
         return Err(UnavailableReason::Contended.into());
     }
+
     let mut all = read_slots(txn_ctx.view)?;
     let mut known = txn_ctx.keyring.slot_public_keys().to_vec();
     if all.len() >= SLOTS_MAX - 1 {
         // Resharing needs one free slot beside the old ones.
         return Err(InvalidRequest::TooMany("slots").into());
     }
+
     known.push(SlotPublic { number: slot.number, public: slot.public.clone() });
     all.push(slot.clone());
     let keyring = txn_ctx.keyring.with_slots(known);
     let mut changed = vec![slot.clone()];
+
     if requires_custodians_and_hsm(&all) {
         // The new slot gets a half of the root key. The existing halves are not stored, so all slots get new ones.
         all = reseal_slots_for_new_root(txn_ctx, root, &keyring, &all, drbg)?;
         changed.clone_from(&all);
     }
+
     let update_config = |config: &mut ClusterConfig| config.slots = slots_digest(&all);
     let update = KeyringUpdate::with_same_root(txn_ctx, root, &keyring, update_config, drbg)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
     draft.add_precondition(Precondition::Members(
@@ -122,7 +130,10 @@ pub fn add_hsm_slot(
         txn_ctx.view.collection_version(&slots_collection()),
     ));
     draft.require_unchanged(&RecordKey::singleton(Table::Resharing));
-    changed.iter().for_each(|slot| draft.put_clear(slot.record_key(), slot));
+    for slot in &changed {
+        draft.put_clear(slot.record_key(), slot);
+    }
+
     Ok(draft.finish_with_number_outcome(metadata, slot.number.into(), drbg))
 }
 
@@ -150,7 +161,9 @@ pub fn find_hsm_slot(view: &dyn RecordView, number: u32, node: NodeId) -> Result
 pub fn remove_hsm_slot_and_rotate_root(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RemoveSlot>,
-    ((number, node), next): ((u32, NodeId), &NextRootKey),
+    number: u32,
+    node: NodeId,
+    next: &NextRootKey,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
@@ -158,9 +171,11 @@ pub fn remove_hsm_slot_and_rotate_root(
     let removed = find_hsm_slot(txn_ctx.view, number, node)?;
     let remaining: Vec<KeySlot> = all.iter().filter(|slot| slot.number != number).cloned().collect();
     check_enough_hsms_remain(&all, &remaining, &read_member_list(txn_ctx.view)?)?;
+
     let known = txn_ctx.keyring.slot_public_keys().iter().filter(|slot| slot.number != number).cloned().collect();
     let update =
         KeyringUpdate::with_new_root(txn_ctx, next, &txn_ctx.keyring.with_slots(known), &remaining, |_| {}, drbg)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
     draft.delete(removed.record_key());
@@ -175,7 +190,8 @@ pub fn remove_hsm_slot_and_rotate_root(
 pub fn set_custodians_and_hsm_required(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<RequireSlots>,
-    (both, next): (bool, &NextRootKey),
+    both: bool,
+    next: &NextRootKey,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
@@ -184,10 +200,14 @@ pub fn set_custodians_and_hsm_required(
         return Err(InvalidRequest::BadRequest("a cluster that custodians open; this one has a static slot").into());
     }
     check_room_for_optional_rotation(txn_ctx)?;
-    slots.iter_mut().for_each(|slot| slot.holds_half = both);
+
+    for slot in &mut slots {
+        slot.holds_half = both;
+    }
     if both && count_hsm_nodes(&slots, &read_member_list(txn_ctx.view)?) < HSM_NODES_MIN {
         return Err(InvalidRequest::LastHsm.into());
     }
+
     let update = KeyringUpdate::with_new_root(txn_ctx, next, txn_ctx.keyring, &slots, |_| {}, drbg)?;
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     update.write_to_draft(&mut draft);
@@ -198,6 +218,7 @@ pub fn set_custodians_and_hsm_required(
 /// after a seal-all only custodians can unseal the first node.
 pub fn rearm_hsm_slots_after_seal_all(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg) -> Result<Option<Txn>, Error> {
     let (newest, _) = newest_config(txn_ctx.view)?.ok_or(InternalError("an open node has no cluster config"))?;
+
     let mut all = read_slots(txn_ctx.view)?;
     let mut puts = Vec::new();
     for slot in &mut all {
@@ -206,15 +227,19 @@ pub fn rearm_hsm_slots_after_seal_all(txn_ctx: &TxnContext<'_>, drbg: &mut Drbg)
             *slot = armed;
         }
     }
+
     if puts.is_empty() {
         return Ok(None);
     }
+
     let config = ClusterConfig { slots: slots_digest(&all), ..unchanged_successor_config(&newest) };
     puts.push(Put { key: config_record_key(config.number), value: txn_ctx.keyring.sign_config(config).to_bytes() });
+
     let before = config_record_key(newest.config.number);
-    let mut preconditions =
-        vec![Precondition::Members(slots_collection(), txn_ctx.view.collection_version(&slots_collection()))];
-    preconditions.push(Precondition::Exact(before, txn_ctx.view.version(&before)));
+    let preconditions = vec![
+        Precondition::Members(slots_collection(), txn_ctx.view.collection_version(&slots_collection())),
+        Precondition::Exact(before, txn_ctx.view.version(&before)),
+    ];
     Ok(Some(build_background_txn(txn_ctx, preconditions, puts, Vec::new(), drbg)))
 }
 

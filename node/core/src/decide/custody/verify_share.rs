@@ -51,6 +51,7 @@ pub fn verify_and_record_share_proof(
     let ShareStatus { custodians, proven, barred } = read_share_status(txn_ctx.view)?;
     let bearer = permit.caller().identity()?;
     let index = req.proof.index;
+
     if crate::decide::clamp_display_time(txn_ctx.now, txn_ctx.clock).0.abs_diff(req.time.0) > PROOF_TIME_SKEW_MS_MAX {
         return Err(
             consent::build_share_refusal(&custodians.holders, index, bearer, ShareRefusalReason::Expired).into()
@@ -58,6 +59,7 @@ pub fn verify_and_record_share_proof(
     }
     let subject = share_verification::digest_to_sign(&txn_ctx.lineage, &custodians, req.time);
     consent::verify_and_add(&subject, &custodians, &mut Vec::new(), bearer, req.proof.clone())?;
+
     let proven = proven.with_shares_proven_at([index], txn_ctx.display_time());
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&RecordKey::singleton(Table::Custodians));
@@ -76,24 +78,29 @@ pub fn store_transcript_and_mark_shares(
     if txn_ctx.view.record(&record_key).is_some() {
         return Ok(None);
     }
+
     let mut puts = vec![Put { key: record_key, value: transcript.to_bytes() }];
+
     // Oldest first by record version, not by their hosts' clocks. Transcripts that cannot be read go first: nothing
     // else would delete them.
     let mut kept = txn_ctx.view.scan_collection(&TRANSCRIPT_RECORDS, None, usize::MAX);
     kept.sort_unstable_by_key(|(_, record)| (Transcript::from_bytes(&record.value).is_ok(), record.version));
     let evicted = kept.iter().take((kept.len() + 1).saturating_sub(TRANSCRIPTS_MAX)).map(|(record_key, _)| *record_key);
+
     let ShareStatus { custodians, proven, .. } = read_share_status(txn_ctx.view)?;
     let holders = RecordKey::singleton(Table::Custodians);
     let preconditions = vec![
         Precondition::Exact(holders, txn_ctx.view.version(&holders)),
         Precondition::Members(TRANSCRIPT_RECORDS, txn_ctx.view.collection_version(&TRANSCRIPT_RECORDS)),
     ];
+
     // Shares that were replaced since are not marked.
     if custodians == transcript.custodians {
         let proven =
             proven.with_shares_proven_at(transcript.shares.iter().map(|one| one.index), txn_ctx.display_time());
         puts.push(Put { key: RecordKey::singleton(Table::Proven), value: proven.to_bytes() });
     }
+
     Ok(Some(build_background_txn(txn_ctx, preconditions, puts, evicted.collect(), drbg)))
 }
 
@@ -111,6 +118,7 @@ pub fn read_transcripts(view: &dyn RecordView) -> Vec<Transcript> {
 pub fn read_share_status(view: &dyn RecordView) -> Result<ShareStatus, Error> {
     let custodians = read_custodians(view)?;
     let proven = read_share_verification(view, &custodians)?;
+
     let mut barred = BTreeSet::new();
     for ShareHolder { index, keys, .. } in &custodians.holders {
         if !has_role(view, &keys.identity, RoleKind::Custodian)? {
@@ -139,6 +147,7 @@ pub fn check_shares_verified(view: &dyn RecordView) -> Result<(), Error> {
     let Some((custodians, _)) = read_clear::<Custodians>(view, &RecordKey::singleton(Table::Custodians))? else {
         return Ok(());
     };
+
     let proven = read_share_verification(view, &custodians)?;
     let missing = custodians.holders.len().saturating_sub(proven.shares.len());
     if missing == 0 || proven.allow_unverified_shares {

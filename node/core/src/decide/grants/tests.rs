@@ -83,7 +83,7 @@ impl TestCluster {
         let mut drbg = self.fork_drbg();
         let permit = self.admin_permit(Cluster);
         let grantee = grantee.parse().unwrap();
-        let decision = delete_role(&self.txn_ctx(), permit, (&grantee, deletion), TxnMetadata::default(), &mut drbg)?;
+        let decision = delete_role(&self.txn_ctx(), permit, &grantee, deletion, TxnMetadata::default(), &mut drbg)?;
         self.apply(&decision.txn).unwrap();
         Ok(())
     }
@@ -328,7 +328,7 @@ fn names_of_removed_grantees_and_prefixes_stay_known() {
     }
     assert_eq!(cluster.count_live_records(Table::FormerName), 2);
     cluster.remove_role(BEN, RoleDeletion::Everything).unwrap();
-    let (names, _) = list_auditable_names(&cluster.txn_ctx(), Some(RecordKey::singleton(Table::FormerName))).unwrap();
+    let names = list_auditable_names(&cluster.txn_ctx(), Some(RecordKey::singleton(Table::FormerName))).unwrap().names;
     let to_text = |name: &AuditableName| match name {
         AuditableName::Holder(grantee) => grantee.to_string(),
         AuditableName::Grant(grant) => subject::for_grant_scope(grant),
@@ -361,9 +361,15 @@ fn tenant_administrator_needs_a_security_key_and_loses_it_with_the_right() {
     assert_eq!(cluster.grant_waits(TINA), Err(ConfirmationRefused::NoKey.into()));
     let mut drbg = cluster.fork_drbg();
     let (public, _) = samples::keys_and_signatures().into_iter().next().unwrap();
-    let new = (&TINA.parse().unwrap(), &public);
-    let added =
-        add_security_key(&cluster.txn_ctx(), cluster.admin_permit(Cluster), new, TxnMetadata::default(), &mut drbg);
+    let holder = TINA.parse().unwrap();
+    let added = add_security_key(
+        &cluster.txn_ctx(),
+        cluster.admin_permit(Cluster),
+        &holder,
+        &public,
+        TxnMetadata::default(),
+        &mut drbg,
+    );
     cluster.apply(&added.unwrap().txn).unwrap();
     assert_eq!(cluster.grant_waits(TINA), Err(InvalidRequest::Unconfirmed.into()));
     let change = change_of(TINA, "shop/keys/*=administer");

@@ -104,12 +104,10 @@ fn a_key_in_an_hsm_gets_no_schedule_and_no_import() {
         decide::update_key(ctx, permit, schedule, metadata, drbg)
     });
     assert_eq!(updated, Err(NO_SCHEDULE.into()));
-    let import = (
-        &ImportKeyRequest { algorithm: ALGORITHM, labels: Labels::new(), version_id: None },
-        &SecretBytes::from_vec(vec![1; 32]),
-    );
+    let import = ImportKeyRequest { algorithm: ALGORITHM, labels: Labels::new(), version_id: None };
+    let secret = SecretBytes::from_vec(vec![1; 32]);
     let imported = change(&mut cluster, None, |ctx, permit, metadata, drbg| {
-        decide::import_key(ctx, permit, import, metadata, drbg)
+        decide::import_key(ctx, permit, &import, &secret, metadata, drbg)
             .map(|decision| decision.map_outcome(|outcome| outcome.key))
     });
     assert!(refusal(imported).contains("accepts no import"));

@@ -81,7 +81,7 @@ fn import(cluster: &mut TestCluster, name: &str, algorithm: Algorithm, byte: u8)
     let req = ImportKeyRequest { algorithm, labels: Labels::new(), version_id: None };
     let secret = SecretBytes::from_vec(vec![byte; 32]);
     let imported = change_key(cluster, name, |txn_ctx, permit, metadata, drbg| {
-        decide::import_key(txn_ctx, permit, (&req, &secret), metadata, drbg)
+        decide::import_key(txn_ctx, permit, &req, &secret, metadata, drbg)
     });
     Ok(imported?.key)
 }
@@ -202,7 +202,7 @@ fn only_a_schedule_that_the_rule_would_not_set_can_be_ended() {
     assert_eq!(verdict(update(&mut cluster, "published", period_days(0))), "max_rotation_period");
 
     change_key::<DisableKeyVersion, _>(&mut cluster, "published", |txn_ctx, permit, metadata, drbg| {
-        decide::change_version_states(txn_ctx, permit, (VersionChange::Disable, Some(2)), metadata, drbg)
+        decide::change_version_states(txn_ctx, permit, VersionChange::Disable, Some(2), metadata, drbg)
     })
     .unwrap();
     assert_eq!(verdict(update(&mut cluster, "published", period_days(0))), "ok");
@@ -223,7 +223,7 @@ fn a_key_from_before_the_rules_is_still_changed_and_rotated_but_waits_longer() {
 
     let now = cluster.now;
     let key = change_key::<DestroyKeyVersion, _>(&mut cluster, "k", |txn_ctx, permit, metadata, drbg| {
-        decide::change_version_states(txn_ctx, permit, (VersionChange::Destroy(now), Some(1)), metadata, drbg)
+        decide::change_version_states(txn_ctx, permit, VersionChange::Destroy(now), Some(1), metadata, drbg)
     });
     assert_eq!(key.unwrap().versions[0].state, VersionState::DestroyScheduled(now.plus_ms(60 * DAY_MS)));
 }

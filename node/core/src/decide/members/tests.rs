@@ -53,7 +53,8 @@ fn apply_role_request(cluster: &mut TestCluster, req: &MemberRoleRequest) -> Res
     let decision = set_member_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        (req, seen),
+        req,
+        seen,
         TxnMetadata::default(),
         &mut drbg,
     )?;
@@ -285,7 +286,8 @@ fn role_change_fails_if_member_list_changed_since_quorum_check() {
     let late = set_member_role(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        (&req, seen),
+        &req,
+        seen,
         TxnMetadata::default(),
         &mut drbg,
     );

@@ -19,10 +19,10 @@ const NOW: UnixMs = UnixMs(1_000_000_000);
 
 /// Applies a decision without any confirmation.
 macro_rules! apply {
-    ($cluster:expr, $decide:ident, $request:expr) => {{
+    ($cluster:expr, $decide:ident, $($argument:expr),+) => {{
         let mut luck = $cluster.fork_drbg();
         let permit = $cluster.admin_permit(Cluster);
-        let decided = $decide(&$cluster.txn_ctx(), permit, $request, TxnMetadata::default(), &mut luck);
+        let decided = $decide(&$cluster.txn_ctx(), permit, $($argument),+, TxnMetadata::default(), &mut luck);
         decided.map(|decided| _ = $cluster.apply(&decided.txn).unwrap())
     }};
 }
@@ -38,8 +38,8 @@ fn cluster_with_security_keys() -> TestCluster {
         grants: Vec::new(),
     };
     apply!(cluster, set_role, second).unwrap();
-    apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(1))).unwrap();
-    apply!(cluster, add_security_key, (&parse_identity(SECOND), &test_public_key(2))).unwrap();
+    apply!(cluster, add_security_key, &parse_identity(ADMIN), &test_public_key(1)).unwrap();
+    apply!(cluster, add_security_key, &parse_identity(SECOND), &test_public_key(2)).unwrap();
     cluster
 }
 
@@ -52,7 +52,8 @@ fn cluster_requiring_security_keys() -> TestCluster {
 /// Returns the preconditions if the call may proceed, and the error if it needs approval or is refused.
 fn preconditions_if_call_may_proceed(
     cluster: &mut TestCluster,
-    (by, operation): (&str, Operation),
+    by: &str,
+    operation: Operation,
     confirmation: Option<&Confirmation>,
 ) -> Result<Vec<Precondition>, Error> {
     let mut drbg = cluster.fork_drbg();
@@ -75,8 +76,7 @@ fn preconditions_if_call_may_proceed(
 fn only_dangerous_administrator_calls_need_security_key() {
     let unconfirmed = |cluster: &mut TestCluster, by| {
         let asks = |operation: &&Operation| {
-            preconditions_if_call_may_proceed(cluster, (by, **operation), None)
-                == Err(InvalidRequest::Unconfirmed.into())
+            preconditions_if_call_may_proceed(cluster, by, **operation, None) == Err(InvalidRequest::Unconfirmed.into())
         };
         Operation::ALL.iter().filter(asks).map(|operation| operation.as_str()).collect::<Vec<_>>().join(" ")
     };
@@ -94,8 +94,7 @@ fn only_dangerous_administrator_calls_need_security_key() {
 #[test]
 fn custodian_approval_replaces_lost_security_key() {
     for operation in [Operation::ReplaceSecurityKeys, Operation::SetSecurityKeyPolicy] {
-        let answer =
-            preconditions_if_call_may_proceed(&mut cluster_requiring_security_keys(), (ADMIN, operation), None);
+        let answer = preconditions_if_call_may_proceed(&mut cluster_requiring_security_keys(), ADMIN, operation, None);
         assert!(matches!(answer, Err(Error::InvalidRequest(InvalidRequest::Unapproved(3, _)))), "{operation:?}");
     }
 }
@@ -130,14 +129,13 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
     ];
     for (n, (reason, confirmation)) in refused.iter().enumerate() {
         assert_eq!(
-            preconditions_if_call_may_proceed(&mut cluster, (ADMIN, enable), Some(confirmation)),
+            preconditions_if_call_may_proceed(&mut cluster, ADMIN, enable, Some(confirmation)),
             Err((*reason).into()),
             "case {n}"
         );
     }
     let relied_on =
-        preconditions_if_call_may_proceed(&mut cluster, (ADMIN, enable), Some(&at(NOW.0 - CONFIRMATION_MS_MAX)))
-            .unwrap();
+        preconditions_if_call_may_proceed(&mut cluster, ADMIN, enable, Some(&at(NOW.0 - CONFIRMATION_MS_MAX))).unwrap();
     assert!(relied_on.contains(&Precondition::Exact(
         SecurityKeys::record_key(),
         cluster.records.version(&SecurityKeys::record_key())
@@ -174,11 +172,11 @@ fn refuses_a_signature_for_another_call_cluster_time_or_person() {
 fn security_key_table_is_unused_below_its_feature_level() {
     let mut cluster = TestCluster::new();
     assert_eq!(
-        apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(1))),
+        apply!(cluster, add_security_key, &parse_identity(ADMIN), &test_public_key(1)),
         Err(InvalidRequest::NeedsUpgrade.into())
     );
     assert_eq!(apply!(cluster, set_security_key_policy, true), Err(InvalidRequest::NeedsUpgrade.into()));
-    let relied_on = preconditions_if_call_may_proceed(&mut cluster, (ADMIN, Operation::SetRole), None).unwrap();
+    let relied_on = preconditions_if_call_may_proceed(&mut cluster, ADMIN, Operation::SetRole, None).unwrap();
     assert!(!relied_on.contains(&Precondition::Exact(SecurityKeys::record_key(), 0)));
 }
 
@@ -186,19 +184,19 @@ fn security_key_table_is_unused_below_its_feature_level() {
 fn security_key_has_one_administrator_and_is_removed_with_role() {
     let mut cluster = cluster_requiring_security_keys();
     let is_unmet = |answer| matches!(answer, Err(Error::InvalidRequest(InvalidRequest::FailedPrecondition(_))));
-    assert!(is_unmet(apply!(cluster, add_security_key, (&parse_identity(USER), &test_public_key(3)))));
-    assert!(is_unmet(apply!(cluster, add_security_key, (&parse_identity(SECOND), &test_public_key(1)))));
+    assert!(is_unmet(apply!(cluster, add_security_key, &parse_identity(USER), &test_public_key(3))));
+    assert!(is_unmet(apply!(cluster, add_security_key, &parse_identity(SECOND), &test_public_key(1))));
     assert!(
-        is_unmet(apply!(cluster, remove_security_key, (&parse_identity(ADMIN), &test_public_key(1).fingerprint()))),
+        is_unmet(apply!(cluster, remove_security_key, &parse_identity(ADMIN), &test_public_key(1).fingerprint())),
         "the last own one"
     );
     for seed in 11..18 {
-        apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(seed))).unwrap();
+        apply!(cluster, add_security_key, &parse_identity(ADMIN), &test_public_key(seed)).unwrap();
     }
-    let ninth = apply!(cluster, add_security_key, (&parse_identity(ADMIN), &test_public_key(18)));
+    let ninth = apply!(cluster, add_security_key, &parse_identity(ADMIN), &test_public_key(18));
     assert!(matches!(ninth, Err(Error::InvalidRequest(InvalidRequest::TooMany(_)))));
-    apply!(cluster, replace_security_keys, (&parse_identity(ADMIN), &test_public_key(18))).unwrap();
-    apply!(cluster, delete_role, (&parse_identity(SECOND).into(), RoleDeletion::Everything)).unwrap();
+    apply!(cluster, replace_security_keys, &parse_identity(ADMIN), &test_public_key(18)).unwrap();
+    apply!(cluster, delete_role, &parse_identity(SECOND).into(), RoleDeletion::Everything).unwrap();
     let only = SecurityKey {
         holder: parse_identity(ADMIN),
         public: test_public_key(18),

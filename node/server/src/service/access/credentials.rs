@@ -196,7 +196,7 @@ impl Service {
                 Cluster,
                 idempotency_key,
                 |txn_ctx, permit, metadata, drbg| {
-                    decide::set_issuer_keys(txn_ctx, permit, (&name, &set.keys), metadata, drbg)
+                    decide::set_issuer_keys(txn_ctx, permit, &name, &set.keys, metadata, drbg)
                 },
             );
             ((), revision) = change.await?;

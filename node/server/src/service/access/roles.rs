@@ -91,7 +91,7 @@ impl Service {
                 check_role_has_expected_revision(expected, before.as_ref())?;
                 let before = before.map(|(role, _)| role);
                 ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), None));
-                let decision = decide::delete_role(txn_ctx, permit, (&grantee, deletion), metadata, drbg)?;
+                let decision = decide::delete_role(txn_ctx, permit, &grantee, deletion, metadata, drbg)?;
                 ctx.set_audit_details(subject::changed_right_texts(before.as_ref(), Some(&decision.outcome)));
                 ctx.set_effect_for_approval(
                     expected.map(|_| decide::digest_rights_change(before.as_ref(), &decision.outcome)),

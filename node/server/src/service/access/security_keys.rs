@@ -29,7 +29,7 @@ impl Service {
             Cluster,
             idempotency_key,
             |txn_ctx, permit, metadata, drbg| {
-                decide::add_security_key(txn_ctx, permit, (&holder, &public), metadata, drbg)
+                decide::add_security_key(txn_ctx, permit, &holder, &public, metadata, drbg)
             },
         );
         change.await.map(|((), version)| version)
@@ -46,7 +46,7 @@ impl Service {
             Cluster,
             idempotency_key,
             |txn_ctx, permit, metadata, drbg| {
-                decide::remove_security_key(txn_ctx, permit, (&holder, &fingerprint), metadata, drbg)
+                decide::remove_security_key(txn_ctx, permit, &holder, &fingerprint, metadata, drbg)
             },
         );
         change.await.map(|((), version)| version)
@@ -63,7 +63,7 @@ impl Service {
             Cluster,
             idempotency_key,
             |txn_ctx, permit, metadata, drbg| {
-                decide::replace_security_keys(txn_ctx, permit, (&holder, &public), metadata, drbg)
+                decide::replace_security_keys(txn_ctx, permit, &holder, &public, metadata, drbg)
             },
         );
         change.await.map(|((), version)| version)

@@ -37,21 +37,21 @@ impl ReplayableResult for AliasRecord {
 impl Service {
     pub async fn create_alias(&self, ctx: &RequestContext, req: AliasRequest) -> Result<(AliasRecord, Version), Error> {
         ctx.set_audit_subject(req.name.to_string());
-        let names = req.short_names()?;
+        let (alias, key) = req.short_names()?;
         ctx.set_audit_details(subject::for_alias_change(None, Some(&req.key)));
         self.commit_change(ctx, req.name.tenant, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            decide::create_alias(txn_ctx, permit, names.clone(), metadata, drbg)
+            decide::create_alias(txn_ctx, permit, alias.clone(), key.clone(), metadata, drbg)
         })
         .await
     }
 
     pub async fn update_alias(&self, ctx: &RequestContext, req: AliasRequest) -> Result<(AliasRecord, Version), Error> {
         ctx.set_audit_subject(req.name.to_string());
-        let names = req.short_names()?;
+        let (alias, key) = req.short_names()?;
         self.commit_change(ctx, req.name.tenant.clone(), req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
             let old = decide::read_alias(txn_ctx, &req.name)?.map(|old| old.target()).filter(|old| *old != req.key);
             ctx.set_audit_details(subject::for_alias_change(old.as_ref(), Some(&req.key)));
-            decide::update_alias(txn_ctx, permit, names.clone(), metadata, drbg)
+            decide::update_alias(txn_ctx, permit, alias.clone(), key.clone(), metadata, drbg)
         })
         .await
     }

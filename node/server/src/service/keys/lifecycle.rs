@@ -87,7 +87,7 @@ impl Service {
         (req, annotations): (CreateKeyParams, AnnotationChange),
     ) -> Result<KeyWithRevision, Error> {
         self.commit_new_key(ctx, req, |txn_ctx, permit, req, metadata, drbg| {
-            decide::create_annotated_key(txn_ctx, permit, (req, &annotations), metadata, drbg)
+            decide::create_annotated_key(txn_ctx, permit, req, &annotations, metadata, drbg)
         })
         .await
     }

@@ -58,7 +58,7 @@ impl Service {
             ctx,
             req.name,
             (req.make_idempotency_key)(fingerprint)?,
-            |txn_ctx, permit, metadata, drbg| decide::import_key(txn_ctx, permit, (&req.key, &secret), metadata, drbg),
+            |txn_ctx, permit, metadata, drbg| decide::import_key(txn_ctx, permit, &req.key, &secret, metadata, drbg),
         )
         .await
     }

@@ -93,7 +93,7 @@ impl Service {
         ctx.set_audited_key(&req.name);
         ctx.set_audit_details(vec![subject::for_key_version(req.version)]);
         self.commit_change::<A, _>(ctx, req.name, req.idempotency_key, |txn_ctx, permit, metadata, drbg| {
-            decide::change_version_states(txn_ctx, permit, (change, req.version), metadata, drbg)
+            decide::change_version_states(txn_ctx, permit, change, req.version, metadata, drbg)
         })
         .await
     }

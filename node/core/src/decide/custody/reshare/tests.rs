@@ -228,7 +228,8 @@ pub(crate) fn remove_custodian_role(cluster: &mut TestCluster, who: &str) {
     let taken = delete_role(
         &cluster.txn_ctx(),
         permit,
-        (&custodian_identity(who).into(), RoleDeletion::Everything),
+        &custodian_identity(who).into(),
+        RoleDeletion::Everything,
         TxnMetadata::default(),
         &mut drbg,
     )

@@ -46,20 +46,26 @@ pub fn check_can_finish_with_unproven_shares(
     if !has_role(txn_ctx.view, caller, RoleKind::Administrator)? {
         return Err(Error::Denied);
     }
+
     let found = pending_or_agreed_resharing(txn_ctx)?
         .filter(|found| found.resharing().digest() == req.resharing)
         .ok_or(InvalidRequest::NoCeremony)?;
+
     let missing: BTreeSet<&Identity> = found.new_holders_proof_tally().missing.into_iter().collect();
     let next = &found.resharing().next;
     let threshold = usize::from(next.threshold);
     let proven = consent::has_enough_valid_consents(&req.resharing, next, &found.proven, threshold);
-    let unmet = match () {
-        () if !found.signed.has_enough_consents() => Some(NOT_AGREED),
-        () if missing != req.unproven.iter().collect() => Some(WRONG_UNPROVEN_HOLDERS),
-        () if missing.len() >= threshold || !proven => Some(TOO_FEW_PROVEN),
-        () => None,
-    };
-    unmet.map_or(Ok(found), |unmet| Err(InvalidRequest::FailedPrecondition(unmet).into()))
+
+    if !found.signed.has_enough_consents() {
+        return Err(InvalidRequest::FailedPrecondition(NOT_AGREED).into());
+    }
+    if missing != req.unproven.iter().collect() {
+        return Err(InvalidRequest::FailedPrecondition(WRONG_UNPROVEN_HOLDERS).into());
+    }
+    if missing.len() >= threshold || !proven {
+        return Err(InvalidRequest::FailedPrecondition(TOO_FEW_PROVEN).into());
+    }
+    Ok(found)
 }
 
 /// Replaces the old shares by the new ones, and rotates the root key. The outcome is the number of the new root key.
@@ -69,17 +75,21 @@ pub fn check_can_finish_with_unproven_shares(
 pub fn finish_resharing_with_unproven_shares(
     txn_ctx: &TxnContext<'_>,
     permit: Permit<ConsentToResharing>,
-    (req, next): (&UnprovenSharesRequest, &NextRootKey),
+    req: &UnprovenSharesRequest,
+    next: &NextRootKey,
     metadata: TxnMetadata,
     drbg: &mut Drbg,
 ) -> Result<Decision<u64>, Error> {
     let caller = permit.caller().identity()?;
     let found = check_can_finish_with_unproven_shares(txn_ctx, caller, req)?;
     let ShareSwap { update, deletes } = ShareSwap::new(txn_ctx, found, next, drbg)?;
+
     let mut draft = TxnDraft::from_permit(txn_ctx, &permit);
     draft.require_unchanged(&RoleBinding::record_key(caller));
     update.write_to_draft(&mut draft);
-    deletes.into_iter().for_each(|key| draft.delete(key));
+    for key in deletes {
+        draft.delete(key);
+    }
     Ok(draft.finish_with_number_outcome(metadata, next.root.number().into(), drbg))
 }
 
@@ -123,7 +133,8 @@ mod tests {
         let decision = finish_resharing_with_unproven_shares(
             &cluster.txn_ctx(),
             cluster.admin_permit(Cluster),
-            (&req, &next_root_on_node_1(&next)),
+            &req,
+            &next_root_on_node_1(&next),
             metadata_with_idempotency_key(1, "without"),
             &mut drbg,
         )

@@ -58,7 +58,8 @@ fn apply_add_slot(cluster: &mut TestCluster, slot: &KeySlot) -> Result<u64, Erro
     let decision = add_hsm_slot(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        (slot, &root),
+        slot,
+        &root,
         metadata_with_idempotency_key(1, "add"),
         &mut drbg,
     )?;
@@ -157,11 +158,19 @@ fn copy_of_a_removed_slot_cannot_unlock_the_new_root_key() {
     apply_add_slot(&mut cluster, &slot).unwrap();
     let mut drbg = cluster.fork_drbg();
     let next = RootKey::new(2, Secret32::copy_from(&[2; 32]).unwrap());
-    let mut remove = |cluster: &mut TestCluster, number| {
+    let mut remove = |cluster: &mut TestCluster, (number, node)| {
         let permit = cluster.admin_permit(Cluster);
         let next = next_root_on_node_1(&next);
-        remove_hsm_slot_and_rotate_root(&cluster.txn_ctx(), permit, (number, &next), TxnMetadata::default(), &mut drbg)
-            .map(|decision| decision.txn)
+        remove_hsm_slot_and_rotate_root(
+            &cluster.txn_ctx(),
+            permit,
+            number,
+            node,
+            &next,
+            TxnMetadata::default(),
+            &mut drbg,
+        )
+        .map(|decision| decision.txn)
     };
     let [one, two, three] = [1, 2, 3].map(|number| (number, NODE));
     assert!(
@@ -210,7 +219,7 @@ fn apply_slot_requirement(cluster: &mut TestCluster, both: bool, root: &RootKey)
     let permit = cluster.admin_permit(Cluster);
     let next = next_root_on_node_1(root);
     let decision =
-        set_custodians_and_hsm_required(&cluster.txn_ctx(), permit, (both, &next), TxnMetadata::default(), &mut drbg)?;
+        set_custodians_and_hsm_required(&cluster.txn_ctx(), permit, both, &next, TxnMetadata::default(), &mut drbg)?;
     assert_chain_accepts_and_apply(cluster, &decision.txn);
     reload_keyring(cluster, root);
     Ok(decision.outcome)
@@ -265,7 +274,8 @@ fn when_both_are_required_neither_custodians_nor_hsms_unlock_alone() {
     let added = add_hsm_slot(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        (&third, &next),
+        &third,
+        &next,
         TxnMetadata::default(),
         &mut drbg,
     )
@@ -295,7 +305,9 @@ fn when_both_are_required_the_last_two_hsms_cannot_be_removed() {
     let removed = remove_hsm_slot_and_rotate_root(
         &cluster.txn_ctx(),
         cluster.admin_permit(Cluster),
-        ((2, NODE), &next),
+        2,
+        NODE,
+        &next,
         TxnMetadata::default(),
         &mut drbg,
     )
