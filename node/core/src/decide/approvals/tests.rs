@@ -4,6 +4,7 @@ use super::*;
 use crate::crypto::sign;
 use crate::custody::key_slot::RootKey;
 use crate::decide::custody::reshare::tests::{apply_begin_resharing, apply_share_swap, prove_all_new_shares_and_agree};
+use crate::decide::roles::has_role;
 use crate::decide::test_cluster::{
     ADMIN, TestCluster, custodian_identity, metadata_with_idempotency_key, parse_identity, signing_key_from_seed,
     test_caller,

@@ -1,0 +1,119 @@
+//! Which calls need the approval of custodians, how many must approve, and who may.
+
+use super::{POLICY_KEY, read_approval_policy};
+use crate::approval::{ApprovalPolicy, PendingApproval};
+use crate::cluster::member_list::Custodians;
+use crate::codec::Canonical;
+use crate::decide::TxnContext;
+use crate::decide::custody::root_key::read_slots;
+use crate::decide::custody::slots::requires_custodians_and_hsm;
+use crate::decide::roles::has_role;
+use crate::decide::security_keys::needs_custodians_in_place_of_key;
+use crate::error::InternalError;
+use crate::mutation;
+use crate::name::Identity;
+use crate::policy::{Operation, RoleKind, Safeguard};
+use crate::record::{RecordKey, Table};
+use crate::spiffe::SpiffeId;
+use crate::txn::Txn;
+
+/// True if the policy lists the operation, or one that it could get around. A cluster administrator could use `AddGrants` in place of
+/// `SetRole`. A tenant administrator cannot call `SetRole`, and the custodians have approved that right of theirs.
+pub(super) fn policy_covers_call(
+    txn_ctx: &TxnContext<'_>,
+    policy: &ApprovalPolicy,
+    requester: &SpiffeId,
+    operation: Operation,
+) -> Result<bool, InternalError> {
+    if policy.requires_approval(operation) {
+        return Ok(true);
+    }
+
+    let is_implied = operation == Operation::AddGrants
+        && policy.requires_approval(Operation::SetRole)
+        && !mutation!(AddGrantsNotImplied);
+    Ok(is_implied && is_cluster_administrator(txn_ctx, requester)?)
+}
+
+pub(super) fn is_cluster_administrator(txn_ctx: &TxnContext<'_>, caller: &SpiffeId) -> Result<bool, InternalError> {
+    caller.as_identity().map_or(Ok(false), |identity| has_role(txn_ctx.view, identity, RoleKind::Administrator))
+}
+
+/// True if custodians appoint an administrator. That takes as many signatures as shares open the cluster, since those custodians could
+/// read every key anyway. The requester may be one of them.
+pub(super) fn is_appointment(
+    txn_ctx: &TxnContext<'_>,
+    requester: &SpiffeId,
+    operation: Operation,
+) -> Result<bool, InternalError> {
+    Ok(operation == Operation::SetRole && !is_cluster_administrator(txn_ctx, requester)?)
+}
+
+pub(super) fn may_approve(
+    txn_ctx: &TxnContext<'_>,
+    custodian: &Identity,
+    pending: &PendingApproval,
+) -> Result<bool, InternalError> {
+    Ok(pending.requester != *custodian || is_appointment(txn_ctx, &pending.requester, pending.operation)?)
+}
+
+/// True if the transaction loosens the policy, whichever call makes it.
+pub(super) fn loosens_policy(policy: &ApprovalPolicy, txn: &Txn) -> bool {
+    let Some(put) = txn.puts.iter().find(|put| put.key == POLICY_KEY()) else { return false };
+    ApprovalPolicy::from_bytes(&put.value).map_or(true, |next| policy.is_stricter_than(&next))
+}
+
+/// True if a call needs approvals whatever the policy says, because the custodians' shares could become useless. If too
+/// few custodians are left one day, only another slot can unseal the cluster; and if an HSM is required in addition to
+/// the shares, that HSM can be lost. Also true if custodians approve in place of a security key.
+pub(super) fn always_requires_approval(txn_ctx: &TxnContext<'_>, operation: Operation) -> Result<bool, InternalError> {
+    let waits = match operation {
+        _ if operation.safeguard() == Safeguard::AlwaysApproved => true,
+        Operation::ConsentToResharing => true,
+        Operation::RemoveSlot => {
+            let slots = read_slots(txn_ctx.view)?;
+            requires_custodians_and_hsm(&slots) || slots.len() <= SLOTS_FREELY_REMOVED
+        }
+        // Retiring a node removes the slots of its HSM too. That must not wait: the node may be stolen.
+        other => needs_custodians_in_place_of_key(txn_ctx.view, other)?,
+    };
+    Ok(waits && has_custodians(txn_ctx))
+}
+
+pub(super) fn has_custodians(txn_ctx: &TxnContext<'_>) -> bool {
+    txn_ctx.view.record(&RecordKey::singleton(Table::Custodians)).is_some()
+}
+
+/// With this many slots or fewer, removing one needs approvals: fewer than two would be left.
+const SLOTS_FREELY_REMOVED: usize = 2;
+
+/// How many approvals a call needs. Never more than the threshold: custodians may have agreed to new shares with a
+/// lower one since the policy was set. A call that always needs approvals needs as many as the threshold, or all other
+/// custodians if there are fewer.
+pub(super) fn required_approvals(
+    txn_ctx: &TxnContext<'_>,
+    requester: &SpiffeId,
+    operation: Operation,
+    holders: &Custodians,
+) -> Result<usize, InternalError> {
+    if is_appointment(txn_ctx, requester, operation)? {
+        return Ok(holders.threshold.into());
+    }
+
+    let by_policy = match read_approval_policy(txn_ctx)? {
+        Some(policy)
+            if operation == Operation::SetApprovalPolicy
+                || policy_covers_call(txn_ctx, &policy, requester, operation)? =>
+        {
+            usize::from(policy.required_approvals())
+        }
+        Some(_) | None => 0,
+    };
+
+    let threshold = usize::from(holders.threshold);
+    let others = holders.holders.len().saturating_sub(1);
+    // Whether a change loosens the key policy can differ from one moment to the next, so each one that waits needs the threshold.
+    let needs_threshold = operation == Operation::UpdateKeyPolicy || always_requires_approval(txn_ctx, operation)?;
+    let always = if needs_threshold { threshold.min(others) } else { 0 };
+    Ok(by_policy.min(threshold).min(others).max(always))
+}
